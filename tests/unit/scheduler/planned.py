@@ -43,7 +43,7 @@ class Cluster(Feeder):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         enabled(self.machine)
-        self._reader = self.machine.reader()
+        self.keep_reader()
         self.cache = self.new_cache()
         self.machine.on_events(self._follow)
 
@@ -100,7 +100,3 @@ class Cluster(Feeder):
             down_after_ms=DOWN_AFTER_MS,
             work_of=lambda numbers: self._reader.at_once(lambda db: work_of(db, numbers))[1],
         )
-
-    def close(self) -> None:
-        self._reader.close()
-        super().close()

@@ -51,10 +51,9 @@ def world(tmp_path):
     made = World(tmp_path)
     enabled(made.machine)
     made.now_ms += 90_000 - made.now_ms % 60_000
-    made.reader = made.machine.reader()
+    made.reader = made.keep_reader()
     made.ok(access.PutUser("ann", "user"))
     yield made
-    made.reader.close()
     made.close()
 
 

@@ -30,7 +30,7 @@ class World:
     def __init__(self, folder):
         self.state = Feeder(folder)
         enabled(self.state.machine)
-        self.reader = self.state.machine.reader()
+        self.reader = self.state.keep_reader()
         self.behaviours = {"crashes": lambda _: 1, "sick": lambda _: {"healthy": False}}
         self.stop_s = 0
         self.sent = []
@@ -121,5 +121,4 @@ class World:
 
     def close(self):
         self.state.machine.check()
-        self.reader.close()
         self.state.close()

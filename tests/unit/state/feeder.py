@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from raftos.state.command import Command, Ok, Query, Result, decode_result, enco
 from raftos.state.domain import Domain
 from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Machine
+from raftos.state.reader import Reader
 from tests.state_rows import all_rows
 
 START_MS = 1_700_000_000_000
@@ -43,6 +45,7 @@ class Feeder:
         self.ahead_ms = 0
         """How far the leader's wall clock is ahead of cluster time."""
         self._ids = 0
+        self._reader: Reader | None = None
 
     def new_id(self, created_ms: int | None = None) -> bytes:
         self._ids += 1
@@ -73,25 +76,31 @@ class Feeder:
         assert isinstance(result, Ok), result
         return result.value
 
+    def keep_reader(self) -> Reader:
+        """Answer all queries on one connection, which is faster. `reopen` and `close` close it."""
+        self._reader = self.machine.reader()
+        return self._reader
+
+    def _reading(self):
+        return nullcontext(self._reader) if self._reader else closing(self.machine.reader())
+
     def ask(self, query: Query) -> Any:
-        reader = self.machine.reader()
-        try:
+        with self._reading() as reader:
             return reader.query(query)
-        finally:
-            reader.close()
 
     def due(self, now_ms: int | None = None) -> list[Command]:
         """Return the commands that the domains want proposed at this cluster time."""
-        reader = self.machine.reader()
-        try:
+        with self._reading() as reader:
             return reader.due(self.now_ms if now_ms is None else now_ms)
-        finally:
-            reader.close()
 
     def reopen(self) -> None:
         """Close the machine without a final save, as a process exit does, and open it again."""
+        if self._reader:
+            self._reader.close()
         self.machine.close()
         self.machine = Machine(self.folder, **self._settings)
+        if self._reader:
+            self.keep_reader()
 
     def rows(self, *, segments: bool = True) -> dict[str, list[tuple[Any, ...]]]:
         """Return all rows of all tables, by table name."""
@@ -103,5 +112,7 @@ class Feeder:
 
     def close(self) -> None:
         """Check the invariants, then close the machine."""
+        if self._reader:
+            self._reader.close()
         self.machine.check()
         self.machine.close()

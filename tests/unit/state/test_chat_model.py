@@ -67,6 +67,7 @@ class ChatModel(RuleBasedStateMachine):
         super().__init__()
         self.folder = Path(tempfile.mkdtemp())
         self.feeder = Feeder(self.folder / "state")
+        self.feeder.keep_reader()
         self.rooms: dict[str, Room] = {}
         self.revision = 0
 

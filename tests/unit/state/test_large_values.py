@@ -56,6 +56,8 @@ def test_results_equal_those_of_the_earlier_level(feeders, seed):
     values = rng.choices(VALUES[2:], k=len(KEYS))
     old, new = filled(feeders, values), filled(feeders, values)
     enabled(new.machine)
+    old.keep_reader()
+    new.keep_reader()
     for turn in range(80):
         old.now_ms = new.now_ms = old.now_ms + 10
         writes = [any_write(rng) for _ in range(rng.randint(1, 3))]

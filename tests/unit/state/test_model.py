@@ -36,6 +36,7 @@ class StateModel(RuleBasedStateMachine):
         super().__init__()
         self.folder = Path(tempfile.mkdtemp())
         self.feeder = Feeder(self.folder / "state")
+        self.feeder.keep_reader()
         self.revision = 0
         self.items: dict[str, kv.Item] = {}
         self.members: dict[str, tuple[str, str]] = {}

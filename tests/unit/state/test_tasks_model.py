@@ -69,6 +69,7 @@ class TasksModel(RuleBasedStateMachine):
         super().__init__()
         self.folder = Path(tempfile.mkdtemp())
         self.feeder = Feeder(self.folder / "state")
+        self.feeder.keep_reader()
         enabled(self.feeder.machine)
         spec = tasks.Spec(("true",), retries=RETRIES, losses=LOSSES)
         self.names = [self.feeder.ok(tasks.Submit(spec))["id"] for _ in range(2)]
