@@ -83,7 +83,7 @@ MAY_IMPORT = {
         "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
-        "levels", "config", "errors", "member.health.maintenance",
+        "levels", "config", "errors", "common.system", "member.health.maintenance",
     },
     "member.health.monitor": {
         "member.health.maintenance", "member.health.alarms", "member.health.reports", "consensus", "state",
