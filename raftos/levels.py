@@ -45,15 +45,16 @@ never falls.
 |       |         | request ids from a wall clock                                                     |
 |       |         | `keep_logs` and `preemptible` of tasks, and their cluster-wide defaults           |
 |       |         | `files.remove` checks `expect_version` on a folder                                |
+| 9     | 0.8.0   | a deleted folder honours the retention of its subfolders                          |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-VERSION = "0.7.0"
+VERSION = "0.8.0"
 """The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
 
-LEVEL = 8
+LEVEL = 9
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1

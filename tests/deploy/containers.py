@@ -20,10 +20,10 @@ from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
 
 ROOT = DEPLOY.parent
-IMAGE = "raftos:0.7.0"
+IMAGE = "raftos:0.8.0"
 REGISTRY = "registry.example/raftos"
-LAST_RELEASE = "0.6.0"
-RELEASES = {"0.3.0": "69f7414", LAST_RELEASE: "b8464b4"}
+LAST_RELEASE = "0.7.0"
+RELEASES = {"0.3.0": "69f7414", LAST_RELEASE: "5eec7b5"}
 SOURCES = (
     "LICENSE",
     "README.md",

@@ -59,8 +59,8 @@ def member_apart_from_the_writers(cluster):
 
 def test_upgrade_from_the_last_release(cluster):
     with writing(cluster, "--mixed", "upgrade"):
-        follow(cluster, "image.tag=0.7.0", READY)
-    assert [each["version"] for each in members(cluster).values()] == ["0.7.0"] * 3
+        follow(cluster, "image.tag=0.8.0", READY)
+    assert [each["version"] for each in members(cluster).values()] == ["0.8.0"] * 3
     assert "name: raftos-setup-homes" not in cluster.run("helm get hooks raftos")
 
 
