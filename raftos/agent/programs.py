@@ -9,11 +9,13 @@ import asyncio
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import IO, Any
 
 KILL_TIMEOUT_S = 5.0
+POLL_S = 0.005
+READ_BYTES = 65_536
 _OPTIONS: dict[str, Any] = {
     "stdin": subprocess.DEVNULL,
     "stdout": subprocess.PIPE,
@@ -33,20 +35,52 @@ def run_blocking(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
 
 
 async def run(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
-    """Cancelling this kills the program too."""
-    starting = asyncio.create_task(asyncio.create_subprocess_exec(argv[0], *argv[1:], **_OPTIONS, **options))
+    """Cancelling this kills the program too.
+
+    It avoids the event loop's own subprocesses, because uvloop rejects options such as `user`.
+    """
+    process = subprocess.Popen(argv, **_OPTIONS, **options)  # noqa: ASYNC220 - asyncio starts one like this
     try:
-        async with asyncio.timeout(timeout_s):
-            process = await asyncio.shield(starting)  # A cancelled start would kill only the first process.
-            output, errors = await process.communicate()
-    except (TimeoutError, asyncio.CancelledError):
-        with suppress(OSError):
-            process = await starting
-            _kill_group(process.pid)
+        with _reading(process.stdout) as output, _reading(process.stderr) as errors:
+            async with asyncio.timeout(timeout_s):
+                await asyncio.wait([output, errors])
+                await _wait_for_exit(process)
+    except BaseException:
+        _kill_group(process.pid)
+        with suppress(TimeoutError):
             async with asyncio.timeout(KILL_TIMEOUT_S):
-                await process.communicate()
+                await _wait_for_exit(process)
         raise
-    return _checked(argv, process.returncode, output, errors)
+    return _checked(argv, process.returncode, output.result(), errors.result())
+
+
+@contextmanager
+def _reading(pipe: IO[bytes] | None) -> Iterator[asyncio.Future[bytes]]:
+    """Yield a future for all that the pipe delivers, and close the pipe after the block."""
+    assert pipe is not None
+    loop = asyncio.get_running_loop()
+    whole: asyncio.Future[bytes] = loop.create_future()
+    pieces = []
+    descriptor = pipe.fileno()
+
+    def read() -> None:
+        if piece := os.read(descriptor, READ_BYTES):
+            pieces.append(piece)
+        else:
+            loop.remove_reader(descriptor)
+            whole.set_result(b"".join(pieces))
+
+    with pipe:
+        loop.add_reader(descriptor, read)
+        try:
+            yield whole
+        finally:
+            loop.remove_reader(descriptor)
+
+
+async def _wait_for_exit(process: subprocess.Popen[bytes]) -> None:
+    while process.poll() is None:  # noqa: ASYNC110 - it is killed or has closed its output, so this is brief
+        await asyncio.sleep(POLL_S)
 
 
 def _kill_group(group: int) -> None:

@@ -7,6 +7,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+import uvloop
 from structlog.testing import capture_logs
 
 from raftos.agent.accounts import DEFAULT_UID_BASE, Account, Accounts, can_switch_to
@@ -67,7 +68,7 @@ def node():
 
 @pytest.mark.slow
 @pytest.mark.skipif(not can_switch_to(DEFAULT_UID_BASE, 9), reason="needs root")
-async def test_node_cleans_each_home_as_its_owner(node):
+def test_node_cleans_each_home_as_its_owner(node):
     homes, cached = (
         node / "homes",
         [f".cache/raftos/{each}" for each in (f"jobs/{OLD}/in-use", "uv/a", "uv.lock")],
@@ -91,14 +92,14 @@ async def test_node_cleans_each_home_as_its_owner(node):
     cleaner.watch("1", Account(None, DEFAULT_UID_BASE + 4))
     with capture_logs() as logs:
         for _ in range(2):
-            await cleaner.run()
+            uvloop.run(cleaner.run())
     assert names(homes) == {"2-own", "3-link", "4-busy"}
     assert [each["home"] for each in logs if each["log_level"] == "info"] == [str(homes / "2-own")]
     assert not [*homes.glob("*/.cache/raftos/jobs/*"), *homes.glob("*/.cache/raftos/uv")]
     assert (names(node / "roots"), names(homes / "2-own/.cache/uv")) == ({"a"}, {"a"})
     cleaner.forget("1")
     for _ in range(2):
-        await cleaner.run()
+        uvloop.run(cleaner.run())
     assert names(homes) == {"2-own", "3-link"}
 
 
