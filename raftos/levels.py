@@ -46,6 +46,7 @@ never falls.
 |       |         | `keep_logs` and `preemptible` of tasks, and their cluster-wide defaults           |
 |       |         | `files.remove` checks `expect_version` on a folder                                |
 | 9     | 0.8.0   | a deleted folder honours the retention of its subfolders                          |
+|       |         | `files.drop` purges, the removal of a member outlasts its restart                 |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -345,6 +346,15 @@ KEEP_LOGS_SINCE = 8
 
 FOLDER_CONDITION_SINCE = 8
 """`files.remove` rejects a folder if it expects a file's version."""
+
+SUBFOLDER_RETENTION_SINCE = 9
+"""The subfolders of a deleted folder stay for their own retention, if that is longer."""
+
+DROP_PURGES_SINCE = 9
+"""`files.drop` releases contents immediately, as a purge does."""
+
+CANCEL_REMOVAL_SINCE = 9
+"""A member is still leaving after a restart, so only a cancellation ends its removal."""
 
 
 def unknown(level: int) -> str:

@@ -12,7 +12,7 @@ Everything that expires is in one queue, `file_leaving`, with the time from whic
 | kind    | subject, part     | is deleted                                              |
 |---------|-------------------|---------------------------------------------------------|
 | VERSION | file, version     | if it still exists                                      |
-| TRASH   | the removal       | a file with its versions; a folder becomes a TREE       |
+| TRASH   | removal, its age  | a file with its versions; a folder becomes a TREE       |
 | TREE    | folder            | some entries at a time                                  |
 | CONTENT | content, segment  | a segment at a time; its chunks lose their references   |
 

@@ -3,6 +3,9 @@
 A deletion touches only the topmost entry: the file or folder is unlinked and recorded in `file_trash` under
 its former path. When its retention ends, `files.expire` deletes it in steps of a few hundred rows. An item
 that was restored meanwhile is no longer in the trash, so its queue entry is simply dropped.
+
+If subfolders have a longer retention, everything around them is deleted, and the folder stays in the trash
+until the next of those periods ends.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from raftos.levels import SUBFOLDER_RETENTION_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import CURRENT, release
@@ -30,7 +34,8 @@ from raftos.state.domains.files.contents import (
 )
 from raftos.state.domains.files.history import unlink_predecessor
 from raftos.state.domains.files.spec import MAX_CHUNKS, OLD_BYTES
-from raftos.state.domains.files.tree import drop_folder, unlink
+from raftos.state.domains.files.subfolders import Expired, expired_around, retained_subfolders
+from raftos.state.domains.files.tree import add_totals, drop_folder, folder_of, unlink
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 FILE, FOLDER = 0, 1
@@ -58,6 +63,7 @@ _GET_TRASH = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
 _DUE = "SELECT kind, subject, part FROM file_leaving WHERE id = ? AND due_ms <= ?"
 _DEQUEUE = "DELETE FROM file_leaving WHERE id = ?"
 _ADVANCE = "UPDATE file_leaving SET part = ? WHERE id = ?"
+_POSTPONE = "UPDATE file_leaving SET due_ms = due_ms - part + ?1, part = ?1 WHERE id = ?2"
 _IS_UPLOAD_EXPIRED = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_ms <= ?"
 _ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? ORDER BY name LIMIT ?"
 
@@ -113,7 +119,8 @@ def add_to_trash(
 ) -> None:
     """Put an unlinked file or folder in the trash under its former path, to expire after `keep_ms`."""
     db.execute(_ADD_TRASH, (number, path, kind, subject))
-    schedule_expiry(db, context.time_ms + keep_ms, TRASH, number)
+    age_ms = keep_ms if context.level >= SUBFOLDER_RETENTION_SINCE else 0
+    schedule_expiry(db, context.time_ms + keep_ms, TRASH, number, age_ms)
     context.counts[STATE_BYTES] += ROW_BYTES + len(path.encode())
 
 
@@ -214,7 +221,8 @@ def drop_file(
     return len(found) + unlink_predecessor(db, file, context), True
 
 
-def _expire_trash(db: sqlite3.Connection, number: int, removal: int, _part: int, context: Context) -> int:
+def _expire_trash(db: sqlite3.Connection, number: int, removal: int, age_ms: int, context: Context) -> int:
+    """`age_ms` is the time from the deletion until this step was due; 0 for a deletion before level 9."""
     found = db.execute(_GET_TRASH, (removal,)).fetchone()
     rows, is_done = 1, True
     if found is not None:
@@ -222,6 +230,14 @@ def _expire_trash(db: sqlite3.Connection, number: int, removal: int, _part: int,
         if kind == FILE:
             dropped, is_done = drop_file(db, subject, _MAX_STEP_ITEMS, context)
             rows += 4 * dropped
+        elif context.level >= SUBFOLDER_RETENTION_SINCE and (
+            retained := retained_subfolders(db, subject, age_ms)
+        ):
+            if expired := expired_around(db, retained, _MAX_STEP_ITEMS):
+                _drop_entries(db, expired, context)
+            else:
+                db.execute(_POSTPONE, (min(each.keep_ms for each in retained), number))
+            return 4 * _MAX_STEP_ITEMS
         else:
             schedule_expiry(db, context.time_ms, TREE, subject)
         if is_done:
@@ -229,6 +245,32 @@ def _expire_trash(db: sqlite3.Connection, number: int, removal: int, _part: int,
     if is_done:
         db.execute(_DEQUEUE, (number,))
     return rows + 2
+
+
+def _drop_entries(db: sqlite3.Connection, expired: Expired, context: Context) -> None:
+    """Delete entries inside a folder that stays in the trash, and keep its totals and its charge exact."""
+    left = _MAX_STEP_ITEMS // 2  # The other rows are for the ancestors.
+    files = size_bytes = 0
+    for name, subject in expired.entries:
+        if left <= 0:
+            break
+        if name.endswith("/"):
+            folder = folder_of(db, subject)
+            schedule_expiry(db, context.time_ms, TREE, subject)
+            left -= 1
+            files += folder.files
+            size_bytes += folder.size_bytes
+        else:
+            newest = current(db, subject)
+            dropped, is_done = drop_file(db, subject, left, context)
+            if not is_done:
+                break
+            left -= dropped
+            files += 1
+            size_bytes += newest.size_bytes
+        unlink(db, expired.ancestors[-1], name, context)
+    add_totals(db, [folder_of(db, each) for each in expired.ancestors], -files, -size_bytes)
+    release(db, (expired.ancestors[0], 0), context, size_bytes)
 
 
 def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, context: Context) -> int:
