@@ -5,7 +5,7 @@ when it was submitted, back to KEEP_MS before its start, and a flow's step also 
 A client refreshes the files that it reuses, so those include all that the job needs, and nothing later.
 
 The cluster stores a job for only a day after its end, so an empty `held-` folder continues the hold of a long
-job. File times are wall-clock times; what a wrong clock deletes early can be restored like any deleted file.
+job. Ages are measured in cluster time, so a wrong wall clock can only delay an expiry.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.launcher.layout import AFTER_VARIABLE, JOBS_FOLDER, LOGS_FOLDER
-from raftos.state.clock import wall_of
+from raftos.state.clock import earliest_date_since, wall_of
 from raftos.state.command import MAX_ROWS, Command, Query
 from raftos.state.domains import files, tasks
 from raftos.state.domains.files import tree
@@ -85,12 +85,12 @@ def pinned_in_use(db: sqlite3.Connection) -> set[str]:
     return {path.rpartition("/")[0] for spec in specs for path in spec.argv[1:2]}
 
 
-async def plan(query: Read, read: ReadAtOnce, wall_ms: int) -> AsyncIterator[list[Any]]:
+async def plan(query: Read, read: ReadAtOnce, now_ms: int) -> AsyncIterator[list[Any]]:
     """Yield batches of commands. A staged file is deleted only at the version that was seen."""
     _, in_use = await read(pinned_in_use)
     roots = [f"{JOBS_FOLDER}/{each.name}" async for page in _pages(query, JOBS_FOLDER) for each in page]
     stored = (await read(_stored_jobs))[1] if roots else {}
-    before_ms = wall_ms - KEEP_MS
+    _, before_ms = await read(partial(earliest_date_since, time_ms=now_ms - KEEP_MS))
     for root in roots:
         names = {each.name async for page in _pages(query, root) for each in page}
         pinned = {f"{root}/{name}" for name in names if _PINNED.fullmatch(name)}

@@ -204,8 +204,8 @@ class Background:
         consensus, machine = self._member.consensus, self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
             await consensus.read_barrier(self._deadline())
-            wall_ms = consensus.cluster_time_ms() + machine.ahead_ms
-            async for batch in job_expiry.plan(self._query, self._member.read_at_once, wall_ms):
+            now_ms = consensus.cluster_time_ms()
+            async for batch in job_expiry.plan(self._query, self._member.read_at_once, now_ms):
                 await self._submit(batch)
 
     async def expire_objects(self) -> None:

@@ -53,6 +53,7 @@ WITH periods AS (
 """  # noqa: S608 - a constant
 """A period in which the clock was ahead, and has been set back since, gets the offset of the next one."""
 _EARLIEST = "SELECT min(max(from_ms, ?1 - ahead_ms)) FROM corrected WHERE ?1 - ahead_ms < until_ms"
+_LOWEST = "SELECT min(max(from_ms, ?1) + ahead_ms) FROM periods WHERE ?1 < until_ms"
 _CORRECTED = """
 SELECT ?1 - periods.ahead_ms + corrected.ahead_ms FROM periods, corrected, machine
 WHERE ?1 - periods.ahead_ms BETWEEN periods.from_ms AND min(periods.until_ms - 1, machine.time_ms)
@@ -87,6 +88,12 @@ def cluster_time_of(db: sqlite3.Connection, wall_ms: int) -> int:
     """Return the earliest cluster time at which the corrected wall-clock time was at least `wall_ms`."""
     (time_ms,) = db.execute(_PERIODS + _EARLIEST, (wall_ms,)).fetchone()
     return int(time_ms)
+
+
+def earliest_date_since(db: sqlite3.Connection, time_ms: int) -> int:
+    """Return the lowest wall-clock time that anything written since a cluster time can show."""
+    (wall_ms,) = db.execute(_PERIODS + _LOWEST, (time_ms,)).fetchone()
+    return int(wall_ms)
 
 
 def corrected(db: sqlite3.Connection, wall_ms: int) -> int:

@@ -2,7 +2,7 @@
 
 import json
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 
@@ -13,8 +13,12 @@ from raftos.node.background import Background
 from raftos.node.scan import Scanner
 from raftos.state.domains.tasks import queries as task_queries
 from tests.unit.api.harness import Api
+from tests.unit.enabling import enabled
+from tests.unit.state import conftest
+from tests.unit.state.files import put
 
 HASH = "a" * 64
+feeders = conftest.feeders
 
 
 async def test_only_old_unused_files_expire(tmp_path, monkeypatch):
@@ -194,3 +198,26 @@ async def test_empty_folder_keeps_its_policy(tmp_path, monkeypatch):
         assert (await ann.api.post("/v1/files/set", policy)).status == 200
         assert await ann.left_after(9) == set()
         assert await ann.exists("")
+
+
+@pytest.mark.parametrize("jump_days", [365, -365])
+async def test_wrong_wall_clock_expires_nothing_early(feeders, jump_days):
+    async def query(request):
+        return feeder.ask(request)
+
+    async def read(function):
+        with closing(feeder.machine.reader()) as reader:
+            return reader.at_once(function)
+
+    async def expired_after(days):
+        feeder.now_ms += days * DAY_MS
+        put(feeder, "/tick", "t")
+        return [each.path async for batch in plan(query, read, feeder.now_ms) for each in batch]
+
+    feeder = feeders()
+    enabled(feeder.machine)
+    feeder.ahead_ms = min(0, jump_days) * DAY_MS
+    put(feeder, "/.jobs/ann/runs/999/out", "a")
+    feeder.ahead_ms = max(0, jump_days) * DAY_MS
+    assert await expired_after(1) == []
+    assert await expired_after(7) == ["/.jobs/ann/runs/999"]
