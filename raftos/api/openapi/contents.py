@@ -29,6 +29,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
     if_none = _parameter("If-None-Match", "header", "`*`: only if there is no such file, else 412.")
     digest = _parameter("Content-Digest", "header", "`sha-256=:BASE64:`, verified against the body.")
     attributes = _parameter("Raftos-Attributes", "header", "Any of `mode=644&mtime_ns=N&symlink=1`.")
+    metadata = _parameter("Raftos-Metadata", "header", "The file's other headers, URL-encoded.")
     sent = {"path": "string", "version": "integer", "size_bytes": "integer", "sha256": "string"}
     written = _object({**sent, "sent_bytes": "integer"})
     removed = _object({"path": "string", "files": "integer", "size_bytes": "integer"})
@@ -62,7 +63,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
             "and succeeds once a majority of the file's replicas have synced it.",
             ok_response(written),
             _WRITE_ERRORS,
-            parameters=[path, if_match, if_none, digest, attributes],
+            parameters=[path, if_match, if_none, digest, attributes, metadata],
             requestBody=_BODY,
         ),
         ("DELETE", ROUTE): operation(

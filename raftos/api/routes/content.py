@@ -143,7 +143,7 @@ class ContentRoutes:
             size_bytes=intake.size_bytes,
             sha256=_digest(request),
             expect_version=expected,
-            headers=_attributes(request),
+            headers=_metadata(request) | _attributes(request),
         )
         try:
             written, sent_bytes = await self._files.uploads.receive(request.who, upload, intake.fill)
@@ -213,6 +213,13 @@ def _digest(request: Request) -> str | None:
         return b64decode(match[1], validate=True).hex() if match else None
     except ValueError:
         raise InvalidInput("Content-Digest must be `sha-256=:BASE64:`") from None
+
+
+def _metadata(request: Request) -> dict[str, str]:
+    """Return the file headers in `Raftos-Metadata`. Raises InvalidInput, TooLarge."""
+    given = dict(parse_qsl(request.header(b"raftos-metadata") or "", keep_blank_values=True))
+    files.check_headers(given)
+    return given
 
 
 def _attributes(request: Request) -> dict[str, str]:

@@ -3,13 +3,29 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
 
 from raftos.common.portable import IS_WINDOWS
-from raftos.state.domains.files import MAX_MTIME_NS, MODE_BITS, Attributes
+from raftos.state.domains.files import LINK_HEADER, MAX_MTIME_NS, MODE_BITS, Attributes, is_derived
 
 RESOLUTION_NS = 100
 """NTFS stores times in these steps."""
+
+
+def metadata_of(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers that are neither attributes nor derived from the contents, such as S3 tags."""
+    attributes = {"mode", "mtime_ns", LINK_HEADER}
+    return {name: value for name, value in headers.items() if name not in attributes and not is_derived(name)}
+
+
+class Inherited(Attributes, frozen=True):
+    """The mode and the metadata that an edited file keeps."""
+
+    metadata: dict[str, str] | None = None
+
+    def headers(self) -> dict[str, str]:
+        return (self.metadata or {}) | super().headers()
 
 
 def attributes_of(status: os.stat_result) -> Attributes:

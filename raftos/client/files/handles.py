@@ -17,6 +17,7 @@ from blake3 import blake3
 
 from raftos.client.arguments import WrongType
 from raftos.client.core import Core
+from raftos.client.files.attributes import Inherited, metadata_of
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.chunker import Chunker
 from raftos.client.files.download import read_range
@@ -156,8 +157,9 @@ class AsyncWriting:
             if "r" in self._mode:  # Released programs may rely on this.
                 _log.warning("%r does not exist, so mode %r creates it", self._path, self._mode)
             return
-        permissions = Attributes(Attributes.from_headers(self._base.headers).mode)
-        self._upload = Upload(self._core, self._sender, self._path, permissions)
+        headers = self._base.headers
+        inherited = Inherited(Attributes.from_headers(headers).mode, metadata=metadata_of(headers))
+        self._upload = Upload(self._core, self._sender, self._path, inherited)
         while data := await reading.read(CHUNK_BYTES):
             await self._store(data)
         if "r" in self._mode:

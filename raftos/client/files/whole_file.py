@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.client.core import Core, Exchange
 from raftos.client.decoding import prepared
+from raftos.client.files.attributes import metadata_of
 from raftos.client.files.bundler import Bundler, BundleTransport, Short
 from raftos.client.http.bulk import Block
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
@@ -31,10 +32,13 @@ async def put_whole(
 ) -> Written:
     """Write the next version of a file. Raises Conflict, Denied, and as every write.
 
-    Members before 0.4 ignore `attributes`.
+    Members before 0.4 ignore `attributes`, and those before 0.8 the metadata among them.
     """
     headers = f"Content-Digest: sha-256=:{b64encode(bytes.fromhex(sha256)).decode()}:\r\n"
     headers += await _condition(core, path, expect_version)
+    if metadata := metadata_of(attributes):
+        headers += f"Raftos-Metadata: {urlencode(metadata)}\r\n"
+        attributes = {name: value for name, value in attributes.items() if name not in metadata}
     headers += f"Raftos-Attributes: {urlencode(attributes)}\r\n" if attributes else ""
     body = await _send(core, "PUT", f"/v1/files/content{quote(path)}", content, headers, path)
     return msgspec.json.decode(body, type=prepared(Written))
