@@ -99,6 +99,9 @@ def status(run: Invocation, interval_s: float | None, check: bool, check_members
     for blocker in value["blockers"] if check_members else ():
         about = f"{blocker['node']}: " if blocker["node"] else ""
         run.output.say(f"Do not stop another member yet: {about}{blocker['message']}")
+    voters = sum(node["role"] in {"leader", "follower"} for node in value["nodes"])
+    if check_members and voters in {1, 2} and not members_verdict(value):
+        run.output.warn("with fewer than three voters, stopping one stops all writes until it is back")
     return max(verdict(value) if check else 0, members_verdict(value) if check_members else 0)
 
 
