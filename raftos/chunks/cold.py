@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftos.chunks.buffers import Buffers
+from raftos.chunks.cold_owner import PREFIX, ColdOwner, owner_of, record_owner, siblings_of
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Full, Missing
 from raftos.chunks.large import PACKED, Large, names_in
 from raftos.chunks.space import space_of
@@ -28,18 +29,23 @@ Protect = Callable[[Path], None]
 class ColdTier:
     """Without `cold_dir`, a recorded tier stays readable until it has been drained."""
 
-    def __init__(self, hot_folder: Path, cold_dir: str | None, protect: Protect | None = None) -> None:
+    def __init__(
+        self, hot_folder: Path, cold_dir: str | None, owner: ColdOwner, protect: Protect | None = None
+    ) -> None:
+        self._owner = owner
         self._hot_folder = hot_folder
         self._protect = protect
         self._record = load_record(hot_folder)
         self._large: Large | None = None
         self._attaching, self._counting = threading.Lock(), threading.Lock()
         self._sizes: dict[int, int] = {}
-        self.directory = (self._record or ColdRecord(f"raftos-cold-{secrets.token_hex(8)}")).locate(cold_dir)
+        self.directory = (self._record or ColdRecord(PREFIX + secrets.token_hex(8))).locate(cold_dir)
         self.aside = self.directory / "damaged"
         self.is_draining = not cold_dir
         self.damaged: set[bytes] = set()
         self.free_bytes = 0
+        self._was_rejected = False
+        """Whether the last write found no space. The free space does not show a quota."""
         self.problem = ""
         """Why the tier cannot take chunks; empty if it can."""
         self.refresh()
@@ -51,6 +57,10 @@ class ColdTier:
     @property
     def is_online(self) -> bool:
         return self._large is not None
+
+    @property
+    def has_room(self) -> bool:
+        return self.free_bytes >= CHUNK_BYTES and not self._was_rejected
 
     @property
     def hides_chunks(self) -> bool:
@@ -86,19 +96,41 @@ class ColdTier:
             return
         self.free_bytes = max(0, space.available_bytes - space.floor_bytes)
         is_full = self.free_bytes < CHUNK_BYTES and not self.is_draining
-        self.problem = f"the cold disk at {self.directory.parent} is full; enlarge it" if is_full else ""
+        self.problem = self._full_message() if is_full else ""
+
+    def _full_message(self) -> str:
+        message = f"the cold disk at {self.directory.parent} is full; enlarge it"
+        with suppress(OSError):
+            if others := ", ".join(each.name for each in siblings_of(self.directory)):
+                return f"{message}, or delete those of its other directories that no member uses: {others}"
+        return message
+
+    def _adopt(self, is_own: Callable[[ColdOwner | None], bool]) -> bool:
+        """Rename a matching directory to this member's, which is missing or empty. Raises OSError."""
+        for other in siblings_of(self.directory):
+            if is_own(owner_of(other)):
+                with suppress(StartupError):  # It is not encrypted like the hot disk.
+                    if self._protect is not None:
+                        self._protect(other)
+                    other.replace(self.directory)
+                    return True
+        return False
 
     def _attach(self) -> None:
         if self._record is None:
             if not self.directory.parent.is_dir():
                 raise StartupError(f"cold_dir {self.directory.parent} is not a directory; mount or create it")
             self.directory.mkdir(0o700, exist_ok=True)
-        elif not self.directory.is_dir():
+        # A start without the hot disk has renamed the directory, if the member kept its id.
+        elif not self.directory.is_dir() and not self._adopt(lambda owner: owner == self._owner):
             raise StartupError(
                 f"{self.directory} is missing; mount its disk, or create that directory on a replacement"
             )
         if self._protect is not None:
             self._protect(self.directory)
+        if self._record is None and not any(self.directory.iterdir()):
+            self._adopt(self._owner.succeeds)
+        record_owner(self.directory, self._owner)
         self.aside.mkdir(0o700, exist_ok=True)
         large = Large(self.directory, self.aside, Buffers(1))
         sync_folder(self.directory.parent)
@@ -125,9 +157,14 @@ class ColdTier:
         """Store a verified chunk durably. Raises Full, OSError."""
         space = space_of(self.directory)
         if space.available_bytes - space.floor_bytes < size_bytes:
-            raise Full(f"the cold disk at {self.directory.parent} is full; enlarge it")
-        with self._counted(name) as large:
-            large.keep(name, buffer, size_bytes)
+            raise Full(self._full_message())
+        try:
+            with self._counted(name) as large:
+                large.keep(name, buffer, size_bytes)
+        except OSError as error:
+            self._was_rejected = error.errno in {errno.ENOSPC, errno.EDQUOT}
+            raise
+        self._was_rejected = False
 
     def has(self, name: bytes) -> bool:
         with suppress(OSError):

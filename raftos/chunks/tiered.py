@@ -90,6 +90,10 @@ class TieredDisk(Disk):
         available_bytes = space.available_bytes - reserved_bytes
         return bool(self.cold.capacity_bytes) and available_bytes < space.capacity_bytes * (1 - share)
 
+    def is_making_room(self) -> bool:
+        """Whether demotion is about to free space on the hot disk. Raises OSError."""
+        return self.cold.has_room and self.is_above(DEMOTE_ABOVE) and any(map(self._large.names, range(256)))
+
     def scan(self, limit: int) -> list[ChunkFile]:
         """Update `hot_bytes`, and return the least recently read hot chunks. Raises OSError."""
 

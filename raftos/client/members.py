@@ -13,7 +13,7 @@ from typing import Literal
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
-from raftos.errors import Moving, NotEnabled, RaftosError, Unavailable
+from raftos.errors import InvalidInput, Moving, NotEnabled, RaftosError, Unavailable
 from raftos.rpc.cluster import (
     CANCEL_REMOVAL,
     COMPACT,
@@ -92,7 +92,8 @@ class AsyncMembers:
 
         Waits until its files are replicated to other members, and calls `on_progress` with what is left.
         `force` removes it immediately, even if no fault tolerance remains. Raises NotFound, Conflict (no
-        reachable quorum would remain), NoQuorum, and TimeoutError, after which the copying continues.
+        reachable quorum would remain, or the removal was cancelled), NoQuorum, and TimeoutError, after which
+        the copying continues.
         """
         reporter = asyncio.create_task(self._report_progress(target, on_progress)) if on_progress else None
         try:
@@ -100,13 +101,21 @@ class AsyncMembers:
                 # The member that serves the request may be the one removed, so learn the others first.
                 others = [each.endpoint for each in (await self.show()).items if each.endpoint]
                 self._core.open_pool().add_members(others)
+                with suppress(Moving):
+                    return await self._core.ask(REMOVE, Remove(target, force))
                 while True:
-                    with suppress(Moving):
-                        return await self._core.ask(REMOVE, Remove(target, force))
                     await asyncio.sleep(MOVING_S)
+                    with suppress(Moving):
+                        return await self._resume_removal(target)
         finally:
             if reporter:
                 reporter.cancel()
+
+    async def _resume_removal(self, target: str) -> Changed:
+        try:
+            return await self._core.ask(REMOVE, Remove(target, resume=True))
+        except InvalidInput:  # Members before 0.8.0 reject the field.
+            return await self._core.ask(REMOVE, Remove(target))
 
     async def _report_progress(self, target: str, on_progress: Callable[[str], None]) -> None:
         reported = None

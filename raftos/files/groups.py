@@ -22,7 +22,7 @@ from raftos.rpc.base import MEMBER
 from raftos.state.command import Command, Query
 from raftos.state.domains import files, members
 from raftos.state.domains.files.losses import Affected, versions_with
-from raftos.state.domains.files.queries import groups_in_use, only_chunk
+from raftos.state.domains.files.queries import groups_in_use, only_chunk, uploading
 from raftos.state.domains.files.replication import pending_chunks
 from raftos.state.events import EventBatch
 from raftos.state.limits import check_number
@@ -119,6 +119,10 @@ class Groups:
         if not chunks:
             return []
         return (await self._member.read_at_once(lambda db: sorted(versions_with(db, chunks.__contains__))))[1]
+
+    async def uploading(self, chunks: set[bytes]) -> dict[bytes, int]:
+        """The sizes of those chunks that an upload is sending. Raises NotReady."""
+        return (await self._member.read_at_once(lambda db: uploading(db, chunks)))[1]
 
     async def pending_chunks(self, members: int) -> int:
         """How many chunks have yet to move to a placement group with more replicas. Raises NotReady."""

@@ -26,6 +26,7 @@ from typing import Any
 import structlog
 
 from raftos.chunks.cold import ColdTier, Protect
+from raftos.chunks.cold_owner import ColdOwner
 from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.client.contexts import Target
 from raftos.common.background import Jobs
@@ -48,6 +49,7 @@ from raftos.files.tiering import TierWorker
 from raftos.files.upload import Uploads
 from raftos.files.verify import Verifier
 from raftos.files.warm import Warmer
+from raftos.levels import CANCEL_REMOVAL_SINCE
 from raftos.member.health.startup import Startup
 from raftos.member.member import Member
 from raftos.rpc import chunks as verbs
@@ -83,11 +85,19 @@ class Files:
         self._member = member
         own_id = member.config.member_id
         make_folder(folder)
-        cold = ColdTier(folder, member.config.cold_dir, protect_cold)
+        self._unfilled = folder / "unfilled"
+        """A marker file that exists from a start with an empty disk until the replicas are fetched."""
+        if member.config.cold_dir and not (folder / "chunks").exists():
+            write_file(self._unfilled, b"")  # The hot disk is new, even if it finds a filled cold one.
+        owner = ColdOwner(member.config.cluster_id, member.config.name, own_id)
+        cold = ColdTier(folder, member.config.cold_dir, owner, protect_cold)
         self.store = Store(folder, floor_bytes, cold, self._on_damage)
         tiered = self.store.tiered
         self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
         is_empty = self.store.is_empty
+        if is_empty:
+            write_file(self._unfilled, b"")
+        is_new_disk = self._unfilled.exists()
         spared_s = spared_until(folder / "owner.json", member.config.cluster_id, own_id, is_empty=is_empty)
         self.groups = Groups(member, self._on_event, self._on_events_missed)
         self.peers = Peers(own_id, self.store, self.groups, access, member.roster)
@@ -97,13 +107,11 @@ class Files:
         replicas = PreCommitRepair(member, self.store, self.quorum_writer, self.downloads, self.peers)
         self.ensure_replicas = replicas.ensure_replicas
         self.task_output = TaskOutput(member, self.uploads, self.downloads)
-        self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
+        self.repair = RepairWorker(
+            self.store, self.groups, self.peers, self.downloads, is_new_disk=is_new_disk
+        )
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
-        self._unfilled = folder / "unfilled"
-        """A marker file that exists from a start with an empty disk until the replicas are fetched."""
-        if is_empty:
-            write_file(self._unfilled, b"")
-        self.startup = Startup(member, is_new_disk=self._unfilled.exists())
+        self.startup = Startup(member, is_new_disk=is_new_disk)
         self._is_current = False
         """Whether the replica checks know of every upload from before this member's start or return."""
         self._returned = asyncio.Event()
@@ -126,7 +134,7 @@ class Files:
             STORE_OUTPUT.by(self.task_output.store),
             *fsck.served,
             WRITE.by(InodeWrites(member, self.groups, self.uploads).write),
-            *Verifier(self.store, self.groups, self.peers).served,
+            *Verifier(self.groups, self.peers).served,
         )
         """The RPC handlers that the API serves."""
 
@@ -169,10 +177,13 @@ class Files:
                 self.gc.release(event["hashes"])
             case "files.purged":
                 self.gc.purge(event["hashes"])
+                self.repair.check_new(self.repair.lost.groups)
             case "files.placed":
                 self._placed.set()
             case "members.marked" if event["id"] == self.peers.own_id:
                 self._returned.set()
+            case "members.marked":  # A member that returns may have chunks that seemed lost.
+                self.repair.check_all(self.repair.lost.groups)
 
     def _on_events_missed(self) -> None:
         """Recheck replicas and purges after a snapshot install, which skips the events that it covers."""
@@ -234,21 +245,27 @@ class Files:
         while True:
             try:
                 known = await self.groups.ask(files.Stores(), fresh=True)
-                # Register again if the store is flagged as being drained (`leaving`), which clears the flag.
-                # A member removal that is still in progress sets it again.
+                leaving = self._is_still_leaving(known)
                 if not any(
                     (each.member, each.zone, each.capacity_bytes, each.leaving)
-                    == (own_id, zone, capacity_bytes, False)
+                    == (own_id, zone, capacity_bytes, leaving)
                     for each in known.items
                 ):
                     deadline = time.monotonic() + self._member.config.request_timeout_ms / 1000
-                    command = files.Enroll(own_id, zone, capacity_bytes)
+                    command = files.Enroll(own_id, zone, capacity_bytes, leaving)
                     await self._member.submit_own(command, deadline)
             except RaftosError as error:
                 _log.debug("this member's disk is not enrolled yet", reason=error.message)
                 await asyncio.sleep(ENROLL_RETRY_S)
             else:
                 return
+
+    def _is_still_leaving(self, stores: files.Keepers) -> bool:
+        """A removal outlasts a restart, unless no other member would store files, as after a recovery."""
+        if self._member.machine.level < CANCEL_REMOVAL_SINCE:
+            return False
+        leaving = {each.member for each in stores.items if each.leaving}
+        return self.peers.own_id in leaving and not leaving.issuperset(self._member.monitor.member_ids())
 
     async def _catch_up(self) -> None:
         """Doubt every replica after an absence, once the local state has the uploads that it missed."""
@@ -261,6 +278,7 @@ class Files:
     async def _start_serving(self) -> None:
         await self.startup.wait()
         self._unfilled.unlink(missing_ok=True)
+        self.repair.is_new_disk = False
         if self.gc.is_sparing:  # The placement lists this disk's former groups under its former member id.
             self.gc.leave(await self.groups.in_use() - set(self.repair.held))
 
@@ -303,7 +321,7 @@ class Files:
         self, request: verbs.FindLacking, _who: Identity, _deadline: float
     ) -> verbs.Lacking:
         verbs.check_hashes(request.hashes)
-        lacking = await self.quorum_writer.lacking(request.group, set(request.hashes))
+        lacking = await self.quorum_writer.to_send(request.group, set(request.hashes))
         return verbs.Lacking([name for name in dict.fromkeys(request.hashes) if name in lacking])
 
     async def _store(self, request: verbs.Store, _who: Identity, _deadline: float) -> verbs.Stored:

@@ -6,12 +6,13 @@ Chunks never use the consensus links, which are ordered, so Raft messages would 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 import msgspec
 
 from raftos.chunks.content import Content, Damaged, name_of
+from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.contexts import Target
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.client.http.trust import Trust
@@ -120,6 +121,24 @@ class Peers:
         response = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), TRANSFER_TIMEOUT_S)
         requested = set(names)
         return [(name, each) for each in response.contents if (name := name_of(each)) in requested]
+
+    async def unreadable(self, member: str, sizes: Mapping[bytes, int]) -> list[bytes]:
+        """Read chunks, given with their sizes, from a member. Returns the damaged and the missing ones."""
+        unread = set(sizes)
+        small = [name for name, size_bytes in sizes.items() if size_bytes < SMALL_BYTES]
+        if small and member != self.own_id:
+            unread -= {name for name, _ in await self.read_small(member, small)}
+        return [name for name in sorted(unread) if not await self._is_intact(member, name)]
+
+    async def _is_intact(self, member: str, name: bytes) -> bool:
+        async with self._store.from_members.buffer() as buffer:
+            try:
+                await self.read(member, name, buffer)
+            except Unavailable:
+                raise
+            except RaftosError:
+                return False
+        return True
 
     async def promote(self, member: str, names: list[bytes]) -> int:
         """Have another member move chunks to its hot tier; returns the bytes moved."""

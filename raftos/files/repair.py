@@ -8,7 +8,8 @@
 | when a replica is damaged or missing     | the beginning                         |
 
 A group is **unchecked** from the event that puts its replica in doubt until it has all chunks that are
-available. New chunks and the hourly recheck put none in doubt, unless the recheck finds a loss.
+available and fit on either tier. New chunks and the hourly recheck put none in doubt, unless the recheck
+finds a loss.
 
 Scrubbing reads and verifies every chunk once in two weeks.
 
@@ -24,7 +25,6 @@ import random
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import NamedTuple
 
 import structlog
@@ -35,6 +35,7 @@ from raftos.common.background import Jobs
 from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.groups import Groups
+from raftos.files.lost import LostChunks
 from raftos.files.peers import Peers
 from raftos.files.store import Store
 from raftos.rpc.chunks import MAX_BATCH_BYTES
@@ -53,6 +54,8 @@ RETRY_S = 1.0
 """The initial delay before a placement group with missing chunks is checked again."""
 MAX_RETRY_S = 60.0
 """The longest delay between repair attempts; it doubles while a placement group makes no progress."""
+ROOM_RETRY_S = 4.0
+"""The longest delay while the cold tier makes room."""
 OVERDUE_S = 10.0
 """A new chunk that is still missing after this long counts as a failed replica."""
 COMPARE_S = 3600.0
@@ -89,7 +92,12 @@ class _Missing(NamedTuple):
 
 
 class RepairWorker:
-    def __init__(self, store: Store, groups: Groups, peers: Peers, downloads: Downloads) -> None:
+    def __init__(
+        self, store: Store, groups: Groups, peers: Peers, downloads: Downloads, *, is_new_disk: bool
+    ) -> None:
+        self.is_new_disk = is_new_disk
+        """Until a new disk is filled, it also waits for a cold disk that is offline."""
+        self.lost = LostChunks(groups)
         self._store = store
         self._groups = groups
         self._peers = peers
@@ -124,11 +132,13 @@ class RepairWorker:
 
     @property
     def failed(self) -> list[int]:
-        """The placement groups with chunks that could not be fetched, or that are overdue."""
+        """The placement groups with chunks that are overdue or could not be fetched, unless expendable."""
         due_s = time.monotonic() - OVERDUE_S
-        return [
-            group for group, each in self._missing.items() if group in self._backoffs or each.since_s < due_s
-        ]
+        overdue = {group for group, each in self._missing.items() if each.since_s < due_s}
+        expendable = {
+            group for group, each in self._backoffs.items() if self.lost.are_expendable(group, each.names)
+        }
+        return sorted(overdue.union(self._backoffs) - expendable)
 
     def lacking_ms(self) -> int:
         """How long the oldest chunk that was found missing, or a refill, has been waiting."""
@@ -143,6 +153,7 @@ class RepairWorker:
             self._jobs.every(0, "chunk repair", self._work)
         self._jobs.every(COMPARE_S, "replica check", self.recheck)
         self._jobs.every(SCRUB_S / PARTS, "scrub", self._scrub)
+        self._jobs.start("lost chunks", self.lost.review, wake=self.lost.noticed)
 
     async def stop(self) -> None:
         await self._jobs.stop()
@@ -286,30 +297,45 @@ class RepairWorker:
                 self._positions[group] = begin = position
             if len(page.items) < PAGE:
                 break
-        is_settled = request is not None and not await self._may_arrive(lacking)
+        is_searched = bool(lacking) and (request is not None or not deferred)
+        is_lost = is_searched and await self._are_lost(list(lacking))
+        may_arrive = is_searched and not is_lost and await self._may_fit()
+        max_delay_s = ROOM_RETRY_S if may_arrive and await self._store.is_making_room() else MAX_RETRY_S
+        is_settled = request is not None and not may_arrive
         if group not in self._positions:
             return
         self.sizes[group] = size_bytes
         if is_settled and self.unchecked.get(group) == request:
             self.unchecked.pop(group, None)
+        if is_lost:
+            self.lost.note(group, frozenset(lacking))
+        elif is_searched or not lacking:
+            self.lost.forget(group)
         if lacking:
             self._note_missing(group, len(lacking))
-            self._back_off(group, frozenset(lacking), was_retried=not deferred)
+            self._back_off(group, frozenset(lacking), max_delay_s, was_retried=not deferred)
             return
         self._backoffs.pop(group, None)
         self._missing.pop(group, None)
 
-    async def _may_arrive(self, names: set[bytes]) -> bool:
-        """Whether a retry can fetch any of these chunks: a live member has one, or does not respond."""
-        if not names or not self._store.has_room_for_repair():
-            return False
+    async def _may_fit(self) -> bool:
+        """Whether another chunk fits, now or once the cold tier has taken some."""
+        tiered = self._store.tiered
+        if self.is_new_disk and tiered and tiered.cold.is_in_use and not tiered.cold.is_online:
+            return True
+        # In this order, because the last demotion may end between the two.
+        return await self._store.is_making_room() or self._store.has_room_for_repair()
+
+    async def _are_lost(self, names: Sequence[bytes]) -> bool:
+        """Whether every live member responds, and has none of these chunks."""
         for member in (await self._groups.ask(members.List())).items:
-            try:
-                if member.state == "alive" and await self._peers.has(member.id, list(islice(names, PAGE))):
-                    return True
-            except RaftosError:
-                return True
-        return False
+            for start in range(0, len(names), PAGE) if member.state == "alive" else ():
+                try:
+                    if await self._peers.on_disk(member.id, names[start : start + PAGE]):
+                        return False
+                except RaftosError:
+                    return False
+        return True
 
     def _note_missing(self, group: int, chunks: int) -> None:
         now_s = time.monotonic()
@@ -320,14 +346,17 @@ class RepairWorker:
     def _forget(self, group: int) -> None:
         for known in (self._due, self._backoffs, self._missing, self.unchecked):
             known.pop(group, None)
+        self.lost.forget(group)
 
-    def _back_off(self, group: int, names: frozenset[bytes], *, was_retried: bool) -> None:
+    def _back_off(
+        self, group: int, names: frozenset[bytes], max_delay_s: float, *, was_retried: bool
+    ) -> None:
         """Schedule a retry of the chunks that could not be fetched, and log only the newly missing ones."""
         known, delay_s, retry_s = self._backoffs.get(group, _Backoff())
         if new := names - known:
             _log.warning("chunks could not be fetched", group=group, count=len(new), first=min(new).hex())
         if new or was_retried:
-            delay_s = min(2 * delay_s, MAX_RETRY_S) if names == known else RETRY_S
+            delay_s = min(2 * delay_s, max_delay_s) if names == known else RETRY_S
             retry_s = time.monotonic() + delay_s
         self._backoffs[group] = _Backoff(names, delay_s, retry_s)
         # `setdefault`, so that the backoff does not delay a check that was requested meanwhile.

@@ -30,6 +30,8 @@ from raftos.state.domains import files, inodes
 from raftos.state.domains.files.queries import claimed_chunks, has_second_segment, moved_chunks
 
 SLOW_S = 2.0
+VERIFY_S = 2.0
+"""Sole replicas that cannot be read within this time are sent again."""
 REPLACE_S = 6.0
 """How long an upload waits for the leader to replace replica nodes whose disks are full."""
 REPLACE_POLL_S = 0.3
@@ -42,7 +44,25 @@ class QuorumWriter:
 
     async def lacking(self, group: int, names: Collection[bytes]) -> set[bytes]:
         """The chunks that are not confirmed by a majority of the placement group's current replica nodes."""
+        return await self._lacking_on(await self._groups.present(group), names)
+
+    async def to_send(self, group: int, names: Collection[bytes]) -> set[bytes]:
+        """The lacking chunks, and those that an upload has claimed and whose only replica is damaged.
+
+        Unclaimed chunks are not read, or a sync would read all its unchanged files.
+        """
         holders = await self._groups.present(group)
+        lacking = await self._lacking_on(holders, names)
+        if len(holders.holders) == 1 and (reused := set(names) - lacking):
+            sizes = await self._groups.uploading(reused)
+            try:
+                async with asyncio.timeout(VERIFY_S):
+                    lacking.update(await self._peers.unreadable(holders.holders[0], sizes))
+            except (RaftosError, TimeoutError):
+                lacking.update(sizes)
+        return lacking
+
+    async def _lacking_on(self, holders: files.GroupHolders, names: Collection[bytes]) -> set[bytes]:
         quorum = majority(holders)
         have: Counter[bytes] = Counter()
         lack: Counter[bytes] = Counter()

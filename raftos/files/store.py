@@ -137,6 +137,11 @@ class Store:
             self.tiered and self.is_cold_offline and self.tiered.is_above(DEMOTE_ABOVE)
         )
 
+    async def is_making_room(self) -> bool:
+        """Whether chunks are moving from a crowded hot disk to the cold one."""
+        with _disk_errors():
+            return self.tiered is not None and await self.run(self.tiered.is_making_room)
+
     async def keep(
         self, name: bytes, buffer: memoryview, size_bytes: int, *, is_verified: bool = False
     ) -> None:

@@ -22,6 +22,7 @@ from raftos.errors import RaftosError
 from raftos.rpc.cluster import Tiers
 
 CHECK_S = 1.0
+HUNG_S = 30.0
 SCAN_REST = 100
 """An idle scan is followed by a pause this many times its CPU time."""
 BATCH = 10_000
@@ -43,6 +44,7 @@ class TierWorker:
         self._threads = ThreadPoolExecutor(3, "tiers")
         self._reads: asyncio.Queue[bytes] = asyncio.Queue(MAX_PENDING_READS)
         self._failure = ""
+        self._checked_s = time.monotonic()
         self._jobs = Jobs()
 
     def start(self, on_change: Callable[[], None]) -> None:
@@ -59,7 +61,12 @@ class TierWorker:
         cold = self._cold
         if not cold.is_in_use:
             return None
-        return Tiers(self._disk.hot_bytes, cold.size_bytes, cold.free_bytes, cold.problem or self._failure)
+        problem = cold.problem or self._failure
+        if time.monotonic() > self._checked_s + HUNG_S:
+            problem = (
+                f"the cold disk at {cold.directory.parent} does not respond; repair it, or stop this member"
+            )
+        return Tiers(self._disk.hot_bytes, cold.size_bytes, cold.free_bytes, problem)
 
     def note_read(self, name: bytes) -> None:
         with suppress(asyncio.QueueFull):  # The chunk stays readable where it is.
@@ -86,6 +93,7 @@ class TierWorker:
         while self._cold.is_in_use:
             was_online = self._cold.is_online
             await self._run(self._cold.refresh)
+            self._checked_s = time.monotonic()
             if self._cold.problem not in {"", logged}:
                 _log.warning("the cold tier takes no chunks", reason=self._cold.problem)
             logged = self._cold.problem

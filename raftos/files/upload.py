@@ -224,7 +224,7 @@ class Uploads:
         for group, contents in groups.items():
             here = known[group]
             if here:
-                here -= await self._quorum_writer.lacking(group, here)
+                here -= await self._quorum_writer.to_send(group, here)
             to_send = {name: data for name, data in contents.items() if name not in here}
             await self._quorum_writer.keep_small(group, [bytes(data) for data in to_send.values()])
             sent |= {name: len(data) for name, data in to_send.items()}
@@ -311,7 +311,7 @@ class Uploads:
 
     async def keep(self, group: int, name: bytes, buffer: memoryview, size_bytes: int) -> bool:
         """Ensure that a majority of a chunk's replica nodes have it; return whether it had to be sent."""
-        if not await self._quorum_writer.is_new(group, name) and not await self._quorum_writer.lacking(
+        if not await self._quorum_writer.is_new(group, name) and not await self._quorum_writer.to_send(
             group, [name]
         ):
             return False

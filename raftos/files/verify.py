@@ -10,11 +10,9 @@ import asyncio
 import time
 from collections.abc import Sequence
 
-from raftos.chunks.disk import SMALL_BYTES
 from raftos.errors import InvalidInput, RaftosError, Unavailable
 from raftos.files.groups import Groups
 from raftos.files.peers import Peers
-from raftos.files.store import Store
 from raftos.rpc import chunks as verbs
 from raftos.rpc.base import Identity
 from raftos.state.domains import files, members
@@ -26,8 +24,7 @@ PAGE = 16
 
 
 class Verifier:
-    def __init__(self, store: Store, groups: Groups, peers: Peers) -> None:
-        self._store = store
+    def __init__(self, groups: Groups, peers: Peers) -> None:
         self._groups = groups
         self._peers = peers
         self.served = (verbs.VERIFY.by(self._verify),)
@@ -78,25 +75,12 @@ class Verifier:
     ) -> tuple[int, list[bytes]]:
         """Return how many of the chunks a member stores, and the damaged ones. Raises Unavailable."""
         try:
-            unread = await self._peers.on_disk(member, [each.hash for each in page])
-            count = len(unread)
-            small = [each.hash for each in page if each.hash in unread and each.size_bytes < SMALL_BYTES]
-            if small and member != self._peers.own_id:
-                unread -= {name for name, _ in await self._peers.read_small(member, small)}
-            damaged = [name for name in unread if not await self._is_intact(member, name)]
+            stored = await self._peers.on_disk(member, [each.hash for each in page])
+            sizes = {each.hash: each.size_bytes for each in page if each.hash in stored}
+            damaged = await self._peers.unreadable(member, sizes)
         except RaftosError as error:
             raise Unavailable(f"{member_name} cannot verify its chunks: {error.message}") from error
-        return count, damaged
-
-    async def _is_intact(self, member: str, name: bytes) -> bool:
-        async with self._store.from_members.buffer() as buffer:
-            try:
-                await self._peers.read(member, name, buffer)
-            except Unavailable:
-                raise
-            except RaftosError:
-                return False
-        return True
+        return len(stored), damaged
 
 
 def _parse_cursor(after: str) -> tuple[int, int, bytes]:

@@ -335,6 +335,10 @@ class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     force: Annotated[
         bool, described("Remove immediately, even if files are lost or no fault tolerance remains.")
     ] = False
+    resume: Annotated[
+        bool | msgspec.UnsetType,
+        described("Set after `moving`, to get `conflict` if the removal was cancelled."),
+    ] = msgspec.UNSET
 
 
 class CancelRemoval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

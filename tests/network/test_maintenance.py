@@ -1,7 +1,8 @@
-"""The manual's procedures on every member in turn, as scripts that wait only for `status --check-members`.
+"""The manual's procedures on every member in turn, as scripts that wait only for one check.
 
-The members run as in the systemd recipe. Uploads continue, and the links are so slow that a refill takes half
-a minute. TEST_RELEASE=COMMIT runs a release instead of this version.
+That is `status --check-members`, or `/readyz` as in Kubernetes. The members run as in the systemd recipe. The
+links or the cold disks are so slow that a refill takes half a minute.
+TEST_RELEASE=COMMIT runs a release instead of this version.
 """
 
 import itertools
@@ -10,16 +11,21 @@ import os
 import random
 import secrets
 import shutil
+import ssl
 import subprocess
 import threading
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from http.client import HTTPSConnection
 
 import pytest
 
 from raftos.client import Client
-from raftos.errors import Unavailable
+from raftos.errors import NoSpace, Unavailable
+from tests.cluster.harness import disks
 from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.shim import Shim, compiled
 from tests.compat.releases import CURRENT, RELEASED, build
 from tests.network.namespaces import Switch, inside
 
@@ -30,6 +36,8 @@ FOLDERS = {"/two": 2, "/three": 3}
 FILES, FILE_BYTES, LINK_BYTES_PER_S = 20, 500_000, 800_000
 API_PORT = 4001
 WAIT_S = 180
+TIERED_FILE_BYTES = 3_500_000
+COLD_SYNC_MS = 300
 
 
 class Site:
@@ -97,6 +105,32 @@ class Site:
             assert time.monotonic() < deadline, (done.stdout, done.stderr, self.run("fs", "fsck").stdout)
             time.sleep(1)
 
+    def is_ready(self, host):
+        unverified = ssl.create_default_context()
+        unverified.check_hostname = False
+        unverified.verify_mode = ssl.CERT_NONE
+        probe = HTTPSConnection(self.switch.address(host), API_PORT, timeout=5, context=unverified)
+        with inside(self.switch.namespace("client")), closing(probe), suppress(OSError):
+            probe.request("GET", "/readyz")
+            return probe.getresponse().status == 200
+        return False
+
+    def wait_for_readiness(self):
+        wait_until("every member is ready", lambda: all(map(self.is_ready, self.members)), WAIT_S)
+
+    def bootstrap(self):
+        for host in FIRST_HOSTS:
+            self.start(host)
+        self.wait_for_check()
+        for folder, copies in FOLDERS.items():
+            self.ok("fs", "mkdir", folder)
+            self.ok("fs", "set", folder, "--copies", str(copies))
+
+    def check_files(self):
+        assert json.loads(self.run("fs", "fsck", "-o", "json").stdout)["lost_versions"] == 0
+        with self.client() as client:
+            assert [path for path, content in self.stored.items() if client.files.cat(path) != content] == []
+
     def member_count(self):
         nodes = json.loads(self.run("status", "-o", "json").stdout)["nodes"]
         return sum(node["role"] in {"leader", "follower"} for node in nodes)
@@ -142,6 +176,27 @@ class Site:
         finally:
             is_over.set()
             thread.join()
+
+
+class TieredSite(Site):
+    """Each member's hot disk holds less than half of its replicas."""
+
+    def __init__(self, switch, folder, installation):
+        super().__init__(switch, folder, installation)
+        library = compiled(folder)
+        self.shims = {host: Shim(folder / f"{host}.shim", self.cold(host), library) for host in FIRST_HOSTS}
+
+    def cold(self, host):
+        return self.folder / f"{host}-cold"
+
+    def start(self, host):
+        super().start(host, RAFTOS_COLD_DIR=str(self.cold(host)), **self.shims[host].environment)
+
+    def try_upload(self, client, name):
+        with suppress(NoSpace):  # Until chunks have moved to the cold disks.
+            self.upload(client, name, TIERED_FILE_BYTES)
+            return True
+        return False
 
 
 def restart(site, host):
@@ -199,19 +254,17 @@ PROCEDURES = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("procedure", PROCEDURES)
-def test_procedure_on_every_member_loses_no_file(tmp_path, procedure):
+@pytest.mark.parametrize(
+    ("procedure", "wait"),
+    [*((each, Site.wait_for_check) for each in PROCEDURES), (replace_disk, Site.wait_for_readiness)],
+)
+def test_procedure_on_every_member_loses_no_file(tmp_path, procedure, wait):
     release = RELEASED[-1] if procedure is upgrade else os.environ.get("TEST_RELEASE")
     installation = build(release, tmp_path / "release") if release else CURRENT
     with Switch((*FIRST_HOSTS, *NEW_HOSTS, "client")) as switch, ExitStack() as stack:
         site = Site(switch, tmp_path, installation)
         stack.callback(site.close)
-        for host in FIRST_HOSTS:
-            site.start(host)
-        site.wait_for_check()
-        for folder, copies in FOLDERS.items():
-            site.ok("fs", "mkdir", folder)
-            site.ok("fs", "set", folder, "--copies", str(copies))
+        site.bootstrap()
         with site.client() as client:
             for number in range(FILES):
                 site.upload(client, f"first-{number}", FILE_BYTES)
@@ -220,10 +273,36 @@ def test_procedure_on_every_member_loses_no_file(tmp_path, procedure):
                 site.wait_for_check()
                 for host in FIRST_HOSTS:
                     procedure(site, host)
-                    site.wait_for_check()
+                    wait(site)
         switch.heal()
         assert site.member_count() == 3
-        assert json.loads(site.run("fs", "fsck", "-o", "json").stdout)["missing"] == 0
-        with site.client() as client:
-            assert [path for path, content in site.stored.items() if client.files.cat(path) != content] == []
+        site.check_files()
         assert len(site.stored) > 2 * FILES + 10
+
+
+@pytest.mark.parametrize("replaced", ["both", "hot"])
+def test_replacing_disks_with_a_slow_cold_tier_on_readiness_loses_no_file(tmp_path, replaced):
+    release = os.environ.get("TEST_RELEASE")
+    installation = build(release, tmp_path / "release") if release else CURRENT
+    with Switch((*FIRST_HOSTS, *NEW_HOSTS, "client")) as switch, ExitStack() as stack:
+        site = TieredSite(switch, tmp_path, installation)
+        for host in FIRST_HOSTS:
+            stack.enter_context(disks.mounted(tmp_path / host, "size=96m"))
+            stack.enter_context(disks.mounted(site.cold(host), "size=400m"))
+        stack.callback(site.close)
+        site.bootstrap()
+        with site.client() as client:
+            for number in range(FILES):
+                wait_until("the upload fits", partial(site.try_upload, client, number), WAIT_S)
+        site.wait_for_check()
+        for shim in site.shims.values():
+            shim.delay_syncs(COLD_SYNC_MS)
+        for host in FIRST_HOSTS:
+            site.kill(host)
+            shutil.rmtree(tmp_path / host / "member")
+            if replaced == "both":
+                shutil.rmtree(*site.cold(host).iterdir())
+            site.start(host)
+            site.wait_for_readiness()
+        site.check_files()
+        assert [len(list(site.cold(host).iterdir())) for host in FIRST_HOSTS] == [1, 1, 1]

@@ -429,7 +429,10 @@ def _advice(found: Checked) -> str:
     if not found.lost:
         return "some chunks are not repaired yet; repair runs in the background, so run this again later"
     start = f"start {', '.join(found.down)} with all disks mounted, or " if found.down else ""
-    return f"{counted(found.lost_versions, 'file version')} cannot be read; {start}{RESTORE_HINT}"
+    return (
+        f"{counted(found.lost_versions, 'file version')} cannot be read; {start}{RESTORE_HINT}. "
+        "If no copy is left, run `raftos fs fsck --drop-lost`"
+    )
 
 
 @fs.command(

@@ -116,7 +116,7 @@ async def drop_lost(core: Core, files: RemoteFiles) -> list[LostVersion]:
     if checked.lost and checked.down:
         raise Unavailable(
             f"nothing was dropped: members that are down may have the contents ({', '.join(checked.down)}); "
-            "start them with all disks mounted, or remove them with `raftos node remove`"
+            "start them with all disks mounted, or abandon them with `raftos node remove NAME --force`"
         )
     dropped: list[LostVersion] = []
     # Current versions come last: whatever history their files still have by then is readable.

@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import time
 
-from raftos.errors import Moving
+from raftos.errors import Conflict, Moving
+from raftos.levels import CANCEL_REMOVAL_SINCE
 from raftos.member.health.maintenance import removal_blocker
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
@@ -20,12 +21,14 @@ from raftos.state.domains.files.queries import any_chunk
 POLL_INTERVAL_S = 0.5
 
 
-async def drain_store(member: Member, member_id: str, name: str, deadline: float) -> None:
+async def drain_store(member: Member, member_id: str, name: str, deadline: float, *, resume: bool) -> None:
     """Exclude a member from chunk placement, and wait until its chunks are replicated on other members.
 
-    Raises Moving at the deadline, or Unavailable.
+    Raises Moving at the deadline, Conflict if the removal was cancelled, or Unavailable.
     """
     store, stores = await _store_of(member, member_id, deadline)
+    if resume and store and not store.leaving:
+        _reject_cancelled(member, name)
     # Check whether the cluster has any file chunks, including those of unfinished uploads.
     _, has_chunks = await member.read_at_once(any_chunk)
     if store is None or stores == 1 or not has_chunks:
@@ -39,6 +42,7 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
         reason = removal_blocker(member_id, groups.items, reports, names)
         store, _ = await _store_of(member, member_id, deadline)
         if store and not store.leaving:
+            _reject_cancelled(member, name)
             raise Moving(f"the removal of {name} was cancelled, or it has restarted; retry to continue")
         if not reason:
             return
@@ -48,6 +52,12 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
                 "files, and --cancel keeps the member"
             )
         await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _reject_cancelled(member: Member, name: str) -> None:
+    """End the removal of a member that is no longer leaving, unless its restart may be the cause."""
+    if member.machine.level >= CANCEL_REMOVAL_SINCE:
+        raise Conflict(f"the removal of {name} was cancelled, so it stays a member")
 
 
 async def cancel_drain(member: Member, member_id: str, deadline: float) -> bool:

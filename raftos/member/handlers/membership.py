@@ -133,7 +133,7 @@ class MembershipService:
         if found.role != "none":
             if not request.force:
                 await self._check_fault_tolerance(found, deadline)
-                await drain_store(self._member, found.id, found.name, deadline)
+                await drain_store(self._member, found.id, found.name, deadline, resume=request.resume is True)
             await self._transfer_leadership(found, deadline)
             status = self._member.consensus.status()
             if found.role == "voter" and found.id not in {status.member_id, *status.connected}:

@@ -135,6 +135,8 @@ def _replicas(
 def _progress(groups: int, store: StoreReport) -> str:
     text = f"has {groups} placement groups of file replicas left to check or fetch"
     if store.is_full:
+        if store.tiers and not store.tiers.problem:
+            return f"{text}, and its hot disk is full until chunks move to the cold one"
         return f"{text}, and its disk is too full for them"
     if failed := sum(store.lacking.get(group, 0) for group in store.failed):
         return f"{text}; {failed} chunks have not arrived, and `raftos fs fsck` reports any that are lost"
@@ -165,6 +167,13 @@ def removal_blocker(
         name: store.incomplete() if store.unchecked is not None else store.lacking
         for name, store in others.items()
     }
-    return "; ".join(
-        f"{name} {_progress(len(left[name]), others[name])}" for name in sorted(left) if left[name]
+    reasons = [f"{name} {_progress(len(left[name]), others[name])}" for name in sorted(left) if left[name]]
+    is_stuck = any(
+        set(store.failed).difference(store.unchecked or ()) for store in others.values() if not store.is_full
     )
+    if reasons and is_stuck and member_id not in stores:
+        name = names.get(member_id, member_id)
+        reasons.append(
+            f"if only {name} has them, start it, or abandon them with `raftos node remove {name} --force`"
+        )
+    return "; ".join(reasons)

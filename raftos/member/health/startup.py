@@ -1,7 +1,8 @@
 """Keeps a starting member unready until it can stand in for another, because a rollout waits only for that.
 
-It waits for its own blockers (`maintenance.py`): its links to the running voters, and its file replicas. Once
-ready, it does not wait again, so it stays in its Service while another member is down.
+It waits for its own blockers (`maintenance.py`): its links to the running voters, and its file replicas. A
+new disk also waits for the replicas of the running members, which have taken over some of the lost disk's.
+Once ready, a member does not wait again, so it stays in its Service while another member is down.
 """
 
 from __future__ import annotations
@@ -62,6 +63,11 @@ class Startup:
             kinds.discard(REPLICAS)  # Nothing can be fetched: a restore sends the contents to ready members.
         if reason := next((each.message for each in own if each.kind in kinds), None):
             return f"this member is starting: {reason}"
+        # Versions before 0.7.0 report a lost chunk like a late one, so the wait might not end.
+        is_reported = all(each.store.unchecked is not None for each in reports.values() if each.store)
+        refilling = [each for each in blockers if each.kind == REPLICAS]
+        if self._is_new_disk and REPLICAS in kinds and is_reported and refilling:
+            return f"this member is starting, and waits for {refilling[0].node}: {refilling[0].message}"
         if is_overdue and own:
             _log.warning("reporting ready, although another member may not stop yet", reason=own[0].message)
         return None

@@ -89,6 +89,25 @@ def test_new_disk_is_not_ready_while_its_state_lacks_the_uploads():
     simulate(scenario)
 
 
+def test_new_disk_waits_for_another_member_that_is_refilling():
+    async def scenario(cluster):
+        new, late = cluster.followers()
+        async with cluster.client(cluster.leader()) as client:
+            cluster.kill(late)
+            await client.files.put("/new", content := cluster.random.randbytes(LARGE_BYTES))
+            cluster.kill(new)
+            shutil.rmtree(new.disk.path / "data" / "files")
+            with cluster.network.delayed([cluster.leader(), new], [late], port=API_PORT):
+                cluster.boot(late)
+                cluster.boot(new)
+                await cluster.until("it is filled", lambda: new in durable_replicas(cluster, content))
+                await asyncio.sleep(3)
+                assert not await is_ready(cluster, new)
+            await cluster.until("it is ready", lambda: is_ready(cluster, new))
+
+    simulate(scenario)
+
+
 @slow
 def test_interrupted_removals_that_leave_new_files_one_replica_block_the_next_stop():
     async def scenario(cluster):

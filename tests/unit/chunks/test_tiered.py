@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -11,19 +12,23 @@ import pytest
 
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.cold import ColdTier
+from raftos.chunks.cold_owner import ColdOwner
 from raftos.chunks.content import Damaged, name_of
 from raftos.chunks.tiered import TieredDisk
 
 BUFFERS = Buffers(2)
 CONTENT = random.Random(1).randbytes(70_001)
 NAME = name_of(CONTENT)
+OWNER = ColdOwner("cluster", "a", "id")
 ALWAYS = float("inf")
 
 
-def opened(folder):
+def opened(folder, owner=OWNER):
     for name in ("hot", "cold"):
         (folder / name).mkdir(parents=True, exist_ok=True)
-    return closing(TieredDisk(folder / "hot", BUFFERS, 0, ColdTier(folder / "hot", str(folder / "cold"))))
+    return closing(
+        TieredDisk(folder / "hot", BUFFERS, 0, ColdTier(folder / "hot", str(folder / "cold"), owner))
+    )
 
 
 def keep(disk, content=CONTENT):
@@ -150,3 +155,26 @@ def test_damaged_cold_copy_is_set_aside_until_replaced(disk, tmp_path):
     assert (disk.damaged(), disk.has([NAME])) == ({NAME}, set())
     keep(disk)
     assert (disk.damaged(), tiers_of(tmp_path)) == (set(), ["hot"])
+
+
+@pytest.mark.parametrize(
+    ("owner", "is_adopted"),
+    [
+        (OWNER, True),
+        (ColdOwner("cluster", "a", "new id"), True),
+        (ColdOwner("cluster", "b", "new id"), False),
+        (ColdOwner("restored", "a", "id"), False),
+    ],
+)
+def test_new_hot_disk_adopts_only_its_predecessors_directory(tmp_path, owner, is_adopted):
+    with opened(tmp_path) as disk:
+        keep(disk)
+        disk.demote(NAME, ALWAYS)
+    (tmp_path / "hot").rename(tmp_path / "away")
+    with opened(tmp_path, owner) as disk:
+        assert bool(disk.has([NAME])) == is_adopted
+    assert len(list((tmp_path / "cold").iterdir())) == (1 if is_adopted else 2)
+    shutil.rmtree(tmp_path / "hot")
+    (tmp_path / "away").rename(tmp_path / "hot")
+    with opened(tmp_path) as returned:  # It must not take its successor's directory.
+        assert bool(returned.has([NAME])) == (owner == OWNER or not is_adopted)

@@ -179,3 +179,24 @@ def test_repair_backs_off_and_logs_once(tmp_path, monkeypatch):
         await until(lambda: not backoffs and not api.files.repair.lacking)
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("via", ["sdk", "http"])
+@pytest.mark.parametrize("size_bytes", [1_000, 100_000])
+def test_upload_replaces_a_damaged_sole_replica(tmp_path, via, size_bytes):
+    content = LONG[:size_bytes]
+
+    async def scenario(api, fs):
+        await fs.put("/first", content)
+        assert (await fs.put("/reused", content)).sent_bytes == 0
+        if file := next(tmp_path.rglob(f"{name_of(content).hex()}*"), None):
+            file.write_bytes(content[::-1])
+        else:
+            api.files.store.disk.small.keep([(name_of(content), content[::-1])]).result()
+        if via == "sdk":
+            await fs.put("/second", content)
+        else:
+            assert (await api.request("PUT", "/v1/files/content/second", content)).status == 200
+        assert await fs.cat("/second") == await fs.cat("/first") == content
+
+    run(tmp_path, scenario)

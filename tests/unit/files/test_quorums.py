@@ -41,6 +41,12 @@ class Replicas:
             raise NotReady("this disk has failed")
         return set(names) if self.states[member] == "has" else set()
 
+    async def uploading(self, names):
+        return dict.fromkeys(names, 10)
+
+    async def unreadable(self, member, sizes):
+        return sizes.keys() - await self.has(member, sizes)
+
     async def keep(self, member, *_chunk):
         await self.has(member, [])
         self.states[member] = "has"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 
+from raftos.levels import DROP_PURGES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import trash_file
@@ -39,7 +40,7 @@ def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Resul
             trash_file(db, spot, command.author, context)
             context.emit(FileRemoved(command.path, "file"))
         prune(db, spot.chain, context)
-    drop_version(db, command.file, found, context)
+    drop_version(db, command.file, found, context, is_purged=context.level >= DROP_PURGES_SINCE)
     return Ok(Removed(command.path, int(is_newest), found.size_bytes))
 
 

@@ -343,6 +343,18 @@ def claimed_chunks(db: sqlite3.Connection, upload: bytes) -> list[bytes]:
     return [name for (blob,) in segments for name in hashes_in(blob)]
 
 
+_OPEN_SEGMENTS = """
+SELECT hashes FROM file_uploads CROSS JOIN file_segments ON id = (content << ?) + max(segments - 1, 0)
+"""
+_CHUNK_BYTES = "SELECT bytes FROM file_chunks WHERE hash = ?"
+
+
+def uploading(db: sqlite3.Connection, chunks: set[bytes]) -> dict[bytes, int]:
+    """The sizes of those chunks that are in the last segment of an upload in progress."""
+    claimed = (name for (blob,) in db.execute(_OPEN_SEGMENTS, (SEGMENT_BITS,)) for name in hashes_in(blob))
+    return {name: db.execute(_CHUNK_BYTES, (name,)).fetchone()[0] for name in chunks.intersection(claimed)}
+
+
 def claimed_sizes(db: sqlite3.Connection, upload: bytes, number: int) -> dict[bytes, int]:
     """The size of each chunk in one segment of a plain upload, by hash."""
     row = db.execute(f"{_UPLOAD} AND segments > ?", (upload, number)).fetchone()
