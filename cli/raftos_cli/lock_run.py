@@ -19,8 +19,7 @@ before the lock is released. After a normal exit they keep running, because they
 With --once-per, the lock only records that the command ran, and is left to expire. It needs no renewal, so
 the command replaces this process.
 
-If the CLI is killed with SIGKILL, the command keeps running while the lock expires. Its writes must therefore
-be fenced with the token.
+If the CLI is killed with SIGKILL, `lock_watcher.py` stops the command while the lock expires.
 """
 
 from __future__ import annotations
@@ -41,6 +40,7 @@ from raftos.common.portable import IS_WINDOWS, available_signals
 from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.wait_notice import waiting
+from raftos_cli.lock_watcher import Watcher
 
 FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
 FROM_TERMINAL = available_signals("SIGINT", "SIGQUIT", "SIGBREAK")
@@ -65,7 +65,7 @@ def hold(
             lock = await _acquire(run, client, name, ttl_s, wait_s, owner)
             run.is_served = True
             try:
-                return await _run(lock, words, run)
+                return await _run(lock, words, run, ttl_s)
             finally:
                 with suppress(RaftosError):  # A failed release is harmless, because the lock's lease expires.
                     await lock.release()
@@ -123,15 +123,18 @@ def _not_run(run: Invocation, program: str, error: OSError) -> int:
     return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
 
 
-async def _run(held: AsyncLock, words: Sequence[str], run: Invocation) -> int:
+async def _run(held: AsyncLock, words: Sequence[str], run: Invocation, ttl_s: float) -> int:
     variables = {"RAFTOS_LOCK_NAME": held.name, "RAFTOS_LOCK_TOKEN": str(held.token)}
     tree = ProcessTree()
-    with tree.adopting(), _Signals(tree) as signals:
+    with Watcher(ttl_s) as watcher, tree.adopting(), _Signals(tree) as signals:
         try:
-            command = await asyncio.create_subprocess_exec(*words, env=os.environ | variables)
+            command = await asyncio.create_subprocess_exec(
+                *words, env=os.environ | variables | watcher.variables
+            )
         except OSError as error:
             return _not_run(run, words[0], error)
         tree.track(command.pid)
+        watcher.follow(tree)
         signals.forward_to(command)
         reason = await _wait_for_exit_or_loss(command, held)
         is_normal = reason is None and not signals.was_terminated and await command.wait() >= 0

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -35,8 +35,16 @@ class ProcessTree:
     def track(self, pid: int) -> None:
         """Name the command, which the caller has started and will wait for."""
         self._pid = pid
-        with suppress(psutil.Error):
-            self._known = [psutil.Process(pid)]
+        self.include([pid])
+
+    def include(self, pids: Iterable[int]) -> None:
+        for pid in pids:
+            with suppress(psutil.Error):
+                self._known.append(psutil.Process(pid))
+
+    def roots(self) -> list[int]:
+        """The ids of the command and of the adopted processes."""
+        return [self._pid, *(each.pid for each in self._orphans())]
 
     @contextmanager
     def adopting(self) -> Iterator[None]:
@@ -81,12 +89,12 @@ class ProcessTree:
         self._known = list(found)
         return list(found)
 
-    def stop(self) -> list[int]:
-        """Send SIGTERM, and SIGKILL after GRACE_S. Return the ids of the processes that survived both."""
+    def stop(self, grace_s: float = GRACE_S) -> list[int]:
+        """Send SIGTERM, and SIGKILL after `grace_s`. Return the ids of the processes that survived both."""
         for process in self.scan():
             with suppress(psutil.Error):
                 process.terminate()
-        kill_at_s = time.monotonic() + GRACE_S
+        kill_at_s = time.monotonic() + grace_s
         while (running := self.scan()) and time.monotonic() < kill_at_s + GRACE_S:
             for process in running if time.monotonic() >= kill_at_s else ():
                 with suppress(psutil.Error):

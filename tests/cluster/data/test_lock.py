@@ -322,20 +322,23 @@ def test_losing_the_lock_stops_the_command(shared: Cluster, stubborn: bool) -> N
 
 
 @pytest.mark.nightly
-def test_lock_of_a_killed_holder_expires(shared: Cluster) -> None:
-    process = spawn_python(
-        shared, RAFTOS, "lock", "acquire", "job", "--ttl", "2", "--", "sh", "-c", "echo $$; read x"
-    )
+def test_lock_of_a_killed_holder_expires_after_its_command_has_stopped(
+    shared: Cluster, tmp_path: Path
+) -> None:
+    journal = tmp_path / "journal"
+    script = f"trap '' TERM; echo started; for _ in $(seq 600); do echo old >>{journal}; sleep 0.1; done"
+    process = spawn_python(shared, RAFTOS, "lock", "acquire", "job", "--ttl", "8", "--", "sh", "-c", script)
     with killing(process), shared.client() as client:
-        command = int(line_of(process))
+        line_of(process)
         token = client.lock.show("job").token
         process.kill()
         with client.lock("job", wait_s=30) as held:
             assert held.token > token
-        os.kill(command, signal.SIGKILL)
+            journal.write_text("new")
+            assert "its command has stopped" in process.stderr.read()
+            assert journal.read_text() == "new"
 
 
-@pytest.mark.nightly
 def test_a_shell_completes_the_names_of_locks(shared: Cluster) -> None:
     with shared.client() as client, client.lock("nightly"), shared.environment():
         for words, offered in (("raftos lock show nig", "nightly"), ("raftos lock release nig", "nightly")):

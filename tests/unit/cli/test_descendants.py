@@ -72,6 +72,23 @@ def test_lock_is_held_until_a_child_that_ignores_sigterm_is_killed(start):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"(setsid sleep 100 & echo $!); {CHILD}",
+        f"trap '' TERM; {DAEMON}; sleep 3; exec env -i {CHILD}",
+    ],
+    ids=["new orphan", "no variables and no SIGTERM"],
+)
+def test_killed_cli_takes_only_its_commands_processes_with_it(start, script):
+    inherited = ("sh", "-c", 'sleep 100 & echo $!; exec "$@"', "sh")
+    cli, [unrelated, *programs] = start(LOCK, script, 3, inherited)
+    cli.kill()
+    wait_until("the command has stopped", lambda: not any(map(is_alive, programs)))
+    assert is_alive(unrelated)
+
+
+@pytest.mark.slow
 def test_orphans_are_reaped_and_daemons_outlive_a_normal_exit(start):
     cli, [daemon, orphan, child] = start(LOCK, f"{DAEMON}; {DAEMON}; {CHILD}", 3)
     orphan.kill()
