@@ -21,11 +21,11 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor import user_names
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.spawn import SHELL_PATH, User, user
-from raftos.launcher.eviction import DOWNLOADS, UNUSED_S, UV_LOCK, cache_root
+from raftos.launcher.eviction import DOWNLOADS, INTERRUPTED, UNUSED_S, UV_LOCK, cache_root
 
 EVICT_TIMEOUT_S = 1_800
 _EMPTY_CACHE = {".cache", ".cache/raftos"} | {
-    f".cache/raftos/{name}" for name in ("jobs", "files", "unsynced", "unsynced.lock", UV_LOCK)
+    f".cache/raftos/{name}" for name in ("jobs", "files", "unsynced", "unsynced.lock", UV_LOCK, INTERRUPTED)
 }
 
 _log = structlog.get_logger(__name__)

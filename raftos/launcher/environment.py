@@ -3,6 +3,7 @@
 A task holds a shared lock on its environment while it runs, so eviction skips those in use.
 Tasks with different versions of a project share one, so the project's own packages are installed beside it.
 uv gets caches that only raftos uses (`eviction.py`), unless the task's variables choose one.
+Such a cache belongs to the user, so it is never cleaned, even if it is damaged.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 
 from raftos.launcher import eviction, unsynced
@@ -116,7 +118,7 @@ def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> It
                     eviction.evict(entry.parents[1])
                 with _writing(entry):
                     staged.extract(table, entry)
-                    _install(entry, work)
+                    _avoid_damaged_cache(partial(_install_and_verify, entry, work))
             (entry / "ready").touch()
         yield entry / "venv"
 
@@ -146,15 +148,57 @@ def _caches() -> list[Path]:
 
 
 def _discard(entry: Path) -> None:
-    """Have an environment installed again, and not from uv's cache, whose files it may share."""
+    """Have an environment installed again, and not from raftos's uv cache, whose files it may share."""
     import shutil
 
-    try:
-        _uv(entry, entry.parent, "cache", "clean", "--force")
-    except JobError:  # An older uv has no such option, and never waits for other processes.
-        _uv(entry, entry.parent, "cache", "clean")
+    root = entry.parents[1]
+    (root / eviction.INTERRUPTED).touch()
+    eviction.discard_downloads(root)
     (entry / "ready").unlink(missing_ok=True)
     shutil.rmtree(entry / eviction.BUILDS, ignore_errors=True)
+
+
+def _is_cache_suspect() -> bool:
+    root = cache_directory("jobs").parent
+    is_users = "UV_CACHE_DIR" in os.environ or not _own_cache(root)
+    return is_users and (root / eviction.INTERRUPTED).exists()
+
+
+def _install_and_verify(entry: Path, work: Path) -> None:
+    _install(entry, work)
+    if _is_cache_suspect() and "UV_NO_CACHE" not in os.environ:
+        from raftos.launcher.verification import find_damage
+
+        if damaged := find_damage(entry / "venv"):
+            raise JobError(f"{damaged} differs from its package's record", "uv_failed")
+
+
+def _avoid_damaged_cache(install: Callable[[], object]) -> None:
+    """Call `install`. If it fails with a user's cache that may be damaged, repeat it without a cache."""
+    try:
+        install()
+    except JobError as error:
+        if error.code != "uv_failed" or not _is_cache_suspect():
+            raise
+        message = f"{error}; if a power cut has damaged uv's cache on this node, run `uv cache clean` there"
+        try:
+            with _overriding(UV_NO_CACHE="1", UV_LINK_MODE="copy"):
+                install()
+        except JobError:
+            raise JobError(message, error.code) from error
+        sys.stderr.write(f"{PROGRAM}: warning: installed without a cache: {message}\n")
+
+
+@contextmanager
+def _overriding(**variables: str) -> Iterator[None]:
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(before)
 
 
 @reporting_progress()
@@ -172,7 +216,7 @@ def install_packages(venv: Path, project: Project, tree: Path) -> None:
                 _uv(venv, tree, *command, "--offline", **own)
                 continue
         with _writing(venv.parent):
-            _uv(venv, tree, *command, **own)
+            _avoid_damaged_cache(partial(_uv, venv, tree, *command, **own))
     built.touch()
     os.environ.update({SITE_VARIABLE: str(site), "PATH": f"{site}/bin:{os.environ['PATH']}"})
 

@@ -25,6 +25,8 @@ PRUNE_S = 600
 DOWNLOADS, BUILDS = "uv", "builds"
 UV_LOCK = "uv.lock"
 """Locked while uv runs. Its time is that from which the age of DOWNLOADS counts."""
+INTERRUPTED = "interrupted"
+"""Exists once the host has gone down during an installation, which may have damaged a user's own uv cache."""
 
 
 def cache_root(cache_home: str | None, home: Path) -> Path:
@@ -77,6 +79,11 @@ def evict(root: Path, uv: str = "") -> None:
     for old in [*root.glob("*.old"), *root.glob("jobs/*.old")]:
         shutil.rmtree(old, ignore_errors=True)
     evict_files(root / "files")
+
+
+def discard_downloads(root: Path) -> None:
+    with running_uv(root, fcntl.LOCK_EX):
+        _discard(root / DOWNLOADS)
 
 
 def _evict_environment(entry: Path) -> None:

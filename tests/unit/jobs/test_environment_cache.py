@@ -14,8 +14,8 @@ from raftos.launcher.environment import virtual_environment
 UV = """#!/bin/sh
 case "$*" in
     "cache dir"*) echo "$XDG_CACHE_HOME" ;;
-    "cache clean"*) echo clean >>"$XDG_CACHE_HOME/calls" ;;
     *)
+        mkdir "$XDG_CACHE_HOME/raftos/uv" && echo download >>"$XDG_CACHE_HOME/calls"
         echo "install $(ls "$XDG_CACHE_HOME/raftos/unsynced" | wc -l)" >>"$XDG_CACHE_HOME/calls"
         mkdir "$VIRTUAL_ENV" && cd "$VIRTUAL_ENV" && mkdir -p bin lib/python3.11
         echo home >pyvenv.cfg; touch bin/python3.11; ln -s python3.11 bin/python3 ;;
@@ -62,16 +62,16 @@ def replace_python(venv):
 @pytest.mark.parametrize(
     ("event", "calls"),
     [
-        (lambda venv: marker(venv, "earlier"), ["clean", "install 1"]),
+        (lambda venv: marker(venv, "earlier"), ["download", "install 1"]),
         (lambda venv: marker(venv, boot_id()), []),
-        (lambda venv: (venv / "pyvenv.cfg").write_text(""), ["clean", "install 1"]),
+        (lambda venv: (venv / "pyvenv.cfg").write_text(""), ["download", "install 1"]),
         (replace_python, ["install 1"]),
     ],
     ids=["power cut", "killed launcher", "power cut under 0.6", "distribution upgrade"],
 )
 def test_environment_is_checked_before_its_use(use, event, calls):
     venv, first = use()
-    assert first == ["install 1"]
+    assert first == ["download", "install 1"]
     event(venv)
     assert [use()[1], use()[1]] == [calls, []]
     assert not any((venv.parents[2] / "unsynced").iterdir())
