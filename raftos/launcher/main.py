@@ -51,6 +51,7 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     work, output, logs = (
         result.with_name(name) for name in (layout.WORK_FOLDER, layout.OUTPUT_FOLDER, "logs")
     )
+    has_plain_logs = manifest["keep_logs"] and _wants_plain_logs()
     if manifest["keep_logs"]:
         result.with_name(layout.LOGS_MARKER).touch()
     for directory in (work, output, logs):
@@ -81,7 +82,7 @@ def launch(manifest_path: str, argv: list[str]) -> int:
             checkpoint.start()
         before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
-        code, was_stopped = run_program(argv, work, logs if manifest["keep_logs"] else None)
+        code, was_stopped = run_program(argv, work, logs if has_plain_logs else None)
     # A program that was killed may have been writing its checkpoint.
     checkpoint.stop(store=was_stopped if code == 0 else code > 0 and code != KILLED)
     attempt = f"{task}/{number}"
@@ -92,6 +93,13 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     finally:  # The outputs get the room in a quota first.
         store_logs(Api(token, LOGS_RETRY_S), logs, attempt, follow_links=not in_container)
     return code if code >= 0 else 128 - code
+
+
+def _wants_plain_logs() -> bool:
+    value = os.environ.get(layout.PLAIN_LOGS_VARIABLE, "true")
+    if value.lower() not in {"true", "1", "false", "0"}:
+        raise JobError(f"{layout.PLAIN_LOGS_VARIABLE} must be true or false, not {value!r}")
+    return value.lower() in {"true", "1"}
 
 
 def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_stopped: bool) -> None:

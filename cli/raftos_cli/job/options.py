@@ -16,7 +16,10 @@ Callback = Callable[..., Any]
 JOB_OPTIONS = ("project", "package", "extras", "groups", "module", "inputs", "exclude", "keep_logs")
 
 keep_logs_option = click.option(
-    "--keep-logs", is_flag=True, help="Copy the output to the file store, so that it outlives the node."
+    "--keep-logs",
+    is_flag=True,
+    help="Copy the output to the file store, so that it outlives the node. A job also stores it unencrypted, "
+    "unless it has --env RAFTOS_PLAIN_LOGS=false.",
 )
 output_dir_option = click.option(
     "--output-dir",

@@ -248,3 +248,16 @@ def test_released_agent_runs_jobs_and_tasks_with_the_default(cluster, tmp_path):
             assert (spot.client.tasks.wait(each).state, output(spot.client, each)) == ("succeeded", b"old\n")
         spot.remove()
         assert f"/.jobs/admin/runs/{job}/{job}/1/stdout" in cluster.cli("logs", job).stderr
+
+
+def test_job_can_store_only_the_encrypted_copy(cluster, spot, tmp_path):
+    (tmp_path / "job.sh").write_text("echo confidential")
+    run = ("run", str(tmp_path / "job.sh"), "--node", spot.name, "--keep-logs", "--env")
+    mistyped = cluster.cli(*run, "RAFTOS_PLAIN_LOGS=flase")
+    assert (mistyped.exit_code, mistyped.stdout) == (125, "")
+    job = json.loads(cluster.cli(*run, "RAFTOS_PLAIN_LOGS=false", "-d", "-o", "json").stdout)["id"]
+    assert spot.client.tasks.wait(job).state == "succeeded"
+    spot.remove()
+    assert output(spot.client, job) == b"confidential\n"
+    with pytest.raises(NotFound):
+        spot.client.files.cat(f"/.jobs/admin/runs/{job}/{job}/1/stdout")
