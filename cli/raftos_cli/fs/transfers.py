@@ -190,6 +190,7 @@ def _upload_summary(stored: Uploaded) -> str:
 )
 @version_option
 @links_option
+@click.option("--confine", is_flag=True, help="Skip local links that lead outside LOCAL, and exit 1.")
 @stale_option
 @pass_invocation
 @unwind_on_termination()
@@ -201,6 +202,7 @@ def get(
     *,
     links: bool = False,
     stale: bool = False,
+    confine: bool = False,
 ) -> None:
     """Download REMOTE files to LOCAL, or into the directory LOCAL.
 
@@ -216,7 +218,7 @@ def get(
     with run.client() as client, progress_bar() as progress:
         paths = matching(client, tuple(sources), with_deleted=version is not None, stale=stale)
         into = place.is_dir() or target.endswith("/") or len(paths) > 1
-        files, folders, skipped = _destinations(client, paths, place, into, recursive, stale)
+        files, folders, skipped = _destinations(client, paths, place, into, recursive, stale, confine=confine)
         single = None
         if len(files) == len(paths) == 1 and not recursive:
             [(path, file)] = files
@@ -228,7 +230,13 @@ def get(
             )
             for path, directory in folders:
                 outcomes += client.files.get_tree(
-                    path, directory, version=version, progress=progress, links=links, stale=stale
+                    path,
+                    directory,
+                    version=version,
+                    progress=progress,
+                    links=links,
+                    stale=stale,
+                    confine=confine,
                 )
         report_age(run, client, paths if stale else ())
     if single is None:
@@ -238,9 +246,10 @@ def get(
 
 
 def _destinations(
-    client: Client, paths: list[str], place: Path, into: bool, recursive: bool, stale: bool
+    client: Client, paths: list[str], place: Path, into: bool, recursive: bool, stale: bool, *, confine: bool
 ) -> tuple[list[tuple[str, Path]], list[tuple[str, Path]], list[RaftosError]]:
-    """Return (remote, local) pairs of files and of folders, and errors for names that are invalid locally."""
+    """Return (remote, local) pairs of files and of folders, and errors for those that are skipped."""
+    from raftos.client.files.confinement import check_link
     from raftos.client.files.local_names import LocalNames
 
     files: list[tuple[str, Path]] = []
@@ -248,7 +257,7 @@ def _destinations(
     names, skipped = LocalNames(), []
     for path in paths:
         name = name_of(path) if into else ""
-        if problem := names.reserve(name):
+        if problem := names.reserve(name) or check_link(place / name, place, confine=confine):
             skipped.append(_skip_error(path, problem))
         else:
             (folders if is_folder(client, path, stale=stale) else files).append((path, place / name))

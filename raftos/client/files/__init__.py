@@ -237,14 +237,17 @@ class AsyncFiles:
         progress: Progress | None = None,
         links: bool = False,
         stale: bool = False,
+        confine: bool = False,
     ) -> list[Downloaded | RaftosError]:
         """Download a folder with its modes and times. Returns a result or an error for each file.
 
-        `links` creates stored links, and never writes through a local one. A name that this system cannot
-        store gives an error. Raises NotFound, Conflict (a file).
+        `links` creates stored links, and never writes through a local one. Otherwise a local link that leads
+        outside `to` is followed with a warning, or with `confine` gives an error. A name that this system
+        cannot store gives an error. Raises NotFound, Conflict (a file).
         """
         download = TreeDownload(self, self._core, self._sender, Path(to), path, progress, links=links)
         download.version, download.stale = version, stale
+        download.confine = confine
         return await download.copy_all()
 
     async def cat(self, path: str, *, version: int | None = None, stale: bool = False) -> bytes:

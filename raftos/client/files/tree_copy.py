@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 from raftos.client.core import Core
 from raftos.client.files.attributes import is_outdated, restore
+from raftos.client.files.confinement import check_link
 from raftos.client.files.download import Downloaded
 from raftos.client.files.excludes import Excludes
 from raftos.client.files.links import create_link, put_link, read_link, set_link_time, target_of
@@ -70,6 +71,9 @@ class TreeCopy(ABC, Generic[Result]):
     async def copy_all(self) -> list[Result | RaftosError]:
         """Copy every entry, whatever the target has."""
         await self.scan_source(Excludes())
+        return await self._copy_scanned()
+
+    async def _copy_scanned(self) -> list[Result | RaftosError]:
         done = await self.copy(list(self.source.nodes))
         await self.finish([])
         skipped = [
@@ -266,6 +270,17 @@ class TreeUpload(TreeCopy[Uploaded]):
 class TreeDownload(TreeCopy[Downloaded]):
     version: int | None = None
     """The version to read of each file; the newest by default."""
+    confine = False
+    """Whether `copy_all` skips the local links that lead outside, instead of warning."""
+
+    async def copy_all(self) -> list[Downloaded | RaftosError]:
+        await self.scan_source(Excludes())
+        if not self._links and self._local.is_dir():
+            await asyncio.to_thread(
+                self.source.skip_all,
+                lambda name: check_link(self.local_path(name), self._local, confine=self.confine),
+            )
+        return await self._copy_scanned()
 
     def source_path(self, name: str) -> str:
         return self.remote_path(name)

@@ -189,3 +189,16 @@ def test_unchanged_tree_is_not_read_again(raftos, monkeypatch):
     write({"tree/a": "z"})
     os.utime("tree/a", ns=(before.st_atime_ns, before.st_mtime_ns))
     assert (sync(raftos, "tree", "/tree")["sent"], hashed) == (1, ["a"])
+
+
+@pytest.mark.parametrize("source", [("/tree", "back"), ("/tree/*", "back/tree")])
+@pytest.mark.parametrize("refuses", [False, True])
+def test_get_names_or_refuses_links_that_lead_outside(raftos, source, refuses):
+    write({"tree/inner/c": "c", "outside/a": "mine", "outside/b": "mine", "back/tree/real/c": ""})
+    sync(raftos, "tree", "/tree")
+    for name, target in {"a": "../../outside/a", "sub": "../../outside", "inner": "real"}.items():
+        Path("back/tree", name).symlink_to(target)
+    done = raftos("fs", "get", "-r", *source, *["--confine"] * refuses)
+    assert (done.exit_code, done.stderr.count("outside the destination")) == (int(refuses), 2)
+    assert [Path("outside", name).read_text() for name in "ab"] == (["mine"] * 2 if refuses else ["a", "b"])
+    assert Path("back/tree/real/c").read_text() == "c"
