@@ -47,6 +47,7 @@ never falls.
 |       |         | `files.remove` checks `expect_version` on a folder                                |
 | 9     | 0.8.0   | a deleted folder honours the retention of its subfolders                          |
 |       |         | `files.drop` purges, the removal of a member outlasts its restart                 |
+|       |         | a trigger tracks its older unfinished runs                                        |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -221,6 +222,9 @@ USED_CPU_SINCE = 5
 
 SESSION_OPTIONS_SINCE = 5
 """The feature level from which a session can have secrets and a credential."""
+
+OLDER_RUNS_SINCE = 9
+"""The feature level from which a trigger tracks more than one unfinished run beyond those that it lists."""
 
 OUTCOMES_SINCE = 5
 """The feature level from which a trigger stores the outcomes of its runs, and a new definition cancels the

@@ -258,11 +258,25 @@ def test_outcomes_outlast_their_tasks_and_a_success_clears_the_failure(world):
     assert not world.wait().failing
 
 
-def test_failure_is_noticed_after_more_overlapping_runs_than_are_listed(world):
+@pytest.mark.parametrize("position", [0, 1, triggers.KEPT_RUNS - 1])
+def test_failure_is_noticed_after_more_overlapping_runs_than_are_listed(world, position):
     world.add(cron="@yearly")
-    first, *_ = (fire(world) for _ in range(2 * triggers.KEPT_RUNS))
-    finish(world, first, 1)
+    run = [fire(world) for _ in range(2 * triggers.KEPT_RUNS)][position]
+    finish(world, run, 1)
     assert world.wait().failing
+    world.ok(tasks.Retry(run))
+    assert world.wait().failing
+    finish(world, run, 0, attempt=2)
+    assert not world.wait().failing
+
+
+def test_run_that_cannot_be_tracked_is_named(world, monkeypatch):
+    monkeypatch.setattr("raftos.state.domains.triggers.runs.MAX_OLDER_RUNS", 2)
+    world.add(cron="@yearly")
+    fired = [fire(world) for _ in range(triggers.KEPT_RUNS + 2)]
+    assert not world.wait().warning
+    fire(world)
+    assert f"run {fired[2]} " in world.wait().warning
 
 
 @pytest.mark.parametrize(

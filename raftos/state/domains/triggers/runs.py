@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import sqlite3
 
+from raftos.levels import OLDER_RUNS_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING
 from raftos.state.domains.triggers.records import Outcome, TriggerRecord
 from raftos.state.domains.triggers.types import KEPT_RUNS
 
 MAX_REASON_CHARACTERS = 200
+MAX_OLDER_RUNS = 500
+"""The unfinished runs that are tracked beyond the KEPT_RUNS newest."""
 EXPIRED = Outcome("expired")
 
 _SUBMISSION = "SELECT ended_ms, failed, cancelled, ifnull(explained, '') FROM submissions WHERE id = ?"
@@ -40,12 +43,21 @@ def never_started(db: sqlite3.Connection, record: TriggerRecord, run: int) -> bo
     return state_of(db, record, run).state == "pending" and not db.execute(_ATTEMPTED, (run,)).fetchone()
 
 
+def _unfinished(db: sqlite3.Connection, runs: list[int]) -> set[int]:
+    query = f"SELECT id FROM submissions WHERE id IN ({','.join('?' * len(runs))}) AND +ended_ms IS NULL"  # noqa: S608
+    return {run for (run,) in db.execute(query, runs)} if runs else set()
+
+
 def unrecorded(db: sqlite3.Connection, record: TriggerRecord) -> dict[int, Outcome]:
-    """The current states of runs without an outcome, and of the failed run if `task retry` has changed it."""
+    """The current states of runs without an outcome, and of the failed run if `task retry` has changed it.
+
+    Older runs are left out until they end, except the last two. Those include the oldest unfinished run.
+    """
+    waiting = _unfinished(db, [run for run, _, _ in record.runs[KEPT_RUNS:-2]])
     found = {
         run: state_of(db, record, run)
         for run, _, _ in record.runs
-        if run not in record.outcomes or run == record.failed
+        if run not in waiting and (run not in record.outcomes or run == record.failed)
     }
     return {run: each for run, each in found.items() if each != record.outcomes.get(run)}
 
@@ -53,7 +65,7 @@ def unrecorded(db: sqlite3.Connection, record: TriggerRecord) -> dict[int, Outco
 def record_outcomes(db: sqlite3.Connection, record: TriggerRecord, context: Context) -> None:
     """Store new outcomes in the record, and drop its oldest runs.
 
-    The oldest unfinished run is kept beyond the limit, so that frequent, overlapping runs report too.
+    Unfinished runs and the failed one are kept beyond the limit, so that overlapping runs report too.
     """
     ended = [(run, each) for run, each in unrecorded(db, record).items() if each.has_ended]
     for run, outcome in sorted(ended, key=lambda pair: (pair[1].ended_ms, pair[0])):
@@ -62,6 +74,12 @@ def record_outcomes(db: sqlite3.Connection, record: TriggerRecord, context: Cont
             record.failed, record.succeeded_ms = 0, context.wall_of(outcome.ended_ms)
         elif outcome.state == "failed":
             record.failed = run
-    older = [each for each in record.runs[KEPT_RUNS:] if each[0] not in record.outcomes]
-    record.runs = (*record.runs[:KEPT_RUNS], *older[-1:])
+    older = [run for run, _, _ in record.runs[KEPT_RUNS:] if run not in record.outcomes]
+    if context.level >= OLDER_RUNS_SINCE:
+        kept = {*older[-MAX_OLDER_RUNS:], record.failed}
+        if len(older) > MAX_OLDER_RUNS:
+            record.gap = f"too many runs were unfinished, so a failure of run {older[0]} raises no alarm"
+    else:
+        kept = set(older[-1:])
+    record.runs = (*record.runs[:KEPT_RUNS], *(each for each in record.runs[KEPT_RUNS:] if each[0] in kept))
     record.outcomes = {run: record.outcomes[run] for run, _, _ in record.runs if run in record.outcomes}
