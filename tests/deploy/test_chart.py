@@ -352,3 +352,14 @@ def test_jobs_of_an_upgrade_expire():
         600
     }
     assert "ttlSecondsAfterFinished" not in jobs(template())["revive"]["spec"]
+
+
+def test_only_a_version_and_not_its_build_metadata_restarts_members(tmp_path):
+    file = shutil.copytree(CHART, tmp_path / "raftos") / "Chart.yaml"
+
+    def pod(version):
+        file.write_text(json.dumps(yaml.safe_load(file.read_text()) | {"version": version}))
+        objects = parsed(output(program("helm"), "template", "raftos", file.parent))
+        return named(objects, "StatefulSet", "raftos")["spec"]["template"]
+
+    assert pod("1.0.0+aaa") == pod("1.0.0+bbb") != pod("1.0.1+bbb")

@@ -23,3 +23,9 @@ def test_systemd_accepts_each_unit_without_warnings(unit: Path, tmp_path: Path) 
     assert output(analyze, "verify", "--recursive-errors=no", copy) == ""
     if unit.stem == "raftos":
         output(analyze, "security", "--offline=true", "--threshold=20", copy)
+
+
+@pytest.mark.parametrize("file", ["systemd/raftos-agent.service", "../docs/operations/install.md"])
+def test_units_that_run_tasks_start_after_network_filesystems(file: str) -> None:
+    (ordering,) = (line for line in (DEPLOY / file).read_text().splitlines() if line.startswith("After="))
+    assert "remote-fs.target" in ordering.split()
