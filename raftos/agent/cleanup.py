@@ -12,6 +12,7 @@ import structlog
 
 from raftos.agent.certificates import TLS_SUFFIX
 from raftos.agent.supervisor.commands import is_own_folder
+from raftos.agent.trees import require_no_mount
 
 TMP_SUFFIX = ".tmp"
 
@@ -41,7 +42,13 @@ def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
 
 
 def _remove_tree(folder: str) -> None:
+    with suppress(OSError):  # Most are empty, and need no search for mounts.
+        Path(folder).rmdir()
+        return
     try:
+        require_no_mount(folder)
         shutil.rmtree(folder, ignore_errors=True)
+    except OSError as error:
+        _log.warning("a task's directory is not deleted", folder=folder, reason=str(error))
     except RecursionError:
         _log.warning("a task's directory is nested too deeply; remove it with `rm -r`", folder=folder)

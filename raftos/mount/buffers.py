@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -22,6 +23,7 @@ from typing import TypeVar
 assert sys.platform == "linux"
 
 PREFIX, CACHED = "mount-", ".cached"
+_OWN_NAME = re.compile(r"[0-9]+\.data|[0-9a-f]+\.cached")
 
 Value = TypeVar("Value")
 
@@ -115,7 +117,8 @@ def left_unsent(parent: Path) -> dict[Path, str]:
                 unsent = _unsent_in(directory)
                 found |= unsent
                 for data in {*directory.glob("*.data"), *directory.glob(f"*{CACHED}")} - unsent.keys():
-                    data.unlink()
+                    if _OWN_NAME.fullmatch(data.name):
+                        data.unlink()
             finally:
                 os.close(lock)
     return found

@@ -26,7 +26,6 @@ from raftos_cli.gateway.configuration import (
     CLIENT_FILE,
     CONFIG_FILE,
     RELAY_ACL,
-    RELAY_SOCKET,
     Configuration,
 )
 from raftos_cli.gateway.runtime import RuntimeApi
@@ -133,8 +132,8 @@ class HAProxy:
         sockets = self._folder / SOCKETS
         (link := sockets / f"link-{self._api_socket}").symlink_to(f"{SOCKETS}/{self._api_socket}")
         link.replace(self._folder / STATS_LINK)
-        for each in sockets.glob("*.sock"):
-            if each.name not in (self._api_socket, RELAY_SOCKET):
+        for each in sockets.glob("[0-9a-f]" * 16 + ".sock"):  # `--dir` may have other programs' sockets.
+            if each.name != self._api_socket:
                 each.unlink()
 
     def close(self) -> None:
