@@ -280,6 +280,16 @@ def test_procedure_on_every_member_loses_no_file(tmp_path, procedure, wait):
         assert len(site.stored) > 2 * FILES + 10
 
 
+def start_before_cold_disk(site, host):
+    with disks.mounted(site.cold(host), "ro"):
+        site.start(host)
+        wait_until(
+            "the hot disk is full", lambda: "STORE_FULL" in site.run("status", "-o", "json").stdout, WAIT_S
+        )
+        time.sleep(5)
+        assert not site.is_ready(host)
+
+
 @pytest.mark.parametrize("replaced", ["both", "hot"])
 def test_replacing_disks_with_a_slow_cold_tier_on_readiness_loses_no_file(tmp_path, replaced):
     release = os.environ.get("TEST_RELEASE")
@@ -302,7 +312,10 @@ def test_replacing_disks_with_a_slow_cold_tier_on_readiness_loses_no_file(tmp_pa
             shutil.rmtree(tmp_path / host / "member")
             if replaced == "both":
                 shutil.rmtree(*site.cold(host).iterdir())
-            site.start(host)
+            if (replaced, host) == ("hot", FIRST_HOSTS[0]):
+                start_before_cold_disk(site, host)
+            else:
+                site.start(host)
             site.wait_for_readiness()
         site.check_files()
         assert [len(list(site.cold(host).iterdir())) for host in FIRST_HOSTS] == [1, 1, 1]
