@@ -462,7 +462,8 @@ class Home:
             role=plan.role,
         )
         if plan.replaces is not None:
-            self.reset(plan.replaces, [each.name for each in self.data.glob("*")] if plan.purge else None)
+            self.reset(plan.replaces, retained.PURGED if plan.purge else ())
+            retained.set_aside(self.data, plan.replaces)
             retained.update_seat(self.config_file, plan.id)
             with contextlib.suppress(OSError):  # The directory remains if it contains chunks or volumes.
                 self.data.rmdir()

@@ -472,6 +472,8 @@ def set_policy(
     """Set a folder's storage policy for future writes."""
     if copies is keep is quota is retained_quota is None and not inherit:
         raise click.UsageError("specify --copies, --keep, --quota, --retained-quota or --inherit")
+    if not path:
+        run.output.warn("an empty path means /, so this applies to every folder without its own policy")
     unspecified = -1 if inherit else None
     with run.client() as client:
         if inherit and retained_quota is None and client.status().level >= OWN_PURGE_SINCE:

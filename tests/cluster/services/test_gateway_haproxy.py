@@ -16,7 +16,7 @@ from raftos.client.services.identity import TlsIdentity
 from raftos.errors import RaftosError
 from raftos.state.domains.services import CatalogEntry, Route, ServiceInstance
 from raftos_cli.gateway.configuration import Frontend, render
-from raftos_cli.gateway.haproxy import HAProxy, find_program
+from raftos_cli.gateway.haproxy import STATS_LINK, HAProxy, find_program
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import (
     fetch,
@@ -304,3 +304,11 @@ def test_redirect_spares_acme_challenges_and_the_log_has_one_line_per_request(mo
     first, second, _ = sorted(map(json.loads, lines), key=lambda each: len(each["path"]))
     assert (first["path"], first["client"], first["method"]) == ('/a"\\%0a', "127.0.0.1", "GET")
     assert (second["status"], second["backend"], second["time"][-1]) == (200, "service_web", "Z")
+
+
+def test_reload_deletes_only_the_gateways_old_sockets(rig):
+    rig.apply(service(rig.backend()))
+    old = (rig.folder / STATS_LINK).resolve(strict=True)
+    (other := rig.folder / "sockets/app.sock").touch()
+    rig.apply(service(rig.backend(), name="other"))
+    assert (old.exists(), other.exists()) == (False, True)

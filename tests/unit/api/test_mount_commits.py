@@ -7,7 +7,7 @@ import pytest
 from raftos.client.core import Core
 from raftos.errors import NoSpace, OutcomeUnknown
 from raftos.mount.blocks import Blocks, DiskCache
-from raftos.mount.buffers import BufferDirectory
+from raftos.mount.buffers import BufferDirectory, left_unsent
 from raftos.mount.metadata import Metadata
 from raftos.mount.nodes import Nodes
 from raftos.mount.open_file import Mount, OpenFile
@@ -41,3 +41,11 @@ def test_append_is_not_stored_twice(tmp_path, monkeypatch, errors):
 
     with closing(BufferDirectory(tmp_path / "buffers")) as buffers:
         run(tmp_path, scenario)
+
+
+def test_only_a_mounts_own_leftovers_are_deleted(tmp_path):
+    (folder := tmp_path / "mount-x").mkdir()
+    for name in ("1.data", "0a.cached", "iris.data"):
+        (folder / name).touch()
+    left_unsent(tmp_path)
+    assert [each.name for each in folder.iterdir()] == ["iris.data"]

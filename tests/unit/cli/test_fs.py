@@ -139,6 +139,11 @@ def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
     assert raftos("fs", "tree", "/www").stdout.split() == ["emptied/", "img", "index.html/", "y"]
 
 
+def test_set_warns_of_an_empty_path(raftos, folder):
+    done = raftos("fs", "set", "", "--keep", "1s")
+    assert (done.exit_code, "an empty path means /" in done.stderr) == (0, True)
+
+
 def test_sync_warns_before_deleting_under_an_empty_destination(raftos, folder):
     assert "an empty destination means /" in raftos("fs", "sync", "site", "", "--delete").stderr
     assert "empty destination" not in raftos("fs", "sync", "site", "/", "--delete").stderr

@@ -294,6 +294,16 @@ def test_interrupted_rejoin_resumes_from_every_step(
     assert home.data.exists() is (step == "joined")
 
 
+def test_purge_deletes_only_what_raftos_created(raftos, cluster, tmp_path):
+    home = Home(tmp_path / "mine")
+    old = prepare_member(raftos, cluster, home.folder)
+    (home.data / "results.csv").touch()
+    (home.data / "lost+found").mkdir()
+    assert raftos("start", "--rejoin", "--purge", "--data-dir", str(home.folder), "--prepare").exit_code == 0
+    assert [each.name for each in home.folder.glob(f"data.was-{old.member_id}/*")] == ["results.csv"]
+    assert [each.name for each in home.data.iterdir()] == ["lost+found"]
+
+
 @pytest.mark.parametrize("cause", ["removed id", "automatic repair", "taken name"])
 def test_rejoin_can_be_repeated_after_another_id_had_its_name(raftos, cluster, tmp_path, cause):
     old, home = prepare_member(raftos, cluster, tmp_path / "mine"), Home(tmp_path / "mine")
