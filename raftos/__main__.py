@@ -5,6 +5,7 @@ The slow imports happen inside `main`, so that Ctrl-C during them also exits wit
 
 from __future__ import annotations
 
+import faulthandler
 import gc
 import os
 import sys
@@ -21,6 +22,7 @@ def main() -> int:
         if sys.platform != "linux":
             sys.stderr.write("raftos: a member or agent needs Linux; only the CLI and the SDK run here\n")
             return 2
+        faulthandler.enable(2)  # A crash in native code would otherwise leave nothing in the log.
         # libuv resolves names on half of these threads, by default two. Then two names whose lookups hang
         # would block all others, even those in /etc/hosts.
         os.environ.setdefault("UV_THREADPOOL_SIZE", "32")

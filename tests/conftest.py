@@ -1,4 +1,4 @@
-"""Global pytest hooks: async tests, virtual time, fixed seeds, and which tests are nightly.
+"""Global pytest hooks: async tests, virtual time, fixed seeds, daemons' logs, and which tests are nightly.
 
 When run as root, each xdist worker gets its own network namespace. Otherwise another worker's cluster could
 take the ports of a killed member before it restarts.
@@ -13,17 +13,19 @@ import gc
 import inspect
 import os
 import re
+import shutil
 import signal
 import socket
 import struct
 import tempfile
 from contextlib import nullcontext
+from functools import wraps
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from tests import virtual_time
+from tests import daemon_logs, virtual_time
 from tests.selection import NIGHTLY, ROOT, is_wholly_nightly
 
 virtual_time.install()
@@ -118,11 +120,51 @@ def _clock(request):
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def shared_folders():
+    """The directories of shared fixtures. From here on, logs are also read before they are deleted."""
+    folders = []
+    make = pytest.TempPathFactory.mktemp
+    delete = shutil.rmtree
+
+    def make_and_note(*arguments, **options):
+        folders.append(make(*arguments, **options))
+        return folders[-1]
+
+    @wraps(delete)
+    def read_and_delete(path, *arguments, **options):
+        if "dir_fd" not in options:
+            daemon_logs.read_folder(os.fsdecode(path))
+        return delete(path, *arguments, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pytest.TempPathFactory, "mktemp", make_and_note)
+        patch.setattr(shutil, "rmtree", read_and_delete)
+        yield folders
+    daemon_logs.check(*folders)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _logs_of_shared_daemons(shared_folders):
+    earlier = len(shared_folders)
+    yield
+    daemon_logs.check(*shared_folders[earlier:])
+
+
+@pytest.fixture(autouse=True)
+def own_folders():
+    """The test's directories, whose logs are checked once its other fixtures have stopped their daemons."""
+    folders = []
+    yield folders
+    daemon_logs.check(*folders)
+
+
 @pytest.fixture
-def tmp_path(request, tmp_path_factory):
+def tmp_path(request, tmp_path_factory, own_folders):
     """Replace pytest's fixture, which lists the directories of all earlier tests to number a new one."""
     name = re.sub(r"\W", "_", request.node.name)[:23]
-    return Path(tempfile.mkdtemp(prefix=name, dir=tmp_path_factory.getbasetemp()))
+    own_folders.append(Path(tempfile.mkdtemp(prefix=name, dir=tmp_path_factory.getbasetemp())))
+    return own_folders[-1]
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ agent. A paused or partitioned daemon does not count as down, as it is still con
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -164,5 +165,6 @@ async def stand_in(folder: Path, part: Part) -> None:
 
 
 if __name__ == "__main__":
+    faulthandler.enable()
     with suppress(OSError):
         asyncio.run(stand_in(Path(), msgspec.json.decode(sys.stdin.buffer.read(), type=Part)))

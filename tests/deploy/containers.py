@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import daemon_logs
 from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
 
@@ -192,7 +193,14 @@ class Engine:
         self.run("buildah", "commit", "--quiet", "--format=docker", draft, PAUSE)
         self.podman("save", "--quiet", "--multi-image-archive", "--output", target, IMAGE, PAUSE, *more)
 
+    def read_logs(self, *command: str) -> None:
+        """Have the output of a podman command checked as a daemon's log."""
+        done = subprocess.run(["podman", *command], env=self.environment, capture_output=True, check=False)
+        daemon_logs.read_text(" ".join(command), (done.stdout + done.stderr).decode(errors="replace"))
+
     def close(self) -> None:
+        for name in self.podman("ps", "--all", "--format={{.Names}}").split():
+            self.read_logs("logs", name)
         self.succeeds("container", "rm", "--all", "--force", "--time=0")
         self.succeeds("system", "reset", "--force")
 

@@ -52,6 +52,7 @@ def three_hosts(folder, kept, archive, install):
             engine.wait("exec", name, "systemctl", "is-active", "ssh", limit_s=60)
         yield engine
         for name in HOSTS:
+            engine.read_logs("exec", name, "journalctl", "--output=cat", "--unit=raftos*")
             journal = "podman", "exec", name, "journalctl", "--lines=60", "--unit=raftos*"
             subprocess.run(journal, env=engine.environment, check=False)
 

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from tests import daemon_logs
 from tests.deploy.tools import output, program
 
 ROOT = Path(__file__).parents[2]
@@ -74,7 +75,7 @@ FailureAction=poweroff-immediate
 
 [Service]
 ExecStart=/opt/raftos/bin/python -u -m {module}
-ExecStopPost=journalctl --no-pager --lines=120 --unit=raftos*
+ExecStopPost=journalctl --no-pager --unit=raftos*
 StandardOutput=tty
 """
 
@@ -106,7 +107,10 @@ def run_modules(
         for guest in guests:
             with suppress(subprocess.TimeoutExpired):  # The console shows how far the guest got.
                 assert guest.wait(max(0, deadline - time.monotonic())) == 0
-    return [console.read_text(errors="replace") for console in consoles]
+    texts = [console.read_text(errors="replace") for console in consoles]
+    for console, text in zip(consoles, texts, strict=True):
+        daemon_logs.read_text(console, text)
+    return texts
 
 
 def _arguments(module: str, console: Path) -> list[str | Path]:

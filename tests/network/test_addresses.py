@@ -108,7 +108,6 @@ def site(tmp_path):
         yield (made := Site(tmp_path, switch))
         for name in list(made.daemons):
             made.power_off(name)
-    assert not [log for log in tmp_path.glob("*.log") if "Traceback" in log.read_text()]
 
 
 @pytest.mark.parametrize("prefix", ["10.77.0.", "fd77::"])

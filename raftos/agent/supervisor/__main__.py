@@ -20,6 +20,7 @@ These processes import only a little of the standard library, so they stay small
 from __future__ import annotations
 
 import ctypes
+import faulthandler
 import fcntl
 import os
 import socket
@@ -178,4 +179,5 @@ def belongs_to_command(process: procfs.ProcessStat, known: dict[str, Any]) -> bo
 
 
 if __name__ == "__main__":
+    faulthandler.enable()
     sys.exit(main(sys.argv[1], sys.argv[2]))

@@ -46,7 +46,6 @@ def hosts(tmp_path):
         yield made
     for log in sorted(tmp_path.glob("*.log")):
         print(log.name, *log.read_text().splitlines()[-25:], sep="\n")
-        assert "Traceback" not in log.read_text()
 
 
 def data_of(hosts, number):

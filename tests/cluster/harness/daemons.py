@@ -4,7 +4,7 @@ Its files, ports and processes are those of `raftos dev` (`raftos.dev.cluster`),
 run. This module adds waiting for conditions, raw requests, clients and CLI calls, and checks two invariants:
 
 * members that have applied the same index have the same state hash, in every status that a test reads;
-* no daemon logged a traceback or a critical message, unless the test expects it (`forgive`).
+* no daemon logged a fault (`daemon_logs.py`) or a critical message, unless the test expects it (`forgive`).
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from raftos.dev.cluster import DevCluster, Member
 from raftos.dev.startup import connect
 from raftos.levels import LEVEL
 from raftos_cli.main import root
+from tests import daemon_logs
 
 CONTEXT = "test"
 LIMIT_S = 30.0
@@ -344,6 +345,7 @@ class Cluster:
     def forgive(self, *words: str) -> None:
         """Let `check_logs` ignore log lines that contain any of `words`."""
         self._forgiven += words
+        daemon_logs.expect(self.directory, *words)
 
     def check_logs(self) -> None:
         """Fail if a daemon logged an unexpected traceback, critical message or non-JSON line."""
@@ -369,4 +371,4 @@ def _is_alarming(line: str) -> bool:
         entry = json.loads(line)
     except ValueError:
         return True
-    return "exception" in entry or entry.get("level") == "critical"
+    return bool(daemon_logs.FAULT.search(line)) or entry.get("level") == "critical"

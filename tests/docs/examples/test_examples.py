@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import daemon_logs
 from tests.cluster.harness.agents import needs_root
 from tests.docs.examples.catalog import EXAMPLES, GROUPS, HERE, Group
 from tools.markdown import ROOT
@@ -62,6 +63,7 @@ def run(tmp_path):
             return f"$ {script}\n{done.stdout}{done.stderr}" if done.returncode else ""
 
         yield run_script
+        daemon_logs.read_folder(f"/proc/{host.pid}/root/tmp/home/raftos")
 
 
 @pytest.mark.parametrize("name", [name for name in EXAMPLES if any(map(GROUPS[name].runs, EXAMPLES[name]))])
