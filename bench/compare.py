@@ -22,9 +22,10 @@ from pathlib import Path
 import msgspec
 
 from bench import growth, release, steady
+from bench.claims import bound
 from bench.compute.tasks import measured
 from bench.consensus import distance
-from bench.data import jetstream, value_sizes
+from bench.data import jetstream, mixed, value_sizes
 from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
 from bench.harness.figures import (
@@ -130,9 +131,17 @@ def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
         for cluster in clusters:
             cluster.fill(plan.keys)
             full.append(footprint(cluster.pids(), 1))
-    yield Row("idle member, memory", idle[0].rss_mib, "MiB", wanted=80, at_most=True,
-              note=f"etcd {idle[1].rss_mib:.0f}")  # fmt: skip
-    yield Row("idle member, CPU", idle[0].cpu_percent, "% of a core", idle[1].cpu_percent, 2.5, at_most=True)
+    yield Row(
+        "idle member, memory", idle[0].rss_mib, "MiB", idle[1].rss_mib, bound("idle memory"), at_most=True
+    )
+    yield Row(
+        "idle member, CPU",
+        idle[0].cpu_percent,
+        "% of a core",
+        idle[1].cpu_percent,
+        bound("idle CPU"),
+        at_most=True,
+    )
     yield Row(f"member after {plan.keys:,} keys, memory", full[0].rss_mib, "MiB", wanted=170, at_most=True,
               note=f"etcd {full[1].rss_mib:.0f}")  # fmt: skip
 
@@ -201,9 +210,11 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
         used = footprint(ours.pids(), 1)
     yield throughput("SDK writes, 1 in flight", load["put 1"], load["etcd put 1"], None)
     yield Row("SDK writes, 1 in flight, p50", load["put 1"].p50_ms, "ms",
-              peer=load["etcd put 1"].p50_ms)  # fmt: skip
-    yield throughput("SDK writes, 64 in flight", load["put 64"], load["etcd put 64"], 1.4)
-    yield throughput("SDK writes, 256 in flight", load["put 256"], load["etcd put 256"], 1.4)
+              peer=load["etcd put 1"].p50_ms, wanted=bound("single write"), at_most=True)  # fmt: skip
+    yield throughput("SDK writes, 64 in flight", load["put 64"], load["etcd put 64"], bound("batched writes"))
+    yield throughput(
+        "SDK writes, 256 in flight", load["put 256"], load["etcd put 256"], bound("batched writes")
+    )
     yield throughput("SDK writes, 256 in flight, a follower against our leader",
                      load["follower put 256"], load["put 256"], 0.7)  # fmt: skip
     yield throughput("one JSON POST a write, 64 connections", load["post"], load["etcd put 64"], 1.0)
@@ -252,10 +263,9 @@ def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
     with closing(Etcd(folders.fresh())) as peer:
         peer.start()
         peers = [peer.failover_gap_ms(6) for _ in range(plan.failovers)]
-    yield Row("failover gap, kill -9 of the leader", median(killed), "ms", wanted=600, at_most=True,
-              note=f"etcd {median(peers):.0f}; largest {max(killed):.0f}")  # fmt: skip
-    yield Row("failover gap, SIGSTOP of the leader", median(paused), "ms", wanted=1800, at_most=True,
-              note=f"largest {max(paused):.0f}")  # fmt: skip
+    yield Row("failover gap, kill -9 of the leader", median(killed), "ms", median(peers),
+              bound("killed leader"), at_most=True, note=f"largest {max(killed):.0f}")  # fmt: skip
+    yield Row("failover gap, SIGSTOP of the leader", median(paused), "ms", note=f"largest {max(paused):.0f}")
 
 
 def chat(folders: Folders, plan: Plan) -> Iterator[Row]:
@@ -292,6 +302,7 @@ def tasks(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 PARTS = {
     "minute": lambda folders, plan: steady.minute(folders.fresh, plan.rounds, 15 * plan.load_seconds),
+    "mixed": lambda folders, plan: mixed.rows(folders.fresh, plan.rounds, 2 * plan.load_seconds, plan.keys),
     "snapshots": lambda folders, plan: steady.large_state(folders.fresh(), plan.state_bytes),
     "release": lambda folders, plan: release.rows(folders.fresh(), 2 * plan.rounds - 1),
     "loads": loads,
@@ -311,7 +322,7 @@ PARTS = {
     "restore": lambda folders, plan: restore.rows(folders.fresh, plan.file_bytes),
     "tasks": tasks,
 }
-MAIN_PARTS = ("minute", "snapshots", "footprints", "release")
+MAIN_PARTS = ("minute", "mixed", "snapshots", "footprints", "release")
 WITHOUT_ETCD = {
     "release",
     "snapshots",

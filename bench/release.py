@@ -13,6 +13,8 @@ from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
+from bench.claims import bound
+from bench.compute.tasks import assignments_per_s
 from bench.files.contents import timed
 from bench.harness.figures import Row, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
@@ -100,8 +102,10 @@ def download_rate(cluster: Raftos) -> float:
 MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
     "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
+    "reads, 64 in flight": partial(rate, "get", 64),
     "chat posts, 64 in flight": partial(rate, "post", 64),
     "short tasks": task_rate,
+    "assignments": assignments_per_s,
     "warm job start": partial(job_start_s, is_cold=False),
     "cold job start": partial(job_start_s, is_cold=True),
     "download of small files": download_rate,
@@ -116,9 +120,12 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
 GUARDED = {
     "writes, 1 in flight": ("/s", 0.85, 3),
     "writes, 64 in flight": ("/s", 0.85, 3),
+    "reads, 64 in flight": ("/s", 0.85, 3),
     "chat posts, 64 in flight": ("/s", 0.85, 3),
     "short tasks": ("/s", 0.85, 3),
+    "assignments": ("/s", 0.75, 1),
     "write outage after a killed leader": ("ms", 1.5, 1),
+    "write outage after a frozen leader": ("ms", bound("frozen leader"), 1),
     "restart under load": ("s", 1.3, 1),
 }
 """The main comparison: each measure's unit, its bound, and a factor for the number of rounds.
@@ -153,9 +160,9 @@ def in_turns(what: str, old: Raftos, new: Raftos, rounds: int) -> list[tuple[flo
 
 def rows(folder: Path, rounds: int) -> Iterator[Row]:
     with clusters(folder, RELEASED[-1]) as (_, old, new):
-        for what, (unit, bound, factor) in GUARDED.items():
+        for what, (unit, wanted, factor) in GUARDED.items():
             ours, peer = in_turns(what, old, new, factor * rounds)[factor * rounds // 2]
-            yield Row(f"{what}, against the last release", ours, unit, peer, bound, at_most=bound > 1)
+            yield Row(f"{what}, against the last release", ours, unit, peer, wanted, at_most=wanted > 1)
 
 
 def main() -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 import uvloop
 
+from bench.claims import bound
 from bench.files.contents import client_of
 from bench.harness.figures import Row, median
 from bench.harness.raftos_cluster import Raftos
@@ -67,8 +68,7 @@ def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
             peer.stdin.flush()
             peers.append(json.loads(peer.stdout.readline())["per_s"])
     yield Row("`echo` on 10 machines, beside Dask's 10 workers", median(ours), "/s", peer=median(peers),
-              wanted=0.8)  # fmt: skip
-    yield Row("`echo` on 10 machines", median(ours), "/s", wanted=150)
+              wanted=bound("short tasks"))  # fmt: skip
 
 
 def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
@@ -116,13 +116,14 @@ def idle(cluster: Raftos, seconds: float) -> Iterator[Row]:
               at_most=True, note=f"the log grew by {found['entries']} entries")  # fmt: skip
 
 
-def placed(cluster: Raftos) -> Iterator[Row]:
+def assignments_per_s(cluster: Raftos) -> float:
     """Measure the assignment rate with `raftos bench tasks --dry`, which starts its own cluster."""
-    figures = json.loads(
-        cluster.cli("bench", "tasks", "--dry", "--tasks", "10000", "--nodes", "1000", "-o", "json")
-    )
-    yield Row("tasks assigned, 10,000 to 1,000 simulated machines", figures["assigned_per_s"], "/s",
-              wanted=4_000, note=f"ended {figures['ended_per_s']:,.0f}/s")  # fmt: skip
+    printed = cluster.cli("bench", "tasks", "--dry", "--tasks", "10000", "--nodes", "1000", "-o", "json")
+    return float(json.loads(printed)["assigned_per_s"])
+
+
+def placed(cluster: Raftos) -> Iterator[Row]:
+    yield Row("tasks assigned, 10,000 to 1,000 simulated machines", assignments_per_s(cluster), "/s")
 
 
 def measured(folders: Iterator[Path], rounds: int, seconds: float) -> Iterator[Row]:

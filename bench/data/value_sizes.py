@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
+from bench.claims import bound
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, median
 from bench.harness.raftos_cluster import Raftos
@@ -45,4 +46,10 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
     ours, peer = beside_etcd(fresh, rounds, 64, 2 * seconds, 10_000, 2_048)
     yield Row("SDK writes of 2 KiB on 10,000 keys, 64 in flight", ours, "/s", peer)
     ours, peer = beside_etcd(fresh, 1, 16, 15 * seconds, 1_000, 65_536)
-    yield Row(f"SDK writes of 64 KiB for {15 * seconds:.0f} s, 16 in flight", ours, "/s", peer, 0.6)
+    yield Row(
+        f"SDK writes of 64 KiB for {15 * seconds:.0f} s, 16 in flight",
+        ours,
+        "/s",
+        peer,
+        bound("large writes"),
+    )

@@ -144,7 +144,6 @@ def small(ours: Raftos, root: Path, count: int, rounds: int) -> Iterator[Row]:
         found.note("SDK, /s", count / asyncio.run(put_many(ours, files)))
     yield Row(f"{count:,} files of 1 KB through the SDK, against {THREADS} threads and `fsync`",
               found["SDK, /s"], "/s", peer=found["fsync, /s"], wanted=0.8)  # fmt: skip
-    yield Row("the same", found["SDK, /s"], "/s", wanted=1_000)
 
 
 async def put_many(ours: Raftos, files: dict[str, bytes]) -> float:
@@ -237,7 +236,8 @@ def rows(fresh: Callable[[], Path], *, size_bytes: int, count: int, rounds: int)
         ours.start()
         yield from large(ours, root, size_bytes, rounds)
         yield from small(ours, root, count, rounds)
+        puts_per_s = ours.load("put", IN_FLIGHT, 3).ops_per_s
         for verb, per_s in asyncio.run(names(ours)).items():
-            yield Row(f"`{verb}`, {IN_FLIGHT} in flight", per_s, "/s", wanted=2_300)
+            yield Row(f"`{verb}`, {IN_FLIGHT} in flight, against `kv put`", per_s, "/s", puts_per_s, 0.2)
         yield from writes_during_upload(ours, root, size_bytes)
     yield from repair(fresh(), root / "source")

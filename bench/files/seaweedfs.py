@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from bench.claims import bound
 from bench.files.contents import Rounds, wait_clean
 from bench.harness.figures import Row
 from bench.harness.raftos_cluster import Raftos
@@ -96,7 +97,7 @@ def rows(fresh: Callable[[], Path], rounds: int) -> Iterator[Row]:
         for _, remote in sides:
             remote.wait_writable()
         for what, count, size_bytes, amount, unit, targets in (
-            ("16 KiB objects", 1_500, 16_384, 1_500, "/s", {"put": 0.65, "get": 0.75}),
+            ("16 KiB objects", 1_500, 16_384, 1_500, "/s", {"put": bound("small objects"), "get": 0.75}),
             ("250 MB", 1, 250_000_000, 250, "MB/s", {"put": 1.0, "get": 0.75}),
         ):
             found = Rounds()

@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import itertools
 import os
+import random
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -86,6 +87,29 @@ async def fill(client: AsyncClient, keys: int, size_bytes: int = len(VALUE)) -> 
             await client.kv.put(f"fill-{key(number)}", next(values))
 
     await asyncio.gather(*(one() for _ in range(FILL_IN_FLIGHT)))
+
+
+def mixed(client: AsyncClient, mix: str, keys: int) -> Call:
+    """A call that draws one of the keys of `fill`, and an operation by shares such as `get:95,put:5`."""
+
+    async def list_ten(name: str) -> None:
+        if len((await client.kv.page(name[:-1])).items) != 10:
+            raise RuntimeError(f"the listing around {name} is incomplete")
+
+    async def update(name: str) -> None:
+        found = await client.kv.get(name)
+        with suppress(Conflict):  # Another worker came first, which etcd does not count as an error either.
+            await client.kv.put(name, VALUE, expect_version=found.version)
+
+    calls: dict[str, Call] = {
+        "get": client.kv.get,
+        "put": lambda name: client.kv.put(name, VALUE),
+        "list": list_ten,
+        "update": update,
+    }
+    shares = (part.split(":") for part in mix.split(","))
+    choices = [calls[name] for name, share in shares for _ in range(int(share))]
+    return lambda _: random.choice(choices)(f"fill-{key(random.randrange(keys))}")
 
 
 async def failover(client: AsyncClient, seconds: float) -> float:
@@ -168,14 +192,19 @@ async def run(arguments: argparse.Namespace) -> object:
             case "fill":
                 await fill(client, arguments.keys, arguments.value_bytes)
                 return {"keys": arguments.keys}
-        return {"gap_ms": await failover(client, arguments.seconds)}
+            case "failover":
+                return {"gap_ms": await failover(client, arguments.seconds)}
+        call = mixed(client, arguments.op, arguments.keys)
+        return await closed_loop(call, arguments.in_flight, arguments.seconds)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("op", choices=["put", "cas", "get", "post", "fill", "failover", "watch"])
+    parser.add_argument(
+        "op", help="put, cas, get, post, fill, failover, watch, or a mix such as get:95,put:5"
+    )
     parser.add_argument("--endpoint", action="append", required=True)
     parser.add_argument("--watch", help="the member to watch at")
     parser.add_argument("--in-flight", type=int, default=64)

@@ -109,17 +109,21 @@ class Etcd:
     def load(
         self, op: str, in_flight: int, seconds: float, *, keys: int = 1_000, value_bytes: int = 256
     ) -> Load:
-        """Run a closed-loop load of `put` or `get` against the leader."""
+        """Run a closed-loop load of `put`, `get` or a mix against the leader."""
         options = ("-in-flight", str(in_flight), "-keys", str(keys), "-duration", f"{seconds}s")
         command = self._generate([self.endpoints[self.leader()]], op, *options, f"-value-bytes={value_bytes}")
-        return msgspec.json.decode(subprocess.run(command, check=True, capture_output=True).stdout, type=Load)
+        return msgspec.json.decode(
+            subprocess.run(command, check=True, capture_output=True).stdout, type=Load
+        ).check()
 
     def watch(self, seconds: float) -> Load:
         """Measure the latency from the start of each sequential write to its event on a follower."""
         leader = self.endpoints[self.leader()]
         follower = next(endpoint for endpoint in self.endpoints if endpoint != leader)
         command = self._generate([leader, follower], "watch", "-duration", f"{seconds}s")
-        return msgspec.json.decode(subprocess.run(command, check=True, capture_output=True).stdout, type=Load)
+        return msgspec.json.decode(
+            subprocess.run(command, check=True, capture_output=True).stdout, type=Load
+        ).check()
 
     def fill(self, keys: int) -> None:
         command = self._generate([self.endpoints[self.leader()]], "fill", "-fill", str(keys))

@@ -96,7 +96,7 @@ class Raftos:
 
     def _run_load(self, command: Sequence[str], environment: dict[str, str]) -> Load:
         done = subprocess.run(command, check=True, stdout=subprocess.PIPE, env=environment)
-        return msgspec.json.decode(done.stdout.splitlines()[-1], type=Load)
+        return msgspec.json.decode(done.stdout.splitlines()[-1], type=Load).check()
 
     def load(
         self,
@@ -108,7 +108,7 @@ class Raftos:
         keys: int = 1_000,
         value_bytes: int = 256,
     ) -> Load:
-        """Run a closed-loop load of `put` or `get` through the SDK, against the leader or a follower."""
+        """Run a closed-loop load through the SDK, against the leader or a follower. No call may fail."""
         node = self.nodes()[1 if follower else 0]
         command = self._client(
             op,

@@ -14,8 +14,10 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math/rand"
 	"os"
 	"sort"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -57,6 +59,45 @@ func get(client *clientv3.Client, key string) error {
 	return err
 }
 
+// choices expands a mix such as get:95,put:5 to one name for each share. It is empty for any other operation.
+func choices(mix string) (names []string) {
+	for _, part := range strings.Split(mix, ",") {
+		name, text, _ := strings.Cut(part, ":")
+		share, _ := strconv.Atoi(text)
+		for ; share > 0; share-- {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// mixed runs one operation of a mix on a random key of those that fill has written.
+func mixed(client *clientv3.Client, op, value string) error {
+	name := "fill-" + key(rand.Intn(keys))
+	switch op {
+	case "get":
+		return get(client, name)
+	case "put":
+		return put(client, name, value, requestTimeout)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	if op == "list" {
+		listed, err := client.Get(ctx, name[:len(name)-1], clientv3.WithPrefix())
+		if err == nil && len(listed.Kvs) != 10 {
+			log.Fatalf("the listing around %s is incomplete", name)
+		}
+		return err
+	}
+	found, err := client.Get(ctx, name)
+	if err != nil {
+		return err
+	}
+	unchanged := clientv3.Compare(clientv3.Version(name), "=", found.Kvs[0].Version)
+	_, err = client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(name, value)).Commit()
+	return err
+}
+
 // one worker's requests: the latencies of the good ones in ns, and how many failed
 type tally struct {
 	latencies []int64
@@ -66,6 +107,7 @@ type tally struct {
 
 type load struct {
 	op       string
+	mix      []string
 	inFlight int
 	fill     int
 	value    string
@@ -83,6 +125,9 @@ func (l load) request(client *clientv3.Client, worker, turn int) (more bool, err
 	}
 	if time.Now().After(l.stop) {
 		return false, nil
+	}
+	if len(l.mix) > 0 {
+		return true, mixed(client, l.mix[rand.Intn(len(l.mix))], l.value)
 	}
 	name := key((worker*7919 + turn*104729) % keys)
 	if l.op == "get" {
@@ -285,7 +330,7 @@ func watch(endpoints []string, value string, duration time.Duration) {
 }
 
 func main() {
-	op := flag.String("op", "put", "put, get, fill, flood, failover or watch")
+	op := flag.String("op", "put", "put, get, fill, flood, failover, watch, or a mix such as get:95,put:5")
 	endpoints := flag.String("endpoints", "", "comma separated; all but failover and watch use the first")
 	inFlight := flag.Int("in-flight", 64, "workers, each with one request in flight")
 	duration := flag.Duration("duration", 4*time.Second, "how long (put, get, failover)")
@@ -307,5 +352,5 @@ func main() {
 		watch(list, value, *duration)
 		return
 	}
-	closedLoop(load{op: *op, inFlight: *inFlight, fill: *fill, value: value}, list[0], *duration)
+	closedLoop(load{op: *op, mix: choices(*op), inFlight: *inFlight, fill: *fill, value: value}, list[0], *duration)
 }
