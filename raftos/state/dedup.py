@@ -71,6 +71,7 @@ _FIND = "SELECT ids, results FROM requests WHERE log_index BETWEEN ? AND ? AND i
 _OLDEST = "SELECT log_index, time_ms, ids FROM requests ORDER BY log_index LIMIT ?"
 _DELETE = "DELETE FROM requests WHERE log_index <= ?"
 _SPEND = "INSERT INTO spent_requests VALUES (?)"
+_FIRST_SPENT = "SELECT ifnull(min(id), x'') FROM spent_requests"
 _FIND_SPENT = "SELECT 1 FROM spent_requests WHERE id = ?"
 _DELETE_SPENT = (
     "DELETE FROM spent_requests WHERE id IN (SELECT id FROM spent_requests WHERE id < ? ORDER BY id LIMIT ?)"
@@ -146,7 +147,10 @@ class DedupTable:
         self.horizon_ms = max(self.horizon_ms, time_ms - REJECT_AFTER_MS)
         lowest = self.horizon_ms.to_bytes(6, "big")
         highest = (time_ms + AHEAD_MS).to_bytes(6, "big") + b"\xff" * (REQUEST_ID_BYTES - 6)
-        return lowest, b"" if self._counts[SPENT] else highest
+        if self._counts[SPENT]:
+            [(first_spent,)] = self._db.execute(_FIRST_SPENT)
+            highest = min(highest, first_spent[:-1])  # A prefix sorts before the id itself.
+        return lowest, highest
 
     def check_id(self, request_id: bytes, time_ms: int) -> Rejected | None:
         """Return the rejection of a request id that is malformed, too old or too far ahead; else None."""

@@ -273,6 +273,14 @@ def test_wall_clock_id_is_not_reapplied_when_cluster_time_reaches_it(late: Feede
     assert write_count(late) == 1
 
 
+def test_spent_id_costs_other_requests_no_lookup(late: Feeder) -> None:
+    late.send((wall_id(late), PUT))
+    pass_time(late, 12 * MINUTE_MS)
+    assert spent_count(late) == 1
+    lowest, highest = late.machine._writer.requests.window(late.now_ms)
+    assert lowest <= late.new_id(late.now_ms) <= highest
+
+
 @pytest.mark.parametrize("ahead_ms", [30_000, 11 * MINUTE_MS, HOUR_MS])
 def test_evicted_wall_clock_ids_do_not_expire_those_from_cluster_time(late: Feeder, ahead_ms: int) -> None:
     late.ahead_ms = ahead_ms
