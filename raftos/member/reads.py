@@ -1,7 +1,8 @@
 """Reads this member's state, after authorization.
 
-The linearizable queries of one loop iteration share one read barrier. A point query (one row by its key) runs
-on the event loop, and a scan on the reader thread; docs/decisions/state.md gives the reason.
+The linearizable queries of one loop iteration share one read barrier. A point query (one row by its key) and
+a short listing run on the event loop, and any other scan on the reader thread; docs/decisions/state.md gives
+the reason.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ from raftos.member.admission import SCANS, AdmissionControl
 from raftos.member.health.trust import StateTrust
 from raftos.member.requests.batcher import CallBatcher
 from raftos.member.requests.freshness import Freshness
-from raftos.member.requests.queries import DEFERRED, Admitted, Metered, answer_all, answer_some
+from raftos.member.requests.queries import DEFERRED, Admitted, Metered, answer_all, answer_short, answer_some
 from raftos.rpc.base import Identity
 from raftos.state import events
 from raftos.state.command import Command, Query
+from raftos.state.disk_waits import DiskWaits
 from raftos.state.domains.cluster import BackupStatus, ShowBackup
 from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.machine import Machine, Reader
@@ -45,6 +47,9 @@ class StateReads:
         self._machine = machine
         self._trust = trust
         self._loop_reader = machine.local_reader()
+        self._short_reader = machine.short_reader()
+        self._listing_waits = DiskWaits()
+        self._listing_waits.clock = time.monotonic
         self._thread_reader = machine.reader()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
         self.stream_slots = asyncio.Semaphore(SCANS)
@@ -81,7 +86,7 @@ class StateReads:
                         rest[0].budget.left_bytes = 0  # Defer the rest, so that the response is in time.
                         return done + [DEFERRED] * len(rest)
                     async with admission.scanning(who, deadline):
-                        done += await self._scan(answer_some, rest)
+                        done += await self._take_turn(rest)
                 return done
             if consistency == "stale":
                 return self._run_point_queries(queries)
@@ -144,6 +149,18 @@ class StateReads:
             return answer_all(self._loop_reader, queries)
         with self._loop_reader.together():
             return answer_all(self._loop_reader, queries)
+
+    async def _take_turn(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
+        """Answer at least the first query; on the event loop, as long as they are short and cached."""
+        if self._listing_waits.is_recent or self._machine.disk_waits.is_recent:
+            return await self._scan(answer_some, queries)
+        self._listing_waits.begin()
+        results, needs_thread = answer_short(self._short_reader, queries)
+        self._listing_waits.end()
+        if needs_thread:
+            return results + await self._scan(answer_some, queries[len(results) :])
+        await asyncio.sleep(0)  # The caller holds a scan slot, so one loop iteration has few such turns.
+        return results
 
     async def _scan(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         """Run `read` on the reader thread, which sees only saved entries, or on the loop if saving fails."""

@@ -40,6 +40,7 @@ from raftos.state.domain import Domain, upgrades_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.events import EventBatch
 from raftos.state.reader import LocalReader, Reader
+from raftos.state.short_reader import ShortReader
 from raftos.state.snapshot import Copied
 from raftos.state.space import DiskSpace, SpaceMeter, file_bytes
 from raftos.state.state_file import StateFile
@@ -387,6 +388,10 @@ class Machine:
         thread.
         """
         return LocalReader(self._place, self._domains, self._connection)
+
+    def short_reader(self) -> Reader:
+        """Like `local_reader`, but a query that is not short raises OverBudget."""
+        return ShortReader(self._place, self._domains, self._connection)
 
     def _connection(self) -> sqlite3.Connection:
         return self._writer.connection()

@@ -15,8 +15,12 @@ from raftos.rpc.base import Identity
 from raftos.state.command import Query
 from raftos.state.domain import Ask
 from raftos.state.machine import Reader
+from raftos.state.short_reader import OverBudget
 
 TURN_S = 0.02
+"""How long one request may use the reader thread before the next request's turn."""
+LOOP_TURN_S = 0.002
+"""The same on the event loop, where a longer turn would count as lag and slow down the writes."""
 
 
 class Guarded(NamedTuple):
@@ -84,6 +88,21 @@ def answer_some(reader: Reader, queries: Sequence[Admitted]) -> list[Any | Rafto
         if time.monotonic() >= until_s:
             break
     return results
+
+
+def answer_short(reader: Reader, queries: Sequence[Admitted]) -> tuple[list[Any | RaftosError], bool]:
+    """Answer the first queries for `LOOP_TURN_S`; also return whether the next needs the reader thread."""
+    results: list[Any | RaftosError] = []
+    until_s = time.monotonic() + LOOP_TURN_S
+    with reader.together():
+        for query in queries:
+            try:
+                results.append(query.answer(reader) if isinstance(query, Metered) else _answer(reader, query))
+            except OverBudget:
+                return results, True
+            if time.monotonic() >= until_s:
+                break
+    return results, False
 
 
 def _answer(reader: Reader, query: Query | Guarded) -> Any | RaftosError:

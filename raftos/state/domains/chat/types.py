@@ -313,6 +313,8 @@ class History(Query, frozen=True, tag="chat.history"):
     `not_found` when there is no such room.
     """
 
+    listing: ClassVar[bool] = True
+
     room: Room
     since: Annotated[int, described("Only messages with a greater sequence.", minimum=0)] = 0
     before: Annotated[int | None, described("Only messages with a smaller sequence.", minimum=1)] = None

@@ -314,6 +314,8 @@ class Stat(Query, frozen=True, tag="files.stat"):
 class List(Query, frozen=True, tag="files.list"):
     """List a folder's entries by name, a page at a time. Subfolders sort as if their names ended in `/`."""
 
+    listing: ClassVar[bool] = True
+
     path: Path = "/"
     after: Annotated[str, described("The `next` of the previous page.")] = ""
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS

@@ -415,6 +415,8 @@ class List(Query, frozen=True, tag="kv.list"):
     Locks are omitted unless the prefix begins with `lock/`.
     """
 
+    listing: ClassVar[bool] = True
+
     prefix: Prefix = ""
     limit: Limit = 100
     cursor: Annotated[str | None, described("The `cursor` of the previous page, for the next one.")] = None
