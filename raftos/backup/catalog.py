@@ -65,7 +65,7 @@ class Catalog:
         self._require_known_format()
         spot = tree.find(self._db, path)
         if spot.folder is None and spot.file is None:
-            raise NotFound(f"this backup has no {path}; try an older one from `raftos backup ls`")
+            raise NotFound(f"this backup has no {path}; try another from `raftos backup ls`")
         return spot.folder is not None
 
     def walk(self, path: str) -> Iterator[tuple[str, int]]:

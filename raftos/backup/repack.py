@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
 
 from raftos.backup.index import ChunkIndex
 from raftos.backup.pack_writer import PackWriter
 from raftos.backup.repository import PACK_BYTES, Location, Repository
-from raftos.backup.results import DamagedBackup, TargetError
+from raftos.backup.results import DamagedBackup, TargetError, TargetFull
 from raftos.common.textinput import WARNINGS
 
 MAX_UNUSED = 0.25
@@ -46,21 +47,38 @@ def sparse_packs(index: ChunkIndex) -> tuple[dict[str, int], dict[str, int]]:
 
 def repack(repository: Repository, index: ChunkIndex, packs: Sequence[str]) -> Iterator[int]:
     """Rewrite packs, and yield the bytes freed by each batch. A target that takes no pack gives a warning."""
-    batch: list[str] = []
-    size_bytes = 0
-    for count, pack in enumerate(packs, 1):
-        batch.append(pack)
-        size_bytes += sum(each.length for each in index.needed_in(pack))
-        if size_bytes >= PACK_BYTES // 2 or count == len(packs):
-            try:
-                yield _rewrite(repository, index, batch, {*packs, *index.damaged})
-            except TargetError as error:
-                text = (
-                    "every retained backup is intact, but some unused data remains until the next prune: %s"
-                )
-                logging.getLogger(WARNINGS).warning(text, error.message)
+    needed_bytes = {pack: sum(each.length for each in index.needed_in(pack)) for pack in packs}
+    leaving = {*packs, *index.damaged}
+    left = sorted(packs, key=needed_bytes.__getitem__)  # On a full target, each makes room for the next.
+    batch_bytes = PACK_BYTES // 2
+    while left:
+        batch = _next_batch(left, needed_bytes, batch_bytes)
+        try:
+            yield _rewrite(repository, index, batch, leaving)
+            del left[: len(batch)]
+        except TargetFull:
+            if len(batch) == 1:
+                mib = needed_bytes[batch[0]] // 2**20 + 2
+                _warn_of_rest(f"the target is full; free {mib} MiB on it first, to let a pack be rewritten")
                 return
-            batch, size_bytes = [], 0
+            batch_bytes = 0
+        except TargetError as error:
+            _warn_of_rest(error.message)
+            return
+
+
+def _next_batch(packs: list[str], needed_bytes: dict[str, int], batch_bytes: int) -> list[str]:
+    """The fewest leading packs that have `batch_bytes` to copy, and at least one."""
+    for count, size_bytes in enumerate(accumulate(needed_bytes[pack] for pack in packs), 1):
+        if size_bytes >= batch_bytes:
+            return packs[:count]
+    return packs[:]
+
+
+def _warn_of_rest(reason: str) -> None:
+    logging.getLogger(WARNINGS).warning(
+        "every retained backup is intact, but some unused data remains until the next prune: %s", reason
+    )
 
 
 def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], leaving: set[str]) -> int:

@@ -125,9 +125,18 @@ class Repository:
             if backup_id not in self.ids():
                 raise NotFound(f"there is no backup {backup_id!r} in {self.target}; see `raftos backup ls`")
             return warned(self.manifest(backup_id))
-        complete = [each for each in self.manifests() if each.backup.complete]
+        manifests = self.manifests()
+        complete = [each for each in manifests if each.backup.complete]
         if not complete:
             raise NotFound(f"there is no complete backup in {self.target}; see `raftos backup ls`")
+        if skipped := manifests[manifests.index(complete[-1]) + 1 :]:
+            logging.getLogger(WARNINGS).warning(
+                "using the backup %s, because the newer ones are incomplete (%d). They lack only some file "
+                "contents; to use the newest, give its id: --id %s",
+                complete[-1].backup.id,
+                len(skipped),
+                skipped[-1].backup.id,
+            )
         return warned(complete[-1])
 
     def newest_per_cluster(self) -> list[Backup]:

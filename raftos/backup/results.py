@@ -36,6 +36,10 @@ class TargetError(RaftosError):
     """The target cannot be read or written."""
 
 
+class TargetFull(TargetError):
+    """The target's disk or quota has no room for a write."""
+
+
 class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """A backup. `size_bytes` is what a restore reads, `added_bytes` what this backup added to the target.
 

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from raftos.backup.results import TargetError
+from raftos.backup.results import TargetError, TargetFull
 from raftos.common.durable import DRAFT, make_folder, sync_folder, write_file
 from raftos.common.portable import lock_file
 from raftos.errors import Conflict, NotFound
@@ -103,6 +103,7 @@ class DirectoryTarget:
         try:
             yield
         except OSError as error:
-            is_full = error.errno in {errno.ENOSPC, errno.EDQUOT}
-            remedy = "; free some space, or run `raftos backup prune`" if is_full else ""
-            raise TargetError(f"cannot {action} {self._path / name}: {error.strerror}{remedy}") from error
+            problem = f"cannot {action} {self._path / name}: {error.strerror}"
+            if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+                raise TargetFull(f"{problem}; free some space, or run `raftos backup prune`") from error
+            raise TargetError(problem) from error

@@ -1,5 +1,6 @@
 """Pruning rewrites packs in which little is still used."""
 
+import errno
 import itertools
 import random
 import shutil
@@ -185,4 +186,21 @@ def test_damaged_pack_does_not_replace_an_intact_one(client, target, tmp_path):
     new.write_bytes(new.read_bytes()[:-1])
     client.backup.prune(target, keep=1)
     new.unlink()
+    assert_restorable(client, target, tmp_path / "out")
+
+
+@pytest.mark.parametrize("room_bytes", [0, 2 * NOTE_BYTES])
+def test_full_target_is_rewritten_pack_by_pack(client, target, tmp_path, monkeypatch, caplog, room_bytes):
+    write = DirectoryTarget.write
+
+    def write_if_it_fits(self, name, pieces):
+        with self._errors("write", name):
+            if sum(map(len, pieces)) > room_bytes:
+                raise OSError(errno.ENOSPC, "No space left on device")
+        write(self, name, pieces)
+
+    monkeypatch.setattr(DirectoryTarget, "write", write_if_it_fits)
+    client.backup.prune(target, keep=1)
+    assert size_of(target) < OUTPUT_BYTES if room_bytes else "free 2 MiB" in caplog.text
+    assert "run `raftos backup prune`" not in caplog.text
     assert_restorable(client, target, tmp_path / "out")

@@ -9,7 +9,7 @@ from tests.unit.client.conftest import home as home
 from tests.unit.client.conftest import memory_cluster as memory_cluster
 
 
-def test_incomplete_backup_does_not_displace_a_complete_one(file_cluster, tmp_path, monkeypatch):
+def test_incomplete_backup_does_not_displace_a_complete_one(file_cluster, tmp_path, monkeypatch, caplog):
     target = tmp_path / "backups"
     with Client() as client:
         complete = client.backup.create(target)
@@ -17,7 +17,10 @@ def test_incomplete_backup_does_not_displace_a_complete_one(file_cluster, tmp_pa
         monkeypatch.setattr(
             "raftos.chunks.large.Large._existing_path", lambda *_: None
         )  # Every disk loses it.
-        assert not client.backup.create(target).complete
+        incomplete = client.backup.create(target)
+        assert not incomplete.complete
+        client.backup.export_state(target, tmp_path / "state")
+        assert f"--id {incomplete.id}" in caplog.text
         assert client.backup.prune(target, keep=1).removed == []
         assert complete in client.backup.list(target)
 
