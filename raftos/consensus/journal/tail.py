@@ -14,7 +14,11 @@ from raftos.consensus.journal.recovery import Recovery
 from raftos.consensus.journal.storage import Storage
 from raftos.errors import Conflict
 
-_ADVICE = "nothing was changed. Let this member rejoin, or see docs/operations/disaster-recovery.md"
+_ADVICE = (
+    "nothing was changed. If another member is intact, let this one rejoin, after `raftos recover` on that "
+    "member if the majority is lost. Otherwise restore a backup, or the newest file in this member's "
+    "snapshots directory: see docs/operations/backup.md"
+)
 
 
 class Tail(msgspec.Struct, frozen=True):
