@@ -46,6 +46,7 @@ never falls.
 |       |         | `keep_logs` and `preemptible` of tasks, and their cluster-wide defaults           |
 |       |         | `files.remove` checks `expect_version` on a folder                                |
 | 9     | 0.8.0   | a deleted folder honours the retention of its subfolders                          |
+|       |         | `access.update_policy`                                                            |
 |       |         | `files.drop` purges, the removal of a member outlasts its restart                 |
 |       |         | a trigger tracks its older unfinished runs                                        |
 
@@ -359,6 +360,9 @@ DROP_PURGES_SINCE = 9
 
 CANCEL_REMOVAL_SINCE = 9
 """A member is still leaving after a restart, so only a cancellation ends its removal."""
+
+POLICY_UPDATES_SINCE = 9
+"""Single grants and the rate of an access policy can change."""
 
 
 def unknown(level: int) -> str:

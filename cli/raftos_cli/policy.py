@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+from typing import TYPE_CHECKING
+
 import click
 
 from raftos.errors import Denied
@@ -9,6 +12,9 @@ from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_in
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
 from raftos_cli.policy_limits import limit, limits_text
+
+if TYPE_CHECKING:
+    from raftos.state.domains.access import AccessPolicy
 
 OPERATOR_NOTE = "Operators cannot be restricted: only a policy's secret grants and rate apply."
 
@@ -43,16 +49,80 @@ policy.add_command(limit)
 def set_policy(
     run: Invocation, name: str, read: tuple[str, ...], write: tuple[str, ...], rate: int | None
 ) -> None:
-    """Create the policy NAME, or replace all its grants.
+    """Create the policy NAME, or replace all its grants and its rate.
+
+    To change a part of a policy, use `raftos policy update`.
 
     A GRANT is `kv:PREFIX`, `etcd:PREFIX`, `files:/PATH`, `chat:ROOM`, `chat:PREFIX*`, `secret:PREFIX`,
     `ledger:PREFIX`, `service:PREFIX`, `trigger:PREFIX`, `tasks` or `compact` (of the etcd history).
     `{user}` stands for the caller's name. The lock NAME is the key `lock/NAME`.
     """
     with run.client() as client:
+        before = next((each for each in client.access.policies().items if each.name == name), None)
         saved = client.access.set_policy(name, read=read, write=write, rate=rate)
     run.output.data(saved, lambda: None)
     run.output.say(f"Saved the policy {name}.")
+    if before and (removed := _removed_options(before, saved)):
+        run.output.warn(
+            f"This replaced the policy, and removed: {shlex.join(removed)}. To add them again, pass them to "
+            f"`raftos policy update {name}`."
+        )
+
+
+def _removed_options(before: AccessPolicy, after: AccessPolicy) -> list[str]:
+    options = []
+    for grant in before.read:
+        if grant not in after.read + after.write + before.write:
+            options += ["--read", grant]
+    for grant in before.write:
+        if grant not in after.write:
+            options += ["--write", grant]
+    if before.rate and not after.rate:
+        options += ["--rate", str(before.rate)]
+    return options
+
+
+@policy.command(
+    "update",
+    examples="""
+        raftos policy update personal --rate 100
+        raftos policy update team-a --read files:/docs --remove kv:team-a/
+    """,
+)
+@click.argument("name", type=Text())
+@click.option("--read", type=Text(), multiple=True, metavar="GRANT", help="Allow only reading; repeatable.")
+@click.option(
+    "--write", type=Text(), multiple=True, metavar="GRANT", help="Allow reading and writing; repeatable."
+)
+@click.option("--remove", type=Text(), multiple=True, metavar="GRANT", help="Remove a grant; repeatable.")
+@click.option(
+    "--rate", type=WholeNumber(1), metavar="N", help="Requests per second, per principal and member."
+)
+@click.option("--no-rate", is_flag=True, help="Remove the rate limit.")
+@pass_invocation
+def update(
+    run: Invocation,
+    name: str,
+    read: tuple[str, ...],
+    write: tuple[str, ...],
+    remove: tuple[str, ...],
+    rate: int | None,
+    no_rate: bool,
+) -> None:
+    """Change some grants or the rate of the policy NAME.
+
+    What is not named stays. Exits 3 if the policy, or a grant to remove, does not exist.
+    """
+    if rate and no_rate:
+        raise click.UsageError("Give either --rate or --no-rate.")
+    if not (read or write or remove or rate or no_rate):
+        raise click.UsageError("Give --read, --write, --remove, --rate or --no-rate.")
+    with run.client() as client:
+        saved = client.access.update_policy(
+            name, read=read, write=write, remove=remove, rate=0 if no_rate else rate
+        )
+    run.output.data(saved, lambda: None)
+    run.output.say(f"Updated the policy {name}.")
 
 
 @policy.command("attach", examples="raftos policy attach team-a user:ann")

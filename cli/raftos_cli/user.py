@@ -78,6 +78,7 @@ def put(
     with run.client() as client:
         if purge:
             _confirm_purge(run, [each for each in _belongings(client, name).items if each.is_left], yes=yes)
+        detached = _other_policies(client, name, policies) if policies else []
         done = client.access.put_user(
             name, cast("UserRole", role), password=password, policies=policies or None, logout=logout
         )
@@ -88,6 +89,11 @@ def put(
     run.output.say(
         f"{done.name} has the role {done.role}; log in with `raftos login HOST --user {done.name}`."
     )
+    if detached:
+        run.output.warn(
+            f"This replaced the policies of {name}, and removed: {', '.join(detached)}. "
+            "`raftos policy attach` adds one and keeps the others."
+        )
     if password is not None and found.logins:
         run.output.warn(
             f"Logins and tokens of {name} that stay valid: {found.logins}. --logout revokes them."
@@ -102,6 +108,16 @@ def put(
             f"A removed user of this name left {', '.join(map(str, left))}. {name} has no access to these "
             f"until you repeat this command with --keep and --inherit{'' if purge else ' or --purge'}."
         )
+
+
+def _other_policies(client: Client, name: str, kept: tuple[str, ...]) -> list[str]:
+    """The policies that apply to a user now, apart from `kept`."""
+    listed = client.access.policies()
+    principal = f"user:{name}"
+    current = [each.name for each in listed.items if principal in each.principals]
+    if principal in listed.with_default:
+        current.append(listed.default)
+    return [each for each in current if each not in kept]
 
 
 def _password(prompt: str = "Password", *, twice: bool = True) -> str:

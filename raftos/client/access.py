@@ -69,6 +69,7 @@ from raftos.state.domains.access import (
     SetSecretScope,
     Token,
     Tokens,
+    UpdatePolicy,
     User,
     UserRole,
     Users,
@@ -252,7 +253,7 @@ class AsyncAccess:
     async def _add_grants(self, policy: str, principal: str, grants: list[str]) -> None:
         listed = await self.policies()
         known = next((each for each in listed.items if each.name == policy), AccessPolicy(policy))
-        await self.set_policy(policy, write=sorted({*grants, *known.write}))
+        await self.set_policy(policy, write=sorted({*grants, *known.write}), rate=known.rate)
         if principal in listed.with_default:  # The first attached policy would replace the default.
             await self.attach_policy(listed.default, principal)
         await self.attach_policy(policy, principal)
@@ -274,9 +275,26 @@ class AsyncAccess:
     ) -> AccessPolicy:
         """Create or replace a policy with grants such as `kv:team-a/`. Raises Denied, LimitReached.
 
-        `rate` limits the requests per second of each principal on each member.
+        `rate` limits the requests per second of each principal on each member. Grants and a rate that are
+        not given are removed; `update_policy` keeps them.
         """
         command = SetPolicy(name, _as_tuple(read), _as_tuple(write), rate)
+        return await self._core.command(command, AccessPolicy)
+
+    async def update_policy(
+        self,
+        name: str,
+        *,
+        read: Sequence[str] = (),
+        write: Sequence[str] = (),
+        remove: Sequence[str] = (),
+        rate: int | None = None,
+    ) -> AccessPolicy:
+        """Change only the named parts of a policy, atomically. Raises NotFound, Denied, LimitReached.
+
+        `read` and `write` add grants, or change their mode. A `rate` of 0 removes the rate limit.
+        """
+        command = UpdatePolicy(name, _as_tuple(read), _as_tuple(write), _as_tuple(remove), rate)
         return await self._core.command(command, AccessPolicy)
 
     async def set_limits(self, name: str, limits: PolicyLimits) -> PolicyLimits:
@@ -389,6 +407,7 @@ class BlockingAccess(Blocking):
     users = blocking(AsyncAccess.users)
     set_policy = blocking(AsyncAccess.set_policy)
     set_limits = blocking(AsyncAccess.set_limits)
+    update_policy = blocking(AsyncAccess.update_policy)
     remove_policy = blocking(AsyncAccess.remove_policy)
     attach_policy = blocking(AsyncAccess.attach_policy)
     detach_policy = blocking(AsyncAccess.detach_policy)

@@ -47,6 +47,7 @@ class AsyncUsage:
     ) -> Prices:
         """Set the price of a core, a GiB and a GPU per hour, paid to `account`. Raises NotFound, Conflict.
 
+        It replaces the whole price list, so a price that is not given becomes 0.
         `used_cpu` charges each attempt the greater of its reserved and used CPU; None keeps the setting.
         """
         option = msgspec.UNSET if used_cpu is None else used_cpu

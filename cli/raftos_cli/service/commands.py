@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from raftos.errors import InvalidInput, RaftosError, StartupError
+from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Duration, Group, Invocation, Moment, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import json_line
@@ -325,14 +325,31 @@ def _endpoint(text: str) -> tuple[str, int]:
 @route_option
 @pass_invocation
 def register(run: Invocation, /, name: str, address: str, routes: tuple[str, ...], **options: Any) -> None:
-    """Add an instance that runs outside the cluster."""
-    endpoint, wanted = _endpoint(address), list(filter(None, routes)) if routes else None
-    _change(
-        run,
-        "registered",
-        False,
-        lambda services: services.register(name, *endpoint, routes=wanted, **options),
-    )
+    """Add an instance that runs outside the cluster.
+
+    Registering an address again replaces its check, zone and region.
+    """
+    endpoint = _endpoint(address)
+    wanted = list(filter(None, routes)) if routes else None
+
+    def replace(services: BlockingServices) -> ServiceChange:
+        try:
+            instances = services.show(name).instances
+        except NotFound:
+            instances = []
+        change = services.register(name, *endpoint, routes=wanted, **options)
+        removed = [
+            f"--{option} {value}"
+            for each in instances
+            if (each.address, each.port) == endpoint
+            for option, value in (("zone", each.zone), ("region", each.region))
+            if value and not options[option]
+        ]
+        if removed:
+            run.output.warn(f"This replaced the instance's options, and removed: {' '.join(removed)}.")
+        return change
+
+    _change(run, "registered", False, replace)
 
 
 @service.command("deregister", examples="raftos service deregister db 192.0.2.7:5432")

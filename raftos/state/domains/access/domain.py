@@ -456,6 +456,7 @@ DOMAIN = Domain(
         Use: apply_use,
         Expire: apply_expire,
         policy_types.SetPolicy: policies.apply_set,
+        policy_types.UpdatePolicy: policies.apply_update,
         policy_types.SetLimits: limits.apply_set,
         policy_types.RemovePolicy: limits.apply_remove_policy,
         policy_types.AttachPolicy: policies.apply_attach,

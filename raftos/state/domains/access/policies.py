@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -29,7 +29,10 @@ from raftos.state.domains.access.grants import (
 )
 from raftos.state.domains.access.policy_types import (
     MAX_ATTACHED,
+    MAX_GRANTS,
+    MAX_POLICY_BYTES,
     PERSONAL,
+    PERSONAL_GRANTS,
     POLICIES,
     UNRESTRICTED,
     AccessPolicies,
@@ -43,6 +46,7 @@ from raftos.state.domains.access.policy_types import (
     RemovePolicy,
     SetDefaultPolicy,
     SetPolicy,
+    UpdatePolicy,
     heir_policy,
     personal_grants,
 )
@@ -70,7 +74,14 @@ SELECT 'token:' || id FROM tokens WHERE user IS NULL AND source IS NULL
     AND role IN ('viewer', 'user', 'operator')
 EXCEPT SELECT principal FROM policy_attachments
 """
-_decode = msgspec.msgpack.Decoder(AccessPolicy).decode
+
+
+class _StoredPolicy(AccessPolicy, frozen=True):
+    is_built_in: bool = False
+    """Whether it is `personal` with updates, whose original grants still never reach another user."""
+
+
+_decode = msgspec.msgpack.Decoder(_StoredPolicy).decode
 
 
 class _Subject(NamedTuple):
@@ -164,7 +175,7 @@ def _subject(db: sqlite3.Connection, principal: str) -> _Subject | None:
     return _Subject(role, name, earlier.withheld) if kind == "user" else _Subject(role, None)
 
 
-def _stored(db: sqlite3.Connection, name: str) -> AccessPolicy | None:
+def _stored(db: sqlite3.Connection, name: str) -> _StoredPolicy | None:
     row = db.execute("SELECT body FROM policies WHERE name = ?", (name,)).fetchone()
     return _decode(row[0]) if row else None
 
@@ -175,7 +186,14 @@ def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy |
     stored = _stored(db, name)
     if stored is None and name == PERSONAL and enabled_level(db) >= TEAMS_SINCE:
         return AccessPolicy(name, write=personal_grants(user))
-    return stored
+    if stored is None:
+        return None
+    unsafe = set(PERSONAL_GRANTS).difference(personal_grants(user)) if stored.is_built_in else set()
+    return AccessPolicy(name, _without(stored.read, unsafe), _without(stored.write, unsafe), stored.rate)
+
+
+def _without(grants: Iterable[str], excluded: Container[str]) -> tuple[str, ...]:
+    return tuple(each for each in grants if each not in excluded)
 
 
 def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:
@@ -218,14 +236,39 @@ def delete_attached(db: sqlite3.Connection, principal: str, context: Context) ->
 
 
 def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> Result:
-    if _stored(db, command.name) is None:
+    policy = AccessPolicy(command.name, command.read, command.write, command.rate)
+    return _store(db, policy, context) or Ok(policy)
+
+
+def apply_update(db: sqlite3.Connection, command: UpdatePolicy, context: Context) -> Result:
+    name = command.name
+    if (before := _policy(db, name)) is None:
+        return _no_policy(name)
+    if unknown := _without(command.remove, before.read + before.write):
+        return Rejected(
+            "not_found", f"the policy {name} has no grant {shown(unknown[0])}; `raftos policy ls` lists them"
+        )
+    read = _without(dict.fromkeys(before.read + command.read), command.write + command.remove)
+    write = _without(dict.fromkeys(before.write + command.write), command.read + command.remove)
+    if len(read + write) > MAX_GRANTS or len("".join(read + write).encode()) > MAX_POLICY_BYTES:
+        return Rejected(
+            "limit_reached",
+            f"a policy is limited to {MAX_GRANTS} grants and {MAX_POLICY_BYTES} bytes; split it",
+        )
+    rate = before.rate if command.rate is None else command.rate or None
+    stored = _stored(db, name)
+    updated = _StoredPolicy(name, read, write, rate, is_built_in=stored is None or stored.is_built_in)
+    return _store(db, updated, context) or Ok(AccessPolicy(name, read, write, rate))
+
+
+def _store(db: sqlite3.Connection, policy: AccessPolicy, context: Context) -> Rejected | None:
+    if _stored(db, policy.name) is None:
         if context.counts[POLICIES] >= context.most[POLICIES]:
             return Rejected("limit_reached", f"there are {context.counts[POLICIES]} policies; remove some")
         context.counts[POLICIES] += 1
-    policy = AccessPolicy(command.name, command.read, command.write, command.rate)
-    db.execute("REPLACE INTO policies VALUES (?, ?)", (command.name, msgspec.msgpack.encode(policy)))
+    db.execute("REPLACE INTO policies VALUES (?, ?)", (policy.name, msgspec.msgpack.encode(policy)))
     context.counts[CHANGES] += 1
-    return Ok(policy)
+    return None
 
 
 def apply_remove(db: sqlite3.Connection, command: RemovePolicy, context: Context) -> Result:

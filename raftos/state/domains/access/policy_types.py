@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from typing import Annotated, ClassVar
 
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import COMPACT_GRANT_SINCE, FAIR_SHARE_SINCE, POLICIES_SINCE
+from raftos.levels import COMPACT_GRANT_SINCE, FAIR_SHARE_SINCE, POLICIES_SINCE, POLICY_UPDATES_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access.grants import Mode, check_grant, parse_resource
 from raftos.state.domains.access.limit_types import PolicyLimits
@@ -105,6 +106,35 @@ class SetPolicy(Command, frozen=True, tag="access.set_policy"):
             raise TooLarge(f"the grants of a policy are limited to {MAX_POLICY_BYTES} bytes; split it")
         if self.rate is not None:
             check_number("rate", self.rate, 1, MAX_RATE)
+
+
+class UpdatePolicy(Command, frozen=True, tag="access.update_policy"):
+    """Change the named grants or the rate of a policy, and keep the rest.
+
+    Rejected with `not_found` for an unknown policy or a grant to remove that it does not have, and with
+    `limit_reached`.
+    """
+
+    since: ClassVar[int] = POLICY_UPDATES_SINCE
+
+    name: PolicyName
+    read: Annotated[tuple[Grant, ...], described("Grants to add as read-only.", maxItems=MAX_GRANTS)] = ()
+    write: Annotated[tuple[Grant, ...], described("Grants to add as writable.", maxItems=MAX_GRANTS)] = ()
+    remove: Annotated[tuple[Grant, ...], described("Grants to remove.", maxItems=MAX_GRANTS)] = ()
+    rate: Annotated[
+        int | None,
+        described(
+            "Requests per second; 0 removes the limit, and null keeps it.", minimum=0, maximum=MAX_RATE
+        ),
+    ] = None
+
+    def validate(self) -> None:
+        SetPolicy(self.name, self.read, self.write, self.rate or None).validate()
+        SetPolicy(self.name, write=self.remove).validate()
+        named = [*dict.fromkeys(self.read), *dict.fromkeys(self.write), *dict.fromkeys(self.remove)]
+        for grant, count in Counter(named).items():
+            if count > 1:
+                raise InvalidInput(f"name the grant {shown(grant)} in only one of read, write and remove")
 
 
 class SetLimits(Command, frozen=True, tag="access.set_limits"):
@@ -229,6 +259,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 POLICY_ANSWERS: Answers = {
     SetPolicy: AccessPolicy,
+    UpdatePolicy: AccessPolicy,
     SetLimits: PolicyLimits,
     RemovePolicy: AccessPolicy,
     AttachPolicy: Attachment,
