@@ -33,7 +33,6 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftos.client import secret_auth
-from raftos.client.decoding import prepared
 from raftos.common.durable import write_json
 from raftos.common.home import home
 from raftos.common.portable import lock_file, unlock_file
@@ -100,7 +99,7 @@ def load() -> Contexts:
     """Read all contexts; a missing file has none. Raises InvalidInput for a damaged file."""
     file = contexts_file()
     try:
-        return msgspec.json.decode(read_text(file, MAX_CONTEXTS_BYTES), type=prepared(Contexts))
+        return msgspec.json.decode(read_text(file, MAX_CONTEXTS_BYTES), type=Contexts)
     except FileNotFoundError:
         if _is_protected(file):
             raise InvalidInput(

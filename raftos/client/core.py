@@ -22,7 +22,6 @@ import msgspec
 from raftos.client import at_fork
 from raftos.client.arguments import WrongType
 from raftos.client.contexts import Context, Target, learn
-from raftos.client.decoding import prepared
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.bulk import Reply
 from raftos.client.http.connection import Answer, Broken
@@ -224,14 +223,14 @@ class Core:
             request = Request("GET", verb.route + _query_string(wanted))
             return await self.request(
                 request,
-                lambda body: msgspec.json.decode(body, type=prepared(answer)),
+                lambda body: msgspec.json.decode(body, type=answer),
                 attempt_timeout_s=patience_s,
             )
         encoded, has_id = msgspec.msgpack.encode(wanted), bool(getattr(wanted, "request_id", None))
         request = Request("POST", verb.route, encoded, MSGPACK, verb.slow_after_s, has_id)
         return await self.request(
             request,
-            lambda body: msgspec.msgpack.decode(body, type=prepared(answer)),
+            lambda body: msgspec.msgpack.decode(body, type=answer),
             attempt_timeout_s=patience_s,
         )
 
@@ -355,7 +354,7 @@ def _decoder(decode: Decode[Value]) -> Callable[[msgspec.Raw], Value]:
     if decode not in _decoders:
         if not isinstance(decode, type):
             return decode
-        _decoders[decode] = msgspec.msgpack.Decoder(prepared(decode)).decode
+        _decoders[decode] = msgspec.msgpack.Decoder(decode).decode
     return _decoders[decode]
 
 

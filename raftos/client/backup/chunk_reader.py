@@ -14,7 +14,6 @@ import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.client.core import Core
-from raftos.client.decoding import prepared
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
 from raftos.rpc.chunks import PATIENCE_S, READ, Contained, ReadStore
@@ -98,7 +97,7 @@ async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
         return await _read_one(pool, names[0], "", PATIENCE_S)
     request = Request("POST", READ.route, msgspec.msgpack.encode(ReadStore(names)), MSGPACK)
     answer = await pool.send(pool.pick(), request, PATIENCE_S)
-    return _verified(msgspec.msgpack.decode(answer.body, type=prepared(Contained)), names)
+    return _verified(msgspec.msgpack.decode(answer.body, type=Contained), names)
 
 
 async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> dict[bytes, Content]:

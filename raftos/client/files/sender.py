@@ -17,7 +17,6 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from raftos.client.core import Core, Exchange
-from raftos.client.decoding import prepared
 from raftos.client.files.bundler import Bundler, Chunk, Short
 from raftos.client.files.whole_file import WholeBundler, put_whole
 from raftos.client.http.bulk import Block
@@ -202,9 +201,7 @@ class Sender:
     # Methods that implement the `BundleTransport` protocol (`files/bundler.py`)
 
     async def submit(self, _who: None, command: Command, answer: type[Value]) -> Value:
-        return await self._core.command(
-            command, lambda raw: msgspec.msgpack.decode(raw, type=prepared(answer))
-        )
+        return await self._core.command(command, lambda raw: msgspec.msgpack.decode(raw, type=answer))
 
     async def spread(self, chunks: Sequence[Chunk], claimed: ClaimedMany) -> list[int]:
         """Store the chunks of a batch of small files; return the bytes sent for each.

@@ -13,7 +13,6 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from raftos.client.core import Core, Exchange
-from raftos.client.decoding import prepared
 from raftos.client.files.attributes import metadata_of
 from raftos.client.files.bundler import Bundler, BundleTransport, Short
 from raftos.client.http.bulk import Block
@@ -41,7 +40,7 @@ async def put_whole(
         attributes = {name: value for name, value in attributes.items() if name not in metadata}
     headers += f"Raftos-Attributes: {urlencode(attributes)}\r\n" if attributes else ""
     body = await _send(core, "PUT", f"/v1/files/content{quote(path)}", content, headers, path)
-    return msgspec.json.decode(body, type=prepared(Written))
+    return msgspec.json.decode(body, type=Written)
 
 
 class WholeBundler(Bundler):
@@ -60,7 +59,7 @@ class WholeBundler(Bundler):
         items = [SmallFile(f.path, bytes(f.chunk.data), f.sha256, f.expect_version, f.headers) for f in files]
         request, headers = msgspec.msgpack.encode(PutMany(items)), "Content-Type: application/msgpack\r\n"
         body = await _send(self._core, "POST", PUT_MANY.route, request, headers, "the file")
-        results = msgspec.msgpack.decode(body, type=prepared(WrittenMany)).items
+        results = msgspec.msgpack.decode(body, type=WrittenMany).items
         return [error_for(each.code, each.message) if each.code else (each.version, 0) for each in results]
 
 

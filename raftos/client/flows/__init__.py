@@ -21,7 +21,6 @@ import msgspec
 from raftos.client.arguments import Duration, normalized, within
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
-from raftos.client.decoding import prepared
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
 from raftos.client.flows import trace
@@ -92,7 +91,7 @@ class AsyncFlows:
 
     async def submit_scheduled(self, task: str) -> FlowRun:
         """In the task of a trigger: submit its flow, or continue the run of an earlier attempt."""
-        plan = msgspec.json.decode(await asyncio.to_thread(Path(PLAN_FILE).read_bytes), type=prepared(Plan))
+        plan = msgspec.json.decode(await asyncio.to_thread(Path(PLAN_FILE).read_bytes), type=Plan)
         await self._store.copy((await self._tasks.show(task)).argv[1].rpartition("/")[0], plan.contents)
         manifest = plan.run_of(task, await self._store.folder())
         run = hashlib.sha256(msgspec.json.encode(manifest)).hexdigest()[:ID_LENGTH]
@@ -342,7 +341,7 @@ class AsyncFlows:
         encoded = await self._files.cat(path, version=stored.version)
         if hashlib.sha256(encoded).hexdigest() != record.manifest:
             raise _altered(run, "its manifest does not match its hash")
-        manifest = msgspec.json.decode(encoded, type=prepared(Manifest))
+        manifest = msgspec.json.decode(encoded, type=Manifest)
         if not has_steps(record, manifest):
             raise _altered(run, "its steps differ from its manifest")
         status = await reader.read()
@@ -465,7 +464,7 @@ class BlockingFlows(Blocking):
 
 def _decode(key: str, value: bytes) -> Record:
     try:
-        record = msgspec.json.decode(value, type=prepared(Record))
+        record = msgspec.json.decode(value, type=Record)
     except msgspec.MsgspecError as error:
         raise Conflict(f"the key {key} is not a flow run ({error}); delete it") from error
     if not key.endswith(f"/{record.id}"):

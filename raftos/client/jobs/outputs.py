@@ -9,7 +9,6 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.client.decoding import prepared
 from raftos.client.files import AsyncFiles
 from raftos.client.files.local_names import LocalNames
 from raftos.client.tasks.output import WINDOW, gather
@@ -98,7 +97,7 @@ async def download_outputs(
             names = [path.removeprefix(f"{folder}/") for path in paths]
         try:
             if await files.version(folder + MODES_SUFFIX):
-                modes = msgspec.json.decode(await files.cat(folder + MODES_SUFFIX), type=prepared(Modes))
+                modes = msgspec.json.decode(await files.cat(folder + MODES_SUFFIX), type=Modes)
         except msgspec.DecodeError as error:
             problems.append(RaftosError(f"{folder}{MODES_SUFFIX} is damaged: {error}"))
         return task, names, modes

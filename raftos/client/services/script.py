@@ -8,7 +8,6 @@ from typing import cast
 
 import msgspec
 
-from raftos.client.decoding import prepared
 from raftos.client.files import AsyncFiles
 from raftos.client.services.definition import ServiceOptions
 from raftos.errors import InvalidInput, NotFound
@@ -27,7 +26,7 @@ async def carry_over(
     if script and not argv and program and Path(script).name == Path(program).name:
         argv = current[current.index(program) + 1 :]
     try:
-        manifest = msgspec.json.decode(await files.cat(current[1]), type=prepared(layout.Manifest))
+        manifest = msgspec.json.decode(await files.cat(current[1]), type=layout.Manifest)
     except (NotFound, msgspec.DecodeError):  # The update repairs a service whose files were lost.
         return argv, options
     if "project" in manifest and options.get("project") is None:

@@ -35,8 +35,8 @@ def ask():
     return asyncio.run(Core.ask(SimpleNamespace(request=request), verb, ShowStatus()))
 
 
-def test_second_thread_waits_until_the_type_is_prepared():
-    """Otherwise it ends the process with a segmentation fault."""
+def test_second_thread_never_uses_a_half_prepared_type():
+    """Before msgspec 0.23, that ends the process with a segmentation fault."""
     with ThreadPoolExecutor() as threads:
         first = threads.submit(ask)
         assert is_preparing.wait(30)
