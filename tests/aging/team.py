@@ -33,6 +33,32 @@ echo model > "$RAFTOS_OUTPUT/model"
 """One task of the array ends on the first day."""
 
 
+def age_files(root, seconds):
+    for folder, folders, names in os.walk(root):
+        for path in (Path(folder, each) for each in (*folders, *names)):
+            with suppress(FileNotFoundError):
+                then_s = path.lstat().st_mtime - seconds
+                os.utime(path, (then_s, then_s), follow_symlinks=False)
+
+
+def script_with_library(folder, version, data):
+    wheel, info = folder / f"wheels/tool-{version}-py3-none-any.whl", f"tool-{version}.dist-info"
+    wheel.parent.mkdir(exist_ok=True)
+    with zipfile.ZipFile(wheel, "w") as archive:
+        for name, text in {
+            "tool.py": f"DATA = {data!r}\n",
+            f"{info}/METADATA": f"Metadata-Version: 2.1\nName: tool\nVersion: {version}\n",
+            f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+            f"{info}/RECORD": "",
+        }.items():
+            archive.writestr(zipfile.ZipInfo(name), text)
+    (script := folder / "job.py").write_text(
+        f'# /// script\n# dependencies = ["tool @ {wheel.as_uri()}"]\n# ///\nimport os, tool\n'
+        "open(os.environ['RAFTOS_OUTPUT'] + '/data', 'w').write(tool.DATA)\n"
+    )
+    return script
+
+
 class Team:
     def __init__(self, folder, stack):
         self.folder, self.stack, self.random, self.day = folder, stack, random.Random(0), 0
@@ -91,11 +117,7 @@ class Team:
         self.day += 1
         with (self.folder / "clock").open("r+b") as clock:
             clock.write(struct.pack("q", self.day * DAY_S))
-        for folder, folders, names in os.walk(self.folder / "resident/homes"):
-            for path in (Path(folder, each) for each in (*folders, *names)):
-                with suppress(FileNotFoundError):
-                    then_s = path.lstat().st_mtime - DAY_S
-                    os.utime(path, (then_s, then_s), follow_symlinks=False)
+        age_files(self.folder / "resident/homes", DAY_S)
         time.sleep(0.2)
 
     def store_files(self):
@@ -107,20 +129,7 @@ class Team:
 
     def run_job(self):
         """Its library has a new version each time."""
-        wheel, info = self.folder / f"wheels/tool-{self.day}-py3-none-any.whl", f"tool-{self.day}.dist-info"
-        wheel.parent.mkdir(exist_ok=True)
-        with zipfile.ZipFile(wheel, "w") as archive:
-            for name, text in {
-                "tool.py": f"DATA = {self.random.randbytes(50_000).hex()!r}\n",
-                f"{info}/METADATA": f"Metadata-Version: 2.1\nName: tool\nVersion: {self.day}\n",
-                f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-                f"{info}/RECORD": "",
-            }.items():
-                archive.writestr(zipfile.ZipInfo(name), text)
-        (script := self.folder / "job.py").write_text(
-            f'# /// script\n# dependencies = ["tool @ {wheel.as_uri()}"]\n# ///\nimport os, tool\n'
-            "open(os.environ['RAFTOS_OUTPUT'] + '/data', 'w').write(tool.DATA)\n"
-        )
+        script = script_with_library(self.folder, self.day, self.random.randbytes(50_000).hex())
         with self.log_in(self.random.choice(USERS)) as user:
             job = user.jobs.submit(script, where={"node": "resident"}, cpu=0.1, retries=2)
             done = user.tasks.wait(job.id, timeout_s=120)

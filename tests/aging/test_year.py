@@ -2,17 +2,14 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
-import tempfile
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
 from tests.aging import sizes, team
-from tests.cluster.harness.shim import compiler
+from tests.aging.clock import folder_with_clock
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(1800)]
 
@@ -24,28 +21,7 @@ WARNING_DAYS = 14
 
 @pytest.fixture(scope="module")
 def report():
-    """The folder is public, because tasks run as other users."""
-    with tempfile.TemporaryDirectory(prefix="raftos-year-") as name:
-        (folder := Path(name)).chmod(0o755)
-        library, source = folder / "clock.so", Path(__file__).with_name("clock.c")
-        subprocess.run([compiler(), "-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"], check=True)
-        (folder / "clock").write_bytes(bytes(8))
-        if uv := shutil.which("uv"):
-            (folder / "bin").mkdir()
-            shutil.copy(uv, folder / "bin")
-        else:
-            subprocess.run(
-                [sys.executable, "-m", "pip", "install", "-q", "--target", folder, "uv"], check=True
-            )
-        environment = {
-            name: value for name, value in os.environ.items() if not name.startswith("RAFTOS_")
-        } | {
-            "LD_PRELOAD": str(library),
-            "TEST_CLOCK_FILE": str(folder / "clock"),
-            "RAFTOS_HOME": str(folder / "home"),
-            "PATH": f"{folder}/bin:{os.environ['PATH']}",
-            "UV_CACHE_DIR": str(folder / "client-cache"),
-        }
+    with folder_with_clock() as (folder, environment):
         subprocess.run([sys.executable, "-m", team.__name__, folder, str(DAYS)], env=environment, check=True)
         return json.loads((folder / "report.json").read_text())
 
