@@ -193,11 +193,11 @@ def test_damaged_pack_does_not_replace_an_intact_one(client, target, tmp_path):
 def test_full_target_is_rewritten_pack_by_pack(client, target, tmp_path, monkeypatch, caplog, room_bytes):
     write = DirectoryTarget.write
 
-    def write_if_it_fits(self, name, pieces):
+    def write_if_it_fits(self, name, content):
         with self._errors("write", name):
-            if sum(map(len, pieces)) > room_bytes:
+            if len(content) > room_bytes:
                 raise OSError(errno.ENOSPC, "No space left on device")
-        write(self, name, pieces)
+        write(self, name, content)
 
     monkeypatch.setattr(DirectoryTarget, "write", write_if_it_fits)
     client.backup.prune(target, keep=1)
