@@ -111,7 +111,7 @@ def damage_member(site, admin):
     admin.files.rm("/purged")
     admin.files.purge("/purged")
     data = site.home("db3").data
-    for file in (*data.glob("files/chunks/*/*"), *data.glob("files/small/*")):
+    for file in filter(Path.is_file, (*data.glob("files/chunks/**/*"), *data.glob("files/small/*/*"))):
         with file.open("r+b") as content:
             content.write(b"damage" * 1_000)
     site.write_private("secret", f"{site.secret.hex()} {os.urandom(32).hex()}")
