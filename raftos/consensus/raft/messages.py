@@ -230,6 +230,6 @@ _decoder = msgspec.msgpack.Decoder(AnyMessage)
 def decode(frame: bytes) -> AnyMessage:
     """Decode one frame into a message. Raises Malformed if the frame is invalid."""
     try:
-        return _decoder.decode(frame)  # type: ignore[no-any-return]  # the decoder is typed by the union
+        return _decoder.decode(frame)
     except UNDECODABLE as error:
         raise Malformed(str(error)) from error
