@@ -44,6 +44,7 @@ WORK = {
     "liveness": "control.view:LastHeard.note",
     "load history": "member.health.load_history:LoadHistory._add",
     "load sampling": "agent.load_sampler:LoadSampler.sample",
+    "lost chunks": "state.domains.files:copies_of",
     "member list": "node.agent:save_endpoints",
     "member repair": "node.repair.watcher:RepairWatcher._request_repair",
     "missed uploads": "files.repair:RepairWorker.doubt",

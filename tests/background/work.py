@@ -103,9 +103,14 @@ def let_time_pass(site, admin, environment):
 
 
 def damage_member(site, admin):
-    """It also misses a purge, and returns with a second secret."""
+    """It also loses sole replicas, misses a purge, and returns with a second secret."""
     admin.files.put("/damaged", LARGE[::-1])
     admin.files.put("/purged", os.urandom(1 << 20))
+    admin.files.mkdir("/scratch")
+    admin.files.set("/scratch", copies=1)
+    for number in range(30):
+        admin.files.put(f"/scratch/{number}", os.urandom(1 << 20))
+        admin.files.rm(f"/scratch/{number}")
     site.wait_for_members()
     site.stop("db3")
     admin.files.rm("/purged")
