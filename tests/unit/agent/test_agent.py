@@ -20,6 +20,7 @@ from raftos.levels import LEVEL
 from raftos.rpc.agents import About, Load
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
 from raftos.state.features import required_level
+from tests import daemon_logs
 from tests.unit.agent.fake_cluster import FakeCluster
 from tests.unit.agent.supervisor_harness import is_alive, until
 
@@ -98,6 +99,7 @@ async def test_start_failure_is_attributed_to_task_or_node(tmp_path: Path) -> No
 
 async def test_tasks_are_returned_if_the_supervisor_cannot_start(tmp_path: Path) -> None:
     """Otherwise the tasks would count as running for as long as no supervisor can start."""
+    daemon_logs.expect(tmp_path, "IsADirectoryError")
     (tmp_path / "keeper.socket" / "in the way").mkdir(parents=True)
     cluster = FakeCluster()
     async with agent(tmp_path, cluster):
