@@ -36,8 +36,9 @@ FOLDERS = {"/two": 2, "/three": 3}
 FILES, FILE_BYTES, LINK_BYTES_PER_S = 20, 500_000, 800_000
 API_PORT = 4001
 WAIT_S = 180
-TIERED_FILE_BYTES = 3_500_000
-COLD_SYNC_MS = 300
+TIERED_FILE_BYTES = 5_000_000
+"""The files with three copies, which no other member can take over, must not fit on a hot disk."""
+COLD_SYNC_MS = 150
 
 
 class Site:
@@ -179,7 +180,7 @@ class Site:
 
 
 class TieredSite(Site):
-    """Each member's hot disk holds less than half of its replicas."""
+    """Each member's hot disk holds about half of its replicas."""
 
     def __init__(self, switch, folder, installation):
         super().__init__(switch, folder, installation)
@@ -287,7 +288,7 @@ def start_before_cold_disk(site, host):
             "the hot disk is full", lambda: "STORE_FULL" in site.run("status", "-o", "json").stdout, WAIT_S
         )
         time.sleep(5)
-        assert not site.is_ready(host)
+        assert not site.is_ready(host), site.run("fs", "fsck").stdout
 
 
 @pytest.mark.parametrize("replaced", ["both", "hot"])
