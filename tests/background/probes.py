@@ -64,7 +64,7 @@ WORK = {
     "services": "member.writes:WritePath.submit",
     "session checks": "agent.session.runtime:SessionRuntime.check",
     "shutdown": "agent.agent:Agent.interrupt",
-    "state scan": "state.machine:Machine.damage",
+    "state scan": "node.scan:Scanner.scan",
     "store enrollment": "files.manager:Files._enroll",
     "task address": "agent.heartbeats:find_address",
     "task cleanup": "agent.agent:Agent._clean_up_soon",

@@ -75,7 +75,7 @@ class Site:
     def home(self, name):
         return Home(self.folder / self.variables(name)["RAFTOS_HOME"] / "member")
 
-    def start(self, name):
+    def start(self, name, **more):
         (self.folder / name / "cold").mkdir(parents=True, exist_ok=True)
         variables = self.variables(name) | {"RAFTOS_NAME": name, "PYTHONPATH": str(self.folder / "python")}
         if name == AGENT:
@@ -93,10 +93,11 @@ class Site:
                 "RAFTOS_REMOVE_DEAD_VOTERS": "true",
                 "RAFTOS_COLD_DIR": str(self.folder / name / "cold"),
                 "RAFTOS_ETCD_LISTEN": f"{MEMBERS[name]}:2379",
+                "RAFTOS_ETCD_KEEP_HISTORY_S": "1",
             }
         with (self.folder / f"{name}.log").open("ab") as log:
             self.daemons[name] = subprocess.Popen(
-                [RAFTOS, "start", *options], env=os.environ | variables, stdout=log, stderr=log
+                [RAFTOS, "start", *options], env=os.environ | variables | more, stdout=log, stderr=log
             )
 
     def stop(self, name):

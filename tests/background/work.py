@@ -97,9 +97,9 @@ def let_time_pass(site, admin, environment):
 
     wait_for_work(site, *jobs, action=pass_days)
     wait_for_work(site, "chunk promotion", action=lambda: admin.files.cat("/large"))
-    assert not environment.exists()
+    wait_until("the environment is evicted", lambda: not environment.exists())
     assert IMAGE not in output("podman", "images", "--format={{.Names}}")
-    assert not admin.files.ls("/bucket")
+    assert not list(admin.files.ls("/bucket"))
 
 
 def damage_member(site, admin):
@@ -121,13 +121,15 @@ def damage_member(site, admin):
             content.write(b"damage" * 1_000)
     site.write_private("secret", f"{site.secret.hex()} {os.urandom(32).hex()}")
     site.start("db3")
-    wait_for_work(site, "damaged chunks", "chunk salvage", action=lambda: admin.files.fsck(deep=True))
+    wait_for_work(site, "damaged chunks", "lost chunks", action=lambda: admin.files.fsck(deep=True))
     site.wait_for_members()
     site.stop("db3")
     with closing(sqlite3.connect(db_files.current_file(data / "state"))) as db, db:
         db.execute("UPDATE machine SET state_hash = zeroblob(16)")
+    site.start("db3", RAFTOS_AUTO_REPAIR="false")
+    wait_for_work(site, "quarantine record")
+    site.stop("db3")
     site.start("db3")
-    wait_for_work(site, "member repair", "quarantine record")
     site.wait_for_members()
     assert admin.files.cat("/damaged") == LARGE[::-1]
 
