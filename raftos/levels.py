@@ -49,6 +49,7 @@ never falls.
 |       |         | `access.update_policy`                                                            |
 |       |         | `files.drop` purges, the removal of a member outlasts its restart                 |
 |       |         | a trigger tracks its older unfinished runs                                        |
+|       |         | members hash their rows without converting them to hexadecimal                    |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -363,6 +364,9 @@ CANCEL_REMOVAL_SINCE = 9
 
 POLICY_UPDATES_SINCE = 9
 """Single grants and the rate of an access policy can change."""
+
+RAW_DIGEST_SINCE = 9
+"""The digest of the rows covers texts and blobs as they are stored."""
 
 
 def unknown(level: int) -> str:

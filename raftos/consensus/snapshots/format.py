@@ -44,6 +44,8 @@ CHUNK: Final = 1
 TRAILER: Final = 2
 DIGEST_BYTES: Final = 32
 
+_LZ4_LEVEL: Final = -1
+"""Faster than the default on small rows, for a few percent of size."""
 _MAGIC: Final = b"raftossn"
 _PREAMBLE: Final = struct.Struct("<8sI")
 _INTEGER: Final = struct.Struct("<I")
@@ -130,7 +132,9 @@ def encoded(header: Header, pieces: Iterable[bytes]) -> Iterator[bytes]:
         if raw_bytes > header.raw_bytes:
             break
         digest.update(chunk)
-        packed = lz4.frame.compress(chunk, block_size=lz4.frame.BLOCKSIZE_MAX1MB, store_size=False)
+        packed = lz4.frame.compress(
+            chunk, block_size=lz4.frame.BLOCKSIZE_MAX1MB, store_size=False, compression_level=_LZ4_LEVEL
+        )
         yield _record(CHUNK, chunks, len(chunk), packed, seed)
         chunks += 1
     if raw_bytes != header.raw_bytes:
