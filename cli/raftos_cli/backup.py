@@ -14,10 +14,11 @@ from raftos.backup.passphrase import PASSPHRASE, read_passphrase
 from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
 from raftos.common.portable import require_linux
 from raftos.dev.place import MAX_MEMBERS
-from raftos.errors import Conflict, RaftosError, Unavailable
+from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
 from raftos_cli.common.base import Duration, Group, Invocation, WholeNumber, duration_text, pass_invocation
 from raftos_cli.common.follow import local_time, timestamp
 from raftos_cli.common.output import Column, one_line, print_table
+from raftos_cli.common.phases import phases
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
 from raftos_cli.snapshot import RESUME, paused_option
@@ -78,11 +79,12 @@ def create(run: Invocation, target: str, stale: bool, passphrase: str | None) ->
     A passphrase given with the first backup encrypts TARGET.
     If no member has some contents, the backup is marked incomplete and the exit code is 1.
     """
-    with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("backup") as progress:
+    with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, phases(run) as on_phase:
         try:
-            made = client.backup.create(target, passphrase=passphrase, progress=progress, stale=stale)
-        except Unavailable:
-            if not stale:
+            made = client.backup.create(target, passphrase=passphrase, on_phase=on_phase, stale=stale)
+        except Unavailable as error:
+            # A phase is reported only once a member is ready, so a later NotReady is about its snapshot.
+            if not stale and (on_phase.current is None or not isinstance(error, NotReady)):
                 run.output.say("Without a quorum, --stale backs up the state of one member.")
             raise
     run.output.data(made, lambda: made.id)
@@ -165,8 +167,8 @@ def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str 
     """
     from raftos.backup import maintenance
 
-    with progress_bar("verify") as progress:
-        result = maintenance.verify(_open(target, passphrase), backup_id, progress or no_progress)
+    with phases(run) as on_phase:
+        result = maintenance.verify(_open(target, passphrase), backup_id, no_progress, on_phase)
     run.output.data(result, lambda: "\n".join(map(one_line, result.problems)) or None)
     if not result.ok:
         intact = ", ".join(result.restorable) or "none"
@@ -331,7 +333,8 @@ def restore(
     _warn_without_store_key(run, chosen)
     run.output.warn(REVOCATIONS)
     if state_file is not None:
-        write_state_file(repository, chosen.id, state_file)
+        with phases(run) as on_phase:
+            write_state_file(repository, chosen.id, state_file, on_phase)
         run.output.data({"id": chosen.id, "file": str(state_file)}, lambda: None)
         run.output.say(f"Wrote the state to {state_file}. Once the members run with it, use --contents-only.")
         return
@@ -340,7 +343,8 @@ def restore(
 
     # The file has no name, so a killed restore leaves no decrypted state behind.
     with tempfile.TemporaryFile() as state:
-        export_state(repository, chosen.id, state)
+        with phases(run) as on_phase:
+            export_state(repository, chosen.id, state, on_phase)
         state.flush()
         restore_backup(
             run,

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from raftos_cli.common.base import Group, Invocation, pass_invocation
+from raftos_cli.common.phases import phases
 from raftos_cli.common.sanitizer import one_line
 
 if TYPE_CHECKING:
@@ -39,8 +40,9 @@ def enable(run: Invocation) -> None:
 
     Afterwards no member can return to its previous version.
     """
-    with run.client() as client:
-        _print(run, client.members.enable_level())
+    with run.client() as client, phases(run, "waiting for the members to migrate"):
+        status = client.members.enable_level()
+    _print(run, status)
 
 
 def _print(run: Invocation, status: LevelStatus) -> None:

@@ -14,6 +14,7 @@ from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.phases import phases
 from raftos_cli.common.removal import remove_member
 from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import listed, readable_size
@@ -247,7 +248,8 @@ def compact(run: Invocation, name: str | None) -> None:
     with run.client() as client:
         for target in [name] if name else [each.name for each in client.members.show().items]:
             try:
-                done = client.members.compact(target)
+                with phases(run) as on_phase:
+                    done = client.members.compact(target, on_progress=on_phase)
             except RaftosError as error:
                 if name or isinstance(error, Denied):
                     raise

@@ -15,8 +15,9 @@ from raftos.errors import RaftosError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import cell
+from raftos_cli.common.phases import phases
 from raftos_cli.common.signals import unwind_on_termination
-from raftos_cli.common.sizes import progress_bar, readable_size
+from raftos_cli.common.sizes import readable_size
 
 SAVE_TIMEOUT_S = 60.0
 NO_CONTENTS = "A snapshot has no file contents; `raftos backup create` saves them too."
@@ -62,8 +63,8 @@ def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
     import msgspec
 
     began = time.monotonic()
-    with run.client(run.chosen_timeout_s or SAVE_TIMEOUT_S) as client, progress_bar() as progress:
-        saved = client.snapshot.save(file, stale=stale, progress=progress, verify=not no_verify)
+    with run.client(run.chosen_timeout_s or SAVE_TIMEOUT_S) as client, phases(run) as on_phase:
+        saved = client.snapshot.save(file, stale=stale, on_phase=on_phase, verify=not no_verify)
     took_s = time.monotonic() - began
     run.output.data({"file": str(file), **msgspec.to_builtins(saved)}, lambda: None)
     checked = "" if no_verify else ", checked"
@@ -87,7 +88,8 @@ def inspect(run: Invocation, file: Path) -> None:
 
     For a damaged file, shows the header and exits 1.
     """
-    value = _inspect_file(file)
+    with phases(run, "checking the snapshot"):
+        value = _inspect_file(file)
     run.output.data(value, lambda: _description(value))
     _require_intact(value)
     run.output.say(NO_CONTENTS)
@@ -143,7 +145,8 @@ def restore(
             raise click.UsageError(
                 "--config restores one data directory; omit --nodes, --data-dir and --detach"
             )
-        value = run_offline("snapshot", "restore", file, "--config", config, *["--paused"] * paused)
+        with phases(run, "restoring the state"):
+            value = run_offline("snapshot", "restore", file, "--config", config, *["--paused"] * paused)
         run.output.data(value, lambda: None)
         run.output.say(f"{value['member']} will start from the state at index {value['index']}.")
         return

@@ -18,6 +18,7 @@ from raftos.backup.index import ChunkIndex
 from raftos.backup.repository import Manifest
 from raftos.backup.results import MAX_PATHS, DamagedBackup
 from raftos.backup.state_copy import open_state_copy
+from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Header
 from raftos.errors import InvalidInput, NotFound
@@ -84,13 +85,18 @@ class Catalog:
         segments = (files.Segment(each.content, each.number) for each in opened.segments)
         return opened, (name for each in segments for name in queries.segment(self._db, each).hashes)
 
-    def export(self, output: IO[bytes]) -> None:
+    def export(self, output: IO[bytes], on_phase: OnPhase = ignore_phase) -> None:
         """Write the state as a snapshot in which task scheduling is paused until the files are back."""
         self._require_known_format()
         self._db.execute("REPLACE INTO tallies VALUES (?, 0, 0, ?)", (SCHEDULING, FIRST_LEVEL))
         header = msgspec.structs.replace(self.header, raw_bytes=self._file.seek(0, 2))
         self._file.seek(0)
-        write_to(output, header, iter(lambda: self._file.read(MAX_CHUNK_BYTES), b""))
+
+        def read() -> bytes:
+            on_phase(Phase("writing the state", self._file.tell(), header.raw_bytes))
+            return self._file.read(MAX_CHUNK_BYTES)
+
+        write_to(output, header, iter(read, b""))
 
 
 def _summary(db: sqlite3.Connection) -> tuple[int | None, int, set[str]]:
@@ -116,19 +122,22 @@ def _versions_with(db: sqlite3.Connection, is_lost: Callable[[bytes], bool]) -> 
 
 
 @contextmanager
-def open_catalog(snapshot: IO[bytes]) -> Iterator[Catalog]:
+def open_catalog(snapshot: IO[bytes], on_phase: OnPhase = ignore_phase) -> Iterator[Catalog]:
     """Extract and check a snapshot. Raises DamagedBackup."""
-    with open_state_copy(snapshot) as copy:
+    with open_state_copy(snapshot, on_phase) as copy:
         yield Catalog(copy.summary.header, copy.db, copy.file)
 
 
 @contextmanager
-def catalog_of(index: ChunkIndex, manifest: Manifest) -> Iterator[Catalog]:
+def catalog_of(index: ChunkIndex, manifest: Manifest, on_phase: OnPhase = ignore_phase) -> Iterator[Catalog]:
     """The state of a stored backup. Raises DamagedBackup."""
     with tempfile.TemporaryFile() as snapshot, ExitStack() as stack:
         try:
-            snapshot.writelines(map(index.read, manifest.snapshot))
-            catalog = stack.enter_context(open_catalog(snapshot))
+            for name in manifest.snapshot:
+                snapshot.write(index.read(name))
+                on_phase(Phase("reading the state", snapshot.tell()))
+            catalog = stack.enter_context(open_catalog(snapshot, on_phase))
+            snapshot.close()  # Frees its space.
         except DamagedBackup as error:
             raise DamagedBackup(f"backup {manifest.backup.id} has lost its state: {error.message}") from error
         yield catalog

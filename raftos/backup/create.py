@@ -21,6 +21,7 @@ from raftos.backup.pack_writer import PackWriter
 from raftos.backup.repository import Manifest, Repository, warned
 from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
+from raftos.common.progress import Phase
 from raftos.errors import Conflict
 from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.rpc.secrets import StoreKeys
@@ -40,6 +41,8 @@ class Source(Protocol):
 
     def reject_snapshot(self, damage: DamagedBackup) -> None:
         """Avoid the last snapshot's member. `save_snapshot` raises DamagedBackup if no other is left."""
+
+    def report(self, phase: Phase) -> None: ...
 
     def store_keys(self) -> StoreKeys: ...
 
@@ -87,11 +90,13 @@ def _copy(
             if not was_rotated and (not missing or missing == before):
                 break
         # In packs of its own, which are freed together with this backup.
+        snapshot_bytes = snapshot.seek(0, os.SEEK_END)
         snapshot.seek(0)
         names = []
         while piece := snapshot.read(CHUNK_BYTES):
             names.append(name_of(piece))
             writer.add(names[-1], piece)
+            source.report(Phase("storing the state", snapshot.tell(), snapshot_bytes))
         writer.flush()
     backup = Backup(
         id=_new_id(created_s, repository.ids()),
@@ -120,7 +125,7 @@ def _intact_catalog(source: Source, snapshot: BinaryIO) -> Iterator[Catalog]:
         while True:
             source.save_snapshot(snapshot)
             try:
-                catalog = stack.enter_context(open_catalog(snapshot))
+                catalog = stack.enter_context(open_catalog(snapshot, source.report))
                 break
             except DamagedBackup as error:
                 source.reject_snapshot(error)
@@ -154,6 +159,7 @@ def _copy_chunks(
     done_bytes = 0
     while True:
         progress(done_bytes, total_bytes)
+        source.report(Phase("copying file contents", done_bytes, total_bytes))
         while len(in_flight) < READ_AHEAD and (batch := next(batches, None)):
             in_flight.append((batch.size_bytes, source.fetch(batch.group, batch.names)))
         if not in_flight:

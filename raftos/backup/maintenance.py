@@ -12,10 +12,13 @@ from raftos.backup.repack import repack, sparse_packs
 from raftos.backup.repository import Location, Manifest, Repository, warned
 from raftos.backup.results import DamagedBackup, Progress, Pruned, Verification
 from raftos.backup.target import BACKUPS
+from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.errors import InvalidInput, NotFound
 
 
-def verify(repository: Repository, backup_id: str | None, progress: Progress) -> Verification:
+def verify(
+    repository: Repository, backup_id: str | None, progress: Progress, on_phase: OnPhase = ignore_phase
+) -> Verification:
     """Read every pack, or those of one backup, and check that each file version has all its chunks."""
     problems: list[str] = []
     manifests = (
@@ -28,7 +31,7 @@ def verify(repository: Repository, backup_id: str | None, progress: Progress) ->
     with open_index(repository) as index:
         packs = set(index.packs)
         if backup_id is not None:
-            with catalog_of(index, manifests[0]) as catalog:
+            with catalog_of(index, manifests[0], on_phase) as catalog:
                 names = _chunks_of(manifests[0], catalog)
                 packs = {location.pack for name in names for location in index.find(name)}
         read_bytes, total_bytes = 0, sum(index.packs[pack] for pack in packs)
@@ -36,7 +39,8 @@ def verify(repository: Repository, backup_id: str | None, progress: Progress) ->
             _verify(repository, index, index.in_pack(pack))
             read_bytes += index.packs[pack]
             progress(read_bytes, total_bytes)
-        losses = {each.backup.id: _losses(index, each) for each in manifests}
+            on_phase(Phase("verifying the contents", read_bytes, total_bytes))
+        losses = {each.backup.id: _losses(index, each, on_phase) for each in manifests}
         problems += [text for pack, text in index.damaged.items() if pack in packs or any(losses.values())]
     problems += chain.from_iterable(losses.values())
     return Verification(not problems, [key for key, lost in losses.items() if not lost], problems, read_bytes)
@@ -49,9 +53,9 @@ def _verify(repository: Repository, index: ChunkIndex, locations: list[Location]
             index.damaged.setdefault(location.pack, f"{location.pack} is damaged: a chunk fails its checksum")
 
 
-def _losses(index: ChunkIndex, manifest: Manifest) -> list[str]:
+def _losses(index: ChunkIndex, manifest: Manifest, on_phase: OnPhase) -> list[str]:
     try:
-        with catalog_of(index, manifest) as catalog:
+        with catalog_of(index, manifest, on_phase) as catalog:
             lost = catalog.unreadable_versions(index.find)
     except DamagedBackup as error:
         return [error.message]

@@ -13,6 +13,7 @@ from raftos.backup.index import open_index
 from raftos.backup.repository import PACK_BYTES, Location, Repository
 from raftos.backup.results import Backup, Progress
 from raftos.chunks.content import Content
+from raftos.common.progress import OnPhase, ignore_phase
 from raftos.errors import NotFound
 
 PACKS_IN_FLIGHT = 3
@@ -32,10 +33,12 @@ class Destination(Protocol):
         """Store chunks durably, given as hash, content and placement group."""
 
 
-def export_state(repository: Repository, backup_id: str | None, output: IO[bytes]) -> Backup:
+def export_state(
+    repository: Repository, backup_id: str | None, output: IO[bytes], on_phase: OnPhase = ignore_phase
+) -> Backup:
     manifest = repository.choose(backup_id)
-    with open_index(repository) as index, catalog_of(index, manifest) as catalog:
-        catalog.export(output)
+    with open_index(repository) as index, catalog_of(index, manifest, on_phase) as catalog:
+        catalog.export(output, on_phase)
     return manifest.backup
 
 

@@ -11,6 +11,7 @@ from typing import IO, NamedTuple
 
 from raftos.backup.results import DamagedBackup
 from raftos.common.portable import IS_LINUX
+from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.common.sqlite_features import require_sqlite
 from raftos.consensus.snapshots.errors import CorruptSnapshot, NewerSnapshot
 from raftos.consensus.snapshots.format import Decoder, Header, Summary
@@ -32,7 +33,7 @@ def require_restorable(db: sqlite3.Connection, header: Header) -> None:
 
 
 @contextmanager
-def open_state_copy(snapshot: IO[bytes]) -> Iterator[StateCopy]:
+def open_state_copy(snapshot: IO[bytes], on_phase: OnPhase = ignore_phase) -> Iterator[StateCopy]:
     """Raises DamagedBackup, InvalidInput, StartupError.
 
     On Linux the copy has no name, so a kill leaves nothing behind.
@@ -46,7 +47,8 @@ def open_state_copy(snapshot: IO[bytes]) -> Iterator[StateCopy]:
         if IS_LINUX:
             directory.cleanup()
         try:
-            summary = _extract(snapshot, file)
+            summary = _extract(snapshot, file, on_phase)
+            on_phase(Phase("checking the state"))
             require_restorable(db, summary.header)
             db.execute("PRAGMA journal_mode = OFF")
         except (OSError, sqlite3.Error) as error:
@@ -54,16 +56,16 @@ def open_state_copy(snapshot: IO[bytes]) -> Iterator[StateCopy]:
         yield StateCopy(summary, db, file)
 
 
-def verify_snapshot(snapshot: IO[bytes]) -> Summary:
+def verify_snapshot(snapshot: IO[bytes], on_phase: OnPhase = ignore_phase) -> Summary:
     """Check a snapshot's checksums, and its state unless a development version wrote that."""
     try:
-        with open_state_copy(snapshot) as copy:
+        with open_state_copy(snapshot, on_phase) as copy:
             return copy.summary
     except InvalidInput:
-        return _extract(snapshot, None)
+        return _extract(snapshot, None, on_phase)
 
 
-def _extract(snapshot: IO[bytes], file: IO[bytes] | None) -> Summary:
+def _extract(snapshot: IO[bytes], file: IO[bytes] | None, on_phase: OnPhase) -> Summary:
     snapshot.seek(0)
     try:
         decoder = Decoder(snapshot)
@@ -72,6 +74,7 @@ def _extract(snapshot: IO[bytes], file: IO[bytes] | None) -> Summary:
         for piece in decoder.chunks():
             if file is not None:
                 file.write(piece)
+                on_phase(Phase("extracting the state", file.tell(), decoder.header.raw_bytes))
     except NewerSnapshot:
         raise
     except CorruptSnapshot as error:

@@ -6,13 +6,13 @@ For member health, use `client.status()`.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Literal
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.common.progress import StallTimer
 from raftos.errors import InvalidInput, Moving, NotEnabled, RaftosError, Unavailable
 from raftos.rpc.cluster import (
     CANCEL_REMOVAL,
@@ -22,6 +22,7 @@ from raftos.rpc.cluster import (
     MEMBERS,
     PROMOTE,
     REMOVE,
+    REPEAT,
     SHOW_LEVEL,
     STATUS,
     CancelRemoval,
@@ -42,8 +43,10 @@ from raftos.rpc.cluster import (
 from raftos.state.domains.members import List, Member, Members
 
 MOVING_S = 1.0
-COMPACT_S = 3600.0
-MIGRATE_S = 3600.0
+UNREPORTED_S = 3600.0
+"""How long to wait for a member before 0.8.0, which reports no progress."""
+MIGRATION_STALL_S = 300.0
+"""A migration may end with one sync of all that it has rewritten."""
 
 
 class AsyncMembers:
@@ -130,18 +133,23 @@ class AsyncMembers:
         """Keep a member whose removal was interrupted. Raises NotFound, Conflict (it is gone), NoQuorum."""
         return await self._core.ask(CANCEL_REMOVAL, CancelRemoval(target))
 
-    async def compact(self, target: str) -> CompactedMember:
-        """Return a member's unused space to its filesystem, and wait up to an hour until it serves again.
+    async def compact(
+        self, target: str, *, on_progress: Callable[[str], None] | None = None
+    ) -> CompactedMember:
+        """Return a member's unused space to its filesystem, and wait until it serves again.
 
+        It waits as long as the member makes progress, and calls `on_progress` with the phase.
         It needs free space for a copy of the live data. Raises NotFound, NoSpace, Busy, Unavailable.
         """
-        deadline = time.monotonic() + COMPACT_S
+        timer = StallTimer(UNREPORTED_S)
         while True:
             try:
                 return await self._core.ask(COMPACT, Compact(target))
-            except Moving:
-                if time.monotonic() > deadline:
+            except Moving as error:
+                if timer.has_expired(error.message):
                     raise
+                if on_progress:
+                    on_progress(error.message.removesuffix(REPEAT))
 
     async def level(self) -> LevelStatus:
         """Show the feature level, what holds back the next one, and older clients; for operators."""
@@ -154,17 +162,17 @@ class AsyncMembers:
         return await self._core.ask(SHOW_LEVEL, ShowLevel())
 
     async def enable_level(self) -> LevelStatus:
-        """Enable the newest feature level, and wait up to an hour for the members to migrate; for admins.
+        """Enable the newest feature level, and wait while the members migrate; for admins.
 
         It cannot be undone. Raises NotEnabled (a member is not upgraded, or is down), Denied, Unavailable.
         """
-        deadline = time.monotonic() + MIGRATE_S
         try:
             status = await self._core.ask(ENABLE_LEVEL, EnableLevel())
         except Unavailable:  # A migration may outlast the request.
             if not (status := await self.level()).migrating and status.enabled < status.newest:
                 raise
-        while status.migrating and time.monotonic() < deadline:
+        timer = StallTimer(MIGRATION_STALL_S if status.migration_position else UNREPORTED_S)
+        while status.migrating and not timer.has_expired(status.migration_position):
             await asyncio.sleep(MOVING_S)
             status = await self.level()
         if status.migrating or status.enabled < status.newest:

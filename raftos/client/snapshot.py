@@ -13,14 +13,21 @@ from raftos.backup.results import DamagedBackup
 from raftos.client.atomic_file import begun, part_of, place_of, put_in_place, sync, sync_folder
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.http.connection import Broken
 from raftos.client.http.endpoints import Endpoint
-from raftos.client.http.pool import Pool, Request
+from raftos.client.http.pool import Pool, Request, error_from
 from raftos.client.http.streaming import Stream
-from raftos.errors import InvalidInput, RaftosError, Unavailable
+from raftos.common.progress import OnPhase, Phase, ignore_phase
+from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, Unavailable
+from raftos.rpc.snapshot import Preparation
 
 PREPARE_S = 60.0
-"""Timeout in seconds for a member to build the snapshot and send its first byte."""
+"""The timeout for the response to begin. A member before 0.8.0 builds the whole snapshot first."""
 PATIENCE_S = 15.0
+"""A member that sends neither progress nor data for this long is given up."""
+WRITE_BYTES = 2**20
+"""Each write goes to a thread, which would limit the rate of smaller ones."""
+MAX_LINE_BYTES = 65_536
 
 Progress = Callable[[int, int], None]
 """A progress callback, called with the bytes written so far and the total size."""
@@ -50,6 +57,7 @@ class AsyncSnapshot:
         progress: Progress | None = None,
         check: Check | None = None,
         verify: bool = True,
+        on_phase: OnPhase | None = None,
     ) -> Saved:
         """Save the replicated state as of the call. File contents are not included: see `client.backup`.
 
@@ -61,20 +69,24 @@ class AsyncSnapshot:
         leader. Raises InvalidInput (FILE is not a regular file), Conflict (another save to it is in
         progress), DamagedBackup, NoQuorum, NotReady, LimitReached, Unreachable, OSError, and any error from
         `check`.
+
+        It waits as long as the member makes progress. `on_phase` is called, on any thread, with a value that
+        has `name`, `done_bytes` and `total_bytes`.
         """
+        on_phase = on_phase or ignore_phase
         if not isinstance(file, str | Path):
             if check is not None:
                 raise InvalidInput("`check` needs a path, not a file object; check the file yourself")
-            return await SnapshotSource(self._core, stale=stale).download(file, progress)
+            return await SnapshotSource(self._core, stale=stale, on_phase=on_phase).download(file, progress)
         target = place_of(Path(file))
-        source = SnapshotSource(self._core, stale=stale, outcome=f"{file} is unchanged")
+        source = SnapshotSource(self._core, stale=stale, outcome=f"{file} is unchanged", on_phase=on_phase)
         with begun(target) as opened:
             while True:
                 saved = await source.download(opened, progress)
                 await asyncio.to_thread(sync, opened, target)
                 try:
                     if verify:
-                        await asyncio.to_thread(_verify, part_of(target))
+                        await asyncio.to_thread(_verify, part_of(target), on_phase)
                     break
                 except DamagedBackup as error:
                     source.reject(error)
@@ -90,7 +102,12 @@ class AsyncSnapshot:
 class SnapshotSource:
     """Downloads snapshots, from another member once one has failed or sent a damaged state."""
 
-    def __init__(self, core: Core, *, stale: bool, outcome: str = "nothing was saved") -> None:
+    def __init__(
+        self, core: Core, *, stale: bool, outcome: str = "nothing was saved", on_phase: OnPhase = ignore_phase
+    ) -> None:
+        self._on_phase = on_phase
+        self._index = 0
+        """The entry that the current download must include, once a member has named it."""
         self._core = core
         self._outcome = outcome
         self._stale = stale
@@ -100,6 +117,7 @@ class SnapshotSource:
     async def download(self, file: BinaryIO, progress: Progress | None = None) -> Saved:
         """Download a snapshot into `file`. Raises DamagedBackup once every reachable member is rejected."""
         pool = self._core.open_pool()
+        self._index = 0
         last: RaftosError | None = None
         failed: set[str] = set()
         for _ in range(len(pool) + 1):
@@ -112,7 +130,7 @@ class SnapshotSource:
             endpoint = min(usable, key=lambda each: each.address.url in failed)
             self._last_url = endpoint.address.url
             try:
-                return await _save_once(pool, endpoint, file, stale=self._stale, progress=progress)
+                return await self._download_from(pool, endpoint, file, progress or _ignore_progress)
             except Unavailable as error:
                 last = error
                 failed.add(self._last_url)
@@ -125,46 +143,79 @@ class SnapshotSource:
         """Mark the last download as damaged, so that its member is not used again."""
         self._damaged[self._last_url] = damage.message
 
+    async def _download_from(
+        self, pool: Pool, endpoint: Endpoint, file: BinaryIO, progress: Progress
+    ) -> Saved:
+        """Download the snapshot from one member, overwriting `file` from the start."""
+        path = "/v1/snapshot?consistency=" + ("stale" if self._stale else "linearizable")
+        self._on_phase(Phase("requesting a snapshot"))
+        try:
+            try:
+                stream = await pool.stream(
+                    endpoint, f"{path}&progress=true&min_index={self._index}", PREPARE_S
+                )
+            except InvalidInput:  # A member before 0.8.0.
+                stream = await pool.stream(endpoint, path, PREPARE_S)
+            try:
+                ready, start = await self._wait_for_file(stream)
+                await self._copy(stream, start, file, ready.size_bytes, progress)
+            finally:
+                await stream.close()
+        except RaftosError as error:
+            pool.record_outcome(endpoint, error)
+            raise
+        return Saved(ready.index, ready.size_bytes, endpoint.address.url)
 
-def _verify(file: Path) -> None:
+    async def _wait_for_file(self, stream: Stream) -> tuple[Preparation, bytes]:
+        """Follow the lines of progress. Returns the last, and the bytes of the file that came with it."""
+        if index := stream.header(b"raftos-snapshot-index"):
+            return Preparation(int(index), size_bytes=int(stream.header(b"content-length") or 0)), b""
+        rest = b""
+        while True:
+            while (
+                b"\n" not in rest and len(rest) < MAX_LINE_BYTES and (piece := await stream.read(PATIENCE_S))
+            ):
+                rest += piece
+            text, _, rest = rest.partition(b"\n")
+            try:
+                line = msgspec.json.decode(text, type=Preparation)
+            except UNDECODABLE as error:
+                raise Broken(f"{self._last_url} sent no snapshot; is it a member?") from error
+            if line.error:
+                raise error_from(line.error)
+            if line.size_bytes:
+                return line, rest
+            self._index = self._index or line.index
+            self._on_phase(Phase(line.phase, line.done_bytes, line.total_bytes))
+
+    async def _copy(
+        self, stream: Stream, start: bytes, file: BinaryIO, size_bytes: int, progress: Progress
+    ) -> None:
+        file.seek(0)
+        file.truncate()
+        written = 0
+        progress(written, size_bytes)
+        buffer = bytearray(start)
+        while True:
+            while len(buffer) < WRITE_BYTES and (piece := await stream.read(PATIENCE_S)):
+                buffer += piece
+            if not buffer:
+                break
+            await asyncio.to_thread(file.write, bytes(buffer))
+            written += len(buffer)
+            buffer.clear()
+            progress(written, size_bytes)
+            self._on_phase(Phase("downloading the snapshot", written, size_bytes))
+        if size_bytes and written != size_bytes:
+            raise Broken(f"{self._last_url} sent {written} of the snapshot's {size_bytes} bytes; retry")
+
+
+def _verify(file: Path, on_phase: OnPhase) -> None:
     # Imported lazily, because the verification code is slow to load.
     from raftos.backup.state_copy import verify_snapshot
 
     with file.open("rb") as snapshot:
-        verify_snapshot(snapshot)
-
-
-async def _save_once(
-    pool: Pool, endpoint: Endpoint, file: BinaryIO, *, stale: bool, progress: Progress | None
-) -> Saved:
-    """Download the snapshot from one member, overwriting `file` from the start."""
-    path = "/v1/snapshot?consistency=" + ("stale" if stale else "linearizable")
-    try:
-        stream = await pool.stream(endpoint, path, PREPARE_S)
-        try:
-            index, size_bytes = _index_and_size(stream)
-            await _copy(stream, file, size_bytes, progress or _ignore_progress)
-        finally:
-            await stream.close()
-    except RaftosError as error:
-        pool.record_outcome(endpoint, error)
-        raise
-    return Saved(index, size_bytes, endpoint.address.url)
-
-
-def _index_and_size(stream: Stream) -> tuple[int, int]:
-    return int(stream.header(b"raftos-snapshot-index") or 0), int(stream.header(b"content-length") or 0)
-
-
-async def _copy(stream: Stream, file: BinaryIO, size_bytes: int, progress: Progress) -> None:
-    file.seek(0)
-    file.truncate()
-    written = 0
-    progress(written, size_bytes)
-    while piece := await stream.read(PATIENCE_S):
-        await asyncio.to_thread(file.write, piece)
-        written += len(piece)
-        progress(written, size_bytes)
+        verify_snapshot(snapshot, on_phase)
 
 
 def _ignore_progress(_written: int, _whole: int) -> None:

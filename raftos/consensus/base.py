@@ -121,9 +121,10 @@ class Consensus(Protocol):
         reachable voters would be no quorum, or the member to remove is the leader), NoQuorum, OutcomeUnknown.
         """
 
-    async def snapshot(self, deadline: float) -> Snapshot:
-        """Return a local snapshot at least as recent as this call. Use it in a `with` block to release it.
+    async def snapshot(self, deadline: float | None, index: int | None = None) -> Snapshot:
+        """Return a local snapshot that includes the applied entry `index`, by default the last.
 
+        Use it in a `with` block to release it. Without a deadline, the caller must watch `Machine.work`.
         Raises NotReady (unhealthy member, full disk or timeout), SnapshotFailed (the file was just deleted;
         retry).
         """

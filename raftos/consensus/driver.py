@@ -226,7 +226,7 @@ class Driver:
         index: int = await self._router.call_leader(change, deadline)
         return index
 
-    async def snapshot(self, deadline: float) -> HeldSnapshot:
+    async def snapshot(self, deadline: float | None, index: int | None = None) -> HeldSnapshot:
         result: asyncio.Future[Stored] = self._loop.create_future()
 
         def done(stored: Stored | RaftosError) -> None:
@@ -237,12 +237,14 @@ class Driver:
             else:
                 result.set_result(stored)
 
-        self.snapshot_manager.request(self._machine.applied_index, done)
+        self.snapshot_manager.request(index or self._machine.applied_index, done)
         try:
-            async with asyncio.timeout_at(self._loop.time() + deadline - time.monotonic()):
+            async with asyncio.timeout(None if deadline is None else deadline - time.monotonic()):
                 stored = await result
         except TimeoutError:
-            raise NotReady("timed out creating a snapshot; retry with a longer timeout") from None
+            raise NotReady("timed out creating a snapshot; use `progress=true` or a newer client") from None
+        finally:
+            self.snapshot_manager.withdraw(done)
         return HeldSnapshot(self._snapshots, stored)
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:
@@ -463,7 +465,7 @@ class Driver:
             done(value)
             self._schedule_step()
 
-        self._worker.work(job, concluded)
+        self._worker.work(lambda: self._machine.work.run(job), concluded)
 
     def remove_segments(self, names: list[str]) -> None:
         self._removals.add(names)

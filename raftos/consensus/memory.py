@@ -16,6 +16,7 @@ progress, and `behind_ms` a cluster time that lags until the next entry.
 from __future__ import annotations
 
 import asyncio
+import math
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -179,10 +180,11 @@ class MemoryConsensus:
         await self._delay(deadline)
         return self.cluster.change(change, self.machine.applied_index)
 
-    async def snapshot(self, deadline: float) -> MemorySnapshot:
+    async def snapshot(self, deadline: float | None, index: int | None = None) -> MemorySnapshot:
         if self.trouble:
             raise NotReady(self.trouble)
-        await self._delay(deadline)
+        assert (index or 0) <= self.machine.applied_index
+        await self._delay(math.inf if deadline is None else deadline)
         return MemorySnapshot(self)
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:

@@ -6,10 +6,13 @@ import asyncio
 import shutil
 import sqlite3
 import threading
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from raftos.common.progress import Phase, WorkMeter
 from raftos.consensus.journal import JournalFailed
 from raftos.consensus.raft.proposals import entry_payload
 from raftos.consensus.snapshots import Stored
@@ -42,7 +45,13 @@ def scratch_folder(opened: Opened, name: str = "replay") -> Path:
 
 
 async def replayed_digest(
-    opened: Opened, cluster_id: str, index: int, *, scratch: str = "replay", rest_share: int = 0
+    opened: Opened,
+    cluster_id: str,
+    index: int,
+    *,
+    scratch: str = "replay",
+    rest_share: int = 0,
+    work: WorkMeter | None = None,
 ) -> Replayed | None:
     """The digest that the state should have at `index`; None if the log was compacted meanwhile.
 
@@ -56,16 +65,20 @@ async def replayed_digest(
     # Of unverified bases, the oldest is the least likely to have been made after the damage.
     base = next((each for each in bases if each.header.is_verified), bases[-1] if first_index > 1 else None)
     stopped = threading.Event()
+    work = work or WorkMeter()
     try:
-        machine = await asyncio.to_thread(_open, opened, folder, base, cluster_id)
+        open_base = partial(_open, opened, folder, base, cluster_id)
+        machine = await asyncio.to_thread(work.run, open_base, "extracting the last snapshot")
         try:
-            if not await _replay(opened, machine, index, rest_share):
+            if not await _replay(opened, machine, index, rest_share, work):
                 return None
-            digest = await asyncio.to_thread(_digest, machine, stopped)
+            digest = await asyncio.to_thread(
+                work.run, partial(_digest, machine, stopped), "hashing the replayed rows"
+            )
             return Replayed(digest, base is None or base.header.is_verified)
         finally:
             stopped.set()
-            await asyncio.to_thread(machine.close)  # Closing syncs the file.
+            await asyncio.to_thread(work.run, machine.close)  # Closing syncs the file.
     finally:
         await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
 
@@ -80,31 +93,41 @@ def _open(opened: Opened, folder: Path, base: Stored | None, cluster_id: str) ->
     return machine
 
 
-async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int) -> bool:
+async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int, work: WorkMeter) -> bool:
     loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
     machine.applies_in_background = True
     started_s, step_s = loop.time(), 0.0
+    done_bytes = 0
     while (start := machine.applied_index + 1) <= index:
         if start < journal.first_index:
             return False
         batches += 1
         require_room(machine.folder, 0)
         entries = journal.entries(start, min(index + 1, start + BATCH_ENTRIES), BATCH_BYTES)
-        await _apply(machine, [(at, entry_payload(payload)) for payload, at, _ in entries])
+        done_bytes += sum(len(payload) for payload, _, _ in entries)
+        advance = partial(work.report, Phase("replaying the log", done_bytes))
+        await _apply(machine, [(at, entry_payload(payload)) for payload, at, _ in entries], advance)
+        advance()
         if (paused_s := loop.time()) - started_s >= step_s:
             await asyncio.sleep(rest_share * min(paused_s - started_s, MAX_STEP_S))
             started_s = loop.time()
             step_s = 0.0 if rest_share else min(started_s - paused_s, MAX_STEP_S)
         if batches % CHECKPOINT_BATCHES == 0:
-            await asyncio.to_thread(machine.checkpoint, restart=True)
+            await asyncio.to_thread(work.run, partial(machine.checkpoint, restart=True))
     return True
 
 
-async def _apply(machine: Machine, entries: list[tuple[int, bytes]]) -> list[list[bytes]]:
+async def _apply(
+    machine: Machine, entries: list[tuple[int, bytes]], advance: Callable[[], None]
+) -> list[list[bytes]]:
+    position = 0
     while True:
         try:
             return machine.apply(entries)
         except Applying:
+            if machine.background and machine.background.work.position != position:
+                position = machine.background.work.position
+                advance()
             await asyncio.sleep(POLL_S)
 
 

@@ -20,7 +20,9 @@ from collections.abc import Iterator
 import msgspec
 
 from raftos.client import contexts
+from raftos.common.progress import OnPhase
 from raftos.dev.cluster import POLL_S, DevCluster, Member, State
+from raftos.dev.deadline import Deadline
 from raftos.dev.logs import Follower, alarm, last_message
 from raftos.errors import NotFound, NotReady, RaftosError, StartupError
 from raftos.host.ports import LOOPBACK
@@ -125,16 +127,18 @@ def _context_to_store(cluster: DevCluster) -> contexts.Context:
     return context
 
 
-def bring_up(cluster: DevCluster, first_port: int | None, timeout_s: float) -> list[Member]:
+def bring_up(
+    cluster: DevCluster, first_port: int | None, timeout_s: float, on_phase: OnPhase | None = None
+) -> list[Member]:
     """Start all members, wait until a write succeeds, and return the members that are not ready.
 
     Raises StartupError if too many exit to leave a quorum, NotReady if no member is ready or accepts a write
-    in time.
+    in time. With `on_phase`, the timeout counts from their last progress.
     """
     cluster.assign_ports(first_port)
     before = contexts.load()
     try:
-        return _bring_up(cluster, timeout_s)
+        return _bring_up(cluster, timeout_s, on_phase)
     except BaseException:  # Includes Ctrl-C: never leave part of a cluster running.
         cluster.kill(cluster.machines)
         cluster.stop(cluster.machines)  # Stops their tasks.
@@ -145,8 +149,8 @@ def bring_up(cluster: DevCluster, first_port: int | None, timeout_s: float) -> l
         raise
 
 
-def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
-    deadline = time.monotonic() + timeout_s
+def _bring_up(cluster: DevCluster, timeout_s: float, on_phase: OnPhase | None) -> list[Member]:
+    deadline = Deadline(cluster, timeout_s, on_phase)
     for member in cluster.active:
         if not cluster.has_lost_data(member):
             cluster.spawn(member)
@@ -158,29 +162,29 @@ def _bring_up(cluster: DevCluster, timeout_s: float) -> list[Member]:
                 f"no member was ready within {timeout_s:g} s; their logs are in {cluster.directory}; use "
                 "--timeout to wait longer"
             )
-        write_once(cluster, ready[0], deadline)
+        write_once(cluster, ready[0], deadline.at_s)
     except RaftosError as error:  # If members have exited, report that as the cause.
         if ended := exited_members(cluster):
             raise StartupError(f"{_exit_reasons(cluster, ended)}; {NO_MAJORITY}") from error
         raise
-    late = _not_ready(cluster, time.monotonic() + LAGGARDS_S, enough=len(cluster.active))
+    late = _not_ready(cluster, Deadline(cluster, LAGGARDS_S), enough=len(cluster.active))
     cluster.note_begun()
     for agent in cluster.record.agents:
         cluster.start_agent(agent)
     return late
 
 
-def _not_ready(cluster: DevCluster, deadline: float, *, enough: int) -> list[Member]:
+def _not_ready(cluster: DevCluster, deadline: Deadline, *, enough: int) -> list[Member]:
     """Wait until `enough` members, or all running ones, are ready; return the rest. Raises StartupError."""
     while True:
         require_quorum(cluster)
         active = cluster.active
         running = len(active) - len(exited_members(cluster))
         late = [member for member in active if not is_ready(cluster, member)]
-        if len(active) - len(late) >= min(enough, running) or time.monotonic() > deadline:
+        if len(active) - len(late) >= min(enough, running) or deadline.has_passed(late):
             return late
         # The checks above would take CPU from the starting members, so first wait with a cheaper one.
-        check_at_s = min(deadline, time.monotonic() + EXIT_CHECK_S)
+        check_at_s = min(deadline.at_s, time.monotonic() + EXIT_CHECK_S)
         time.sleep(POLL_S)
         while time.monotonic() < check_at_s and not any(map(_is_listening, late)):
             time.sleep(POLL_S)
@@ -248,15 +252,17 @@ def _restore_context(own: str, before: contexts.Contexts) -> None:
         contexts.put(str(name), before.contexts[str(name)])
 
 
-def wait_until_back(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
+def wait_until_back(
+    cluster: DevCluster, member: Member, timeout_s: float, on_phase: OnPhase | None = None
+) -> bool:
     """Wait until a restarted member responds, and then until it has caught up.
 
     Returns False if it runs but does not catch up, as without a quorum. Raises StartupError, NotReady.
     """
-    deadline = time.monotonic() + timeout_s
-    while probe(cluster, member, "/livez") is None:
+    deadline = Deadline(cluster, timeout_s, on_phase)
+    while (body := probe(cluster, member, "/livez")) is None or b"starting" in body:
         require_alive(cluster, member)
-        if time.monotonic() > deadline:
+        if deadline.has_passed([member]):
             raise NotReady(f"{member.name} is running but did not respond within {timeout_s:g} s")
         time.sleep(POLL_S)
     caught_up = _catches_up(cluster, member)

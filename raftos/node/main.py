@@ -20,10 +20,18 @@ import resource
 import signal
 import socket
 import sqlite3
+import ssl
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing, nullcontext
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+    nullcontext,
+)
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
@@ -73,6 +81,7 @@ from raftos.node.repair.record import RepairRecord
 from raftos.node.repair.steps import Repairer
 from raftos.node.repair.watcher import RepairWatcher
 from raftos.node.scan import Scanner
+from raftos.node.slow_start import probes_served
 from raftos.node.verifier import SnapshotVerifier
 from raftos.security.keys import pin_of
 from raftos.security.throttle import AuthThrottle
@@ -214,11 +223,13 @@ async def run(
     stops = (stop, record and record.is_due, address and address.has_changed)
     secrets = read_secrets(Path(config.secret_file))
     user_of(config)  # Reject an invalid task user before anything is written.
-    with DataDirectory(config) as directory, port.take() as listener:
+    with DataDirectory(config) as directory, port.take() as listener, ExitStack() as starting:
         directory.claim()
+        starting.enter_context(probes_served(listener, partial(_api_tls, config, secrets)))
         async with running(
             config, secrets, directory, listener, begun, key, folder, record, address
         ) as driver:
+            starting.close()
             gc.freeze()  # Startup objects are permanent, so exclude them from Python's GC.
             _log.info("serving", api=config.api_address, peers=config.peer_address)
             belonging = (
@@ -369,6 +380,11 @@ def _certificates(config: Config, secrets: tuple[bytes, ...]) -> Certificates | 
     from raftos.security.certificates import Certificates  # Slow to import.
 
     return Certificates(secrets, certificate_names(config))
+
+
+def _api_tls(config: Config, secrets: tuple[bytes, ...]) -> ssl.SSLContext | None:
+    certificates = _certificates(config, secrets)
+    return certificates.api if certificates else None
 
 
 def _addresses(machine: Machine) -> dict[str, str]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -21,10 +20,10 @@ from raftos.consensus.startup import Opened
 from raftos.errors import RaftosError
 from raftos.member.health.low_priority import Pacer, run_in_background
 from raftos.member.member import Member
+from raftos.member.snapshot_wait import held_snapshot
 
 FIRST_SCAN_S = 30.0
 RETRY_S = 60.0
-SNAPSHOT_S = 600.0
 REST_SHARE = 9
 """The replay competes for the interpreter's lock, so it rests nine times as long as it works."""
 
@@ -87,8 +86,9 @@ class Scanner:
         except FAILURES as error:
             check.problem = f"cannot replay its snapshot and journal: {error}"
             if isinstance(error, CorruptSnapshot):
-                with suppress(RaftosError), await member.consensus.snapshot(time.monotonic() + SNAPSHOT_S):
-                    await asyncio.to_thread(opened.snapshots.keep, 1)
+                with suppress(RaftosError):
+                    async with held_snapshot(member):
+                        await asyncio.to_thread(opened.snapshots.keep, 1)
             return False
         if expected and expected.digest != digest:
             member.distrust(mismatch(index))

@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 import structlog
 
+from raftos.common.progress import Phase
 from raftos.consensus import replay
 from raftos.consensus.driver import Driver
 from raftos.consensus.startup import Opened
@@ -134,6 +135,7 @@ class SnapshotVerifier:
         witness, deadline = self._member.witness, time.monotonic() + ROUND_S
         with suppress(RaftosError):
             while not joined.done() and self._driver.status().connected and time.monotonic() < deadline:
+                self._member.machine.work.report(Phase("waiting for the other members"))
                 if not witness.is_round_ahead:
                     await witness.request_round()
                 await asyncio.wait([joined], timeout=WAIT_S)
@@ -156,7 +158,8 @@ class SnapshotVerifier:
                 if shared:
                     shared.pin.close()
             try:
-                return copied, digest_of_copy(path, pace)
+                with machine.work.step("hashing the rows"):
+                    return copied, digest_of_copy(path, pace)
             except (sqlite3.Error, ValueError) as error:
                 return NotReady(f"cannot hash the copy of the state: {error}")
 
@@ -196,7 +199,7 @@ class SnapshotVerifier:
         else:
             try:
                 expected = await replay.replayed_digest(
-                    self._opened, member.config.cluster_id, index, scratch=SCRATCH
+                    self._opened, member.config.cluster_id, index, scratch=SCRATCH, work=member.machine.work
                 )
             except replay.FAILURES as error:
                 problem = str(error)

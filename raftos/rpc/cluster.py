@@ -183,6 +183,7 @@ class LevelStatus(msgspec.Struct, frozen=True):
     older_clients: list[OlderClient]
     indexed_files: Annotated[int, described("How many file versions it indexes while writes wait.")] = 0
     indexed_messages: Annotated[int, described("How many chat messages are indexed again afterwards.")] = 0
+    migration_position: Annotated[int, described("Changes while a migration advances; 0 if unknown.")] = 0
 
 
 SHOW_LEVEL = Verb(
@@ -456,6 +457,8 @@ CANCEL_REMOVAL = Verb(
     raises=_CHANGING,
     patience_s=CHANGE_S,
 )
+REPEAT = "; repeat the request"
+"""The end of the message with which a member reports the progress of its compaction."""
 COMPACT = Verb(
     name="cluster.compact",
     request=Compact,

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import structlog
 
+from raftos.common.progress import WorkMeter
 from raftos.state import storage
 from raftos.state.apply_batch import ApplyBatch
 from raftos.state.writer import Entries, StateWriter
@@ -47,8 +48,9 @@ class BackgroundApply:
         """The feature level that the entries enable; 0 if they are only large."""
         self._is_cancelled = False
         self._writer: StateWriter | None = None
+        self.work = WorkMeter()
         thread = ThreadPoolExecutor(1, "apply")
-        self.outcome = thread.submit(self._run)
+        self.outcome = thread.submit(self.work.run, self._run)
         """Fails with CannotApply, and has then changed nothing."""
         thread.shutdown(wait=False)
 

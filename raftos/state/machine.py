@@ -30,6 +30,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from raftos.common.progress import WorkMeter
 from raftos.state import clock, dedup, events, snapshot, storage, tally
 from raftos.state.apply_batch import STAMPS, ApplyBatch, CommandTable, Stamp
 from raftos.state.background_apply import BackgroundApply
@@ -104,6 +105,8 @@ class Machine:
         `save`.
         """
         self.disk_waits = DiskWaits()
+        self.work = WorkMeter()
+        """The progress of snapshots and compactions."""
         self.applies_in_background = False
         self.background: BackgroundApply | None = None
         self.faults = 0
@@ -496,7 +499,8 @@ class Machine:
         return self._file.checkpoint(restart=restart, truncate=truncate)
 
     def copy_to(self, path: Path, *, pinned: bool = False, pace: Callable[[], None] | None = None) -> Copied:
-        return self._file.copy_to(path, pinned=pinned, pace=pace)
+        with self.work.step("checking and copying the state"):
+            return self._file.copy_to(path, pinned=pinned, pace=pace)
 
     def sync(self) -> int:
         return self._file.sync(lambda: self.saved_index)

@@ -89,6 +89,7 @@ def copy_state(
         with closing(connect_reader(source, SCAN_CACHE_KIB, shared=pinned)) as state:
             size_bytes, unused_bytes = page_usage(state)
             require_room(target.parent, size_bytes - unused_bytes)
+            target.touch(0o644)  # Shows `raftos dev add` that a snapshot has begun.
             state.set_progress_handler(pace, PACE_STEPS)
             _require_intact(state)
             # Allow `VACUUM INTO` to write the copy; the source database is still opened read-only.

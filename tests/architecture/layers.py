@@ -143,6 +143,7 @@ MAY_IMPORT = {
     "common.home": set(),
     "common.timers": set(),
     "common.limits": set(),  # Every part may import it.
+    "common.progress": set(),  # Every part may import it.
     "common.background": {"common.timers", "errors"},  # Every part may import it.
     "common.lookup": set(),
     "common.system": set(),

@@ -170,7 +170,7 @@ def part_of_file(file: Path) -> str:
 def is_allowed(importer: str, module: str) -> bool:
     part = part_of(module)
     if (
-        part in {None, importer, "common.limits", "common.background"}
+        part in {None, importer, "common.limits", "common.progress", "common.background"}
         or part.partition(".")[0] in MAY_IMPORT[importer]
     ):
         return True

@@ -363,3 +363,10 @@ def test_only_a_version_and_not_its_build_metadata_restarts_members(tmp_path):
         return named(objects, "StatefulSet", "raftos")["spec"]["template"]
 
     assert pod("1.0.0+aaa") == pod("1.0.0+bbb") != pod("1.0.1+bbb")
+
+
+@pytest.mark.parametrize(("given", "expected"), [(0, None), (60, 60), ("null", 21600)])
+def test_backup_job_may_have_no_deadline(given, expected):
+    values = f"backup.enabled=true,backup.existingClaim=claim,backup.activeDeadlineSeconds={given}"
+    job = named(parsed(chart(values)), "CronJob", "raftos-backup")["spec"]["jobTemplate"]["spec"]
+    assert job.get("activeDeadlineSeconds") == expected

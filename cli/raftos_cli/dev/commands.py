@@ -10,15 +10,19 @@ from __future__ import annotations
 import signal
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftos.common.progress import OnPhase
 from raftos.dev.place import MAX_MEMBERS, check_not_running
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Group, Invocation, ParamType, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, print_table
+from raftos_cli.common.phases import phases
 from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
@@ -116,8 +120,16 @@ def start(
             cluster.enable_tls()
         cluster.record.etcd |= etcd
         place.register(cluster)
-        late = startup.bring_up(cluster, port, run.chosen_timeout_s or START_TIMEOUT_S)
+        with start_timeout(run) as timeout:
+            late = startup.bring_up(cluster, port, *timeout)
     show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
+
+
+@contextmanager
+def start_timeout(run: Invocation) -> Iterator[tuple[float, OnPhase | None]]:
+    """The arguments of a `Deadline`. The default counts from the last progress, and --timeout from now."""
+    with phases(run) as on_phase:
+        yield (run.chosen_timeout_s, None) if run.chosen_timeout_s else (START_TIMEOUT_S, on_phase)
 
 
 def interrupt_on_hangup() -> None:
@@ -249,7 +261,8 @@ def restart(run: Invocation, number: int) -> None:
             cluster.check_startable(member)
             cluster.stop([member], keep_tasks=True)
             cluster.spawn(member)
-            caught_up = startup.wait_until_back(cluster, member, run.chosen_timeout_s or START_TIMEOUT_S)
+            with start_timeout(run) as timeout:
+                caught_up = startup.wait_until_back(cluster, member, *timeout)
     outcome = "is back" if caught_up else "is running, but has not caught up yet"
     report_member(run, cluster, member, f"{member.name} {outcome}.")
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftos.common.durable import write_json
+from raftos.common.progress import ignore_phase
 from raftos.config import load
 from raftos.config.env import apply_overrides
 from raftos.errors import Conflict, NotReady, RaftosError
@@ -64,7 +65,7 @@ def _start(cluster: DevCluster, member: Member) -> None:
 def _wait_back(cluster: DevCluster, member: Member) -> None:
     from raftos.dev.startup import wait_until_back
 
-    wait_until_back(cluster, member, RECOVERY_TIMEOUT_S)
+    wait_until_back(cluster, member, RECOVERY_TIMEOUT_S, ignore_phase)
 
 
 def flip_journal_bit(data: Path) -> None:

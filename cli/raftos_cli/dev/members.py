@@ -16,20 +16,21 @@ from typing import TYPE_CHECKING
 import click
 
 from raftos.client import contexts
+from raftos.common.progress import OnPhase
 from raftos.dev.place import MAX_MEMBERS
 from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, RaftosError, Unavailable
 from raftos.host.home import Role
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.dev.commands import START_TIMEOUT_S, number_argument, report_member, show
+from raftos_cli.dev.commands import number_argument, report_member, show, start_timeout
 from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.dev.cluster import DevCluster, Member
+    from raftos.dev.deadline import Deadline
 
-JOIN_TIMEOUT_S = 30.0
 POLL_S = 0.05
 purge_option = click.option("--purge", is_flag=True, help="Delete its data as well.")
 
@@ -65,7 +66,8 @@ def add(run: Invocation, learner: bool, agent: bool) -> None:
         with client_of(cluster, None, run.timeout_s) as client:
             member = _unfinished(cluster) or _plan_member(cluster, client, "learner" if learner else "voter")
         try:
-            caught_up = join_member(cluster, member, run.chosen_timeout_s or JOIN_TIMEOUT_S)
+            with start_timeout(run) as timeout:
+                caught_up = join_member(cluster, member, *timeout)
         finally:
             _drop_if_rejected(cluster, member)
     show(run, cluster)
@@ -194,7 +196,8 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
             role: Role = "learner" if learner else "voter"
             home.begin(member.name, role, tls=member.tls, replaces=member.id, purge=purge)
         cluster.stop([member])
-        caught_up = join_member(cluster, member, run.chosen_timeout_s or JOIN_TIMEOUT_S)
+        with start_timeout(run) as timeout:
+            caught_up = join_member(cluster, member, *timeout)
     show(run, cluster)
     run.output.say(_join_message(member, caught_up=caught_up))
 
@@ -231,7 +234,8 @@ def recover(run: Invocation, number: int, answer: str | None) -> None:
             run_recovery(cluster.home(member).config_file, name)
         _refresh(cluster)
         cluster.spawn(member)
-        startup.wait_until_back(cluster, member, run.chosen_timeout_s or START_TIMEOUT_S)
+        with start_timeout(run) as timeout:
+            startup.wait_until_back(cluster, member, *timeout)
     report_member(
         run,
         cluster,
@@ -339,12 +343,16 @@ def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
     return member
 
 
-def join_member(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
+def join_member(
+    cluster: DevCluster, member: Member, timeout_s: float, on_phase: OnPhase | None = None
+) -> bool:
     """Join the member and start its daemon. Return whether it got its role and caught up in time.
 
     Calling this again resumes an interrupted join. Raises RaftosError.
     """
-    deadline = time.monotonic() + timeout_s
+    from raftos.dev.deadline import Deadline
+
+    deadline = Deadline(cluster, timeout_s, on_phase)
     home = cluster.home(member)
     plan = home.plan()
     assert plan is not None
@@ -362,17 +370,31 @@ def join_member(cluster: DevCluster, member: Member, timeout_s: float) -> bool:
 
 
 def _wait_until_joined(
-    cluster: DevCluster, client: Client, member: Member, role: Role, deadline: float
+    cluster: DevCluster, client: Client, member: Member, role: Role, deadline: Deadline
 ) -> bool:
     from raftos.dev import startup
 
     while not (arrived := _has_role(client, member, role) and startup.has_caught_up(cluster, member)):
         startup.require_alive(cluster, member)
-        if time.monotonic() > deadline:
+        if deadline.has_passed(_working_for(cluster, member)):
             break
         time.sleep(POLL_S)
     cluster.note_begun()
     return arrived
+
+
+def _working_for(cluster: DevCluster, member: Member) -> Iterator[Member]:
+    """A member that is not ready, and those that must finish a snapshot before they can send it one."""
+    from raftos.dev import startup
+    from raftos.state.db_files import COPY_NAME
+
+    if not startup.is_ready(cluster, member):
+        for each in cluster.active:
+            if (
+                each.name == member.name
+                or (cluster.home(each).folder / "data" / "state" / COPY_NAME).exists()
+            ):
+                yield each
 
 
 def _has_role(client: Client, member: Member, role: Role) -> bool:

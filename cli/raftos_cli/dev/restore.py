@@ -13,6 +13,7 @@ from raftos.dev.place import Place
 from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Invocation
 from raftos_cli.common.offline import run_offline
+from raftos_cli.common.phases import phases
 from raftos_cli.dev import commands as dev
 from raftos_cli.dev.location import locked_cluster, place_of
 
@@ -29,9 +30,10 @@ def restore_cluster(
     began = time.monotonic()
     dev.interrupt_on_hangup()
     with place.exclusively(run.output.say):
-        cluster = _restore_members(_create(place, directory, size), file, *["--paused"] * paused)
+        cluster = _restore_members(run, _create(place, directory, size), file, *["--paused"] * paused)
         place.register(cluster)
-        late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
+        with dev.start_timeout(run) as timeout:
+            late = startup.bring_up(cluster, None, *timeout)
     dev.show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
 
 
@@ -57,9 +59,10 @@ def restore_backup(
         else:
             cluster = _create(place, directory, size)
             cluster.record.pending_backup = backup_id
-            _restore_members(cluster, state_file)
+            _restore_members(run, cluster, state_file)
         place.register(cluster)
-        late = startup.bring_up(cluster, None, run.chosen_timeout_s or dev.START_TIMEOUT_S)
+        with dev.start_timeout(run) as timeout:
+            late = startup.bring_up(cluster, None, *timeout)
     local = Invocation(run)
     local.given["context"] = place.name
     send_contents(local)
@@ -110,14 +113,20 @@ def _is_current(place: Place, directory: Path) -> bool:
         return False
 
 
-def _restore_members(cluster: DevCluster, file: Path, *options: str) -> DevCluster:
+def _restore_members(run: Invocation, cluster: DevCluster, file: Path, *options: str) -> DevCluster:
     """Restore the snapshot into every member's data directory, then mark the cluster as startable."""
     try:
         cluster.assign_ports(None)
         for member in cluster.members:
-            run_offline(
-                "snapshot", "restore", file.absolute(), "--config", cluster.home(member).config_file, *options
-            )
+            with phases(run, f"restoring the state of {member.name}"):
+                run_offline(
+                    "snapshot",
+                    "restore",
+                    file.absolute(),
+                    "--config",
+                    cluster.home(member).config_file,
+                    *options,
+                )
     except BaseException:  # Clean up after any failure, including Ctrl-C.
         cluster.purge()
         raise

@@ -70,7 +70,7 @@ shareMachines: false
 topologySpreadConstraints: []
 
 # The members' initialDelaySeconds, periodSeconds, timeoutSeconds and failureThreshold.
-# By default, a start may take 30 minutes, and a member that does not respond for a minute is restarted.
+# A start may take as long as it makes progress. By default, a member that does not respond for a minute is restarted.
 startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}
@@ -179,6 +179,7 @@ backup:
   # The name of a PersistentVolumeClaim.
   existingClaim: ""
   keep: 7
+  # 0 for no limit. The next run reuses the file contents that an interrupted one has copied.
   activeDeadlineSeconds: 21600
   # For AWS_* and RAFTOS_BACKUP_PASSPHRASE, such as [{secretRef: {name: raftos-backup}}].
   extraEnvFrom: []

@@ -27,6 +27,7 @@ from raftos.client.backup.worker import BackupWorker
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.quota import AsyncQuota
+from raftos.common.progress import OnPhase, ignore_phase
 from raftos.common.textinput import WARNINGS
 from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady, RaftosError
 from raftos.rpc.chunks import CHECK, HAS, RESTORING, RESTORING_S, AskStore, Checked, CheckFiles, Restoring
@@ -66,6 +67,7 @@ class AsyncBackup:
         passphrase: str | None = None,
         progress: Progress | None = None,
         stale: bool = False,
+        on_phase: OnPhase | None = None,
     ) -> Backup:
         """Back up everything that was acknowledged before the call; needs the role admin.
 
@@ -75,6 +77,8 @@ class AsyncBackup:
         lack acknowledged writes, and works without a quorum. Raises Denied, Conflict (another writer, or a
         newer backup than the stale state), DamagedBackup (no member has an intact state), InvalidInput,
         Unavailable, and RaftosError if the target fails.
+
+        It waits as long as the member makes progress. `on_phase` is as in `snapshot.save`.
         """
         from raftos.backup.create import create
         from raftos.backup.repository import open_for_backup, open_target
@@ -84,7 +88,7 @@ class AsyncBackup:
                 return create(repository, worker, worker.progress)
 
         await self._require_admin()
-        made = await BackupWorker(self._core, progress, stale=stale).run(operation)
+        made = await BackupWorker(self._core, progress, stale=stale, on_phase=on_phase).run(operation)
         if made.complete and not made.suspect:
             await self._record(made, STALE_RECORD_S if stale else None)
         return made
@@ -312,13 +316,15 @@ class AsyncBackup:
             await asyncio.sleep(max(POLL_S, time.monotonic() - started_s))
 
 
-def write_state_file(repository: Repository, backup_id: str | None, file: Path) -> Backup:
+def write_state_file(
+    repository: Repository, backup_id: str | None, file: Path, on_phase: OnPhase = ignore_phase
+) -> Backup:
     """Replace a file atomically with the state of a backup."""
     from raftos.backup.restore import export_state
 
     path = place_of(file)
     with begun(path) as output:
-        backup = export_state(repository, backup_id, output)
+        backup = export_state(repository, backup_id, output, on_phase)
         sync(output, path)
         put_in_place(output, path)
     sync_folder(path)

@@ -15,6 +15,7 @@ from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.sender import Sender
 from raftos.client.snapshot import SnapshotSource
+from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.errors import Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking
 from raftos.rpc.secrets import EXPORT, ExportKeys, StoreKeys
@@ -26,9 +27,12 @@ Value = TypeVar("Value")
 class BackupWorker:
     """The cluster as the source or destination of one operation; public methods are for its thread."""
 
-    def __init__(self, core: Core, progress: Progress | None, *, stale: bool = False) -> None:
+    def __init__(
+        self, core: Core, progress: Progress | None, *, stale: bool = False, on_phase: OnPhase | None = None
+    ) -> None:
         self.stale = stale
-        self._snapshots = SnapshotSource(core, stale=stale)
+        self._on_phase = on_phase or ignore_phase
+        self._snapshots = SnapshotSource(core, stale=stale, on_phase=self._on_phase)
         self._core = core
         self._progress = progress
         self._loop = asyncio.get_running_loop()
@@ -55,6 +59,11 @@ class BackupWorker:
             raise CancelledError
         if self._progress is not None:
             self._progress(done_bytes, total_bytes)
+
+    def report(self, phase: Phase) -> None:
+        if self._is_stopped:
+            raise CancelledError
+        self._on_phase(phase)
 
     def save_snapshot(self, file: BinaryIO) -> None:
         self._start(self._snapshots.download(file)).result()

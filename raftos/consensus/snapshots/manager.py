@@ -235,6 +235,7 @@ class SnapshotManager:
         """Advance snapshot transfers, and snapshot or compact if due. Call it several times a second."""
         now = self._io.now()
         self.snapshot_transfer.tick(now, self._replica.replication.matched)
+        self.snapshot_transfer.renew(now, self._machine.work.position)
         if self._deferred_trim_index is not None:
             self._trim(self._deferred_trim_index)
         if not self._creating and now >= self._not_before and self._is_due(now):
@@ -259,10 +260,15 @@ class SnapshotManager:
         else:
             self._wait_for_new(index, done)
 
+    def withdraw(self, done: Callable[[Stored | RaftosError], None]) -> None:
+        """Drop a request, so that it starts no further snapshot. One in progress continues."""
+        self._waiting = [each for each in self._waiting if each.done is not done]
+
     def _verify(self, stored: Stored) -> Stored:
         """Verify an existing snapshot, and delete it if it is damaged. Runs on the snapshot thread."""
         try:
-            self._snapshots.check(stored.name)
+            with self._machine.work.step("checking the last snapshot", stored.size_bytes):
+                self._snapshots.check(stored.name)
         except CorruptSnapshot as error:
             log.warning("a snapshot is damaged and will be replaced", name=stored.name, reason=error.message)
             self._snapshots.discard(stored.name)
@@ -368,7 +374,8 @@ class SnapshotManager:
 
     def _write(self, header: Header) -> Stored:
         try:
-            return self._snapshots.write(header, self._pieces())
+            with self._machine.work.step("writing the snapshot", header.raw_bytes):
+                return self._snapshots.write(header, self._pieces())
         finally:
             self._machine.space.snapshot_bytes = 0
             self._remove_copy()

@@ -44,10 +44,12 @@ BURST_S = 0.1
 STALLED_S = 1.0
 SERVING_S = 60.0
 """How long the leader retains a snapshot and the log after it for a follower that has gone idle."""
+RENEW_S = 15.0
+"""How often a follower whose installation advances tells the leader that it is not idle."""
 INSTALLED_BYTES_PER_S = 10 * 2**20
 """The slowest expected rate at which a follower verifies and extracts a downloaded snapshot.
 
-The follower sends no requests meanwhile, so the leader extends its idle timeout accordingly.
+A follower before 0.8.0 sends no requests meanwhile, so the leader extends its idle timeout accordingly.
 """
 
 Work = Callable[[Callable[[], Any], Callable[[Any], None]], None]
@@ -69,6 +71,8 @@ class _Fetch:
     writing: int = 0
     """How many received snapshot pieces await their disk write. While any do, the download is not stalled."""
     is_whole: bool = False
+    position: int = 0
+    """The position of the installation at the last renewal."""
 
     def should_continue(self, now: float, newer: Offer) -> bool:
         """Whether to finish this download although the same leader offers a newer snapshot.
@@ -260,6 +264,17 @@ class SnapshotTransfer:
             self._last_downloaded = fetch.offer
             log.info("fetched a snapshot", index=stored.header.index, size_bytes=stored.size_bytes)
             self._arrived(stored)
+
+    def renew(self, now: float, position: int) -> None:
+        """Have the leader retain its log while `position` changes, by requesting the file's empty end."""
+        fetch = self._fetch
+        if fetch and fetch.is_whole and now - fetch.active_at >= RENEW_S and position != fetch.position:
+            fetch.active_at = now
+            fetch.position = position
+            offer = fetch.offer
+            self._send(
+                offer.peer, offer.generation, SnapshotWanted(offer.index, offer.term, offer.size_bytes)
+            )
 
     def installed(self) -> None:
         """Allow another download, because the last snapshot was installed or is no longer needed."""

@@ -15,12 +15,14 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from raftos.common.progress import Phase, StallTimer
 from raftos.common.system import write_back
 from raftos.consensus.base import Role
 from raftos.errors import Moving, NoSpace, NotReady, RaftosError, Unavailable
 from raftos.member.member import Member
+from raftos.member.snapshot_wait import held_snapshot
 from raftos.rpc.base import Identity
-from raftos.rpc.cluster import COMPACT, TRANSFER_S, Compact, CompactedMember
+from raftos.rpc.cluster import COMPACT, REPEAT, TRANSFER_S, Compact, CompactedMember
 from raftos.state import db_files
 from raftos.state.machine import CannotApply
 from raftos.state.state_file import CannotWrite
@@ -29,8 +31,6 @@ REQUEST = b"compact"
 WAIT_S = 2.0
 """How long one request waits for the result."""
 RESULT_KEPT_S = 10.0
-SETTLE_S = 300.0
-"""How long the member may take to catch up and write a snapshot afterwards."""
 RECLAIM_S = 1.5
 """The snapshot manager deletes spare snapshots and log segments within this time."""
 
@@ -42,6 +42,7 @@ class CompactionService:
         self._member = member
         self._task: asyncio.Task[CompactedMember] | None = None
         self._requested_s = 0.0
+        self._timer = StallTimer()
         self.served = (COMPACT.by(self._forward),)
         member.peer_handlers[REQUEST] = self._receive
 
@@ -63,13 +64,32 @@ class CompactionService:
         task, is_abandoned = self._task, time.monotonic() - self._requested_s > RESULT_KEPT_S
         if task is None or (task.done() and is_abandoned):
             task = self._task = asyncio.create_task(self._compact(), name="compact")
+            self._timer = StallTimer()
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
         self._requested_s = time.monotonic()
         await asyncio.wait([task], timeout=WAIT_S)
         if not task.done():
-            raise Moving(f"{self._member.config.name} is still being compacted; repeat the request")
+            raise self._unfinished()
         self._task = None
         return task.result()
+
+    def _unfinished(self) -> RaftosError:
+        name = self._member.config.name
+        work = self._member.machine.work
+        if self._timer.has_expired(work.position):
+            return NotReady(
+                f"the compaction of {name} has made no progress for {self._timer.timeout_s:g} s "
+                f"({work.phase}); check its disk"
+            )
+        return Moving(f"{name} is still being compacted ({work.phase}){REPEAT}")
+
+    async def _catch_up(self) -> None:
+        """Wait while the member applies the entries that arrived during the copy."""
+        machine = self._member.machine
+        timer = StallTimer()
+        while self._member.consensus.status().trouble and not timer.has_expired(machine.applied_index):
+            machine.work.report(Phase("catching up"))
+            await asyncio.sleep(0.05)
 
     async def _compact(self) -> CompactedMember:
         member, machine, consensus = self._member, self._member.machine, self._member.consensus
@@ -82,10 +102,8 @@ class CompactionService:
             await self._replace_state()
             await member.read_at_once(lambda _: None)  # The reader holds the old file open until it is used.
             after = machine.measure_space()
-            deadline = time.monotonic() + SETTLE_S
-            while consensus.status().trouble and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
-                await asyncio.sleep(0.05)
-            with await consensus.snapshot(deadline):
+            await self._catch_up()
+            async with held_snapshot(member):
                 await asyncio.sleep(RECLAIM_S)
         finally:
             machine.space.is_compacting = False
@@ -104,7 +122,7 @@ class CompactionService:
         try:
             machine.save()
             await asyncio.to_thread(machine.copy_to, copy)
-            await asyncio.to_thread(_sync, copy)
+            await asyncio.to_thread(machine.work.run, lambda: _sync(copy), "syncing the copy")
             machine.replace_by_copy(copy)
         except (CannotApply, OSError, RaftosError) as error:
             self._member.trust.require()

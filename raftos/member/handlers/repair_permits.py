@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftos.common.progress import StallTimer
 from raftos.consensus.base import Role
 from raftos.errors import Busy, Conflict, NoQuorum, NotFound
 from raftos.member.health.reports import Report, judge
@@ -24,13 +25,15 @@ from raftos.rpc.cluster import APPLY_LAG_ENTRIES, LINK, REPAIR, REPLICAS, Repair
 REQUEST = b"repair"
 REQUEST_TIMEOUT_S = 5.0
 PERMIT_S = 600.0
-"""A repair that has not ended after this long no longer holds up the others."""
+"""A repair that has shown no progress for this long no longer holds up the others."""
+OFFLINE_BYTES_PER_S = 2 * 2**20
+"""A member reports nothing while it extracts its snapshot, so it also gets the time for that at this rate."""
 
 
 class _Permit(NamedTuple):
     name: str
     request: RequestRepair
-    until_s: float
+    timer: StallTimer
 
 
 async def request_permit(member: Member, request: RequestRepair) -> RepairPermit:
@@ -67,7 +70,7 @@ class RepairPermits:
         others = {each: report for each, report in reports.items() if each != request.id}
         healthy = _healthy(reports, status.voters, index) - {request.id}
         name = member.roster.name_of(request.id)
-        if busy := self._in_repair(healthy - set(status.joining), name):
+        if busy := self._in_repair(healthy - set(status.joining), name, reports):
             raise Busy(f"{busy} is being repaired first")
         if joining := [each for each in status.joining if each in others and not others[each].lost]:
             raise Busy(f"{member.roster.name_of(min(joining))} is still joining")
@@ -89,13 +92,20 @@ class RepairPermits:
         kinds = (REPLICAS,) if 2 * (count - 1) > len(status.voters) else (REPLICAS, LINK)
         if first := next((each for each in blockers if each.kind in kinds and each.node in names), None):
             raise Busy(f"it waits for {first.node}: {first.message}")
-        self._permit = _Permit(name, request, time.monotonic() + PERMIT_S)
+        space = member.machine.space.latest
+        offline_s = space.live_bytes / OFFLINE_BYTES_PER_S if space else 0.0
+        self._permit = _Permit(name, request, StallTimer(PERMIT_S + offline_s))
         votes = request.id in (*status.voters, *status.joining)
         return msgspec.msgpack.encode(RepairPermit("voter" if votes else "learner"))
 
-    def _in_repair(self, healthy: set[str], but: str) -> str | None:
+    def _in_repair(self, healthy: set[str], but: str, reports: Mapping[str, Report]) -> str | None:
         permit = self._permit
-        if permit is None or permit.name == but or time.monotonic() > permit.until_s:
+        if permit is None or permit.name == but:
+            return None
+        report = reports.get(permit.request.id)
+        is_replaying = report is not None and report.applied_index < report.commit_index - APPLY_LAG_ENTRIES
+        if permit.timer.has_expired(report.applied_index if report and is_replaying else None):
+            self._permit = None
             return None
         repaired = healthy - {permit.request.id} if permit.request.rejoins else healthy
         return None if permit.name in map(self._member.roster.name_of, repaired) else permit.name

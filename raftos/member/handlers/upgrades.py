@@ -35,6 +35,7 @@ class _Report(msgspec.Struct, frozen=True):
     holds_level: bool
     is_migrating: bool
     older_clients: list[OlderClient]
+    migration_position: int = 0
 
 
 class Upgrades:
@@ -70,7 +71,8 @@ class Upgrades:
     def _own_report(self) -> _Report:
         recent = [each for each, at_s in self._seen_s.items() if time.monotonic() - at_s < CLIENT_KEPT_S]
         background = self._machine.background
-        return _Report(self._config.hold_level, bool(background and background.level), recent)
+        position = background.work.position if background and background.level else 0
+        return _Report(self._config.hold_level, bool(background and background.level), recent, position)
 
     def _levels(self) -> dict[str, int]:
         """The registered level of each voter and learner, by id; 0 if it has not registered."""
@@ -109,6 +111,7 @@ class Upgrades:
             rewritten_rows=values,
             indexed_files=files,
             indexed_messages=messages,
+            migration_position=sum(each.migration_position for each in reports.values()),
             older_clients=sorted({client for each in reports.values() for client in each.older_clients}),
         )
 

@@ -18,6 +18,7 @@ from contextlib import closing, suppress
 import msgspec
 import structlog
 
+from raftos.common.progress import Phase
 from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import NotFound, NotReady, RaftosError, Unreachable
 from raftos.member.health.content_check import ContentCheck
@@ -157,6 +158,7 @@ class Witness:
 
     async def _poll(self, peer: str, index: int, deadline: float) -> Opinion | None:
         while time.monotonic() < deadline and peer in self._consensus.status().connected:
+            self._machine.work.report(Phase("comparing the rows with the other members"))
             try:
                 if body := await self._consensus.ask(peer, b"%s %d" % (OPINION, index), REQUEST_TIMEOUT_S):
                     return msgspec.msgpack.decode(body, type=Opinion)

@@ -28,7 +28,6 @@ from raftos.encryption.storage import locked
 from raftos.errors import Busy, Conflict, NotFound, RaftosError, StartupError, Unavailable
 from raftos.host import retained
 from raftos.host.rejoin import retire
-from raftos.member.handlers.repair_permits import PERMIT_S
 from raftos.node.copies import repair_endpoints
 from raftos.node.directory import own_access, read_secrets
 from raftos.node.repair.record import STATE, Repair, RepairRecord
@@ -36,6 +35,7 @@ from raftos.rpc.cluster import JOIN, MEMBERS, REPAIR, Join, RequestRepair, ShowM
 
 MAJORITY_WAIT_S = 15.0
 """Enough for members that start together. After it the daemon exits, and its next start tries again."""
+LOG_S = 60.0
 CALL_S, RETRY_S = 5.0, 0.25
 
 Answer = TypeVar("Answer")
@@ -143,13 +143,17 @@ class Repairer:
 
 
 async def _retry(call: Callable[[], Awaitable[Answer]]) -> Answer:
-    began_s = busy_s = time.monotonic()
+    """`Busy` means that another repair or a join comes first. The leader decides how long those may take."""
+    logged_s = busy_s = time.monotonic()
     while True:
         try:
             return await call()
         except (Conflict, Unavailable) as error:
             now_s = time.monotonic()
             busy_s = now_s if isinstance(error, Busy) else busy_s
-            if now_s - busy_s > MAJORITY_WAIT_S or now_s - began_s > PERMIT_S:
+            if now_s - busy_s > MAJORITY_WAIT_S:
                 raise
+            if now_s - logged_s > LOG_S:
+                logged_s = now_s
+                _log.warning("the repair is waiting", reason=error.message)
         await asyncio.sleep(RETRY_S)

@@ -142,8 +142,8 @@ def test_truncated_snapshot_ends_before_its_content_length(tmp_path: Path) -> No
         await fill(api, 1)
         original = api.consensus.snapshot
 
-        async def shrinking(deadline: float) -> object:
-            snapshot = await original(deadline)
+        async def shrinking(deadline: float, index: int) -> object:
+            snapshot = await original(deadline, index)
             snapshot.size_bytes += 1
             return snapshot
 
@@ -166,11 +166,11 @@ def test_snapshot_read_error_aborts_the_connection(tmp_path: Path, trouble: Exce
     """The snapshot is released, and the error is logged."""
 
     async def scenario(api: Api) -> None:
-        await fill(api, 1)
+        await fill(api, 2)  # More than one piece.
         original = api.consensus.snapshot
 
-        async def failing(deadline: float) -> object:
-            snapshot = await original(deadline)
+        async def failing(deadline: float, index: int) -> object:
+            snapshot = await original(deadline, index)
             read = snapshot.read
 
             def read_once(offset: int, size: int) -> bytes:

@@ -429,6 +429,19 @@ def test_snapshot_is_retained_during_and_shortly_after_the_install(
     assert leader.needed_index() is None
 
 
+@pytest.mark.parametrize("advances", [True, False])
+def test_snapshot_is_retained_while_its_installation_advances(pair: Pair, advances: bool) -> None:
+    pair.offer()
+    pair.carry()
+    for step in range(10):
+        pair.now += SERVING_S / 2
+        pair.follower.courier.renew(pair.now, step * advances)
+        pair.carry()
+        pair.leader.courier.tick(pair.now, lacking)
+    assert pair.leader.courier.needed_index() == (90 if advances else None)
+    assert pair.follower.courier.is_downloading
+
+
 def test_snapshot_is_released_if_the_follower_never_installs_it(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -41,7 +41,9 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      {{- if ne (toString $backup.activeDeadlineSeconds) "0" }}
       activeDeadlineSeconds: {{ $backup.activeDeadlineSeconds | default 21600 | int }}
+      {{- end }}
       template:
         metadata:
           {{- include "raftos.podMetadata" (list . $backup "backup") | nindent 10 }}
