@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
-from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import psutil
@@ -18,13 +18,13 @@ import psutil
 from bench.files.contents import timed
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, footprint, median, median_load, percentile
+from bench.harness.large_state import Shape, start_with
 from bench.harness.raftos_cluster import Raftos
 from raftos import Client
-from tests.compat.releases import RELEASED, build
 
 KEYS, IN_FLIGHT, COLD_S = 100_000, 256, 10.0
 VALUE_BYTES = 65_536
-LIGHT_PAUSE_S, LIGHT_S, SCAN_S, SNAPSHOT_TIMEOUT_S = 0.005, 10.0, 20.0, 900
+LIGHT_PAUSE_S, LIGHT_S, SCAN_S, SNAPSHOT_TIMEOUT_S = 0.005, 10.0, 20.0, 60
 BUSY_PERCENT, MAX_BUSY_S = 15, 300
 
 
@@ -88,18 +88,14 @@ def snapshot(cluster: Raftos) -> Callable[[], None]:
     """Return a call that has the leader make a snapshot, and ends once that is on its disk."""
     cluster.cli("kv", "put", "first", "changed")
     headers, leader = {"Authorization": f"Bearer {cluster.cli('token', 'show').strip()}"}, cluster.nodes()[0]
-    folder = cluster.folder / "dev" / "data" / leader.name / "data" / "snapshots"
+    has_progress = json.loads(cluster.cli("status", "-o", "json"))["nodes"][0]["version"] != "0.7.0"
+    request = Request(f"{leader.endpoint}/v1/snapshot{'?progress=true' * has_progress}", headers=headers)
 
     def make() -> None:
-        before, end_s = set(folder.glob("*.snapshot")), time.monotonic() + SNAPSHOT_TIMEOUT_S
-        with suppress(HTTPError):  # The request times out after a minute, and the snapshot goes on.
-            urlopen(
-                Request(f"{leader.endpoint}/v1/snapshot", headers=headers), timeout=SNAPSHOT_TIMEOUT_S
-            ).close()
-        while set(folder.glob("*.snapshot")) <= before:
-            if time.monotonic() > end_s:
-                raise TimeoutError(f"the leader made no snapshot within {SNAPSHOT_TIMEOUT_S} s")
-            time.sleep(0.1)
+        with urlopen(request, timeout=SNAPSHOT_TIMEOUT_S) as response:
+            while has_progress and "size_bytes" not in (line := json.loads(response.readline())):
+                if "error" in line:
+                    raise RuntimeError(line["error"]["message"])
 
     return make
 
@@ -116,7 +112,7 @@ def light_p99_ms(cluster: Raftos, meanwhile: Callable[[], object]) -> float:
     return percentile(times_ms, 99)
 
 
-def started(cluster: Raftos, scan_interval_ms: int = 0) -> Raftos:
+def started(cluster: Raftos, scan_interval_ms: int) -> Raftos:
     cluster.set_variable("RAFTOS_SCAN_INTERVAL_MS", str(scan_interval_ms))
     cluster.start()
     confine(cluster)
@@ -124,15 +120,10 @@ def started(cluster: Raftos, scan_interval_ms: int = 0) -> Raftos:
 
 
 def large_state(folder: Path, size_bytes: int) -> Iterator[Row]:
-    """The last release fills the cluster, so that both versions make a snapshot of the same state."""
-    release, folder = build(RELEASED[-1], folder / "release"), folder / "home"
-    with closing(Raftos(folder, str(release.bin / "python"))) as old:
-        started(old).fill(size_bytes // VALUE_BYTES, VALUE_BYTES)
-        wait_until_quiet(old)
-        before_s = timed(snapshot(old))
-    with closing(started(Raftos(folder))) as new:
-        wait_until_quiet(new)
-        idle_s = timed(snapshot(new))
+    """`bench.snapshots` compares the snapshot itself with the last release's."""
+    with closing(Raftos(folder)) as new:
+        start_with(new, Shape(size_bytes // VALUE_BYTES, VALUE_BYTES), 3)
+        confine(new)
         wait_until_quiet(new)
         quiet_ms = light_p99_ms(new, lambda: time.sleep(LIGHT_S))
         call, began_s = snapshot(new), time.monotonic()
@@ -142,6 +133,3 @@ def large_state(folder: Path, size_bytes: int) -> Iterator[Row]:
     what = f"a light client's p99 with {size_bytes / 2**30:.1f} GiB and the leader on one core, during"
     yield Row(f"{what} a snapshot", snapshot_ms, "ms", quiet_ms, 5, at_most=True, note=f"for {busy_s:.0f} s")
     yield Row(f"{what} a scan", scan_ms, "ms", quiet_ms, 5, at_most=True)
-    yield Row(
-        "that snapshot on an idle member, against the last release", idle_s, "s", before_s, 1.2, at_most=True
-    )

@@ -5,6 +5,8 @@ tenth of every limit at once. The figures are the leader's. A failover lasts fro
 has run. Ratios are against an empty cluster, with a target of 3 apart from agents' heartbeats.
 
 Exits 1 after an error, an election, a lost task or lock, or a slow or unclear rejection past a limit.
+
+With --maintenance, it instead backs up, compacts, joins and restores one member of each given size.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import NamedTuple
 
 import uvloop
 
+from bench.envelope import maintenance
 from bench.envelope.fill import Filler
 from bench.envelope.kinds import KINDS, Kind
 from bench.envelope.measure import Figures, Meter
@@ -108,7 +111,17 @@ def main() -> None:
     )
     parser.add_argument("--fill-seconds", type=float, default=600, help="the longest time to add one kind")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
+    parser.add_argument(
+        "--maintenance",
+        nargs="+",
+        type=maintenance.shape,
+        metavar="SIZE",
+        help="such as 7.5GiB, or 10000000 for keys",
+    )
     arguments = parse_when_idle(parser)
+    if arguments.maintenance:
+        maintenance.run(arguments.maintenance)
+        return
     table = Table(arguments.logs)
     gc.freeze()
     print(HEAD, flush=True)

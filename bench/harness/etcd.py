@@ -125,8 +125,10 @@ class Etcd:
             subprocess.run(command, check=True, capture_output=True).stdout, type=Load
         ).check()
 
-    def fill(self, keys: int) -> None:
-        command = self._generate([self.endpoints[self.leader()]], "fill", "-fill", str(keys))
+    def fill(self, keys: int, value_bytes: int = 256) -> None:
+        command = self._generate(
+            [self.endpoints[self.leader()]], "fill", "-fill", str(keys), f"-value-bytes={value_bytes}"
+        )
         subprocess.run(command, check=True, capture_output=True)
 
     def failover_gap_ms(self, seconds: float) -> float:
