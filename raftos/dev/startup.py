@@ -27,6 +27,7 @@ from raftos.dev.logs import Follower, alarm, last_message
 from raftos.errors import NotFound, NotReady, RaftosError, StartupError
 from raftos.host.ports import LOOPBACK
 from raftos.security.tls import trusting
+from raftos.state.db_files import COPY_NAME
 
 PROBE_TIMEOUT_S = 0.5
 EXIT_CHECK_S = 0.5
@@ -285,6 +286,15 @@ def _catches_up(cluster: DevCluster, member: Member) -> bool:
         require_alive(cluster, member)
         time.sleep(POLL_S)
     return caught_up
+
+
+def working_for(cluster: DevCluster, member: Member) -> Iterator[Member]:
+    """A member that is not ready, and those that must finish a snapshot before they can send it one."""
+    if not is_ready(cluster, member):
+        for each in cluster.active:
+            copy = cluster.home(each).folder / "data" / "state" / COPY_NAME
+            if each.name == member.name or copy.exists():
+                yield each
 
 
 def has_caught_up(cluster: DevCluster, member: Member) -> bool:

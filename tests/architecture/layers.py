@@ -22,7 +22,10 @@ MAY_IMPORT = {
     "mount": {"client", "rpc", "errors", *VOCABULARY},
     "fsspec": {"client", "state.domains", "errors"},
     "testing": {"dev", "client", "errors"},
-    "dev": {"host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION},
+    "dev": {
+        "host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION,
+        "state.db_files",
+    },
     "host": {
         "agent.accounts", "agent.teardown", "client", "encryption", "rpc", "security", *VOCABULARY,
         *FOUNDATION,

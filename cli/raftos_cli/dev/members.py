@@ -376,25 +376,11 @@ def _wait_until_joined(
 
     while not (arrived := _has_role(client, member, role) and startup.has_caught_up(cluster, member)):
         startup.require_alive(cluster, member)
-        if deadline.has_passed(_working_for(cluster, member)):
+        if deadline.has_passed(startup.working_for(cluster, member)):
             break
         time.sleep(POLL_S)
     cluster.note_begun()
     return arrived
-
-
-def _working_for(cluster: DevCluster, member: Member) -> Iterator[Member]:
-    """A member that is not ready, and those that must finish a snapshot before they can send it one."""
-    from raftos.dev import startup
-    from raftos.state.db_files import COPY_NAME
-
-    if not startup.is_ready(cluster, member):
-        for each in cluster.active:
-            if (
-                each.name == member.name
-                or (cluster.home(each).folder / "data" / "state" / COPY_NAME).exists()
-            ):
-                yield each
 
 
 def _has_role(client: Client, member: Member, role: Role) -> bool:
