@@ -70,12 +70,14 @@ def set_policy(
 
 
 def _removed_options(before: AccessPolicy, after: AccessPolicy) -> list[str]:
+    from raftos.state.domains.access.grants import canonical
+
     options = []
     for grant in before.read:
-        if grant not in after.read + after.write + before.write:
+        if canonical(grant) not in map(canonical, after.read + after.write + before.write):
             options += ["--read", grant]
     for grant in before.write:
-        if grant not in after.write:
+        if canonical(grant) not in map(canonical, after.write):
             options += ["--write", grant]
     if before.rate and not after.rate:
         options += ["--rate", str(before.rate)]

@@ -44,6 +44,17 @@ def test_update_changes_only_what_it_names(raftos, access):
         access.update_policy("team", read=[f"kv:{number}" for number in range(253)])
 
 
+@pytest.mark.parametrize(("saved", "named"), [("files:/w", "files:/w/"), ("files:/w/", "files:/w")])
+def test_update_ignores_the_trailing_slash_of_a_folder(raftos, access, saved, named):
+    access.put_user("ann", "user", policies=["team"])
+    access.set_policy("team", write=[saved, "kv:a", "kv:a/"])
+    access.update_policy("team", read=[named])
+    assert not access.check("user:ann", "write", "files:/w/file")
+    assert raftos("policy", "update", "team", "--read", saved, "--write", named).exit_code == 2
+    access.update_policy("team", remove=[saved, "kv:a/"])
+    assert stored(access) == ((), ("kv:a",), None)
+
+
 def test_updated_personal_policy_still_separates_users(access):
     for user in ("ann", "lock", "ann--x"):
         access.put_user(user, "user", policies=["personal"])

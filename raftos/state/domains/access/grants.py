@@ -72,6 +72,11 @@ def check_grant(text: str, mode: Mode) -> None:
         raise InvalidInput(f"{shown(text)} has an unknown variable; only {USER_VARIABLE} is supported")
 
 
+def canonical(grant: str) -> str:
+    """One spelling for equal grants: a folder's trailing slash makes no difference."""
+    return grant.removesuffix("/") + "/" if grant.startswith("files:") else grant
+
+
 def missing_grant(mode: Mode, kind: Kind, name: str) -> Denied:
     resource = kind if kind in ACTIONS else shown(f"{kind}:{name}")
     return Denied(f"missing grant: {mode} {resource}; ask an admin to add it to your policy")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -24,6 +24,7 @@ from raftos.state.domains.access.grants import (
     NO_GRANTS,
     USER_VARIABLE,
     Grants,
+    canonical,
     compile_grants,
     parse_resource,
 )
@@ -192,8 +193,9 @@ def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy |
     return AccessPolicy(name, _without(stored.read, unsafe), _without(stored.write, unsafe), stored.rate)
 
 
-def _without(grants: Iterable[str], excluded: Container[str]) -> tuple[str, ...]:
-    return tuple(each for each in grants if each not in excluded)
+def _without(grants: Iterable[str], excluded: Iterable[str]) -> tuple[str, ...]:
+    unwanted = set(map(canonical, excluded))
+    return tuple(each for each in grants if canonical(each) not in unwanted)
 
 
 def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:

@@ -11,7 +11,7 @@ import msgspec
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import COMPACT_GRANT_SINCE, FAIR_SHARE_SINCE, POLICIES_SINCE, POLICY_UPDATES_SINCE
 from raftos.state.command import Answers, Command, Query, described
-from raftos.state.domains.access.grants import Mode, check_grant, parse_resource
+from raftos.state.domains.access.grants import Mode, canonical, check_grant, parse_resource
 from raftos.state.domains.access.limit_types import PolicyLimits
 from raftos.state.limits import check_count, check_name, check_number, shown
 
@@ -131,7 +131,8 @@ class UpdatePolicy(Command, frozen=True, tag="access.update_policy"):
     def validate(self) -> None:
         SetPolicy(self.name, self.read, self.write, self.rate or None).validate()
         SetPolicy(self.name, write=self.remove).validate()
-        named = [*dict.fromkeys(self.read), *dict.fromkeys(self.write), *dict.fromkeys(self.remove)]
+        lists = (self.read, self.write, self.remove)
+        named = [grant for each in lists for grant in dict.fromkeys(map(canonical, each))]
         for grant, count in Counter(named).items():
             if count > 1:
                 raise InvalidInput(f"name the grant {shown(grant)} in only one of read, write and remove")
