@@ -49,6 +49,7 @@ never falls.
 |       |         | `access.update_policy`                                                            |
 |       |         | `files.drop` purges, the removal of a member outlasts its restart                 |
 |       |         | a trigger tracks its older unfinished runs                                        |
+|       |         | a mount's save drops the checksums and times of S3 clients                        |
 |       |         | members hash their rows without converting them to hexadecimal                    |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
@@ -361,6 +362,9 @@ DROP_PURGES_SINCE = 9
 
 CANCEL_REMOVAL_SINCE = 9
 """A member is still leaving after a restart, so only a cancellation ends its removal."""
+
+SYNC_METADATA_SINCE = 9
+"""Saving a file through a mount drops the checksums and times that S3 clients stored with it."""
 
 POLICY_UPDATES_SINCE = 9
 """Single grants and the rate of an access policy can change."""

@@ -25,7 +25,15 @@ from raftos.client.files.modes import FileExists, FileNotFound
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload, Uploaded
 from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound
-from raftos.state.domains.files import CHUNK_BYTES, Attributes, Open, Opened, check_expected, check_file
+from raftos.state.domains.files import (
+    CHUNK_BYTES,
+    Attributes,
+    Open,
+    Opened,
+    check_expected,
+    check_file,
+    without_sync_metadata,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -157,7 +165,7 @@ class AsyncWriting:
             if "r" in self._mode:  # Released programs may rely on this.
                 _log.warning("%r does not exist, so mode %r creates it", self._path, self._mode)
             return
-        headers = self._base.headers
+        headers = without_sync_metadata(self._base.headers)
         inherited = Inherited(Attributes.from_headers(headers).mode, metadata=metadata_of(headers))
         self._upload = Upload(self._core, self._sender, self._path, inherited)
         while data := await reading.read(CHUNK_BYTES):

@@ -25,3 +25,19 @@ def test_append_keeps_tags_and_metadata(tmp_path, is_restricted, size_bytes):
         assert (metadata | {"x-amz-tagging-count": "1"}).items() <= after.headers.items()
 
     run(tmp_path, scenario)
+
+
+def test_append_drops_the_checksums_and_times_of_s3_clients(tmp_path):
+    outdated = dict.fromkeys(("x-amz-meta-md5chksum", "x-amz-meta-mtime", "x-amz-meta-s3cmd-attrs"), "1")
+
+    async def scenario(api, admin):
+        await admin.files.mkdir("/bucket")
+        token = (await restricted_token(admin, write=["files:/bucket"])).token
+        await s3_request(api, token, "PUT", "/bucket/f", b"a", outdated)
+        async with admin.files.open("/bucket/f", "ab") as file:
+            await file.write(b"b")
+        after = await s3_request(api, token, "GET", "/bucket/f")
+        assert after.body == b"ab"
+        assert outdated.keys().isdisjoint(after.headers)
+
+    run(tmp_path, scenario)

@@ -94,6 +94,13 @@ def test_save_needs_its_base_and_keeps_other_headers(feeder):
     assert lengths(feeder, "/f") == {1: 1, 2: 1}
 
 
+def test_save_drops_the_checksum_of_an_s3_client(feeder):
+    put(feeder, "/source", "a")
+    feeder.ok(files.Copy("/source", "/f", headers={"x-amz-meta-md5chksum": "old", "x-amz-meta-a": "b"}))
+    save(feeder, "/f", "b", base=inode(feeder, "/f").content)
+    assert feeder.ask(files.Open("/f")).headers == {"x-amz-meta-a": "b"}
+
+
 def test_mkdir_has_one_winner_and_needs_its_parent(feeder):
     parent = feeder.ok(inodes.CreateFolder(path="/d"))["inode"]["number"]
     assert code(feeder, inodes.CreateFolder(path="/d")) == "conflict"

@@ -38,6 +38,12 @@ def is_derived(header: str) -> bool:
     return header in {"etag", "parts"} or header.startswith("x-amz-checksum-")
 
 
+def without_sync_metadata(headers: Mapping[str, str]) -> dict[str, str]:
+    """Drop the checksums and times of rclone and s3cmd, which would take an edited file for a damaged one."""
+    outdated = {"x-amz-meta-md5chksum", "x-amz-meta-mtime", "x-amz-meta-s3cmd-attrs"}
+    return {name: value for name, value in headers.items() if name not in outdated}
+
+
 class Attributes(msgspec.Struct, frozen=True, gc=False):
     """A mode and a modification time; null if unknown."""
 

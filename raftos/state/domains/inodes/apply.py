@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 
 from raftos.errors import Conflict, NotFound, error_for
+from raftos.levels import SYNC_METADATA_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files import (
@@ -23,6 +24,7 @@ from raftos.state.domains.files import (
     groups_of,
     is_derived,
     tree,
+    without_sync_metadata,
 )
 from raftos.state.domains.files.attributes import set_headers
 from raftos.state.domains.files.contents import add_content_reference, apply_claim
@@ -127,6 +129,8 @@ def apply_save(db: sqlite3.Connection, command: SaveInode, context: Context) -> 
     previous = spot.file and apply.content_of(db, spot.file, None, context)
     stored = apply.decode_headers(previous.headers) if previous else {}
     headers = {name: value for name, value in stored.items() if not is_derived(name)}
+    if context.level >= SYNC_METADATA_SINCE:
+        headers = without_sync_metadata(headers)
     headers.pop(LINK_HEADER, None)
     headers |= _headers(command.attributes) | ({LINK_HEADER: "1"} if command.is_link else {})
     if not command.upload:
