@@ -40,7 +40,7 @@ def write(run: Invocation, client: Client, token: NewToken, directory: Path) -> 
         try:
             contents = (client.access.authority(), own.access.certificate(public_key_of(key)), key)
             for name, content in zip(FILES, contents, strict=True):
-                write_file(directory / name, content.encode())
+                write_file(directory / name, content.encode(), among_user_files=True)
         except (OSError, RaftosError) as error:
             for name in FILES:
                 with suppress(OSError):

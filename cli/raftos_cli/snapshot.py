@@ -56,7 +56,7 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
 def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
     """Save the replicated state in FILE, without file contents.
 
-    The snapshot is written to FILE.part, synced and verified before it replaces FILE. If a member sends a
+    It is written to FILE.raftos.part, synced and verified before it replaces FILE. If a member sends a
     damaged state, another is asked. Only you can read the file. For a backup that includes file contents,
     use `raftos backup create`.
     """

@@ -12,7 +12,7 @@ import structlog
 
 from raftos.agent.certificates import TLS_SUFFIX
 from raftos.agent.supervisor.commands import is_own_folder
-from raftos.agent.trees import require_no_mount
+from raftos.common.mounts import require_no_mount
 
 TMP_SUFFIX = ".tmp"
 

@@ -1,4 +1,4 @@
-"""Atomic replacement of a local file through FILE.part, by one writer at a time.
+"""Atomic replacement of a local file through FILE.raftos.part, by one writer at a time.
 
 The writer locks the part file until it is renamed or deleted. The lock is released when the process exits, so
 an unlocked part file is stale and is replaced. Renaming and deleting work by path, so they are done only
@@ -21,13 +21,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from raftos.common import durable
+from raftos.common.durable import part_of
 from raftos.common.portable import lock_file
 from raftos.errors import Conflict, InvalidInput
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-PART = ".part"
 _KINDS = {
     stat.S_IFDIR: "a directory",
     stat.S_IFIFO: "a FIFO",
@@ -40,10 +40,6 @@ def place_of(file: Path) -> Path:
     """Return the path to replace: `file`, or its target if it is a symlink. Raises InvalidInput, OSError."""
     _require_regular(file, follow=True)
     return Path(os.path.realpath(file)) if file.is_symlink() else file
-
-
-def part_of(target: Path) -> Path:
-    return target.with_name(target.name + PART)
 
 
 @contextmanager

@@ -280,7 +280,7 @@ def _change(change: Callable[[Contexts], Contexts], *, waits: bool = True) -> No
             before = load()
             if (after := change(before)) != before:
                 file = contexts_file()
-                write_json(file.resolve() if _is_protected(file) else file, after)
+                write_json(file.resolve() if _is_protected(file) else file, after, among_user_files=True)
     except OSError as error:
         raise InvalidInput(f"cannot write the contexts in {contexts_file()}: {error.strerror}") from error
 

@@ -10,13 +10,14 @@ from typing import BinaryIO
 import msgspec
 
 from raftos.backup.results import DamagedBackup
-from raftos.client.atomic_file import begun, part_of, place_of, put_in_place, sync, sync_folder
+from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_folder
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.http.connection import Broken
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import Pool, Request, error_from
 from raftos.client.http.streaming import Stream
+from raftos.common.durable import part_of
 from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, Unavailable
 from raftos.rpc.snapshot import Preparation
@@ -61,7 +62,7 @@ class AsyncSnapshot:
     ) -> Saved:
         """Save the replicated state as of the call. File contents are not included: see `client.backup`.
 
-        A path is written as FILE.part and renamed atomically. With `verify`, its checksums and the state's
+        A path is replaced atomically by FILE.raftos.part. With `verify`, its checksums and the state's
         integrity are checked first, which needs the state's size in TMPDIR, and a damaged state is fetched
         again from another member. Then `check` is called with the temporary file; if it raises, FILE is
         unchanged. Symbolic links are followed. A file object is not checked, and must be seekable because a

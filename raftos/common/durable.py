@@ -12,17 +12,26 @@ import msgspec
 
 DRAFT = ".new"
 """The suffix of the temporary file that an atomic write fills and then renames over its target."""
+PART = ".raftos.part"
+"""The same beside a user's files, where FILE.new or FILE.part may be one of them."""
+MAX_NAME_BYTES = 255
 MAX_SINGLE_SYNCS = 16
 """More files are synced with their whole filesystem, which also waits for the writes of other programs."""
 
 
-def write_file(file: Path, content: bytes) -> None:
+def part_of(file: Path) -> Path:
+    """The temporary file for `file` in a directory that may have a user's files."""
+    name = os.fsencode(file.name)[: MAX_NAME_BYTES - len(PART)]
+    return file.with_name(name.decode(sys.getfilesystemencoding(), "ignore") + PART)
+
+
+def write_file(file: Path, content: bytes, *, among_user_files: bool = False) -> None:
     """Replace a file's content atomically and durably, with mode 0600.
 
     Raises OSError, such as on a full disk; the file is then unchanged and the temporary file is removed.
     After a crash the file has the old or the new content.
     """
-    draft = file.with_name(file.name + DRAFT)
+    draft = part_of(file) if among_user_files else file.with_name(file.name + DRAFT)
     draft.unlink(missing_ok=True)
     try:
         with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as opened:
@@ -36,9 +45,10 @@ def write_file(file: Path, content: bytes) -> None:
     sync_folder(file.parent)
 
 
-def write_json(file: Path, value: object) -> None:
+def write_json(file: Path, value: object, *, among_user_files: bool = False) -> None:
     """Write `value` as indented JSON, atomically and durably like `write_file`."""
-    write_file(file, msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n")
+    content = msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"
+    write_file(file, content, among_user_files=among_user_files)
 
 
 def make_folder(folder: Path) -> None:

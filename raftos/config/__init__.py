@@ -334,7 +334,7 @@ def save(path: Path, config: Config | AgentConfig) -> None:
         default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
         if field.name not in _ALWAYS_SAVED.split() and getattr(config, field.name) == default:
             values.pop(field.name, None)
-    write_json(path, values)
+    write_json(path, values, among_user_files=True)
 
 
 def load_agent(path: Path) -> AgentConfig | None:

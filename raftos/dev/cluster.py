@@ -37,12 +37,14 @@ import psutil
 
 from raftos.client import contexts
 from raftos.common.durable import DRAFT, write_file, write_json
+from raftos.common.mounts import require_no_mount
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import load
 from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
 from raftos.host.address import MemberAddress
 from raftos.host.home import Home, make_private_folder
 from raftos.host.ports import hold_port
+from raftos.host.retained import PURGED, VOLUMES
 from raftos.security.keys import administrator, pin_of
 
 State = Literal["running", "paused", "dead", "removed"]
@@ -288,6 +290,7 @@ class DevCluster:
         folder = self.home(member).folder
         if folder.exists():
             if purge:
+                _require_only_own_disks(folder)
                 shutil.rmtree(folder)
             else:
                 kept = f"{member.name}-{member.id}"
@@ -493,15 +496,32 @@ class DevCluster:
         return all(member.pid is None for member in self.members)
 
     def purge(self) -> None:
-        """Delete the cluster's own files, and no others. The caller must have stopped it."""
-        for member in self.machines:
-            shutil.rmtree(self.home(member).folder, ignore_errors=True)
-        for name in self.record.left:
-            shutil.rmtree(self.directory / name, ignore_errors=True)
+        """Delete the cluster's own files, and no others. The caller must have stopped it. Raises OSError."""
+        folders = [self.home(member).folder for member in self.machines]
+        _delete_nodes(folders + [self.directory / name for name in self.record.left])
         for file in (self.secret_file, self.directory / RECORD):
             file.unlink(missing_ok=True)
         with contextlib.suppress(OSError):  # The directory stays if it contains unrelated files.
             self.directory.rmdir()
+
+    def purge_agent(self, agent: Member) -> None:
+        """Delete a stopped agent's directory, and drop it from `cluster.json`. Raises OSError."""
+        _delete_nodes([self.home(agent).folder])
+        self.record.agents.remove(agent)
+        self.save()
+
+
+def _delete_nodes(folders: Sequence[Path]) -> None:
+    for folder in folders:
+        _require_only_own_disks(folder)
+    for folder in folders:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _require_only_own_disks(folder: Path) -> None:
+    """Raise OSError for a mount in a node's directory, unless it is a disk for the node's own data."""
+    data = Home(folder).data
+    require_no_mount(folder, allowed=[folder, data, *map(data.joinpath, (*PURGED, VOLUMES))])
 
 
 @contextlib.contextmanager

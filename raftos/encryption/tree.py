@@ -11,11 +11,14 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
+from raftos.common.mounts import require_no_mount
+
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 
 def entries(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
     """Relative paths, parents first. Sockets, pipes and devices hold no data and are left out."""
+    require_no_mount(root)  # A bind mount can have the same device.
     pending, device = [Path()], root.lstat().st_dev
     while pending:
         status = (root / (path := pending.pop())).lstat()
@@ -70,6 +73,7 @@ def swap(one: Path, other: Path) -> None:
 
 
 def delete(root: Path) -> None:
+    require_no_mount(root)
     for path, status in entries(root) if os.geteuid() else ():
         if stat.S_ISDIR(status.st_mode):  # A task may have left a read-only one.
             (root / path).chmod(0o700)

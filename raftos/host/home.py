@@ -28,7 +28,7 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, TypeVar
 
@@ -415,7 +415,7 @@ class Home:
         """Delete `joining.json`, once the caller has recorded the new member or the join was rejected."""
         (self.folder / PLAN).unlink(missing_ok=True)
 
-    def reset(self, old_id: str, delete: Iterable[str] | None = None) -> None:
+    def reset(self, old_id: str, delete: Collection[str] | None = None) -> None:
         """Drop the configuration of `old_id`, and move its data aside, or `delete` these entries instead."""
         retained.drop_config(self.config_file, self.data)
         self.config_file.with_suffix(".begun").unlink(missing_ok=True)
@@ -424,6 +424,10 @@ class Home:
             retained.set_aside(self.data, old_id)
         else:
             retained.delete(self.data, delete)
+
+    def require_purgeable(self) -> None:
+        """Raise OSError if a purge would reach a mount point, except a task's, which may end with it."""
+        retained.require_deletable(self.data, (name for name in retained.PURGED if name != "agent"))
 
     def stop_tasks(self) -> bool:
         """Stop what the daemon left running, and return whether a task ran. Raises Conflict."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftos.common.durable import make_folder, sync_folder, write_file, write_json
+from raftos.common.mounts import require_no_mount
 from raftos.config import FIRST_ID_SUFFIX, Config, Voter, load, storage_id
 from raftos.config.env import ADDRESSES, IDENTITY, apply_overrides
 from raftos.encryption import fscrypt
@@ -54,8 +55,15 @@ def _without_volumes(data: Path, names: Iterable[str]) -> list[Path]:
     return [each.relative_to(data) for each in found if each != volumes]
 
 
-def delete(data: Path, names: Iterable[str]) -> None:
+def require_deletable(data: Path, names: Iterable[str]) -> None:
+    """Raise OSError if deleting these entries would empty a mounted filesystem."""
+    for entry in _without_volumes(data, names):
+        require_no_mount(data / entry)
+
+
+def delete(data: Path, names: Collection[str]) -> None:
     """Delete these entries in order, but not the volumes, which have no replicas. Raises OSError."""
+    require_deletable(data, names)
     for entry in map(data.joinpath, _without_volumes(data, names)):
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry)
@@ -83,7 +91,11 @@ def set_aside(data: Path, old_id: str) -> None:
     sync_folder(target.parent)
     for entry in entries:
         (target / entry).parent.mkdir(exist_ok=True)
-        shutil.move(data / entry, target / entry)
+        try:
+            (data / entry).rename(target / entry)
+        except OSError:
+            require_no_mount(data / entry)  # This move copies, and then deletes.
+            shutil.move(data / entry, target / entry)
     sync_folder(target)
     sync_folder(data)
 
@@ -118,7 +130,7 @@ def restore_config(config_file: Path) -> bool:
         if not any(map(os.path.lexists, signs)):
             config = apply_overrides(load(data / CONFIG_COPY))
             if config.auto_repair and config.member_id.encode() in (data / "identity.json").read_bytes():
-                write_file(config_file, (data / CONFIG_COPY).read_bytes())
+                write_file(config_file, (data / CONFIG_COPY).read_bytes(), among_user_files=True)
                 return True
     return False
 

@@ -6,6 +6,7 @@ FOUNDATION = {
     "common.cold_record", "common.cron", "common.documents", "config", "config.env", "common.durable",
     "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
+    "common.mounts",
 }  # fmt: skip
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
@@ -36,6 +37,7 @@ MAY_IMPORT = {
     "agent": {
         "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
         "common.durable", "levels", "config", "common.system", "errors", "backup.cipher", "launcher.eviction",
+        "common.mounts",
     },
     "client": {
         "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.unused",
@@ -144,6 +146,7 @@ MAY_IMPORT = {
     "common.histogram": set(),
     "common.fair_queue": {"common.histogram", "errors"},
     "common.home": set(),
+    "common.mounts": set(),
     "common.timers": set(),
     "common.limits": set(),  # Every part may import it.
     "common.progress": set(),  # Every part may import it.

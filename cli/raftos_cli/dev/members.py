@@ -6,7 +6,6 @@ A new member is recorded before it requests to join, so that `raftos dev stop` f
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -147,9 +146,7 @@ def _remove_agent(run: Invocation, cluster: DevCluster, agent: Member) -> None:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(0.2)
-    shutil.rmtree(cluster.home(agent).folder, ignore_errors=True)
-    cluster.record.agents.remove(agent)
-    cluster.save()
+    cluster.purge_agent(agent)
 
 
 def _remove_member(cluster: DevCluster, client: Client, member: Member, *, force: bool) -> None:
@@ -190,6 +187,8 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
         require_running(cluster, but=member)
         home = cluster.home(member)
         if home.plan() is None:
+            if purge:
+                home.require_purgeable()
             access = contexts.resolve(_endpoints(cluster, member), cluster.record.cluster)
             home.retire(access, member.id, member.name, run.timeout_s)
             cluster.stop([member])

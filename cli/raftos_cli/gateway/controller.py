@@ -142,7 +142,7 @@ class GatewayController:
             )
         self._state.certificates = self._certificates.by_secret
         if (state := msgspec.json.encode(self._state)) != self._saved:
-            write_file(self._state_file, state)
+            write_file(self._state_file, state, among_user_files=True)
             self._saved = state
 
     def _attempt(self, what: str, action: Callable[[], None], *, is_certificate: bool = False) -> bool:

@@ -148,7 +148,7 @@ def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: boo
     if not _has_content(file, content):
         if file.exists() and not overwrite:
             raise Conflict(f"{file} exists with different content; --overwrite replaces it")
-        write_file(file, content)
+        write_file(file, content, among_user_files=True)
     run.output.data({"files": [str(file)]}, lambda: str(file))
 
 

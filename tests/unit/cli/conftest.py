@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -43,3 +44,23 @@ def dead_context(home: Path) -> str:
     endpoint = "http://127.0.0.1:9"
     contexts.put("gone", contexts.Context((endpoint,), "ab" * 32, "lost"))
     return endpoint
+
+
+@pytest.fixture
+def bind_mount(tmp_path):
+    """A function that mounts a directory at a path, and returns the only file in that directory."""
+    file = tmp_path / "shared/results.csv"
+    file.parent.mkdir()
+    file.touch()
+    points = []
+
+    def mount(point):
+        point.mkdir(parents=True, exist_ok=True)
+        if subprocess.run(["mount", "--bind", file.parent, point], check=False).returncode:
+            pytest.skip("needs permission to mount")
+        points.append(point)
+        return file
+
+    yield mount
+    for point in points:
+        subprocess.run(["umount", point], check=True)

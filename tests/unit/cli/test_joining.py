@@ -556,3 +556,20 @@ def test_unresolvable_host_fails_before_a_plan_is_written(
     refused = raftos("join", "db9", "--token", token, "--data-dir", str(tmp_path / "mine"))
     assert (refused.exit_code, "db9: Name or service" in refused.stderr) == (5, True)
     assert not list((tmp_path / "mine").iterdir())
+
+
+@pytest.mark.root
+def test_purge_is_rejected_before_the_removal_if_it_would_empty_a_mount(
+    raftos, cluster, memory_cluster, tmp_path, bind_mount
+):
+    home = Home(tmp_path / "mine")
+    old = prepare_member(raftos, cluster, home.folder)
+    kept = bind_mount(home.data / "agent/volumes/a")
+    rejoin = ("start", "--rejoin", "--purge", "--data-dir", str(home.folder), "--prepare")
+    assert raftos(*rejoin).exit_code == 0
+    bind_mount(home.data / "files/archive")
+    done = raftos(*rejoin)
+    assert kept.exists()
+    assert done.exit_code == 1
+    assert "archive is a mount point" in done.stderr
+    assert memory_cluster.configuration.removed == (old.member_id,)

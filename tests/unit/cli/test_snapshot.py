@@ -28,7 +28,7 @@ def test_save_rejects_a_target_that_is_not_a_regular_file(
         assert refused.exit_code == 2
         assert "directory" in refused.stderr or f"{pipe} is a FIFO" in refused.stderr
     assert stat.S_ISFIFO(pipe.stat().st_mode)
-    assert not (tmp_path / "pipe.part").exists()
+    assert not (tmp_path / "pipe.raftos.part").exists()
 
 
 def test_full_disk_error_names_the_file_and_keeps_the_old_snapshot(
@@ -44,10 +44,10 @@ def test_full_disk_error_names_the_file_and_keeps_the_old_snapshot(
     refused = raftos("snapshot", "save", "--no-verify", str(file))
     assert refused.exit_code == 1
     assert refused.stderr == (
-        f"Error: No space left on device: {file}.part; free some space, or choose another path\n"
+        f"Error: No space left on device: {file}.raftos.part; free some space, or choose another path\n"
     )
     assert file.read_text() == "the one before"
-    assert not (tmp_path / "backup.part").exists()
+    assert not (tmp_path / "backup.raftos.part").exists()
 
 
 def test_write_error_names_the_file(cluster: list[str], tmp_path: Path) -> None:
@@ -58,5 +58,5 @@ def test_write_error_names_the_file(cluster: list[str], tmp_path: Path) -> None:
     )
     command = [sys.executable, "-B", "-c", program, "snapshot", "save", "--no-verify", str(file)]
     done = subprocess.run(command, check=False, capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (1, f"Error: File too large: {file}.part\n")
+    assert (done.returncode, done.stderr) == (1, f"Error: File too large: {file}.raftos.part\n")
     assert not list(tmp_path.glob("backup*"))

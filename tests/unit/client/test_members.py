@@ -53,7 +53,7 @@ async def test_snapshot_replaces_its_file_atomically(tmp_path: Path) -> None:
     assert file.stat().st_size == saved.size_bytes > 300_000
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert (seen[0], seen[-1]) == ((0, saved.size_bytes), (saved.size_bytes, saved.size_bytes))
-    assert not file.with_name("backup.part").exists()
+    assert not file.with_name("backup.raftos.part").exists()
 
 
 async def test_snapshot_without_quorum_keeps_old_file_but_stale_works(
@@ -67,7 +67,7 @@ async def test_snapshot_without_quorum_keeps_old_file_but_stale_works(
         with pytest.raises(NoQuorum):
             await client.snapshot.save(file)
         assert file.read_text() == "the one before"
-        assert not file.with_name("backup.part").exists()
+        assert not file.with_name("backup.raftos.part").exists()
         memory = io.BytesIO()
         saved = await client.snapshot.save(memory, stale=True)
         assert len(memory.getvalue()) == saved.size_bytes
@@ -89,18 +89,18 @@ async def test_a_snapshot_is_checked_before_it_replaces_the_old_one(tmp_path: Pa
     async with AsyncClient() as client:
         with pytest.raises(RaftosError, match="it is damaged"):
             await client.snapshot.save(file, check=refuse)
-        assert not file.with_name("backup.part").exists()
+        assert not file.with_name("backup.raftos.part").exists()
         assert file.read_text() == "the one before"
         saved = await client.snapshot.save(file, check=look)
         with pytest.raises(InvalidInput, match="path"):
             await client.snapshot.save(io.BytesIO(), check=look)
-    assert seen == [("backup.part", saved.size_bytes, "the one before")] * 2
+    assert seen == [("backup.raftos.part", saved.size_bytes, "the one before")] * 2
     assert file.stat().st_size == saved.size_bytes
 
 
 async def test_snapshot_is_not_written_to_a_leftover_part_file(tmp_path: Path) -> None:
     """A leftover part file may be world-readable and still open, so it must not be reused."""
-    left = tmp_path / "backup.part"
+    left = tmp_path / "backup.raftos.part"
     left.write_text("left")
     left.chmod(0o644)
     with left.open("rb") as opened:

@@ -29,7 +29,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def part_of(file: Path) -> Path:
-    return file.with_name(f"{file.name}.part")
+    return file.with_name(f"{file.name}.raftos.part")
 
 
 async def save_too(file: Path) -> None:
@@ -135,7 +135,7 @@ def test_a_symbolic_link_is_followed(file: Path, tmp_path: Path) -> None:
     assert {each.name for each in folder.iterdir()} == {"link", "twice", "dangling"}
 
 
-@pytest.mark.parametrize("at", ["backup", "backup.part", "link"])
+@pytest.mark.parametrize("at", ["backup", "backup.raftos.part", "link"])
 @pytest.mark.parametrize("kind", ["a directory", "a FIFO", "a socket"])
 def test_special_file_is_not_replaced(tmp_path: Path, kind: str, at: str) -> None:
     special = tmp_path / ("special" if at == "link" else at)
