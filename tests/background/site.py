@@ -93,7 +93,7 @@ class Site:
                 "RAFTOS_REMOVE_DEAD_VOTERS": "true",
                 "RAFTOS_COLD_DIR": str(self.folder / name / "cold"),
                 "RAFTOS_ETCD_LISTEN": f"{MEMBERS[name]}:2379",
-                "RAFTOS_ETCD_KEEP_HISTORY_S": "1",
+                "RAFTOS_ETCD_KEEP_HISTORY_S": "60",
             }
         with (self.folder / f"{name}.log").open("ab") as log:
             self.daemons[name] = subprocess.Popen(

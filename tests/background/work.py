@@ -20,7 +20,7 @@ from tests.deploy.tools import output
 
 IMAGE = "localhost/busybox:test"
 LARGE = os.urandom(3 << 20)
-POLLS = 40
+POLLS = 80
 
 
 def wait_for_work(site, *jobs, action=lambda: None):
@@ -87,7 +87,7 @@ def run_tasks(site, admin):
 def let_time_pass(site, admin, environment):
     age_files(site.variables(AGENT)["RAFTOS_TASK_HOME_DIR"], 40 * DAY_S)
     jobs = (
-        "audit summary", "cache eviction", "chunk demotion", "etcd compaction", "image eviction",
+        "audit summary", "cache eviction", "chunk demotion", "image eviction",
         "instance certificates", "job file expiry", "object expiry", "scrub", "unreferenced chunks",
     )  # fmt: skip
 
@@ -146,6 +146,7 @@ def main():
         with site.client() as admin:
             store_data(site, admin)
             environment = run_tasks(site, admin)
+            wait_for_work(site, "etcd compaction")  # It needs one leader for over a minute.
             damage_member(site, admin)
             let_time_pass(site, admin, environment)
             shut_down_agent(site, admin)
