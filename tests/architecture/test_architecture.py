@@ -80,6 +80,7 @@ NOT_DETERMINISTIC_CALLS = {
 }  # fmt: skip
 STATE_EXCEPTIONS = {
     ("command.py", "os.urandom"): "a client or an edge mints a request id before the command enters the log",
+    ("short_reader.py", "time"): "the clock decides which thread answers a query, and never a result",
 }
 
 # The Raft core does no I/O and never blocks. Its random generator is passed in.

@@ -20,12 +20,11 @@ from tests.deploy.tools import output
 
 IMAGE = "localhost/busybox:test"
 LARGE = os.urandom(3 << 20)
-POLLS = 80
 
 
-def wait_for_work(site, *jobs, action=lambda: None):
+def wait_for_work(site, *jobs, action=lambda: None, polls=80):
     """Repeat `action` until the jobs have worked. It counts polls, because the clocks may jump."""
-    for _ in range(POLLS):
+    for _ in range(polls):
         if all((site.folder / "worked" / job).exists() for job in jobs):
             return
         action()
@@ -91,11 +90,17 @@ def let_time_pass(site, admin, environment):
         "instance certificates", "job file expiry", "object expiry", "scrub", "unreferenced chunks",
     )  # fmt: skip
 
-    def pass_days():
-        site.advance(5 * DAY_S)
-        time.sleep(3)
+    def pass_hour():
+        """A jump causes an election, so the leader's hourly jobs must become due a little later."""
+        site.advance(3_600)
+        time.sleep(2)
+        site.advance(3_600 - 8)
+        time.sleep(8)
 
-    wait_for_work(site, *jobs, action=pass_days)
+    for _ in range(8):  # Each jump also scrubs one part of the disks.
+        site.advance(5 * DAY_S)
+        time.sleep(2)
+    wait_for_work(site, *jobs, action=pass_hour, polls=10)
     wait_for_work(site, "chunk promotion", action=lambda: admin.files.cat("/large"))
     wait_until("the environment is evicted", lambda: not environment.exists())
     assert IMAGE not in output("podman", "images", "--format={{.Names}}")
@@ -107,8 +112,8 @@ def damage_member(site, admin):
     admin.files.put("/damaged", LARGE[::-1])
     admin.files.put("/purged", os.urandom(1 << 20))
     admin.files.mkdir("/scratch")
-    admin.files.set("/scratch", copies=1)
     for number in range(30):
+        admin.files.set("/scratch", copies=1)  # The client then chooses a member again.
         admin.files.put(f"/scratch/{number}", os.urandom(1 << 20))
         admin.files.rm(f"/scratch/{number}")
     site.wait_for_members()
@@ -150,7 +155,7 @@ def main():
             damage_member(site, admin)
             let_time_pass(site, admin, environment)
             shut_down_agent(site, admin)
-            wait_for_work(site, *WORK)
+            wait_for_work(site, *WORK, polls=10)
         for name in MEMBERS:
             site.stop(name)
 
