@@ -8,7 +8,6 @@ import re
 import signal
 import time
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 from urllib.request import Request, urlopen
 
@@ -88,8 +87,7 @@ class Meter:
             nodes = (await self._stage.admin.status()).nodes
             return all(node.applied_index for node in nodes if node.role != "agent")
 
-        with suppress(RuntimeError):  # It waits only 10 s, and reading a long log takes longer.
-            await asyncio.to_thread(self._stage.cluster.cli, "dev", "restart", str(number))
+        await asyncio.to_thread(self._stage.cluster.cli, "dev", "restart", str(number))
         await until(has_returned)
 
     async def measure(self, kinds: Sequence[Kind]) -> Figures:

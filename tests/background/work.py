@@ -10,6 +10,7 @@ import urllib.request
 from contextlib import closing, suppress
 from pathlib import Path
 
+from raftos import Client
 from raftos.errors import Unauthorized
 from raftos.state import db_files
 from tests.aging.team import DAY_S, age_files, script_with_library
@@ -108,14 +109,14 @@ def let_time_pass(site, admin, environment):
 
 
 def damage_member(site, admin):
-    """It also loses sole replicas, misses a purge, and returns with a second secret."""
+    """It also loses a sole replica, misses a purge, and returns with a second secret."""
     admin.files.put("/damaged", LARGE[::-1])
     admin.files.put("/purged", os.urandom(1 << 20))
     admin.files.mkdir("/scratch")
-    for number in range(30):
-        admin.files.set("/scratch", copies=1)  # The client then chooses a member again.
-        admin.files.put(f"/scratch/{number}", os.urandom(1 << 20))
-        admin.files.rm(f"/scratch/{number}")
+    admin.files.set("/scratch", copies=1)
+    with Client([ENDPOINTS[2]], token=site.token, timeout_s=60) as through_db3:
+        through_db3.files.put("/scratch/file", os.urandom(1 << 20))
+    admin.files.rm("/scratch/file")
     site.wait_for_members()
     site.stop("db3")
     admin.files.rm("/purged")
