@@ -59,7 +59,7 @@ def local(tmp_path):
     assert not [log for log in tmp_path.glob("home/dev/data/*/*.log") if "Traceback" in log.read_text()]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("command", ["snapshot save saved", "backup create saved", "node compact"])
 def test_command_waits_for_one_slow_snapshot(local, command):
     local.start()
