@@ -148,18 +148,16 @@ class SnapshotVerifier:
         except OSError as error:
             raise NotReady(f"cannot copy the state: {error}; free some space") from error
         shared, began_s = await self._wait_for_round(joined), time.monotonic()
-        transfer = self._driver.snapshot_manager.snapshot_transfer  # It shares the copy's thread.
-        pace = witness.pacer(may_rest=transfer.needed_index() is None and not transfer.is_downloading)
 
         def copy() -> tuple[Copied, bytes] | NotReady:
             try:
-                copied = machine.copy_to(path, pinned=shared is not None, pace=pace)
+                copied = machine.copy_to(path, pinned=shared is not None, pace=witness.require_open)
             finally:
                 if shared:
                     shared.pin.close()
             try:
                 with machine.work.step("hashing the rows"):
-                    return copied, digest_of_copy(path, pace)
+                    return copied, digest_of_copy(path, witness.require_open)
             except (sqlite3.Error, ValueError) as error:
                 return NotReady(f"cannot hash the copy of the state: {error}")
 

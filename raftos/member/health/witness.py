@@ -22,7 +22,6 @@ from raftos.common.progress import Phase
 from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import NotFound, NotReady, RaftosError, Unreachable
 from raftos.member.health.content_check import ContentCheck
-from raftos.member.health.low_priority import SnapshotPacer
 from raftos.state.machine import Machine
 from raftos.state.storage import is_damage
 from raftos.state.view import StateView, Viewed
@@ -103,7 +102,7 @@ class Witness:
         if (digest := self.join(index, view)) is not None:
             view.close()
         elif len(hashing) < MAX_HASHING and index not in hashing:
-            digest = asyncio.get_running_loop().run_in_executor(None, self._digest_of, view, self.pacer())
+            digest = asyncio.get_running_loop().run_in_executor(None, self._digest_of, view)
         else:
             view.close()
             return
@@ -112,16 +111,16 @@ class Witness:
         for old in sorted(self._digests)[:-KEPT_ROUNDS]:
             del self._digests[old]
 
-    def _digest_of(self, view: StateView, pace: SnapshotPacer) -> bytes | None:
+    def _digest_of(self, view: StateView) -> bytes | None:
         try:
             with closing(view):
-                return view.digest(pace)
+                return view.digest(self.require_open)
         except (sqlite3.Error, OSError, ValueError) as error:
             _log.warning("cannot hash the state for a peer's snapshot", reason=str(error))
             # Confirm it, because a view of a state that has just been replaced can look damaged.
             if is_damage(error):
                 with suppress(sqlite3.Error, OSError):
-                    self._damage = self._machine.damage(*self._machine.tables(), pace=pace)
+                    self._damage = self._machine.damage(*self._machine.tables(), pace=self.require_open)
             return None
 
     def _report(self, index: int, done: Digest) -> None:
@@ -168,10 +167,10 @@ class Witness:
             await asyncio.sleep(POLL_S)
         return None
 
-    def pacer(self, *, may_rest: bool = True) -> SnapshotPacer:
-        """It also ends the work on a large state, for which the process's exit would wait."""
-        # The write-ahead log grows during a rest.
-        return SnapshotPacer(self._closed, may_rest=may_rest and not self._machine.space.should_reclaim)
+    def require_open(self) -> None:
+        """Raise InterruptedError after `close`, to end work for which the process's exit would wait."""
+        if self._closed.is_set():
+            raise InterruptedError("the member is stopping")
 
     def close(self) -> None:
         self._closed.set()
