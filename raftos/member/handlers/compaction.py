@@ -67,7 +67,8 @@ class CompactionService:
             self._timer = StallTimer()
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
         self._requested_s = time.monotonic()
-        await asyncio.wait([task], timeout=WAIT_S)
+        if not self._timer.has_expired(self._member.machine.work.position):
+            await asyncio.wait([task], timeout=WAIT_S)
         if not task.done():
             raise self._unfinished()
         self._task = None
