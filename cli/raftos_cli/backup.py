@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,6 +11,7 @@ import click
 
 from raftos.backup.passphrase import PASSPHRASE, read_passphrase
 from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredContents, no_progress
+from raftos.backup.scratch import scratch_file
 from raftos.common.portable import require_linux
 from raftos.dev.place import MAX_MEMBERS
 from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
@@ -342,7 +342,7 @@ def restore(
     from raftos_cli.dev.restore import restore_backup
 
     # The file has no name, so a killed restore leaves no decrypted state behind.
-    with tempfile.TemporaryFile() as state:
+    with scratch_file() as state:
         with phases(run) as on_phase:
             export_state(repository, chosen.id, state, on_phase)
         state.flush()

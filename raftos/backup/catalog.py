@@ -6,7 +6,6 @@ Creating, verifying and pruning need only the state's `backup_*` views, so they 
 from __future__ import annotations
 
 import sqlite3
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import islice
@@ -17,6 +16,7 @@ import msgspec
 from raftos.backup.index import ChunkIndex
 from raftos.backup.repository import Manifest
 from raftos.backup.results import MAX_PATHS, DamagedBackup
+from raftos.backup.scratch import scratch_file
 from raftos.backup.state_copy import open_state_copy
 from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.consensus.snapshots.files import write_to
@@ -131,7 +131,7 @@ def open_catalog(snapshot: IO[bytes], on_phase: OnPhase = ignore_phase) -> Itera
 @contextmanager
 def catalog_of(index: ChunkIndex, manifest: Manifest, on_phase: OnPhase = ignore_phase) -> Iterator[Catalog]:
     """The state of a stored backup. Raises DamagedBackup."""
-    with tempfile.TemporaryFile() as snapshot, ExitStack() as stack:
+    with scratch_file() as snapshot, ExitStack() as stack:
         try:
             for name in manifest.snapshot:
                 snapshot.write(index.read(name))

@@ -7,19 +7,19 @@ no longer needs it, and only the difference is copied.
 from __future__ import annotations
 
 import os
-import tempfile
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
-from typing import BinaryIO, NamedTuple, Protocol, cast
+from typing import BinaryIO, NamedTuple, Protocol
 
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
 from raftos.backup.pack_writer import PackWriter
 from raftos.backup.repository import Manifest, Repository, warned
 from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
+from raftos.backup.scratch import scratch_file
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.common.progress import Phase
 from raftos.errors import Conflict
@@ -75,9 +75,9 @@ def _copy(
     repository: Repository, index: ChunkIndex, writer: PackWriter, source: Source, progress: Progress
 ) -> Manifest:
     missing: list[str] = []
-    with tempfile.TemporaryFile() as snapshot:
+    with scratch_file() as snapshot:
         for _ in range(MAX_SNAPSHOTS):
-            with _intact_catalog(source, cast("BinaryIO", snapshot)) as catalog:
+            with _intact_catalog(source, snapshot) as catalog:
                 created_s = time.time()
                 if source.stale:
                     _refuse_older(repository, catalog)

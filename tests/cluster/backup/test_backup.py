@@ -6,6 +6,7 @@ import random
 import shutil
 import subprocess
 import sys
+import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -196,6 +197,20 @@ def test_full_target_is_left_unchanged(cluster, target):
         with pytest.raises(TargetError, match="No space"):
             client.backup.create(target)
         assert objects(target) == before
+
+
+@pytest.mark.nightly
+@pytest.mark.root
+def test_full_temporary_directory_is_named(cluster, target, tmp_path, monkeypatch):
+    with cluster.client() as client:
+        client.kv.put("key", os.urandom(500_000))
+        client.backup.create(target)
+    with disks.mounted(tmp_path / "small", "size=64k"), monkeypatch.context() as patch:
+        patch.setattr(tempfile, "tempdir", str(tmp_path / "small"))
+        for command in ("create", "verify"):
+            result = cluster.cli("backup", command, str(target))
+            assert result.exit_code == 1
+            assert f"in TMPDIR: {tmp_path / 'small'}" in result.output
 
 
 @pytest.mark.nightly
