@@ -289,8 +289,12 @@ def _catches_up(cluster: DevCluster, member: Member) -> bool:
 
 
 def working_for(cluster: DevCluster, member: Member) -> Iterator[Member]:
-    """A member that is not ready, and those that must finish a snapshot before they can send it one."""
-    if not is_ready(cluster, member):
+    """A member that is not ready, and those that must finish a snapshot before they can send it one.
+
+    A member that cannot install a snapshot reads it at each retry, which is no progress.
+    """
+    reason = probe(cluster, member, "/readyz", status=NotReady.http_status) or b""
+    if b"cannot be installed" not in reason and not is_ready(cluster, member):
         for each in cluster.active:
             copy = cluster.home(each).folder / "data" / "state" / COPY_NAME
             if each.name == member.name or copy.exists():

@@ -182,6 +182,7 @@ class SnapshotManager:
             world.work,
             self._on_downloaded,
             self._on_snapshot_lost,
+            self._postpone_install,
             piece_bytes=piece_bytes,
         )
         self._io = world
@@ -505,12 +506,12 @@ class SnapshotManager:
     def _on_extract_failed(self, stored: Stored, error: RaftosError) -> None:
         """Report a failed extraction and retry later. The file is downloaded again only if it is corrupt."""
         log.error("the snapshot cannot be extracted", reason=error.message)
-        self._install_error = (
-            stored.header.index,
-            f"the leader's snapshot cannot be installed: {error.message}",
-        )
         if isinstance(error, CorruptSnapshot):
             self._io.work(lambda: self._snapshots.discard(stored.name), lambda _: None)
+        self._postpone_install(stored.header.index, error)
+
+    def _postpone_install(self, index: int, error: RaftosError) -> None:
+        self._install_error = (index, f"the leader's snapshot cannot be installed: {error.message}")
         self.snapshot_transfer.not_installed(self._io.now() + RETRY_S)
 
     @property

@@ -33,7 +33,15 @@ import structlog
 
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWanted
-from raftos.consensus.snapshots import CorruptSnapshot, Incoming, Pin, SnapshotStore, Stored, snapshot_name
+from raftos.consensus.snapshots import (
+    CorruptSnapshot,
+    Incoming,
+    Pin,
+    SnapshotFailed,
+    SnapshotStore,
+    Stored,
+    snapshot_name,
+)
 from raftos.errors import RaftosError
 
 PIECE_BYTES = 2**20
@@ -128,19 +136,21 @@ class SnapshotTransfer:
         work: Work,
         arrived: Callable[[Stored], None],
         lost: Callable[[], None],
+        failed: Callable[[int, RaftosError], None],
         *,
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
         """`arrived` is called with each downloaded snapshot, once it is verified and durable.
 
         The owner must then call `installed` or `not_installed`. `lost` is called after a corrupt local
-        snapshot was deleted.
+        snapshot was deleted, and `failed` with the index of a download that the local disk cannot store.
         """
         self._store = store
         self._send = send
         self._work = work
         self._arrived = arrived
         self._lost = lost
+        self._failed = failed
         self._piece_bytes = piece_bytes
         self._fetch: _Fetch | None = None
         self._last_downloaded: Offer | None = None
@@ -294,6 +304,8 @@ class SnapshotTransfer:
             self._abandon(fetch.incoming)
         if self._fetch is fetch:
             self._fetch = None
+            if isinstance(reason, SnapshotFailed):
+                self._failed(fetch.offer.index, reason)
 
     # The leader's side: serving a snapshot to followers.
 

@@ -13,6 +13,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.disks import mounted, resize
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -90,6 +91,27 @@ def test_restore_join_and_start_wait_for_a_slow_extraction(local):
         unready.value.close()
         restart.result()
     assert local.run("kv get key", slowed=False).stdout == "value\n"
+
+
+@pytest.mark.nightly
+@pytest.mark.root
+def test_join_onto_a_full_disk_is_reported_and_continues_once_it_has_room(local):
+    local.deadline_s = 8  # Longer than the pause between two downloads.
+    local.start(slowed=False)
+    (local.folder / "value").write_bytes(os.urandom(1_000_000))
+    for number in range(8):
+        local.run(f"kv put {number} --file value", slowed=False)
+    local.run("snapshot save saved", slowed=False)
+    local.run("dev stop --purge", slowed=False)
+    local.run("snapshot restore saved --nodes 1 --detach", slowed=False)
+    disk = local.folder / "home/dev/data/n2/data"
+    with mounted(disk, "size=7m"):
+        assert "has not caught up" in local.run("dev add").stderr
+        status = local.run("status", slowed=False)
+        assert "cannot receive the snapshot" in status.stdout + status.stderr
+        resize(disk, "1g")
+        wait_until("n2 gets its vote", lambda: "follower" in local.run("status", slowed=False).stdout, 90)
+        local.run("dev kill 2", slowed=False)
 
 
 @pytest.mark.nightly

@@ -39,10 +39,17 @@ class End:
         self.sent: list[Message] = []
         self.arrived: list[Stored] = []
         self.lost = 0
+        self.failed: dict[int, RaftosError] = {}
         self.jobs: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
         self.is_busy = False
         self.courier = SnapshotTransfer(
-            self.store, self._send, self._work, self.arrived.append, self._lose, piece_bytes=PIECE_BYTES
+            self.store,
+            self._send,
+            self._work,
+            self.arrived.append,
+            self._lose,
+            self.failed.__setitem__,
+            piece_bytes=PIECE_BYTES,
         )
 
     def _lose(self) -> None:
@@ -382,6 +389,7 @@ def test_full_disk_aborts_the_download_until_the_next_offer(pair: Pair) -> None:
     write, pair.follower.storage.write = pair.follower.storage.write, full  # type: ignore[method-assign]
     pair.bring(pieces)
     pair.follower.storage.write = write  # type: ignore[method-assign]
+    assert "No space left" in pair.follower.failed[pair.stored.header.index].message
     assert not pair.ask()
     pair.offer()
     pair.carry()
