@@ -128,6 +128,7 @@ def damage_member(site, admin):
     site.write_private("secret", f"{site.secret.hex()} {os.urandom(32).hex()}")
     site.start("db3")
     wait_for_work(site, "damaged chunks", "lost chunks", action=lambda: admin.files.fsck(deep=True))
+    assert [each.path for each in admin.files.drop_lost()] == ["/scratch/file"]
     site.wait_for_members()
     site.stop("db3")
     with closing(sqlite3.connect(db_files.current_file(data / "state"))) as db, db:

@@ -309,7 +309,7 @@ def _files(inputs: AlarmInputs) -> Iterable[Alarm]:
             yield Alarm(
                 DAMAGED,
                 f"{store.damaged} chunks are damaged on its disk and are being repaired from other "
-                "replicas; if this recurs, replace the disk",
+                "replicas; `raftos fs fsck` reports any that have none; if this recurs, replace the disk",
                 name,
             )
     for name, store in stores:
