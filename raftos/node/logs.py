@@ -30,6 +30,15 @@ def _renderers() -> list[structlog.typing.Processor]:
     return [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
 
 
+def _is_disconnect(record: logging.LogRecord) -> bool:
+    """Whether uvloop reports that a peer closed a TLS connection while it had data to send.
+
+    It ignores other disconnects, but this one is no OSError. The connection's owner is notified as usual.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    return str(record.msg).startswith("Fatal error on SSL protocol") and "the handler is closed" in str(error)
+
+
 def configure_logs(level: str, member: str) -> None:
     """Log from `level` (`debug` to `critical`) upwards; every line names the member."""
     number = logging.getLevelNamesMapping().get(level.upper(), logging.INFO)
@@ -41,6 +50,7 @@ def configure_logs(level: str, member: str) -> None:
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
     )
     handler = logging.StreamHandler(sys.stderr)
+    handler.addFilter(lambda record: not _is_disconnect(record))
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=[structlog.contextvars.merge_contextvars, *_SHARED],

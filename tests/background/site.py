@@ -19,7 +19,7 @@ ENDPOINTS = [f"https://{address}:4001" for address in MEMBERS.values()]
 AGENT = "agent"
 STAND_INS = {
     "nvidia-smi": "echo GPU-1, 50, 100, 1000, 40, 70",
-    "systemctl": "echo stopping",  # So that stopping the agent counts as a shutdown of its host.
+    "systemctl": "echo SystemState=stopping",  # So that stopping the agent counts as a shutdown of its host.
 }
 PROBES = """import sys
 if sys.orig_argv[1:3] == ["-m", "raftos"]:
@@ -84,6 +84,7 @@ class Site:
                 "RAFTOS_ENDPOINTS": ",".join(ENDPOINTS),
                 "RAFTOS_TASK_DIR": str(self.folder / name),
                 "RAFTOS_CONTAINERS": "true",
+                "INVOCATION_ID": "1",
                 "RAFTOS_DRAIN_TIMEOUT_S": "2",
             }
         else:
