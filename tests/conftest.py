@@ -140,6 +140,7 @@ def shared_folders():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(pytest.TempPathFactory, "mktemp", make_and_note)
         patch.setattr(shutil, "rmtree", read_and_delete)
+        patch.setattr(tempfile, "_rmtree", read_and_delete, raising=False)  # Debian's Python binds it early.
         yield folders
     daemon_logs.check(*folders)
 

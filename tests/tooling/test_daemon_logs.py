@@ -9,7 +9,7 @@ import pytest
 from tests.selection import ROOT
 
 CASES = """
-import os, signal, time
+import os, pathlib, signal, tempfile, time
 import pytest
 from raftos.testing import Cluster
 from tests import daemon_logs
@@ -28,6 +28,11 @@ def test_job_in_a_deleted_directory(tmp_path, monkeypatch, error):
     break_job(tmp_path, monkeypatch, error)
     with Cluster(1) as cluster:
         daemons.wait_until("it fails", lambda: "planted" in cluster.log_file("n1").read_text())
+
+@pytest.mark.parametrize("kind", ["TemporaryDirectory"])
+def test_traceback(kind):
+    with getattr(tempfile, kind)() as folder:
+        pathlib.Path(folder, "keeper.log").write_text("Traceback (most recent call last):")
 
 @pytest.mark.parametrize("victim", ["daemon", "supervisor", "expected"])
 def test_crash(tmp_path, victim):
@@ -51,6 +56,6 @@ def test_failing_jobs_and_crashes_fail_a_test(tmp_path):
     (tmp_path / "test_cases.py").write_text(CASES)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", tmp_path / "test_cases.py"]
     shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
-    assert "5 passed" in shown, shown
+    assert "6 passed" in shown, shown
     failed = re.findall(r"ERROR at teardown of \w+\[(\w+)\]", shown)
-    assert failed == ["ValueError", "Conflict", "daemon", "supervisor"], shown
+    assert failed == ["ValueError", "Conflict", "TemporaryDirectory", "daemon", "supervisor"], shown
