@@ -143,6 +143,8 @@ def test_logs_of_a_dead_node_name_that_node(cluster):
         task = client.tasks.submit(["echo", "x"], where={"node": dead.name}).id
         client.tasks.wait(task)
         cluster.kill(dead)
+        # Its lease renewer keeps it alive for 10 s more, if the task's end was not yet acknowledged.
+        wait_until("it is down", lambda: client.machines.show(dead.name).state == "down")
         with pytest.raises(NodeDown, match=f"node {dead.name}"):
             list(client.tasks.logs(task))
         shown = cluster.cli("task", "logs", task)
