@@ -124,7 +124,7 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
     holds every key and its remaining time to live.
     """
     with run.client() as client:
-        items = list(client.kv.list(prefix))
+        items = client.kv.read_all(prefix).items
     if form == "jsonl":
         _export_jsonl(run, folder, b"".join(jsonl.encode(items, prefix)), overwrite=overwrite)
         run.output.say(f"{len(items)} exported.")

@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import groupby
 from typing import IO, TYPE_CHECKING, Any
 
 import click
@@ -29,6 +30,7 @@ from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.kv.values import preview, text_or_base64
 
 if TYPE_CHECKING:
+    from raftos.client.following import Following, News
     from raftos.client.kv import BlockingKv, KeyChange
 
 RETRY_S = 1.0
@@ -74,8 +76,9 @@ def watch(
     JSON each line is one object, with the whole value.
 
     CMD receives the value on stdin, which is empty for a deleted key, and RAFTOS_KEY, RAFTOS_CHANGE (put,
-    delete or expire) and RAFTOS_REVISION in its environment. If CMD fails, that is reported and the watch
-    continues.
+    delete or expire) and RAFTOS_REVISION in its environment. RAFTOS_LAST is true for the change that
+    completes a revision, or the initial values, and otherwise false. If CMD fails, that is reported and the
+    watch continues.
     """
     if initial and since is not None:
         raise click.UsageError("Give either --initial or --since.")
@@ -84,9 +87,31 @@ def watch(
         source = _Changes(run, client.kv, key, is_prefix=prefix)
         for change in source.from_current() if initial else source.since(since):
             if words:
-                _run(run, words, change)
+                _run(run, words, change, is_last=source.is_last(change))
             else:
                 _print(run, change)
+
+
+class _MarkingWatch:
+    """Passes on a watch's batches, and notes in `last` which of their changes complete a revision."""
+
+    def __init__(self, changes: Following[KeyChange], last: set[tuple[int, str]]) -> None:
+        from raftos.client.kv.consistent import UnknownKeys
+
+        self._changes = changes
+        self._last = last
+        self._unknown = UnknownKeys()
+
+    def news(self) -> list[News[KeyChange]]:
+        from raftos.client.kv.consistent import changes_in
+
+        updates = self._changes.news()
+        self._last.clear()
+        for revision, changes in groupby(changes_in(updates), lambda change: change.revision):
+            known = [change.key for change in changes if self._unknown.note(change)]
+            if known and not self._unknown:
+                self._last.add((revision, known[-1]))
+        return updates
 
 
 class _Changes:
@@ -97,16 +122,22 @@ class _Changes:
         self._delivered: dict[str, int] = {}
         """The revision of each key whose last delivered change is a put."""
         self._listed_at: int | None = None
+        self._last: set[tuple[int, str]] = set()
+        """The revision and key of each change of the current batch that completes a revision."""
+
+    def is_last(self, change: KeyChange) -> bool:
+        """Whether the changes up to this one, which was just yielded, add up to a state that existed."""
+        return (change.revision, change.key) in self._last
 
     def since(self, start: int | Time | None) -> Iterator[KeyChange]:
         from raftos.client.following import Bookmark
 
-        items = read_since(
-            self._run,
-            lambda revision: self._kv.watch(self._key, prefix=self._is_prefix, since=revision, values=True),
-            start,
-        )
-        return (item for item in items if not isinstance(item, Bookmark))
+        return (item for item in read_since(self._run, self._watch, start) if not isinstance(item, Bookmark))
+
+    @contextmanager
+    def _watch(self, revision: int | None) -> Iterator[_MarkingWatch]:
+        with self._kv.watch(self._key, prefix=self._is_prefix, since=revision, values=True) as changes:
+            yield _MarkingWatch(changes, self._last)
 
     def from_current(self) -> Iterator[KeyChange]:
         """Yield the current values, then their changes. After a compaction, yield what differs."""
@@ -114,12 +145,10 @@ class _Changes:
             try:
                 yield from self._differences()
                 for change in self.since(self._listed_at):
-                    # A later page of the listing may already have had this change.
-                    if change.revision > self._delivered.get(change.key, 0):
-                        self._delivered.pop(change.key, None)
-                        if change.kind == "put":
-                            self._delivered[change.key] = change.revision
-                        yield change
+                    self._delivered.pop(change.key, None)
+                    if change.kind == "put":
+                        self._delivered[change.key] = change.revision
+                    yield change
             except Compacted:
                 self._run.output.remark("the missed changes were compacted; reading the current values")
             except Unavailable:
@@ -129,25 +158,26 @@ class _Changes:
             else:
                 return
 
-    def _differences(self) -> Iterator[KeyChange]:
+    def _differences(self) -> list[KeyChange]:
         from raftos.client.kv import KeyChange
 
         self._kv.watch(self._key, prefix=self._is_prefix)  # Validates the key, and does not connect.
         # A key sorts before all others that start with it.
-        page = self._kv.page(self._key) if self._is_prefix else self._kv.page(self._key, limit=1)
-        self._listed_at, gone, now_ms = page.revision, set(self._delivered), int(time.time() * 1000)
-        while True:
-            for item in (each for each in page.items if self._is_prefix or each.key == self._key):
-                gone.discard(item.key)
-                if self._delivered.get(item.key) != item.revision:
-                    self._delivered[item.key] = item.revision
-                    yield KeyChange("put", item.key, item.version, item.revision, now_ms, item.value)
-            if page.cursor is None or not self._is_prefix:
-                break
-            page = self._kv.page(self._key, cursor=page.cursor)
-        for key in sorted(gone):
-            del self._delivered[key]
-            yield KeyChange("delete", key, None, self._listed_at, now_ms)
+        page = self._kv.read_all(self._key) if self._is_prefix else self._kv.page(self._key, limit=1)
+        items = [each for each in page.items if self._is_prefix or each.key == self._key]
+        now_ms = int(time.time() * 1000)
+        current = {item.key: item.revision for item in items}
+        changes = [
+            KeyChange("put", item.key, item.version, item.revision, now_ms, item.value)
+            for item in items
+            if self._delivered.get(item.key) != item.revision
+        ]
+        gone = sorted(self._delivered.keys() - current.keys())
+        changes += [KeyChange("delete", key, None, page.revision, now_ms) for key in gone]
+        self._listed_at = page.revision
+        self._delivered = current
+        self._last = {(change.revision, change.key) for change in changes[-1:]}
+        return changes
 
 
 def _print(run: Invocation, change: KeyChange) -> None:
@@ -166,7 +196,7 @@ def _as_json(change: KeyChange) -> dict[str, Any]:
     return {"kind": change.kind, "key": change.key, **version, **where, **shown}
 
 
-def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
+def _run(run: Invocation, words: Sequence[str], change: KeyChange, *, is_last: bool) -> None:
     """Run the command for one change, skipping superseded puts. Raises InvalidInput if it cannot start."""
     from raftos.client.process_tree import run_command
 
@@ -176,6 +206,7 @@ def _run(run: Invocation, words: Sequence[str], change: KeyChange) -> None:
         "RAFTOS_KEY": change.key,
         "RAFTOS_CHANGE": change.kind,
         "RAFTOS_REVISION": str(change.revision),
+        "RAFTOS_LAST": "true" if is_last else "false",
     }
     try:
         with _unwinding_on_sigterm(), _filled_stdin(change.value or b"") as stdin:

@@ -14,6 +14,7 @@ import random
 import time
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from enum import Enum
 from typing import Any, Literal, TypeVar, overload
 
@@ -32,6 +33,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core, check
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, following
+from raftos.client.kv import consistent
 from raftos.client.kv.mirror import AsyncMirror, CallbackThread, Copy, Mirror, OnChange
 from raftos.client.kv.types import Item as Item
 from raftos.client.kv.types import KeyChange as KeyChange
@@ -257,6 +259,24 @@ class AsyncKv:
             for item in page:
                 yield item
 
+    async def read_all(self, prefix: str = "") -> KeyPage:
+        """Return all keys under `prefix` as of one revision, in a single page of any size.
+
+        Unlike `list`, it never has only a part of a transaction. A key that is rewritten meanwhile may have
+        the expiry of a neighbouring version.
+        """
+        page, replayed = await consistent.read_all(self, prefix, self._core.timeout_s)
+
+        async def read_expiry(at: int, item: Item) -> None:
+            with suppress(NotFound):
+                current = await self.get(item.key)
+                page.items[at] = msgspec.structs.replace(item, expires_ms=current.expires_ms)
+
+        await asyncio.gather(
+            *(read_expiry(*each) for each in enumerate(page.items) if each[1].key in replayed)
+        )
+        return page
+
     async def page(
         self,
         prefix: str = "",
@@ -303,6 +323,7 @@ class BlockingKv(Blocking):
     delete_prefix = blocking(AsyncKv.delete_prefix)
     txn = blocking(AsyncKv.txn)
     watch = following(AsyncKv.watch)
+    read_all = blocking(AsyncKv.read_all)
     page = blocking(AsyncKv.page)
 
     def update(

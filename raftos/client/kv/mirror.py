@@ -1,13 +1,11 @@
 """A mirror: the keys under a prefix as a local dictionary that stays current.
 
-A mirror first **loads** the keys page by page, and replays the events from the first page's revision to the
-last page's. It then publishes the result atomically and **follows** the event stream, whose events include
-the values. After an error that failover cannot fix, such as compaction, it reloads, and serves the old
-contents meanwhile.
+A mirror first **loads** the keys as of one revision, and publishes them atomically. It then **follows** the
+event stream, whose events include the values. After an error that failover cannot fix, such as compaction, it
+reloads, and serves the old contents meanwhile.
 
-**A mirror never goes back in time.** While loading, an event applies only if it is newer than the key's known
-revision, because a page may have been read after it. While following, events arrive in order. An event has no
-value if its key has changed again; the old value then stays until the later event arrives.
+**A mirror shows only states that the cluster had, in their order.** So it holds back all changes while a key
+is unknown (`consistent.py`), as happens when it catches up after a lost connection.
 """
 
 from __future__ import annotations
@@ -21,23 +19,15 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
 from raftos.client import at_fork
 from raftos.client.blocking import Background
 from raftos.client.core import Core
-from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
-from raftos.client.kv.types import KeyChange, KeyPage
+from raftos.client.following import AsyncFollowing, News
+from raftos.client.kv.consistent import KeySource, UnknownKeys, changes_in, read_all
+from raftos.client.kv.types import KeyChange
 from raftos.errors import Compacted, InvalidInput, RaftosError
-
-
-class KeySource(Protocol):
-    """The part of `client.kv` that a mirror reads."""
-
-    async def page(self, prefix: str, *, cursor: str | None = None) -> KeyPage: ...
-
-    def watch(self, key: str, *, prefix: bool, since: int, values: bool) -> AsyncFollowing[KeyChange]: ...
-
 
 LONGEST_PAUSE_S = 5.0
 
@@ -60,6 +50,8 @@ class Copy:
         self._task: asyncio.Task[None] | None = None
         self._following: AsyncFollowing[KeyChange] | None = None
         self._fresh_at = 0.0
+        self._unknown = UnknownKeys()
+        self._held_back: dict[str, bytes | None] = {}
         self._reloading: asyncio.Task[None] | None = None
         self._awaiting: asyncio.Task[None] | None = None
         self._callbacks: deque[tuple[str, Coroutine[Any, Any, object]]] = deque()
@@ -73,7 +65,7 @@ class Copy:
 
     @property
     def age_ms(self) -> int:
-        stream_age_ms = self._following.age_ms if self._following else None
+        stream_age_ms = self._following.age_ms if self._following and not self._unknown else None
         return int((time.monotonic() - self._fresh_at) * 1000) if stream_age_ms is None else stream_age_ms
 
     async def open(self) -> None:
@@ -153,24 +145,13 @@ class Copy:
 
     async def _load(self) -> AsyncFollowing[KeyChange]:
         """Load and publish all keys, and return the watch that continues from that revision."""
-        page = await self._kv.page(self._prefix)
+        page, _ = await read_all(self._kv, self._prefix, None)
         since = page.revision
-        loaded = {item.key: (item.revision, item.value) for item in page.items}
-        while page.cursor is not None:
-            page = await self._kv.page(self._prefix, cursor=page.cursor)
-            loaded.update({item.key: (item.revision, item.value) for item in page.items})
-        following = self._kv.watch(self._prefix, prefix=True, since=since, values=True)
-        try:
-            while page.revision > since:
-                for change in _changes(await following.news()):
-                    _merge(loaded, change)
-                since = following.position or since
-        # Close the watch on any error or cancellation, because the caller never receives it.
-        except BaseException:
-            await following.aclose()
-            raise
-        self._following, self._fresh_at = following, time.monotonic()
-        values = {key: value for key, (_, value) in loaded.items()}
+        following = self._following = self._kv.watch(self._prefix, prefix=True, since=since, values=True)
+        self._fresh_at = time.monotonic()
+        self._unknown = UnknownKeys()
+        self._held_back = {}
+        values = {item.key: item.value for item in page.items}
         before = self.values
         if before is None:
             self.values, self.revision = values, since
@@ -182,11 +163,13 @@ class Copy:
     def _apply_updates(
         self, updates: Sequence[News[KeyChange]], following: AsyncFollowing[KeyChange]
     ) -> None:
-        changed: dict[str, bytes | None] = {}
-        for change in _changes(updates):
-            if change.kind != "put" or change.value is not None:
-                changed[change.key] = change.value
-        self._publish(changed, following.position or self.revision)
+        for change in changes_in(updates):
+            if self._unknown.note(change):
+                self._held_back[change.key] = change.value
+        if self._unknown:
+            return
+        self._publish(self._held_back, following.position or self.revision)
+        self._held_back = {}
         if (age_ms := following.age_ms) is not None:
             self._fresh_at = time.monotonic() - age_ms / 1000
 
@@ -215,21 +198,6 @@ class Copy:
             key, callback = self._callbacks.popleft()
             with _logging_failure(key):
                 await callback
-
-
-def _changes(updates: Sequence[News[KeyChange]]) -> Iterator[KeyChange]:
-    return (item for item in updates if not isinstance(item, Bookmark | Interruption))
-
-
-def _merge(loaded: dict[str, tuple[int, bytes]], change: KeyChange) -> None:
-    """Apply a change to the loaded keys, unless its key is already at that revision or a later one."""
-    revision, _ = loaded.get(change.key, (0, b""))
-    if change.revision <= revision:
-        return
-    if change.kind != "put":
-        loaded.pop(change.key, None)
-    elif change.value is not None:
-        loaded[change.key] = (change.revision, change.value)
 
 
 def _call(on_change: OnChange, key: str, value: bytes | None) -> None:
