@@ -173,9 +173,11 @@ def move(run: Invocation, name: str, node: str, wait: bool) -> None:
 
 def _wait_for_service(run: Invocation, client: Client, name: str) -> None:
     """A move is no rollout, so nothing else would end the wait for a service that keeps crashing."""
+    from raftos.client.outages import Wait
+
     deadline_s = time.monotonic() + run.service_wait_s
     while time.monotonic() < deadline_s:
-        with suppress(Unavailable):
+        with suppress(Unavailable), Wait(deadline=deadline_s).active():
             service = client.services.show(name)
             if (failure := service.failure) and failure.count >= MAX_CRASHES:
                 for line in last_lines(client, service):

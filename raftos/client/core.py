@@ -28,6 +28,7 @@ from raftos.client.http.connection import Answer, Broken
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
 from raftos.client.http.trust import Trust
+from raftos.client.outages import current_wait
 from raftos.errors import InvalidInput, RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read, task_in
@@ -119,6 +120,8 @@ class Core:
 
     async def query(self, query: Query, decode: Decode[Value], *, stale: bool = False) -> Value:
         """Run a query and return its result. Raises RaftosError."""
+        if (wait := current_wait()) is not None:
+            return await wait.retry(partial(self.query, query, decode, stale=stale), lambda: self._closed)
         self._enter()
         check(query)
         call = (self._stale_batcher if stale else self._default_batcher).query(query, stale=stale)

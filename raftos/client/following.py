@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
@@ -25,6 +26,7 @@ import msgspec
 from raftos.client import at_fork
 from raftos.client.blocking import Background, Blocking, result_of, unlock
 from raftos.client.core import Core
+from raftos.client.outages import current_wait
 from raftos.errors import InvalidInput, RaftosError
 
 Params = ParamSpec("Params")
@@ -236,7 +238,9 @@ class AsyncFollowing(Followed[Value]):
 
     async def __aenter__(self) -> Self:
         try:
-            self.source.begin(self._core.timeout_s)
+            wait = current_wait()
+            left_s = wait.deadline - time.monotonic() if wait and wait.has_begun else 0
+            self.source.begin(max(self._core.timeout_s, left_s))
             while not self.source.connected and (news := await self._next()):
                 self._arrivals.add(news)
         except BaseException:  # Also on cancellation: `__aexit__` does not run if entering fails.

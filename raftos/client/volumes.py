@@ -10,6 +10,7 @@ from contextlib import suppress
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.outages import Wait
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, NotFound, RaftosError, Unavailable
 from raftos.state.domains.transfers import ListTransfers, StartTransfer, Transfer, Transfers
@@ -81,11 +82,13 @@ class AsyncVolumes:
     async def wait(self, transfer: Transfer, *, timeout_s: Duration | None = None) -> Transfer:
         """Wait for a transfer's end, and log its warnings. Raises Conflict if it failed, TimeoutError."""
         failures, warned = 0, ""
+        wait = Wait()
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while transfer.steps:
                 await asyncio.sleep(POLL_S)
                 try:
-                    found = (await self._core.query(ListTransfers(transfer.id), Transfers)).items
+                    with wait.active():
+                        found = (await self._core.query(ListTransfers(transfer.id), Transfers)).items
                 except Unavailable:
                     if (failures := failures + 1) < MAX_FAILED_POLLS:
                         continue

@@ -126,12 +126,17 @@ class Invocation:
             logging.getLogger(WARNINGS).removeFilter(divert)
 
     @contextmanager
-    def limited_wait(self, subject: str, show: str) -> Iterator[None]:
-        """End the block's SDK calls with WaitTimeout after `--wait-timeout`, and suggest `show`."""
-        from raftos.client.blocking import DeadlinePassed, deadline
+    def limited_wait(self, subject: str, show: str, *, has_begun: bool = True) -> Iterator[None]:
+        """End the block's SDK calls with WaitTimeout after `--wait-timeout`, and suggest `show`.
 
+        Until then they outlast an outage. `has_begun` says that the command has reached the cluster.
+        """
+        from raftos.client.blocking import DeadlinePassed, deadline
+        from raftos.client.outages import Wait
+
+        self.is_served |= has_begun
         try:
-            with deadline(self.wait_timeout_s):
+            with deadline(self.wait_timeout_s), Wait(has_begun=has_begun).active():
                 yield
         except DeadlinePassed:
             raise WaitTimeout(

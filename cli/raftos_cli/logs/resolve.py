@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from raftos.client import Client
 from raftos.client.tasks.output import ENDED
+from raftos.common.textinput import warn
 from raftos.errors import Denied, InvalidInput, NotEnabled, NotFound
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Kind
 from raftos_cli.common.names import TASK_ID
@@ -15,6 +16,8 @@ from raftos_cli.common.names import TASK_ID
 SUBMISSION_KINDS: tuple[Kind, ...] = ("job", "task", "step", "session")
 KINDS = ("service", "trigger", "flow", *SUBMISSION_KINDS)
 MAX_RUNS = 100
+MAX_MATCHES = 1_000
+"""The most submissions that one listing returns."""
 
 
 class Work(NamedTuple):
@@ -54,22 +57,52 @@ def resolve(client: Client, text: str) -> Work:
     return found[0]
 
 
-def resolve_task(client: Client, text: str, *, is_change: bool, only_unfinished: bool) -> str:
-    """Return the id of a name's latest run. For a change, raises InvalidInput if several can be meant."""
+def _resolve_runs(client: Client, text: str, *, is_change: bool) -> Work:
     try:
         work = resolve(client, text)
     except NotFound as error:  # Text that is no id has always exited 2; 3 means a task that has expired.
         raise InvalidInput(error.message) from None
     if work.kind not in SUBMISSION_KINDS and (is_change or work.kind != "trigger"):
         raise InvalidInput(f"{text!r} is a {work.kind}; give the id of a task from `raftos task ls`")
-    if not (runs := work.runs):
+    if not work.runs:
         raise NotFound(f"{text} has not run yet")
+    return work
+
+
+def resolve_all(client: Client, text: str) -> list[str]:
+    """Return an id as it is, or the ids of all runs of a name, the oldest first."""
+    if TASK_ID.fullmatch(text):
+        return [text]
+    work = _resolve_runs(client, text, is_change=False)
+    for kind in SUBMISSION_KINDS:
+        if kind == work.kind:
+            rows = client.tasks.submissions(kind=kind, name=work.name, limit=MAX_MATCHES)
+            if len(rows) == MAX_MATCHES:
+                raise InvalidInput(f"{text!r} matches {MAX_MATCHES} or more submissions; give their ids")
+            return [row.id for row in reversed(rows) if row.owner == work.owner]
+    return work.runs[::-1]
+
+
+def resolve_task(client: Client, text: str, *, is_change: bool, only_unfinished: bool) -> str:
+    """Return the id of a name's latest run, and warn of the others. For a change, those are an error."""
+    work = _resolve_runs(client, text, is_change=is_change)
+    runs = work.runs
     if only_unfinished and len(runs) < MAX_RUNS:  # Otherwise an older run may be unfinished too.
         runs = [each.id for each in client.tasks.show_many(runs) if each.state not in ENDED] or runs[:1]
     if is_change and len(runs) > 1:
-        ids = " ".join(runs[:10]) + " ..." * (len(runs) > 10)
-        raise InvalidInput(f"{text!r} matches several tasks, so nothing was changed; give an id: {ids}")
+        raise InvalidInput(
+            f"{text!r} matches several tasks, so nothing was changed; give an id: {_listed(runs)}"
+        )
+    if len(runs) > 1 and work.kind != "trigger":
+        warn(
+            f"{text!r} means its newest task, {runs[0]}, and also matches {_listed(runs[1:])}; "
+            "`raftos task wait --all` waits for all"
+        )
     return runs[0]
+
+
+def _listed(ids: list[str]) -> str:
+    return " ".join(ids[:10]) + " ..." * (len(ids) > 10)
 
 
 def _named(client: Client, kind: str, name: str) -> Iterator[Work]:

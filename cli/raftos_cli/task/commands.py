@@ -55,12 +55,22 @@ task_argument = click.argument("id", metavar="NAME|ID", type=Text(), shell_compl
     """,
 )
 @tasks_argument
+@click.option("--all", "takes_all", is_flag=True, help="Wait for every task of a name, not only the newest.")
 @pass_invocation
-def wait(run: Invocation, ids: Sequence[str]) -> int:
-    """Wait until the tasks have finished. Exits 0 if all succeeded, else 1."""
+def wait(run: Invocation, ids: Sequence[str], *, takes_all: bool = False) -> int:
+    """Wait until the tasks have finished. Exits 0 if all succeeded, else 1.
+
+    A name means its newest task, unless --all is given.
+    """
+    from raftos_cli.logs.resolve import resolve_all
+
     with run.client() as client:
-        ids = [task_id(client, each) for each in ids]
-        with run.limited_wait("the work", f"task show {ids[0]}" if len(ids) == 1 else "task ls"):
+        if takes_all:
+            ids = list(dict.fromkeys(each for text in ids for each in resolve_all(client, text)))
+        else:
+            ids = [task_id(client, each) for each in ids]
+        show = f"task show {ids[0]}" if len(ids) == 1 else "task ls"
+        with run.limited_wait("the work", show, has_begun=False):
             ended = [client.tasks.wait(each) for each in ids]
     run.output.data(
         {"items": [each.id for each in ended] if run.format == "name" else ended},

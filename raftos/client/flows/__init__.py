@@ -49,6 +49,7 @@ from raftos.client.jobs.outputs import download_outputs
 from raftos.client.jobs.store import JobStore, escape
 from raftos.client.kv import AsyncKv
 from raftos.client.machines import AsyncMachines
+from raftos.client.outages import outlasting, outlasts_outages
 from raftos.client.secrets import AsyncSecrets
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, OutputEvent, gather
@@ -160,6 +161,7 @@ class AsyncFlows:
             summaries += await gather(map(self._summary, records[at : at + WINDOW]))
         return summaries
 
+    @outlasts_outages
     async def follow(self, run: str) -> AsyncIterator[Sequence[FlowStep]]:
         """Yield steps as their state or reason changes, until none is pending or running.
 
@@ -197,7 +199,7 @@ class AsyncFlows:
 
     async def wait(self, run: str, *, timeout_s: Duration | None = None) -> FlowRun:
         """Wait until no step is pending or running. A failed run is returned too. Raises TimeoutError."""
-        return await within(timeout_s, f"flow run {run}", self._wait(run))
+        return await within(timeout_s, f"flow run {run}", outlasting(self._wait(run)))
 
     async def _wait(self, run: str) -> FlowRun:
         async for _ in self.follow(run):

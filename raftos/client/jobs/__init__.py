@@ -27,6 +27,7 @@ from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
 from raftos.client.jobs.store import JobStore
 from raftos.client.jobs.submission import task_arguments, with_commit, with_group_secret
+from raftos.client.outages import outlasting
 from raftos.client.tasks import AsyncTasks
 from raftos.errors import Conflict, Denied, InvalidInput
 from raftos.launcher import layout
@@ -152,7 +153,8 @@ class AsyncJobs:
         """`submit`, wait, and `fetch` into `output_dir`. A failed job is returned too: check its `state`."""
         if output_dir is not None:
             check_directory(output_dir)
-        done = await self._tasks.wait((await self.submit(script, args, **options)).id)
+        job = await self.submit(script, args, **options)
+        done = await outlasting(self._tasks.wait(job.id), has_begun=True)
         if output_dir is not None:
             await self.fetch(done.id, output_dir)
         return done

@@ -23,6 +23,7 @@ from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.definitions import apply_definition, staged
 from raftos.client.fanout import FanOut
+from raftos.client.outages import Wait
 from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
 from raftos.client.volumes import warn_of_namesakes
@@ -250,9 +251,11 @@ class AsyncServices:
         """
         timeout_s = seconds("timeout_s", timeout_s)
         deadline = time.monotonic() + timeout_s
+        wait = Wait(deadline=deadline)
         while True:
             try:
-                service = await self.show(name)
+                with wait.active():
+                    service = await self.show(name)
             except NotFound:
                 if version is None:
                     raise

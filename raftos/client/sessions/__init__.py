@@ -17,6 +17,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_handle
 from raftos.client.core import Core
 from raftos.client.machines import Ran, collect
 from raftos.client.options.spec import AccessOption, check_port_names
+from raftos.client.outages import Wait
 from raftos.client.secrets import secret_variables
 from raftos.client.sessions import transfer
 from raftos.client.sessions.streams import AsyncPortForward, AsyncSessionStream, PortForward, SessionStream
@@ -100,8 +101,9 @@ class AsyncSessions:
     async def wait_running(self, session: str, *, timeout_s: Duration | None = None) -> SessionDetail:
         """Wait until a session has a node. Raises Conflict if it is closed, TimeoutError."""
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
-            while (found := await self.show(session)).state == "pending":  # noqa: ASYNC110
-                await asyncio.sleep(POLL_S)
+            with Wait().active():
+                while (found := await self.show(session)).state == "pending":  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
         if found.state != "running":
             raise Conflict(f"session {session} is {found.state}: {found.reason or 'open a new one'}")
         return found

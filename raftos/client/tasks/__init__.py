@@ -27,6 +27,7 @@ from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark
 from raftos.client.options.spec import AccessOption, build_spec, finished
+from raftos.client.outages import current_wait, outlasting, outlasts_outages
 from raftos.client.tasks.output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.tasks.template import Quote, compile_command
 from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
@@ -300,7 +301,7 @@ class AsyncTasks:
 
     async def wait(self, task: str, *, timeout_s: Duration | None = None) -> TaskDetail:
         """Wait for a task or a whole submission to finish, and return it. Raises NotFound, TimeoutError."""
-        return await within(timeout_s, f"task {task}", self._wait(task))
+        return await within(timeout_s, f"task {task}", outlasting(self._wait(task)))
 
     async def _wait(self, task: str) -> TaskDetail:
         shown = await self.show(task)
@@ -339,6 +340,7 @@ class AsyncTasks:
             for task in page:
                 yield task
 
+    @outlasts_outages
     async def map_pages(
         self,
         argv: Sequence[Word],
@@ -367,6 +369,8 @@ class AsyncTasks:
             retries=retries,
             quote=quote,
         )
+        if wait := current_wait():
+            wait.begin()
         ended: set[int] = set()
         place = 1
         async for event in self._endings(submitted.id):
@@ -394,6 +398,7 @@ class AsyncTasks:
             for each in page:
                 yield each
 
+    @outlasts_outages
     async def completed_pages(self, task: str) -> AsyncGenerator[Sequence[TaskDetail]]:
         """Yield each task of a submission once, when it has finished, in batches. Raises NotFound."""
         whole = await self.show(task)
@@ -491,6 +496,7 @@ class AsyncTasks:
             for piece in page:
                 yield piece
 
+    @outlasts_outages
     async def attend(self, task: str) -> AsyncIterator[Sequence[Piece | TaskDetail]]:
         """Follow a task across all attempts, yielding its output and its state changes.
 
@@ -509,7 +515,8 @@ class AsyncTasks:
         attempt replaces an earlier one. Output that cannot be read is a `MissingOutput` with a `reason`, or a
         piece whose stream is `gap`. `tail` limits each attempt to its last lines. Raises NotFound.
         """
-        async for events in OutputReader(self._core, self.show, tail).read(task, follow=follow):
+        read = OutputReader(self._core, self.show, tail).read
+        async for events in (outlasts_outages(read) if follow else read)(task, follow=follow):
             yield events
 
 

@@ -16,7 +16,8 @@ from typing import TypeVar
 import msgspec
 
 from raftos.client.core import Core
-from raftos.errors import NotFound, Unavailable
+from raftos.client.outages import current_wait
+from raftos.errors import NodeDown, NotFound, Unavailable
 from raftos.launcher.layout import PROGRAM
 from raftos.rpc.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, ReadLogs
 from raftos.state.domains.tasks.types import TaskDetail
@@ -153,7 +154,7 @@ class OutputReader:
             id=task.id, attempt=task.attempt, node=task.node, after=after or 0, tail=tail, wait_ms=wait_ms
         )
         try:
-            return await self._core.ask(LOGS, request)
+            return await self._ask(request, is_last_chance=task.state in ENDED)
         except NotFound as error:
             return MissingOutput(error.message)
         except Unavailable:
@@ -163,6 +164,15 @@ class OutputReader:
             if task.state in ENDED:
                 self._outages[task.node] = self._core.open_pool().clock.wall_ms(), missing
             return missing
+
+    async def _ask(self, request: ReadLogs, *, is_last_chance: bool) -> Logs:
+        try:
+            return await self._core.ask(LOGS, request)
+        except Unavailable as error:
+            if isinstance(error, NodeDown) or not (is_last_chance and current_wait()):
+                raise
+        await self._show(request.id)  # If the whole cluster was unavailable, this waits for it.
+        return await self._core.ask(LOGS, request)
 
 
 def _is_silent_job(task: TaskDetail) -> bool:

@@ -1,0 +1,98 @@
+"""Lets a wait for work outlast an outage of the cluster.
+
+A wait has **begun** once the cluster has answered one of its queries. From then on, its queries and streams
+are retried until the wait's own deadline, instead of the client's timeout. Commands are never repeated here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, aclosing, contextmanager, suppress
+from contextvars import ContextVar
+from functools import wraps
+from typing import Any, ParamSpec, TypeVar, cast
+
+from raftos.common.textinput import warn
+from raftos.errors import Unavailable
+
+RETRY_S = 0.2
+"""A query usually fails only after the client's timeout, so this pause rarely matters."""
+
+Params = ParamSpec("Params")
+Value = TypeVar("Value")
+Items = TypeVar("Items", bound=AsyncIterator[Any])
+
+_current: ContextVar[Wait | None] = ContextVar("wait", default=None)
+current_wait = _current.get
+
+
+@contextmanager
+def _made_current(wait: Wait | None) -> Iterator[None]:
+    token = _current.set(wait)
+    try:
+        yield
+    finally:
+        with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
+            _current.reset(token)
+
+
+class Wait:
+    """One wait. Inside another, it has begun if that one has, and ends no later."""
+
+    def __init__(self, *, has_begun: bool = False, deadline: float = math.inf) -> None:
+        self._outer = outer = current_wait()
+        self.has_begun: bool = has_begun or (outer is not None and outer.has_begun)
+        self.deadline: float = min(deadline, outer.deadline if outer else math.inf)
+        self._is_waiting = False
+
+    def active(self) -> AbstractContextManager[None]:
+        return _made_current(self)
+
+    def begin(self) -> None:
+        self.has_begun = True
+        if self._outer is not None:
+            self._outer.begin()
+
+    async def retry(self, query: Callable[[], Awaitable[Value]], is_closed: Callable[[], bool]) -> Value:
+        """Return the query's result, and warn once for each outage. Raises RaftosError."""
+        while True:
+            try:
+                with _made_current(None):
+                    result = await query()
+            except Unavailable as error:
+                if not self.has_begun or is_closed() or time.monotonic() >= self.deadline:
+                    raise
+                if not self._is_waiting:
+                    self._is_waiting = True
+                    warn(f"waiting for the cluster to return: {error.message}")
+                await asyncio.sleep(RETRY_S)
+            else:
+                self._is_waiting = False
+                self.begin()
+                return result
+
+
+async def outlasting(wait: Awaitable[Value], *, has_begun: bool = False, deadline: float = math.inf) -> Value:
+    with Wait(has_begun=has_begun, deadline=deadline).active():
+        return await wait
+
+
+def outlasts_outages(generator: Callable[Params, Items]) -> Callable[Params, Items]:
+    """Make an async generator one wait. The calls of its consumer keep their timeout."""
+
+    @wraps(generator)
+    async def iterate(*args: Params.args, **kwargs: Params.kwargs) -> AsyncIterator[Any]:
+        wait = Wait()
+        async with aclosing(cast("AsyncGenerator[Any]", generator(*args, **kwargs))) as items:
+            while True:
+                try:
+                    with wait.active():
+                        item = await anext(items)
+                except StopAsyncIteration:
+                    return
+                yield item
+
+    return cast("Callable[Params, Items]", iterate)

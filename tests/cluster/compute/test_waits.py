@@ -1,0 +1,71 @@
+"""Waits for tasks end with the tasks' own results, despite an outage or a shared name."""
+
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from raftos.errors import Unavailable
+from tests.cluster.harness.daemons import wait_until
+from tests.cluster.harness.gateway import RAFTOS
+
+
+@pytest.mark.timeout(240)
+def test_waits_outlast_a_lost_quorum(cluster, tmp_path):
+    survivor, *others = cluster.members
+    script = tmp_path / "job.sh"
+    script.write_text(f"until [ -e {tmp_path}/finish ]; do sleep 0.2; done; echo done\n")
+    place = f"--node {survivor.name} --cpu 0.1"
+    cluster.settle()
+    assert cluster.cli("task", "defaults", "--on-disconnect", "pause").exit_code == 0
+    with ThreadPoolExecutor() as threads, ExitStack() as stack, cluster.client(timeout_s=3) as client:
+
+        def start(line):
+            with cluster.environment():
+                command = [RAFTOS, "--timeout", "3", *line.split()]
+                process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            return process
+
+        task = client.tasks.submit(["sh", str(script)], where={"node": survivor.name}, cpu=0.1, count=2).id
+        calls = [
+            threads.submit(lambda: [client.tasks.wait(task, timeout_s=200)]),
+            threads.submit(list, client.tasks.as_completed(task)),
+        ]
+        impatient = threads.submit(client.tasks.wait, task, timeout_s=15)
+        commands = {
+            start(f"task wait {task} --wait-timeout 10m"): "succeeded",
+            start(f"task submit --wait {place} -- sh {script}"): "done",
+            start(f"run {place} {script}"): "done",
+        }
+        wait_until("all run", lambda: len(list(client.tasks.list(state="running"))) == 4, 60)
+        commands[start(f"node drain {survivor.name} --wait")] = "no new tasks"
+        wait_until("it drains", lambda: client.machines.show(survivor.name).draining)
+        time.sleep(1)
+        cluster.kill(*others)
+        assert start(f"task wait {task}").wait(60) == Unavailable.exit_code
+        assert start(f"run --attach {task}").wait(60) == 125
+        with pytest.raises(Unavailable):
+            client.tasks.wait(task)
+        with pytest.raises(TimeoutError):
+            impatient.result()
+        cluster.start(*others)
+        (tmp_path / "finish").touch()
+        for process, expected in commands.items():
+            output, errors = process.communicate(timeout=60)
+            assert (process.returncode, expected in output) == (0, True), (process.args, errors)
+            assert "waiting for the cluster" in errors, process.args
+        assert [each.state for call in calls for each in call.result(60)] == ["succeeded"] * 3
+
+
+def test_name_with_several_matches_hides_no_failure(node):
+    with node.client() as client:
+        failed, newest = (client.tasks.submit([each], name="shard").id for each in ("false", "true"))
+    done = node.cli("task", "wait", "shard")
+    assert (done.exit_code, done.stdout.split(":")[0]) == (0, newest)
+    assert f"also matches {failed}" in done.stderr
+    done = node.cli("task", "wait", "shard", newest, "--all", "-o", "name")
+    assert (done.exit_code, done.stdout.split(), done.stderr) == (1, [failed, newest], "")
