@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from raftos import Client
+from raftos.client.kv import AsyncKv
 from raftos.state import events
 from raftos.state.domains.kv import Put
 from raftos_cli.common.follow import timestamp
@@ -99,13 +100,20 @@ def test_initial_watch_delivers_the_differences_after_a_compaction(raftos, clust
 def test_initial_watch_lists_every_page_and_no_neighbour_of_a_key(raftos, cluster, monkeypatch) -> None:
     def line(_output, value, _text):
         keys.append(value["key"])
-        if value["key"] == "k/0":  # The second page has this write, and so does the watch.
-            client.kv.put("k/999", "2")
+        if value["key"] == "k/0":
             client.kv.put("k/", "last")
         elif value["key"] == "k/":
             raise KeyboardInterrupt
 
+    async def page_then_write(kv, *arguments, **options):
+        found = await page(kv, *arguments, **options)
+        if found.cursor:  # The second page has this write, and so do the events.
+            await kv.put("k/999", "2")
+        return found
+
     keys = []
+    page = AsyncKv.page
+    monkeypatch.setattr(AsyncKv, "page", page_then_write)
     monkeypatch.setattr(Output, "line", line)
     with Client() as client:
         client.batch([Put(f"k/{number}", b"1") for number in range(1100)])
