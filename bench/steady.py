@@ -129,6 +129,9 @@ def large_state(folder: Path, size_bytes: int) -> Iterator[Row]:
         quiet_ms = light_p99_ms(new, lambda: time.sleep(LIGHT_S))
         call, began_s = snapshot(new), time.monotonic()
         snapshot_ms, busy_s = light_p99_ms(new, call), time.monotonic() - began_s
+        wait_until_quiet(new)
+        # The first writes after a start can be slow, which would make the bounds meaningless.
+        quiet_ms = min(quiet_ms, light_p99_ms(new, lambda: time.sleep(LIGHT_S)))
     with closing(started(Raftos(folder), scan_interval_ms=1_000)) as new:
         scan_ms = light_p99_ms(new, lambda: time.sleep(SCAN_S))
     what = f"a light client's p99 with {size_bytes / 2**30:.1f} GiB and the leader on one core, during"

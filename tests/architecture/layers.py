@@ -205,6 +205,7 @@ OWN_LOOPS = {
 
 # Errors are told apart by class or code. These files read the text, because they get nothing else.
 READ_BY_TEXT = {
+    "raftos/node/logs.py": "uvloop reports a closed connection as a plain RuntimeError",
     "raftos/backup/s3_target.py": "obstore has one class for TLS and HTTP failures",
     "raftos/client/files/download.py": "released members send lost contents as `unavailable`",
     "raftos/client/http/pool.py": "released members have no code for an unknown token, route or field",
