@@ -71,7 +71,12 @@ def enforce(deadlines: dict[str, Deadline], renewals: dict[str, float], now_s: f
 
 def guard(supervisor_pid: int, shared: Deadlines, inbox: socket.socket) -> None:
     """Wait until the supervisor exits or misses a deadline, then kill all descendants."""
-    signal.signal(signal.SIGTERM, lambda *_: os.kill(supervisor_pid, signal.SIGTERM))
+
+    def pass_on(*_: object) -> None:
+        with suppress(ProcessLookupError):  # It has exited, and its descendants must still be killed.
+            os.kill(supervisor_pid, signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, pass_on)
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     renewals = b"{}"
     while os.waitpid(supervisor_pid, os.WNOHANG)[0] == 0:

@@ -182,6 +182,7 @@ class Supervisor:
                         self._next_s = min(self._next_s, peer.flush_s)
                     elif peer.unsent:
                         self._flush(peer)
+        signal.set_wakeup_fd(-1)  # Its socket closes now, and a child may still exit.
 
     def _has_message(self) -> bool:
         """Whether a message can be handled. A task starts only once it can survive a daemon restart."""
