@@ -25,8 +25,12 @@ COSTS = {
     "killed leader": 0.075,  # 90 ms, against etcd's 1.2 s.
     "frozen leader": 1.0,  # Against the last release, since a timeout decides it.
 }
+STRICTER = {"large writes": 0.6, "short tasks": 0.8}
+"""Bounds that are closer to their claim than the tolerance requires."""
 
 
 def bound(claim: str) -> float:
     """The lowest ratio of a rate, or the highest of a cost."""
+    if claim in STRICTER:
+        return STRICTER[claim]
     return round(RATES[claim] * TOLERANCE if claim in RATES else COSTS[claim] / TOLERANCE, 3)
