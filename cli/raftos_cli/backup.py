@@ -1,9 +1,11 @@
-"""`raftos backup`: create, list, verify, prune and restore backups, and copy files out of them."""
+"""`raftos backup`: create, list, verify, prune and restore backups, and read parts of them."""
 
 from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,16 +16,25 @@ from raftos.backup.results import REVOCATIONS, Backup, DamagedBackup, RestoredCo
 from raftos.backup.scratch import scratch_file
 from raftos.common.portable import require_linux
 from raftos.dev.place import MAX_MEMBERS
-from raftos.errors import Conflict, NotReady, RaftosError, Unavailable
-from raftos_cli.common.base import Duration, Group, Invocation, WholeNumber, duration_text, pass_invocation
+from raftos.errors import Conflict, NotFound, NotReady, RaftosError, Unavailable
+from raftos_cli.common.base import (
+    Duration,
+    Group,
+    Invocation,
+    Text,
+    WholeNumber,
+    duration_text,
+    pass_invocation,
+)
 from raftos_cli.common.follow import local_time, timestamp
-from raftos_cli.common.output import Column, one_line, print_table
+from raftos_cli.common.output import Column, json_line, one_line, print_table
 from raftos_cli.common.phases import phases
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.sizes import counted, progress_bar, readable_size
 from raftos_cli.snapshot import RESUME, paused_option
 
 if TYPE_CHECKING:
+    from raftos.backup.reader import OpenBackup
     from raftos.backup.repository import Repository
 
 REQUEST_TIMEOUT_S = 60.0
@@ -134,12 +145,38 @@ def status(run: Invocation, max_age: float | None) -> None:
     run.output.data(found, lambda: f"last backup  {last}\nmaximum age  {limit}")
 
 
-@backup.command("ls", examples="raftos backup ls /mnt/backup")
+@backup.command(
+    "ls",
+    examples="""
+        raftos backup ls /mnt/backup
+        raftos backup ls /mnt/backup /docs
+    """,
+)
 @target_argument
+@click.argument("path", required=False)
+@id_option
 @passphrase_option
 @pass_invocation
-def ls(run: Invocation, target: str, passphrase: str | None) -> None:
-    """List the backups in TARGET, oldest first."""
+@unwind_on_termination()
+def ls(run: Invocation, target: str, path: str | None, backup_id: str | None, passphrase: str | None) -> None:
+    """List the backups in TARGET, oldest first, or the paths in one.
+
+    With PATH or --id, it lists everything below that folder in a backup.
+    """
+    if path is None and backup_id is None:
+        _list_backups(run, target, passphrase)
+        return
+    with _open_backup(run, target, backup_id, passphrase) as source:
+        items = list(source.catalog.paths("/" + (path or "").strip("/")))
+    columns = [Column("PATH", wraps=True), Column("KIND"), Column("SIZE", number=True)]
+    rows = (
+        [each.name, each.kind, None if each.kind == "folder" else readable_size(each.size_bytes)]
+        for each in items
+    )
+    run.output.data({"items": items}, lambda: print_table(columns, list(rows)))
+
+
+def _list_backups(run: Invocation, target: str, passphrase: str | None) -> None:
     problems: list[str] = []
     items = [each.backup for each in _open(target, passphrase).manifests(problems)]
     numbers = [Column(title, number=True) for title in ("FILES", "SIZE", "ADDED")]
@@ -221,6 +258,7 @@ def prune(
 @click.argument("local", required=False, type=click.Path(path_type=Path, readable=False))
 @id_option
 @click.option("--force", is_flag=True, help="Replace existing local files.")
+@click.option("--links", is_flag=True, help="Keep symbolic links.")
 @passphrase_option
 @pass_invocation
 @unwind_on_termination()
@@ -231,6 +269,7 @@ def get(
     local: Path | None,
     backup_id: str | None,
     force: bool,
+    links: bool,
     passphrase: str | None,
 ) -> None:
     """Copy a file or a folder out of a backup, without a cluster.
@@ -248,12 +287,70 @@ def get(
         destination = local or Path(path.rpartition("/")[2])
         if local is None and destination.is_dir() and path != "/" and not force:
             raise Conflict(f"{destination} exists; name another destination, or use --force")
-        got = get_files(repository, backup_id, path, destination, progress or no_progress, overwrite=force)
+        got = get_files(
+            repository, backup_id, path, destination, progress or no_progress, overwrite=force, links=links
+        )
     run.output.data(got, lambda: None)
     run.output.say(
         f"Copied {counted(got.files, 'file')} ({readable_size(got.size_bytes)}) from backup {got.id} to "
         f"{one_line(got.path)}."
     )
+
+
+@backup.command("keys", examples="raftos backup keys /mnt/backup --prefix config/ > keys.jsonl")
+@target_argument
+@click.option("--prefix", type=Text(), default="", metavar="P", help="Only the keys that start with P.")
+@id_option
+@passphrase_option
+@pass_invocation
+@unwind_on_termination()
+def keys(run: Invocation, target: str, prefix: str, backup_id: str | None, passphrase: str | None) -> None:
+    """Print the keys in a backup as JSON lines, without a cluster.
+
+    `raftos kv import FILE --format jsonl` reads them back. Each key keeps its prefix, and the time to live
+    that it had left at the backup. Exits 3 if there is no such key.
+    """
+    from raftos_cli.common.sanitizer import sanitize_json
+    from raftos_cli.kv import jsonl
+
+    is_empty = True
+    with _open_backup(run, target, backup_id, passphrase) as source:
+        for line in jsonl.encode(source.catalog.keys(prefix), "", source.backup.created_ms):
+            click.echo(sanitize_json(line.decode().rstrip()) if sys.stdout.isatty() else line.rstrip())
+            is_empty = False
+    if is_empty:
+        raise NotFound(
+            f"this backup has no key that starts with {prefix!r}; try another from `raftos backup ls`"
+        )
+
+
+@backup.command("messages", examples="raftos backup messages /mnt/backup general > general.jsonl")
+@target_argument
+@click.argument("room", type=Text())
+@id_option
+@passphrase_option
+@pass_invocation
+@unwind_on_termination()
+def messages(run: Invocation, target: str, room: str, backup_id: str | None, passphrase: str | None) -> None:
+    """Print a room's messages as JSON lines, without a cluster.
+
+    The lines are those of `raftos chat history ROOM -o jsonl`. Exits 3 if the backup has no such room.
+    """
+    with _open_backup(run, target, backup_id, passphrase) as source:
+        for message in source.catalog.messages(room):
+            click.echo(json_line(message))
+
+
+@contextmanager
+def _open_backup(
+    run: Invocation, target: str, backup_id: str | None, passphrase: str | None
+) -> Iterator[OpenBackup]:
+    from raftos.backup.reader import open_backup
+
+    repository = _open(target, passphrase)
+    with open_backup(repository, backup_id or _ask_for_backup(repository)) as source:
+        run.output.say(f"Backup {source.backup.id}, as of {timestamp(source.backup.created_ms)}.")
+        yield source
 
 
 def _ask_for_backup(repository: Repository) -> str | None:

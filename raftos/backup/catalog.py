@@ -1,4 +1,4 @@
-"""The state inside a snapshot: which chunks a backup needs, and which file versions use them.
+"""The state inside a snapshot: the chunks that a backup needs, and its files, keys and messages.
 
 Creating, verifying and pruning need only the state's `backup_*` views, so they work with any later format.
 """
@@ -15,7 +15,7 @@ import msgspec
 
 from raftos.backup.index import ChunkIndex
 from raftos.backup.repository import Manifest
-from raftos.backup.results import MAX_PATHS, DamagedBackup
+from raftos.backup.results import MAX_PATHS, BackupPath, DamagedBackup
 from raftos.backup.scratch import scratch_file
 from raftos.backup.state_copy import open_state_copy
 from raftos.common.progress import OnPhase, Phase, ignore_phase
@@ -23,10 +23,14 @@ from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Header
 from raftos.errors import InvalidInput, NotFound
 from raftos.levels import BACKUP_VIEWS_SINCE, FIRST_LEVEL, FORMAT, SECRETS_SINCE, unreadable
-from raftos.state.domains import files
+from raftos.state.command import MAX_ROWS
+from raftos.state.domains import chat, files, kv
+from raftos.state.domains.chat.queries import history
 from raftos.state.domains.files import queries, tree, walk
 from raftos.state.domains.files.contents import hashes_in
 from raftos.state.domains.files.losses import versions_with
+from raftos.state.domains.files.spec import check_path
+from raftos.state.domains.kv.queries import list_keys
 from raftos.state.domains.secrets.domain import wrapped_keys
 from raftos.state.tally import SCHEDULING, enabled_level
 
@@ -64,20 +68,55 @@ class Catalog:
     def is_folder(self, path: str) -> bool:
         """Raises NotFound, InvalidInput."""
         self._require_known_format()
+        check_path(path)
         spot = tree.find(self._db, path)
         if spot.folder is None and spot.file is None:
             raise NotFound(f"this backup has no {path}; try another from `raftos backup ls`")
         return spot.folder is not None
 
-    def walk(self, path: str) -> Iterator[tuple[str, int]]:
-        """Relative name and size of a file, or of all below a folder. A folder's name ends in `/`."""
+    def paths(self, path: str) -> Iterator[BackupPath]:
+        """A file, or all below a folder, each folder before its contents. Raises NotFound, InvalidInput."""
+        path = path.rstrip("/") or "/"
         if not self.is_folder(path):
-            yield path.rpartition("/")[2], self.open(path)[0].size_bytes
+            yield _file_at(path, self.open(path)[0])
             return
         after = ""
-        while items := walk.walk(self._db, files.Walk(path, after=after)).items:
-            yield from ((each.name, each.size_bytes) for each in items)
+        while items := walk.walk(self._db, files.Walk(path, after=after, deep=False)).items:
+            for each in items:
+                name = f"{path.rstrip('/')}/{each.name.removesuffix('/')}"
+                if each.name.endswith("/"):
+                    yield BackupPath(name, "folder", 0)
+                    yield from self.paths(name)
+                else:
+                    yield _file_at(name, each)
             after = items[-1].name
+
+    def folder_attributes(self, path: str) -> files.Attributes:
+        return walk.walk(self._db, files.Walk(path, limit=1, deep=False)).attributes or files.Attributes()
+
+    def keys(self, prefix: str) -> Iterator[kv.Item]:
+        """The keys that start with a prefix, in order. Raises InvalidInput."""
+        self._require_known_format()
+        query = kv.List(prefix, MAX_ROWS)
+        query.validate()
+        while True:
+            page = list_keys(self._db, query)
+            yield from page.items
+            if page.cursor is None:
+                return
+            query = kv.List(prefix, MAX_ROWS, page.cursor)
+
+    def messages(self, room: str) -> Iterator[chat.Message]:
+        """The messages of a room, oldest first. Raises NotFound, InvalidInput."""
+        self._require_known_format()
+        query = chat.History(room, limit=MAX_ROWS)
+        query.validate()
+        try:
+            while items := history(self._db, query).items:
+                yield from items
+                query = chat.History(room, since=items[-1].sequence, limit=MAX_ROWS)
+        except NotFound:
+            raise NotFound(f"this backup has no room {room!r}; try another from `raftos backup ls`") from None
 
     def open(self, path: str) -> tuple[files.Opened, Iterator[bytes]]:
         """The current version of a file, and the hashes of its chunks."""
@@ -97,6 +136,12 @@ class Catalog:
             return self._file.read(MAX_CHUNK_BYTES)
 
         write_to(output, header, iter(read, b""))
+
+
+def _file_at(path: str, file: files.Opened | files.Found) -> BackupPath:
+    return BackupPath(
+        path, "link" if files.is_link(file.headers, file.size_bytes) else "file", file.size_bytes
+    )
 
 
 def _summary(db: sqlite3.Connection) -> tuple[int | None, int, set[str]]:

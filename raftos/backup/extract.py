@@ -6,16 +6,19 @@ Nothing is written outside the destination: names are validated, and links insid
 from __future__ import annotations
 
 import hashlib
+import logging
 import os
+import stat
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
-from raftos.backup.catalog import Catalog, catalog_of
-from raftos.backup.index import ChunkIndex, open_index
-from raftos.backup.repository import Manifest, Repository
-from raftos.backup.results import DamagedBackup, Extracted, Progress
+from raftos.backup.catalog import Catalog
+from raftos.backup.reader import OpenBackup
+from raftos.backup.results import BackupPath, DamagedBackup, Extracted, Progress
 from raftos.common.durable import make_folder, sync_folder
+from raftos.common.textinput import WARNINGS
 from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.files.attribute_types import Attributes
 from raftos.state.domains.files.spec import check_path
@@ -25,45 +28,89 @@ NameCheck = Callable[[str], str | None]
 
 
 def extract(
-    repository: Repository,
-    manifest: Manifest,
+    source: OpenBackup,
     path: str,
     destination: Path,
     progress: Progress,
     reserve: NameCheck,
     *,
     overwrite: bool,
+    links: bool,
 ) -> Extracted:
     """A folder's contents go into `destination`; a file becomes it, or goes into it if it is a directory."""
     path = path.rstrip("/") or "/"
-    check_path(path)
-    with open_index(repository) as index, catalog_of(index, manifest) as catalog:
-        total_bytes = 0
-        root, local_name = _root(catalog, path, destination)
-        for name, size_bytes in catalog.walk(path):
-            _check(root, local_name or name, reserve, overwrite=overwrite)
-            total_bytes += size_bytes
-        make_folder(root)
-        files = done_bytes = 0
-        lost: list[str] = []
-        for name, size_bytes in catalog.walk(path):
-            local = root / (local_name or name)
-            if name.endswith("/"):
-                make_folder(local)
-                continue
-            stored = path if local_name else f"{path.rstrip('/')}/{name}"
+    root, local_name = _root(source.catalog, path, destination)
+
+    def entries(*kinds: str) -> Iterator[tuple[BackupPath, str]]:
+        for each in source.catalog.paths(path):
+            if each.kind in kinds:
+                yield each, local_name or each.name.removeprefix(path).removeprefix("/")
+
+    total_bytes = link_count = 0
+    for entry, name in entries("folder", "file", "link"):
+        kind = "file" if entry.kind == "link" and not links else entry.kind
+        _check(root, name, kind, reserve, overwrite=overwrite)
+        total_bytes += entry.size_bytes
+        link_count += entry.kind == "link"
+    if link_count and not links:
+        logging.getLogger(WARNINGS).warning(
+            "symbolic links (%d) are copied as files that contain their target; --links keeps them",
+            link_count,
+        )
+    files = done_bytes = 0
+    lost: list[str] = []
+
+    def tick() -> None:
+        progress(done_bytes, total_bytes)
+
+    with ExitStack() as finish:
+        _make_directory(root, Attributes() if local_name else source.catalog.folder_attributes(path), finish)
+        for entry, name in entries("folder"):
+            attributes = source.catalog.folder_attributes(entry.name)
+            _make_directory(root / name, attributes, finish, overwrite=overwrite)
+        for entry, name in entries("file", "link"):
             try:
-                _write(index, catalog, stored, local, lambda: progress(done_bytes, total_bytes))  # noqa: B023
+                _write(source, entry.name, root / name, tick, as_link=links and entry.kind == "link")
             except DamagedBackup as error:
-                lost.append(f"{stored} ({error.message})")
+                lost.append(f"{entry.name} ({error.message})")
             else:
-                files, done_bytes = files + 1, done_bytes + size_bytes
+                files += 1
+                done_bytes += entry.size_bytes
     if lost:
         raise DamagedBackup(
-            f"backup {manifest.backup.id} lacks the contents of {len(lost)} of {files + len(lost)} files, "
+            f"backup {source.backup.id} lacks the contents of {len(lost)} of {files + len(lost)} files, "
             f"such as {', '.join(lost[:5])}; the others were copied. Try another backup"
         )
-    return Extracted(manifest.backup.id, str(root / local_name), files, done_bytes)
+    return Extracted(source.backup.id, str(root / local_name), files, done_bytes)
+
+
+def _make_directory(
+    local: Path, attributes: Attributes, finish: ExitStack, *, overwrite: bool = False
+) -> None:
+    """Keep a directory writable until `finish` closes. An existing one changes only with `overwrite`."""
+    is_new = not local.exists()
+    make_folder(local)
+    mode = stat.S_IMODE(local.stat().st_mode)
+    if is_new or overwrite:
+        finish.callback(_set_directory_attributes, local, attributes)
+    if mode == attributes.mode and not mode & stat.S_IWUSR:  # From an earlier copy.
+        local.chmod(mode | stat.S_IRWXU)
+        finish.callback(local.chmod, mode)
+
+
+def _set_directory_attributes(local: Path, attributes: Attributes) -> None:
+    try:
+        _set_attributes(local, attributes)
+    except PermissionError as error:  # A shared directory of another user.
+        logging.getLogger(WARNINGS).warning("cannot set the mode and time of %s: %s", local, error.strerror)
+
+
+def _set_attributes(local: Path, attributes: Attributes) -> None:
+    is_link = local.is_symlink()
+    if attributes.mode is not None and not is_link:
+        local.chmod(attributes.mode)
+    if attributes.mtime_ns is not None and (not is_link or os.utime in os.supports_follow_symlinks):
+        os.utime(local, ns=(attributes.mtime_ns, attributes.mtime_ns), follow_symlinks=not is_link)
 
 
 def _root(catalog: Catalog, path: str, destination: Path) -> tuple[Path, str]:
@@ -79,8 +126,8 @@ def _root(catalog: Catalog, path: str, destination: Path) -> tuple[Path, str]:
     return destination.parent, destination.name
 
 
-def _check(root: Path, name: str, reserve: NameCheck, *, overwrite: bool) -> None:
-    is_folder, name = name.endswith("/"), name.removesuffix("/")
+def _check(root: Path, name: str, kind: str, reserve: NameCheck, *, overwrite: bool) -> None:
+    is_folder = kind == "folder"
     check_path(f"/{name}")
     if problem := reserve(name):
         raise InvalidInput(f"cannot store {name!r}: {problem}; nothing was written")
@@ -90,34 +137,41 @@ def _check(root: Path, name: str, reserve: NameCheck, *, overwrite: bool) -> Non
         if not os.path.lexists(local):
             return
         needs_folder = is_folder or depth < len(parts)
+        if kind == "link" and not needs_folder and local.is_symlink():
+            break
         if local.is_symlink() or not (local.is_dir() if needs_folder else local.is_file()):
             raise Conflict(f"{local} is a link or of another type; move it away. Nothing was written")
     if not (is_folder or overwrite):
         raise Conflict(f"{local} exists; choose another destination, or --force. Nothing was written")
 
 
-def _write(index: ChunkIndex, catalog: Catalog, stored: str, local: Path, tick: Callable[[], None]) -> None:
+def _write(source: OpenBackup, stored: str, local: Path, tick: Callable[[], None], *, as_link: bool) -> None:
     """Replace `local` once the whole file is verified and durable."""
-    opened, chunks = catalog.open(stored)
-    make_folder(local.parent)
+    opened, chunks = source.catalog.open(stored)
     descriptor, name = tempfile.mkstemp(".part", ".raftos-", local.parent)
     part, digest = Path(name), hashlib.sha256()
     try:
         with os.fdopen(descriptor, "wb") as file:
             for chunk in chunks:
                 tick()
-                digest.update(content := index.read(chunk))
+                digest.update(content := source.chunks.read(chunk))
                 file.write(content)
             if file.tell() != opened.size_bytes or opened.sha256 not in {"", digest.hexdigest()}:
                 raise DamagedBackup("its size or checksum is wrong")
             file.flush()
             os.fsync(descriptor)
-        attributes = Attributes.from_headers(opened.headers)
-        if attributes.mode is not None:
-            part.chmod(attributes.mode)
-        if attributes.mtime_ns is not None:
-            os.utime(part, ns=(attributes.mtime_ns, attributes.mtime_ns))
+        if as_link:
+            _convert_to_link(part)
+        _set_attributes(part, Attributes.from_headers(opened.headers))
         part.replace(local)
         sync_folder(local.parent)
     finally:
         part.unlink(missing_ok=True)
+
+
+def _convert_to_link(file: Path) -> None:
+    target = file.read_bytes()
+    if b"\0" in target:
+        raise DamagedBackup("it is not a valid symbolic link")
+    file.unlink()
+    file.symlink_to(os.fsdecode(target))

@@ -97,6 +97,14 @@ class Extracted(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
+class BackupPath(msgspec.Struct, frozen=True):
+    """A `file`, `link` or `folder` in a backup. `name` is its absolute path."""
+
+    name: str
+    kind: str
+    size_bytes: int
+
+
 def no_progress(_done_bytes: int, _total_bytes: int) -> None:
     """The default progress callback."""
 

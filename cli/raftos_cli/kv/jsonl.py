@@ -20,15 +20,16 @@ from raftos_cli.kv.values import text_or_base64
 
 if TYPE_CHECKING:
     from raftos.client.kv import Item
+    from raftos.state.domains import kv
     from raftos.state.domains.kv import TxnPut
 
 
-def encode(items: Iterable[Item], prefix: str) -> Iterator[bytes]:
-    """One line for each key, without the prefix, and with its remaining time to live if it has one."""
+def encode(items: Iterable[Item | kv.Item], prefix: str, at_ms: int | None = None) -> Iterator[bytes]:
+    """One line for each key, without the prefix, and with the time to live left now, or `at_ms`."""
     for item in items:
-        record: dict[str, Any] = {"key": item.key.removeprefix(prefix), **text_or_base64(item.value)}
+        record: dict[str, Any] = {"key": item.key.removeprefix(prefix), **text_or_base64(item.value or b"")}
         if item.expires_ms is not None:
-            record["ttl_ms"] = max(1, item.expires_ms - int(time.time() * 1000))
+            record["ttl_ms"] = max(1, item.expires_ms - (at_ms or int(time.time() * 1000)))
         yield msgspec.json.encode(record) + b"\n"
 
 

@@ -7,13 +7,14 @@ import builtins
 import logging
 import time
 import warnings
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from raftos.backup.results import (
     Backup,
+    BackupPath,
     DamagedBackup,
     Extracted,
     Progress,
@@ -26,6 +27,7 @@ from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_
 from raftos.client.backup.worker import BackupWorker
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.kv.types import Item
 from raftos.client.quota import AsyncQuota
 from raftos.common.progress import OnPhase, ignore_phase
 from raftos.common.textinput import WARNINGS
@@ -33,6 +35,7 @@ from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady, RaftosErro
 from raftos.rpc.chunks import CHECK, HAS, RESTORING, RESTORING_S, AskStore, Checked, CheckFiles, Restoring
 from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
 from raftos.state.domains import files, members
+from raftos.state.domains.chat import Message
 from raftos.state.domains.cluster import (
     MAX_BACKUP_AGE_MS,
     BackupStatus,
@@ -43,6 +46,7 @@ from raftos.state.domains.cluster import (
 from raftos.state.tally import SCHEDULING
 
 if TYPE_CHECKING:
+    from raftos.backup.catalog import Catalog
     from raftos.backup.repository import Repository
 
 STALL_S = 60.0
@@ -121,6 +125,7 @@ class AsyncBackup:
         backup_id: str | None = None,
         *,
         overwrite: bool = False,
+        links: bool = False,
         passphrase: str | None = None,
         progress: Progress | None = None,
     ) -> Extracted:
@@ -128,15 +133,68 @@ class AsyncBackup:
 
         A folder's contents go into `destination`. Raises NotFound, Denied, Conflict (a local file exists),
         InvalidInput (several clusters and no `backup_id`), OSError, and DamagedBackup after copying the rest.
+        Without `links`, a symbolic link becomes a file that contains its target.
         """
 
         def operation(worker: BackupWorker) -> Extracted:
             repository = _open(target, passphrase)
             return get_files(
-                repository, backup_id, path, Path(destination), worker.progress, overwrite=overwrite
+                repository,
+                backup_id,
+                path,
+                Path(destination),
+                worker.progress,
+                overwrite=overwrite,
+                links=links,
             )
 
         return await self._run(operation, progress)
+
+    async def paths(
+        self,
+        target: str | Path,
+        path: str = "/",
+        backup_id: str | None = None,
+        *,
+        passphrase: str | None = None,
+    ) -> builtins.list[BackupPath]:
+        """List everything below a folder in a backup. Needs no cluster; raises as `get` does."""
+        return await self._read(target, backup_id, passphrase, lambda catalog: catalog.paths(path))
+
+    async def keys(
+        self,
+        target: str | Path,
+        prefix: str = "",
+        backup_id: str | None = None,
+        *,
+        passphrase: str | None = None,
+    ) -> builtins.list[Item]:
+        """Read the keys with a prefix from a backup. Needs no cluster; raises as `get` does."""
+        items = await self._read(target, backup_id, passphrase, lambda catalog: catalog.keys(prefix))
+        return [
+            Item(each.key, each.version, each.revision, each.value or b"", each.expires_ms) for each in items
+        ]
+
+    async def messages(
+        self, target: str | Path, room: str, backup_id: str | None = None, *, passphrase: str | None = None
+    ) -> builtins.list[Message]:
+        """Read the messages of a room from a backup. Needs no cluster; raises as `get` does."""
+        return await self._read(target, backup_id, passphrase, lambda catalog: catalog.messages(room))
+
+    async def _read(
+        self,
+        target: str | Path,
+        backup_id: str | None,
+        passphrase: str | None,
+        select: Callable[[Catalog], Iterable[Value]],
+    ) -> builtins.list[Value]:
+        from raftos.backup.reader import open_backup
+
+        def operation(_: BackupWorker) -> builtins.list[Value]:
+            with open_backup(_open(target, passphrase), backup_id) as source:
+                return list(select(source.catalog))
+
+        return await self._run(operation)
 
     async def list(self, target: str | Path, *, passphrase: str | None = None) -> builtins.list[Backup]:
         """List the backups in a target, oldest first. Raises NotFound, Denied."""
@@ -339,17 +397,17 @@ def get_files(
     progress: Progress,
     *,
     overwrite: bool,
+    links: bool = False,
 ) -> Extracted:
     """`AsyncBackup.get` on an open repository."""
     from raftos.backup.extract import extract
+    from raftos.backup.reader import open_backup
     from raftos.client.files.local_names import LocalNames
 
-    if backup_id is None and (problem := repository.ambiguity()):
-        raise InvalidInput(f"{problem}; choose one by its id (--id)")
-    manifest = repository.choose(backup_id)
-    return extract(
-        repository, manifest, path, destination, progress, LocalNames().reserve, overwrite=overwrite
-    )
+    with open_backup(repository, backup_id) as source:
+        return extract(
+            source, path, destination, progress, LocalNames().reserve, overwrite=overwrite, links=links
+        )
 
 
 def _open(target: str | Path, passphrase: str | None) -> Repository:
@@ -365,6 +423,9 @@ class BlockingBackup(Blocking):
     status = blocking(AsyncBackup.status)
     set_max_age = blocking(AsyncBackup.set_max_age)
     get = blocking(AsyncBackup.get)
+    paths = blocking(AsyncBackup.paths)
+    keys = blocking(AsyncBackup.keys)
+    messages = blocking(AsyncBackup.messages)
     list = blocking(AsyncBackup.list)
     verify = blocking(AsyncBackup.verify)
     prune = blocking(AsyncBackup.prune)

@@ -4,9 +4,6 @@ import pytest
 
 from raftos import Client
 from raftos.backup.target import DirectoryTarget
-from tests.unit.client.conftest import file_cluster as file_cluster
-from tests.unit.client.conftest import home as home
-from tests.unit.client.conftest import memory_cluster as memory_cluster
 
 
 def test_incomplete_backup_does_not_displace_a_complete_one(file_cluster, tmp_path, monkeypatch, caplog):
