@@ -12,16 +12,18 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from raftos.client import Client
 from raftos.client.arguments import Duration, seconds
 from raftos.dev import startup
-from raftos.dev.cluster import POLL_S, DevCluster, Member
-from raftos.dev.place import DEFAULT, MAX_MEMBERS, Place
+from raftos.dev.cluster import POLL_S, DevCluster
+from raftos.dev.place import DEFAULT, LEADER, MAX_MEMBERS, Place
+from raftos.dev.record import Member
 from raftos.errors import InvalidInput, NotReady, StartupError
 
 _WATCHDOG = 'read _ || { "$0" -c "from raftos.testing import _stop_abandoned as s; s()" && rm -r "$1"; }'
@@ -68,14 +70,21 @@ def _stop_abandoned() -> None:
 
 
 class Cluster:
-    """`size` members named `n1`, `n2` and so on. A wait raises NotReady after `timeout_s`."""
+    """`size` members named `n1`, `n2` and so on, followed by `agents` nodes that only run tasks.
 
-    def __init__(self, size: int = 3, *, timeout_s: Duration = 60) -> None:
+    Methods take a node's name, or `leader`. A wait raises NotReady after `timeout_s`.
+    """
+
+    def __init__(self, size: int = 3, *, agents: int = 0, timeout_s: Duration = 60) -> None:
         if type(size) is not int or not 1 <= size <= MAX_MEMBERS:
             raise InvalidInput(f"`size` must be from 1 to {MAX_MEMBERS}")
+        if type(agents) is not int or agents < 0:
+            raise InvalidInput("`agents` must be 0 or more")
+        self.agents = [f"n{size + number}" for number in range(1, agents + 1)]
         self.members = [f"n{number}" for number in range(1, size + 1)]
         self._timeout_s, self._stack = seconds("timeout_s", timeout_s), ExitStack()
         self._started: DevCluster | None = None
+        self._faults: list[str] = []
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -96,6 +105,10 @@ class Cluster:
             except StartupError:  # A concurrent test may have taken a port.
                 dev.kill(dev.members)
                 self._start()
+            if self.agents:
+                with Client(timeout_s=self._timeout_s) as client:
+                    for _ in self.agents:
+                        startup.add_agent(dev, client, self._timeout_s)
             self._stack = stack.pop_all()
         return self
 
@@ -120,10 +133,19 @@ class Cluster:
         self._started.record = DevCluster.open(self._started.directory).record
         return self._started
 
-    def _member(self, dev: DevCluster, name: str) -> Member:
-        if name not in self.members:
-            raise InvalidInput(f"`member` is {name!r}; use one of {', '.join(self.members)}")
-        return dev.named(name)
+    def _node(self, name: str) -> Member:
+        return self._nodes([name])[name]
+
+    def _nodes(self, names: Sequence[str]) -> dict[str, Member]:
+        """Look up nodes by name, or as `leader`."""
+        dev = self._dev
+        for name in names:
+            if name not in (known := (*dev.names, LEADER)):
+                raise InvalidInput(f"there is no node {name!r}; use one of {', '.join(known)}")
+        return {name: dev.named(self.leader() if name == LEADER else name) for name in set(names)}
+
+    def _record(self, fault: str) -> None:
+        self._faults.append(f"{datetime.now(UTC).time().isoformat('milliseconds')} {fault}")
 
     def _wait(self, problem: str, find: Callable[[], Value | None]) -> Value:
         deadline = time.monotonic() + self._timeout_s
@@ -133,16 +155,13 @@ class Cluster:
             time.sleep(POLL_S)
         return found
 
-    def _has_quorum(self) -> bool:
-        dev = self._dev
-        return 2 * sum(dev.state(each) == "running" for each in dev.members) > len(dev.members)
-
     def _wait_until_caught_up(self, name: str) -> None:
-        member = self._member(dev := self._dev, name)
+        dev = self._dev
+        member = dev.named(name)
 
         def has_caught_up() -> bool:
             startup.require_alive(dev, member)
-            return not self._has_quorum() or startup.has_caught_up(dev, member)
+            return not startup.reaches_quorum(dev, member) or startup.has_caught_up(dev, member)
 
         self._wait(f"{name} did not catch up", has_caught_up)
 
@@ -164,30 +183,65 @@ class Cluster:
 
     def leader(self) -> str:
         """Wait until a running member leads, and return its name."""
-        return self._wait(
-            "no leader was elected", lambda: startup.leader_of(self._dev) if self._has_quorum() else None
-        )
+        return startup.wait_for_leader(self._dev, self._timeout_s).name
 
     def kill(self, member: str) -> None:
-        """Kill a member with SIGKILL. Its data stays."""
-        (dev := self._dev).kill([self._member(dev, member)])
+        """Kill only a node's daemon, with SIGKILL. Its tasks keep running, and its data stays."""
+        node = self._node(member)
+        self._dev.kill([node])
+        self._record(f"kill {node.name}")
+
+    def crash(self, node: str) -> str:
+        """Kill a node with its supervisor, tasks and services, and return its name. Its data stays."""
+        found = self._node(node)
+        self._dev.crash(found)
+        self._record(f"crash {found.name}")
+        return found.name
+
+    def partition(self, group: str | Iterable[str], other: str | Iterable[str] | None = None) -> None:
+        """Silently drop all traffic between two groups of nodes, until `heal`. Clients still reach both.
+
+        A group is one name or several. `other` defaults to all other nodes, including those added later.
+        """
+        first = _listed(group)
+        second = [] if other is None else _listed(other)
+        nodes = self._nodes(first + second)
+        added = self._dev.partition(
+            [nodes[name] for name in first], None if other is None else [nodes[name] for name in second]
+        )
+        self._record(f"partition {added.describe(self._dev.names)}")
+
+    def heal(self) -> None:
+        """End all partitions. The nodes then reconnect and catch up in the background."""
+        self._dev.heal()
+        self._record("heal")
 
     def pause(self, member: str) -> None:
-        """Freeze a member with SIGSTOP."""
-        (dev := self._dev).pause(self._member(dev, member))
+        """Freeze a node's daemon with SIGSTOP."""
+        node = self._node(member)
+        self._dev.pause(node)
+        self._record(f"pause {node.name}")
 
     def resume(self, member: str) -> None:
-        """Continue a paused member."""
-        (dev := self._dev).resume(self._member(dev, member))
+        """Continue a paused node."""
+        node = self._node(member)
+        self._dev.resume(node)
+        self._record(f"resume {node.name}")
 
     def restart(self, member: str) -> None:
-        """Start a member again with its data. With a quorum, wait until it has caught up."""
-        (dev := self._dev).check_startable(found := self._member(dev, member))
-        dev.stop([found], keep_tasks=True)
-        dev.spawn(found)
-        startup.wait_until_back(dev, found, self._timeout_s)
-        self._wait_until_caught_up(member)
+        """Start a node again with its data. If a member reaches a quorum, wait until it has caught up."""
+        name = self._node(member).name
+        dev = self._dev
+        node = dev.named(name)
+        self._record(f"restart {name}")
+        startup.restart(dev, node, self._timeout_s)
+        if node in dev.members:
+            self._wait_until_caught_up(name)
 
     def log_file(self, member: str) -> Path:
-        """A member's log, which is deleted with the cluster."""
-        return (dev := self._dev).home(self._member(dev, member)).log_file
+        """A node's log, which is deleted with the cluster."""
+        return self._dev.home(self._node(member)).log_file
+
+
+def _listed(group: str | Iterable[str]) -> list[str]:
+    return [group] if isinstance(group, str) or not isinstance(group, Iterable) else list(group)

@@ -40,7 +40,7 @@ class Peaks:
         children = psutil.Process().children(recursive=True)
         for process in psutil.process_iter():
             with suppress(psutil.Error):
-                if f"-m raftos --config {self._folder}" in " ".join(process.cmdline()):
+                if f" --config {self._folder}" in " ".join(process.cmdline()):
                     self.member_bytes = max(self.member_bytes, process.memory_info().rss)
                 elif process in children:
                     self.client_bytes = max(self.client_bytes, process.memory_info().rss)

@@ -67,6 +67,39 @@ def stop_tasks(data: Path) -> bool:
     return bool(tasks)
 
 
+def kill_node(data: Path, daemon_pid: int | None) -> None:
+    """Kill a node's daemon, supervisor and tasks, so that none can react to the death of another. Blocks.
+
+    The guards run no user code. They exit last, after they have reaped the others and removed their cgroups.
+    Raises Conflict, which names the processes that still run.
+    """
+    folder = data / "agent"
+    daemon = procfs.read_stat(daemon_pid) if daemon_pid else None
+    stopped: dict[int, procfs.ProcessStat] = {}
+    try:
+        while True:  # A process may fork just before it is stopped.
+            roots = [daemon] if daemon else []
+            roots += [each for each in procfs.all_processes() if _is_supervisor(each.pid, folder)]
+            known = {guard_pid(data), *stopped}
+            found = [each for each in _with_descendants(roots) if each.pid not in known]
+            if not found:
+                break
+            for each in found:
+                stopped[each.pid] = each
+                _signal(each.pid, signal.SIGSTOP)
+    finally:
+        # Children go first: the kernel continues a stopped process group when it becomes an orphan.
+        for each in reversed(stopped.values()):
+            procfs.kill_exact(each.pid, each.started_ticks)
+    stop_tasks(data)
+
+
+def guard_pid(data: Path) -> int | None:
+    """The running guard of a data directory. The supervisor and all that it starts are its descendants."""
+    pid = procfs.read(f"{data}/agent/lock")
+    return int(pid) if pid.isdigit() and _is_supervisor(int(pid), data / "agent") else None
+
+
 def _is_supervisor(pid: int, folder: Path) -> bool:
     if not (found := _SUPERVISOR.search(procfs.read(f"/proc/{pid}/cmdline"))):
         return False

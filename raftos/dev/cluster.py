@@ -3,6 +3,7 @@
     DIRECTORY/
         cluster.json     the record: ids, addresses, and each daemon's pid and start time
         secret           the shared secret, 32 bytes as hex, mode 0600
+        partitions.json  only during a partition
         n1/              the directory of one member
         n4-ID/           the directory of a removed member
 
@@ -40,8 +41,10 @@ from raftos.common.durable import DRAFT, write_file, write_json
 from raftos.common.mounts import require_no_mount
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import load
-from raftos.errors import Conflict, InvalidInput, NotFound, StartupError
-from raftos.host.address import MemberAddress
+from raftos.dev import partitions
+from raftos.dev.partitions import Partition
+from raftos.dev.record import FORMAT, Member, Record
+from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, StartupError
 from raftos.host.home import Home, make_private_folder
 from raftos.host.ports import hold_port
 from raftos.host.retained import PURGED, VOLUMES
@@ -51,7 +54,7 @@ State = Literal["running", "paused", "dead", "removed"]
 """The state of a member's process. `removed` means stopped and no longer part of the cluster."""
 
 BACKUP_SECRETS = ("RAFTOS_BACKUP_PASSPHRASE", "AWS_")
-FORMAT = 1
+DAEMON = "raftos.dev.daemon"
 RECORD = "cluster.json"
 SECRET_BYTES = 32
 HEX = re.compile(rb"[0-9a-f]{0,64}")
@@ -59,46 +62,8 @@ HEX = re.compile(rb"[0-9a-f]{0,64}")
 START_TIME_TOLERANCE_S = 2.0
 """Tolerance in seconds when comparing process start times, which shift when the clock is adjusted."""
 STOP_GRACE_S = 5.0
+PARTITION_TIMEOUT_S = 30.0
 POLL_S = 0.02
-
-
-class Member(MemberAddress):
-    """A daemon's entry in `cluster.json`. `pid` and `started_s` (Unix time) are None while it is stopped."""
-
-    pid: int | None = None
-    started_s: float | None = None
-    joined: bool = False
-    """Whether the member joined after bootstrap, and so learns the voters from the cluster."""
-    removed: bool = False
-    """Whether `dev recover` removed the member, which the member's own data directory may not record."""
-    begun: bool = False
-    """Whether the member has ever had data. If so, it must not start with an empty directory."""
-
-    @property
-    def number(self) -> int:
-        return int(self.name.removeprefix("n"))
-
-
-class Record(msgspec.Struct):
-    """The contents of `cluster.json`."""
-
-    cluster: str
-    """The cluster's name, which is also the name of its context."""
-    cluster_id: str
-    members: list[Member]
-    format: int = FORMAT
-    left: list[str] = []
-    """The directory names of removed members."""
-    restoring: bool = False
-    """Whether a snapshot is still being restored into the members' data directories."""
-    pending_backup: str = ""
-    """The id of the backup whose file contents are still being restored."""
-    agents: list[Member] = []
-    """Nodes that only run tasks. They have no ports."""
-    authority: str = ""
-    """The cluster's CA certificate as PEM; empty without TLS."""
-    etcd: bool = False
-    """Whether members serve the etcd API."""
 
 
 class DevCluster:
@@ -173,6 +138,10 @@ class DevCluster:
     def machines(self) -> list[Member]:
         """All nodes: members first, then agents."""
         return [*self.record.members, *self.record.agents]
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return _names(self.machines)
 
     @property
     def endpoints(self) -> list[str]:
@@ -395,7 +364,7 @@ class DevCluster:
 
     def _spawn(self, member: Member) -> None:
         home = self.home(member)
-        command = [sys.executable, "-m", "raftos", "--config", str(home.config_file)]
+        command = [sys.executable, "-m", DAEMON, "--config", str(home.config_file)]
         try:
             with home.private(home.log_file).open("ab") as log:
                 child = subprocess.Popen(
@@ -442,6 +411,49 @@ class DevCluster:
         self._wait_dead(chosen, STOP_GRACE_S)
         self._reap_all(chosen)
 
+    def crash(self, node: Member) -> None:
+        """Kill a node with its supervisor, tasks and services, and wait for them to exit."""
+        from raftos.agent.teardown import kill_node
+
+        daemon = self.process(node)
+        with defer_signals():
+            kill_node(self.home(node).data, daemon.pid if daemon else None)
+        self.kill([node])
+
+    def partition(self, group: Sequence[Member], other: Sequence[Member] | None = None) -> Partition:
+        """Drop all traffic between `group` and `other`, by default all other nodes. Earlier partitions stay.
+
+        Raises InvalidInput or Conflict, and then changes nothing.
+        """
+        added = Partition(_names(group), None if other is None else _names(other))
+        added.validate(self.names)
+        for node in self.machines:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if (daemon := self.process(node)) and (words := daemon.cmdline()) and DAEMON not in words:
+                    raise Conflict(
+                        f"{node.name} was started by an older version, which has no partitions; run "
+                        f"`raftos dev restart {node.number}` first"
+                    )
+        self._set_partitions(list(dict.fromkeys([*partitions.load(self.directory), added])))
+        return added
+
+    def heal(self) -> None:
+        """End all partitions."""
+        self._set_partitions([])
+
+    def _set_partitions(self, wanted: Sequence[Partition]) -> None:
+        late = []
+        with defer_signals():
+            partitions.save(self.directory, wanted)
+            for node in self.machines:
+                timeout_s = 0 if self.state(node) == "paused" else PARTITION_TIMEOUT_S
+                if (daemon := self.process(node)) and not partitions.notify(
+                    daemon.pid, self.directory, timeout_s
+                ):
+                    late.append(node.name)
+        if late:
+            raise NotReady(f"{', '.join(late)} did not apply the change in time; see `raftos dev logs`")
+
     def stop(self, members: Iterable[Member], *, keep_tasks: bool = False) -> None:
         """Stop the members with SIGTERM, and kill those still running after STOP_GRACE_S.
 
@@ -486,6 +498,7 @@ class DevCluster:
 
     def forget_processes(self) -> None:
         """Clear the recorded pids, which marks the cluster as stopped rather than crashed."""
+        self.heal()
         for member in self.machines:
             member.pid = member.started_s = None
         self._mark_begun()
@@ -499,7 +512,7 @@ class DevCluster:
         """Delete the cluster's own files, and no others. The caller must have stopped it. Raises OSError."""
         folders = [self.home(member).folder for member in self.machines]
         _delete_nodes(folders + [self.directory / name for name in self.record.left])
-        for file in (self.secret_file, self.directory / RECORD):
+        for file in (self.directory / partitions.FILE, self.secret_file, self.directory / RECORD):
             file.unlink(missing_ok=True)
         with contextlib.suppress(OSError):  # The directory stays if it contains unrelated files.
             self.directory.rmdir()
@@ -509,6 +522,10 @@ class DevCluster:
         _delete_nodes([self.home(agent).folder])
         self.record.agents.remove(agent)
         self.save()
+
+
+def _names(nodes: Iterable[Member]) -> tuple[str, ...]:
+    return tuple(each.name for each in nodes)
 
 
 def _delete_nodes(folders: Sequence[Path]) -> None:

@@ -9,7 +9,8 @@ from contextlib import suppress
 import psutil
 
 from raftos.common.progress import OnPhase, Phase
-from raftos.dev.cluster import DevCluster, Member
+from raftos.dev.cluster import DevCluster
+from raftos.dev.record import Member
 
 SAMPLE_S = 1.0
 BUSY_BYTES_PER_S = 256 * 1024

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from raftos.dev.cluster import DevCluster
 
 DEFAULT = "dev"
+LEADER = "leader"
+"""Names the current leader wherever a node is expected."""
 MAX_MEMBERS = 9
 NAME = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 

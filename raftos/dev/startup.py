@@ -16,18 +16,24 @@ import socket
 import time
 import uuid
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from raftos.client import contexts
 from raftos.common.progress import OnPhase
-from raftos.dev.cluster import POLL_S, DevCluster, Member, State
+from raftos.dev import partitions
+from raftos.dev.cluster import POLL_S, DevCluster, State
 from raftos.dev.deadline import Deadline
 from raftos.dev.logs import Follower, alarm, last_message
+from raftos.dev.record import Member
 from raftos.errors import NotFound, NotReady, RaftosError, StartupError
 from raftos.host.ports import LOOPBACK
 from raftos.security.tls import trusting
 from raftos.state.db_files import COPY_NAME
+
+if TYPE_CHECKING:
+    from raftos.client import Client
 
 PROBE_TIMEOUT_S = 0.5
 EXIT_CHECK_S = 0.5
@@ -94,13 +100,44 @@ class Status(msgspec.Struct, frozen=True):
     nodes: list[NodeStatus]
 
 
+def reachable_from(cluster: DevCluster, node: Member) -> list[Member]:
+    """The running members that no partition separates from `node`, which may be one of them."""
+    saved = partitions.load(cluster.directory)
+    running = [each for each in cluster.active if cluster.state(each) == "running"]
+    return [each for each in running if not partitions.are_separated(saved, node.name, each.name)]
+
+
+def reaches_quorum(cluster: DevCluster, node: Member) -> bool:
+    reachable = {each.name for each in reachable_from(cluster, node)}
+    voters = {each.name for each in cluster.active}
+    if reachable != voters and any(each.joined for each in cluster.active):
+        voters -= learners_of(cluster)
+    return 2 * len(reachable & voters) > len(voters)
+
+
 def leader_of(cluster: DevCluster) -> str | None:
-    """Return the leader's name according to the member with the highest term; None if it is not running."""
+    """Return the leader's name according to the member with the highest term.
+
+    None if it is not running, or is partitioned from the majority.
+    """
     running = {member.name: member for member in cluster.members if cluster.state(member) == "running"}
     bodies = [probe(cluster, member, "/v1/leader") for member in running.values()]
     views = [msgspec.json.decode(body, type=Leader) for body in bodies if body is not None]
     newest = max(views, key=lambda view: view.term, default=None)
-    return newest.leader if newest and newest.leader in running else None
+    if newest is None or newest.leader not in running:
+        return None
+    is_cut_off = partitions.load(cluster.directory) and not reaches_quorum(cluster, running[newest.leader])
+    return None if is_cut_off else newest.leader
+
+
+def wait_for_leader(cluster: DevCluster, timeout_s: float) -> Member:
+    """Return the leader, once there is one with a quorum. Raises NotReady."""
+    deadline = time.monotonic() + timeout_s
+    while not ((name := leader_of(cluster)) and reaches_quorum(cluster, cluster.named(name))):
+        if time.monotonic() > deadline:
+            raise NotReady(f"no leader was elected within {timeout_s:g} s")
+        time.sleep(POLL_S)
+    return cluster.named(name)
 
 
 def learners_of(cluster: DevCluster) -> set[str]:
@@ -137,6 +174,7 @@ def bring_up(
     in time. With `on_phase`, the timeout counts from their last progress.
     """
     cluster.assign_ports(first_port)
+    cluster.heal()
     before = contexts.load()
     try:
         return _bring_up(cluster, timeout_s, on_phase)
@@ -253,6 +291,33 @@ def _restore_context(own: str, before: contexts.Contexts) -> None:
         contexts.put(str(name), before.contexts[str(name)])
 
 
+def add_agent(cluster: DevCluster, client: Client, timeout_s: float) -> Member:
+    """Start a new agent, and wait until it has registered. Raises NotReady."""
+    agent = Member("", f"n{max(each.number for each in cluster.machines) + 1}", 0, 0)
+    cluster.record.agents.append(agent)
+    cluster.start_agent(agent)
+    deadline = time.monotonic() + timeout_s
+    while all(each.id != agent.id for each in client.machines.list()):
+        if cluster.process(agent) is None or time.monotonic() > deadline:
+            raise NotReady(
+                f"{agent.name} has not registered with the cluster yet; see `raftos dev logs {agent.number}`"
+            )
+        time.sleep(POLL_S)
+    return agent
+
+
+def restart(cluster: DevCluster, node: Member, timeout_s: float, on_phase: OnPhase | None = None) -> bool:
+    """Start a node's daemon again, without stopping its tasks. Return False if a member has not caught up."""
+    if node in cluster.record.agents:
+        cluster.stop([node], keep_tasks=True)
+        cluster.start_agent(node)
+        return True
+    cluster.check_startable(node)
+    cluster.stop([node], keep_tasks=True)
+    cluster.spawn(node)
+    return wait_until_back(cluster, node, timeout_s, on_phase)
+
+
 def wait_until_back(
     cluster: DevCluster, member: Member, timeout_s: float, on_phase: OnPhase | None = None
 ) -> bool:
@@ -278,8 +343,7 @@ def _catches_up(cluster: DevCluster, member: Member) -> bool:
 
     Raises StartupError if it exits.
     """
-    running = sum(cluster.state(each) == "running" for each in cluster.active)
-    if running <= len(cluster.active) // 2:
+    if not reaches_quorum(cluster, member):
         return False
     deadline = time.monotonic() + CATCH_UP_S
     while not (caught_up := has_caught_up(cluster, member)) and time.monotonic() < deadline:
@@ -302,9 +366,9 @@ def working_for(cluster: DevCluster, member: Member) -> Iterator[Member]:
 
 
 def has_caught_up(cluster: DevCluster, member: Member) -> bool:
-    """Whether the member is ready, and every running member sees it alive and at the commit index."""
+    """Whether the member is ready, and all members that it reaches see it alive and at the commit index."""
     cluster.follow_repairs()
-    running = [each for each in cluster.active if cluster.state(each) == "running"]
+    running = reachable_from(cluster, member)
     return is_ready(cluster, member) and all(_sees_caught_up(cluster, each, member) for each in running)
 
 

@@ -26,7 +26,8 @@ from raftos_cli.common.phases import phases
 from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
-    from raftos.dev.cluster import DevCluster, Member
+    from raftos.dev.cluster import DevCluster
+    from raftos.dev.record import Member
 
 START_TIMEOUT_S = 30.0
 
@@ -253,16 +254,8 @@ def restart(run: Invocation, number: int) -> None:
 
     with locked_cluster(run) as cluster:
         member = cluster.member(number)
-        if member in cluster.record.agents:
-            cluster.stop([member], keep_tasks=True)
-            cluster.start_agent(member)
-            caught_up = True
-        else:
-            cluster.check_startable(member)
-            cluster.stop([member], keep_tasks=True)
-            cluster.spawn(member)
-            with start_timeout(run) as timeout:
-                caught_up = startup.wait_until_back(cluster, member, *timeout)
+        with start_timeout(run) as timeout:
+            caught_up = startup.restart(cluster, member, *timeout)
     outcome = "is back" if caught_up else "is running, but has not caught up yet"
     report_member(run, cluster, member, f"{member.name} {outcome}.")
 

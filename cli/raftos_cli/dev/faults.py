@@ -22,7 +22,8 @@ from raftos.levels import VERIFIED_SINCE
 from raftos_cli.dev.members import client_of
 
 if TYPE_CHECKING:
-    from raftos.dev.cluster import DevCluster, Member
+    from raftos.dev.cluster import DevCluster
+    from raftos.dev.record import Member
 
 RECOVERY_TIMEOUT_S, REPAIR_TIMEOUT_S = 30.0, 600.0
 POLL_S = 0.1

@@ -27,8 +27,9 @@ from raftos_cli.dev.location import locked_cluster, place_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
-    from raftos.dev.cluster import DevCluster, Member
+    from raftos.dev.cluster import DevCluster
     from raftos.dev.deadline import Deadline
+    from raftos.dev.record import Member
 
 POLL_S = 0.05
 purge_option = click.option("--purge", is_flag=True, help="Delete its data as well.")
@@ -114,21 +115,10 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
 
 def _add_agent(run: Invocation, cluster: DevCluster) -> str:
     """Start an agent, wait until it has registered, and return its name."""
-    from raftos.dev.cluster import Member
+    from raftos.dev.startup import add_agent
 
-    name = f"n{max(member.number for member in cluster.machines) + 1}"
-    agent = Member("", name, 0, 0)
-    cluster.record.agents.append(agent)
-    cluster.start_agent(agent)
-    deadline = time.monotonic() + run.timeout_s
     with client_of(cluster, None, run.timeout_s) as client:
-        while all(each.id != agent.id for each in client.machines.list()):
-            if cluster.process(agent) is None or time.monotonic() > deadline:
-                raise NotReady(
-                    f"{name} has not registered with the cluster yet; see `raftos dev logs {agent.number}`"
-                )
-            time.sleep(POLL_S)
-    return name
+        return add_agent(cluster, client, run.timeout_s).name
 
 
 def _remove_agent(run: Invocation, cluster: DevCluster, agent: Member) -> None:
@@ -326,7 +316,7 @@ def _drop_if_rejected(cluster: DevCluster, member: Member) -> None:
 
 def _plan_member(cluster: DevCluster, client: Client, role: Role) -> Member:
     """Choose and save a new member's id, name and ports. Raises Conflict if there are already MAX_MEMBERS."""
-    from raftos.dev.cluster import Member
+    from raftos.dev.record import Member
 
     if len(cluster.members) >= MAX_MEMBERS:
         raise Conflict(

@@ -69,7 +69,7 @@ def test_whole_cluster_restarts_and_leaves_nothing():
             cluster.kill(member)
         with pytest.raises(Unavailable):
             cluster.client(timeout_s=0.2).kv.get("k")
-        with pytest.raises(InvalidInput, match="`member`"):
+        with pytest.raises(InvalidInput, match="n4"):
             cluster.kill("n4")
         for member in cluster.members:
             cluster.restart(member)

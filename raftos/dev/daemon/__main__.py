@@ -1,0 +1,15 @@
+"""`python -m raftos.dev.daemon --config FILE` runs one node of a dev cluster, in the node's directory."""
+
+from __future__ import annotations
+
+import gc
+import runpy
+
+if __name__ == "__main__":
+    gc.disable()  # As in `python -m raftos`, which enables it after its own imports.
+    import uvloop
+
+    from raftos.dev.daemon.loop import PartitionedLoop
+
+    uvloop.Loop = PartitionedLoop  # type: ignore[misc]
+    runpy.run_module("raftos", run_name="__main__")

@@ -1,0 +1,54 @@
+"""Crashes and partitions of real daemons, through `raftos.testing`."""
+
+import psutil
+import pytest
+
+from raftos.errors import InvalidInput, NotFound, Unavailable
+from raftos.testing import Cluster
+from tests.cluster.harness.daemons import wait_until
+
+
+def client_of(cluster, name, **options):
+    return cluster.client(endpoints=[cluster.endpoints[cluster.members.index(name)]], **options)
+
+
+def processes_in(folder):
+    """A node's daemon, supervisor, guards and lease renewer all work in its directory."""
+    found = psutil.process_iter(["cwd"], ad_value="")
+    return [each for each in found if f"{each.info['cwd']}/".startswith(f"{folder}/")]
+
+
+@pytest.mark.parametrize("tls", ["1", pytest.param("", marks=pytest.mark.nightly)])
+def test_partition_then_crash(tls, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_DEV_TLS", tls)
+    with Cluster() as cluster:
+        for groups in (["n9"], ["n1", ["n2", "n9"]], ["n1", ["n1", "n2"]], [cluster.members], [[]], [1]):
+            with pytest.raises(InvalidInput):
+                cluster.partition(*groups)
+        old = cluster.leader()
+        cluster.partition(old)
+        with pytest.raises(Unavailable):
+            client_of(cluster, old, timeout_s=1).kv.put("minority", "1")
+        assert cluster.leader() != old
+        client = client_of(cluster, cluster.leader(), timeout_s=60)
+        client.kv.put("majority", "1")
+        minority = client_of(cluster, old, timeout_s=60)
+        with pytest.raises(NotFound):
+            minority.kv.get("majority", stale=True)
+        cluster.heal()
+        assert minority.kv.get("majority").value == b"1"
+
+        script = (
+            f"cd {tmp_path}; [ -e node ] && exit; trap 'touch warned' TERM HUP; (setsid sleep 600 &); "
+            "echo $RAFTOS_TASK_NODE >draft; mv draft node; sleep 600; touch warned"
+        )
+        client = cluster.client(timeout_s=60)
+        client.tasks.submit(["sh", "-c", script])
+        wait_until("the task runs", (tmp_path / "node").exists, 60)
+        node = (tmp_path / "node").read_text().strip()
+        folder = cluster.log_file(node).parent
+        assert len(processes_in(folder)) >= 5
+        assert cluster.crash(node) == node
+        assert processes_in(folder) + processes_in(tmp_path) == []
+        assert not (tmp_path / "warned").exists()
+    assert processes_in(folder.parent) == []
