@@ -51,6 +51,7 @@ never falls.
 |       |         | a trigger tracks its older unfinished runs                                        |
 |       |         | a mount's save drops the checksums and times of S3 clients                        |
 |       |         | members hash their rows without converting them to hexadecimal                    |
+|       |         | restoring a folder as of a time, old versions outlast the deletion of their file  |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -368,6 +369,12 @@ SYNC_METADATA_SINCE = 9
 
 POLICY_UPDATES_SINCE = 9
 """Single grants and the rate of an access policy can change."""
+
+RESTORE_AT_SINCE = 9
+"""Deleted files can be listed, and a folder can be restored as of a time."""
+
+VERSION_RETENTION_SINCE = 9
+"""An old version stays for its own retention, even if its deleted file or folder expires earlier."""
 
 RAW_DIGEST_SINCE = 9
 """The digest of the rows covers texts and blobs as they are stored."""

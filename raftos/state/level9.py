@@ -1,3 +1,9 @@
 """The schema changes of feature level 9."""
 
-ACTIONS = ("CREATE INDEX file_folders_keep ON file_folders (keep_ms) WHERE keep_ms > 0",)
+ACTIONS = (
+    "CREATE INDEX file_folders_keep ON file_folders (keep_ms) WHERE keep_ms > 0",
+    "ALTER TABLE file_versions ADD COLUMN gap_ms INTEGER",
+    "ALTER TABLE file_trash ADD COLUMN time_ms INTEGER",
+    "ALTER TABLE file_trash ADD COLUMN scanned TEXT DEFAULT ''",
+    "CREATE INDEX file_leaving_subject ON file_leaving (subject, part) WHERE kind < 2",
+)

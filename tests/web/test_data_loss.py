@@ -54,6 +54,22 @@ def test_replacing_and_deleting_a_file_are_confirmed_and_conditional(page, home)
     expect(page.get_by_text("Nothing here")).to_be_visible()
 
 
+def test_deleted_files_are_listed_and_restored(page, home):
+    printed("for name in one in/two; do echo $name | raftos fs put - /gone/$name; done", home)
+    printed("raftos fs rm /gone/one && raftos fs rm -r /gone", home)
+    printed("raftos fs mkdir /gone/one", home)
+    visit(page, "files/gone")
+    page.get_by_role("button", name="Show", exact=True).click()
+    rows = page.locator("li.deleted")
+    expect(rows).to_contain_text(["/gone/in/two", "/gone/one"])
+    expect(rows.first).to_contain_text("retained until")
+    rows.first.get_by_role("button", name="Restore").click()
+    expect(rows).to_have_count(1)
+    assert printed("raftos fs cat /gone/in/two", home) == "in/two"
+    rows.get_by_role("button", name="Restore").click()
+    expect(page.locator(".problem")).to_contain_text("in its way")
+
+
 def test_saving_a_key_keeps_its_expiry_and_line_endings(page):
     call(page, "command", "kv/put", key="k", value="a\r\nb\nc\r\n", ttl_ms=7_200_000)
     before = call(page, "query", "kv/get", key="k", consistency="linearizable")

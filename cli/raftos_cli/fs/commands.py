@@ -26,6 +26,7 @@ from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import Size, counted, readable_size
 from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths, report_age, warn_if_local
+from raftos_cli.fs.restore import list_deleted
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -40,6 +41,7 @@ fs = Group(
     "fs",
     files={
         "mount": "raftos_cli.fs.mount",
+        "restore": "raftos_cli.fs.restore",
         "warm": "raftos_cli.fs.warm",
         "put": "raftos_cli.fs.transfers",
         "get": "raftos_cli.fs.transfers",
@@ -66,13 +68,18 @@ several_argument = click.argument(
         raftos fs ls
         raftos fs ls '/docs/*.md'
         raftos fs ls /docs -o json
+        raftos fs ls /docs --deleted
     """,
 )
 @path_argument
+@click.option("--deleted", is_flag=True, help="List the deleted files under PATH, which is not a pattern.")
 @stale_option
 @pass_invocation
-def ls(run: Invocation, path: str, stale: bool) -> None:
+def ls(run: Invocation, path: str, stale: bool, deleted: bool) -> None:
     """List the entries of a folder, by name."""
+    if deleted:
+        list_deleted(run, remote(path), stale=stale)
+        return
     with run.client() as client:
         paths = matching(client, (path,), stale=stale)
         if paths == [remote(path)] and is_folder(client, paths[0], stale=stale):
@@ -296,25 +303,6 @@ def log(run: Invocation, path: str) -> None:
             ],
         ),
     )
-
-
-@fs.command(
-    "restore",
-    examples="""
-        raftos fs restore /docs/old.md
-        raftos fs restore /docs/README.md --version 2
-        raftos fs restore /photos --to /photos-before
-    """,
-)
-@click.argument("path", shell_complete=remote_paths)
-@click.option("--version", type=WholeNumber(1), metavar="N", help="Restore this version of a file.")
-@click.option("--to", metavar="PATH", help="Restore to a different path.")
-@pass_invocation
-def restore(run: Invocation, path: str, version: int | None, to: str | None) -> None:
-    """Restore a deleted path or an old version of a file."""
-    with run.client() as client:
-        known = client.files.restore(remote(path), version=version, to=None if to is None else remote(to))
-    run.output.data(known, lambda: f"{known.path} is back, {readable_size(known.size_bytes)}")
 
 
 @fs.command("du", examples="raftos fs du /photos")

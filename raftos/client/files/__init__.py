@@ -28,6 +28,8 @@ from raftos.client.files.handles import AsyncReading, AsyncWriting
 from raftos.client.files.modes import TextMode, WriteMode, only_reads
 from raftos.client.files.objects import Writing, open_object
 from raftos.client.files.remote import Found as Found
+from raftos.client.files.restore import RestoredFiles as RestoredFiles
+from raftos.client.files.restore import Time, restore_at
 from raftos.client.files.salvage import drop_lost
 from raftos.client.files.scrub import check_deeply
 from raftos.client.files.sender import Sender
@@ -47,26 +49,21 @@ from raftos.client.files.upload import (
     file_source,
     upload,
 )
+from raftos.client.files.warm import warm_path
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, error_for
-from raftos.rpc.chunks import (
-    CHECK,
-    REPLICAS,
-    WARM,
-    Checked,
-    CheckFiles,
-    FindReplicas,
-    LostVersion,
-    WarmFile,
-)
+from raftos.rpc.chunks import CHECK, REPLICAS, Checked, CheckFiles, FindReplicas, LostVersion
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     INHERITED,
     Attributes,
     Copy,
+    DeletedFile,
+    DeletedFiles,
     Entries,
     Entry,
     Kept,
     List,
+    ListDeleted,
     Log,
     Mkdir,
     Move,
@@ -354,6 +351,33 @@ class AsyncFiles:
         """Restore a deleted path or an old version of a file. Raises NotFound, Conflict."""
         return await self._core.command(Restore(path, version, to), Status)
 
+    async def restore_at(
+        self, path: str, at: Time, *, to: str | None = None, dry_run: bool = False
+    ) -> RestoredFiles:
+        """Restore the files at or under a path that were deleted or overwritten at or after a time.
+
+        `at` is a datetime, milliseconds since 1970, or how long ago, like `"10m"`. No file is deleted, and no
+        move is undone. `to` gets a copy of all files of that time. Check `skipped` in the result.
+        An interrupted restore can be repeated. Raises NotFound, and NotEnabled until all members run 0.8.
+        """
+        return await restore_at(self._core, path, at, to, dry_run=dry_run)
+
+    async def deleted(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[DeletedFile]:
+        """List the restorable deleted files at or under a path, by path. Raises NotEnabled before 0.8."""
+        async for page in self.deleted_pages(path, stale=stale):
+            for file in page:
+                yield file
+
+    async def deleted_pages(
+        self, path: str = "/", *, stale: bool = False
+    ) -> AsyncIterator[Sequence[DeletedFile]]:
+        """List the restorable deleted files at or under a path, in pages."""
+        after: str | None = ""
+        while after is not None:
+            page = await self._core.query(ListDeleted(path, after), DeletedFiles, stale=stale)
+            yield page.items
+            after = page.next
+
     async def purge(self, path: str) -> Purged:
         """Permanently erase the deleted files and old versions at or under a path. Backups still hold them.
 
@@ -415,27 +439,7 @@ class AsyncFiles:
 
         Raises NotFound, NoSpace (a hot disk is nearly full), and RaftosError if a cold disk is offline.
         """
-        if (await self.status(path)).kind == "file":
-            return Warmed(path, 1, await self._warm_file(path))
-        count = moved_bytes = 0
-        async for found in self.tree(path):
-            if found.entry.kind == "file":
-                try:
-                    moved_bytes += await self._warm_file(found.path)
-                    count += 1
-                except NotFound:
-                    # The file still exists, so NotFound means that the member is too old to support warming.
-                    if await self.version(found.path):
-                        raise
-        return Warmed(path, count, moved_bytes)
-
-    async def _warm_file(self, path: str) -> int:
-        step = await self._core.ask(WARM, WarmFile(path))
-        moved_bytes = step.moved_bytes
-        while step.next_offset is not None:
-            step = await self._core.ask(WARM, WarmFile(path, step.next_offset))
-            moved_bytes += step.moved_bytes
-        return moved_bytes
+        return await warm_path(self._core, self, path)
 
     async def fsck(self, *, deep: bool = False) -> Checked:
         """Check that every member has its chunks, and repair missing replicas. Only `deep` reads contents.
@@ -524,6 +528,8 @@ class BlockingFiles(Blocking):
     cp_tree = blocking(AsyncFiles.cp_tree)
     rm = blocking(AsyncFiles.rm)
     restore = blocking(AsyncFiles.restore)
+    restore_at = blocking(AsyncFiles.restore_at)
+    deleted = blocking_pages(AsyncFiles.deleted_pages)
     stat = blocking(AsyncFiles.stat)
     version = blocking(AsyncFiles.version)
     status = blocking(AsyncFiles.status)

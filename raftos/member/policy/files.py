@@ -17,6 +17,7 @@ from raftos.state.domains.access.grants import Grants, Mode, missing_grant
 from raftos.state.domains.access.policies import owns_path
 from raftos.state.domains.files import queries
 from raftos.state.domains.files.apply_multipart import begun
+from raftos.state.domains.files.restore_queries import list_deleted_under
 from raftos.state.domains.files.walk import walk_visible
 from raftos.state.domains.inodes import queries as inode_queries
 from raftos.state.tally import enabled_level
@@ -32,6 +33,17 @@ def check_both_paths(
 ) -> None:
     who.grants.require("read" if isinstance(command, files.Copy) else "write", "files", command.path)
     who.grants.require("write", "files", command.to or command.path)
+
+
+def check_restores(who: Identity, command: files.RestoreMany) -> None:
+    for item in command.items:
+        who.grants.require("write", "files", item.path)
+        who.grants.require("write", "files", item.to)
+
+
+def check_plan(who: Identity, query: files.PlanRestore) -> None:
+    who.grants.require("read", "files", query.path)
+    who.grants.require("read", "files", query.to or query.path)
 
 
 def check_upload(
@@ -110,6 +122,12 @@ def walk_folder(db: sqlite3.Connection, who: Identity, query: files.Walk) -> fil
     page = walk_visible(db, query, lambda name: _is_visible(who.grants, base + name))
     is_readable = who.grants.allows("read", "files", query.path)
     return page if is_readable else msgspec.structs.replace(page, attributes=None)
+
+
+def list_deleted(db: sqlite3.Connection, who: Identity, query: files.ListDeleted) -> files.DeletedFiles:
+    require_visible(who, query.path)
+    readable = who.grants.prefixes("read", "files", query.path.removesuffix("/") + "/")
+    return list_deleted_under(db, query, readable)
 
 
 def list_uploads(db: sqlite3.Connection, who: Identity, query: files.Uploads) -> files.BegunFiles:

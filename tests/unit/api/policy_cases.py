@@ -13,6 +13,7 @@ GRANTS = ["kv:own/", "kv:lock/own/", "etcd:own/", "files:/shared/own", "chat:own
 # These names extend a granted name, so they also catch a wrong prefix match.
 KEY, LOCK, ROOM, FOLDER = "own-hidden/key", "own-hidden", "own-hidden", "/shared/own-hidden"
 FILE, OWN_FILE = f"{FOLDER}/file", "/shared/own/file"
+CROSSINGS = ((FILE, OWN_FILE), (OWN_FILE, FILE))
 FILES = {
     FILE: MARKER,
     f"/shared/{MARKER}": MARKER,
@@ -151,6 +152,14 @@ CASES = [
     denied("files.check"),
     denied("files.verify"),
     denied("files.purge", path=FOLDER),
+    denied("files.deleted", path=FOLDER),
+    *(denied("files.plan_restore", path=path, to=to, at_ms=1) for path, to in CROSSINGS),
+    *(
+        denied(
+            "files.restore_many", items=[{"path": path, "to": to, "deletion": 0, "subject": 1, "version": 1}]
+        )
+        for path, to in CROSSINGS
+    ),
     denied("files.retained", path=FOLDER),
     denied("files.set_tags", path=FILE, tags={}),
     denied("files.rules", path="/shared"),

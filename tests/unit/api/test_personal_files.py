@@ -168,3 +168,27 @@ def test_owners_purge_is_audited_and_spares_expired_contents_of_others(tmp_path)
         assert (await admin.files.purge("/home/ann")).size_bytes == 3
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("is_whole", [False, True])
+def test_users_list_and_restore_only_their_own_deleted_files(tmp_path, is_whole):
+    own = ["/home/ann/a", "/home/ann/b"]
+    paths = ["/home/al/f", "/home/ann.x/f", *own, "/home/anna/f"]
+
+    async def scenario(api, admin):
+        async with client_of(api, await personal(admin)) as ann:
+            await admin.files.put_many([(path, b"x") for path in paths])
+            await asyncio.sleep(0.01)
+            for path in ["/home"] if is_whole else paths:
+                await admin.files.rm(path, recursive=True)
+            found = [each async for each in ann.files.deleted("/")]
+            assert [each.path for each in found] == own
+            after = "/home/al"
+            while after := (await ann._core.query(files.ListDeleted("/", after, 1), files.DeletedFiles)).next:
+                assert after.startswith("/home/ann/")
+            with pytest.raises(Denied):
+                await ann.files.restore_at("/home", found[0].deleted_ms)
+            assert (await ann.files.restore_at("/home/ann", found[0].deleted_ms)).created == own
+        assert (await admin.files.du()).files == 2
+
+    run(tmp_path, scenario)

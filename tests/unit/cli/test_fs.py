@@ -254,3 +254,38 @@ def test_paths_that_a_move_made_too_long_are_reported_and_the_rest_is_copied(
     listed = raftos("fs", "tree", "/top")
     assert (listed.exit_code, listed.stdout.split()[-1]) == (2, "zz")
     assert raftos("fs", "sync", "site", "/top", "--delete").exit_code == 1
+
+
+def test_wrong_sync_is_listed_restored_and_the_restore_undone(raftos: Raftos, folder: Path) -> None:
+    raftos("fs", "sync", "site", "/www")
+    (folder / "wrong").mkdir()
+    (folder / "wrong" / "index.html").write_text("wrong")
+    raftos("fs", "sync", "wrong", "/www", "--delete")
+    assert names(raftos, "/www", "--deleted") == ["/www/img/logo"]
+    assert "--at" in raftos("fs", "restore", "/www/img").stderr
+    at = raftos("fs", "log", "/www/index.html").stdout.splitlines()[1].split()[-1]
+    changes = "create /www/img/logo\nreplace /www/index.html\n"
+    assert raftos("fs", "restore", "/www", "--at", at, "--dry-run").stdout == changes
+    restored = raftos("fs", "restore", "/www", "--at", at)
+    assert (restored.exit_code, restored.stdout) == (0, changes)
+    assert raftos("fs", "cat", "/www/index.html").stdout == "site/index.html"
+    raftos("fs", "restore", "/www", "--at", restored.stderr.split()[-1])
+    assert raftos("fs", "cat", "/www/index.html").stdout == "wrong"
+    raftos("fs", "purge", "/www", "--yes")
+    failed = raftos("fs", "restore", "/www", "--at", at)
+    assert failed.exit_code == 1
+    assert "/www/index.html" in failed.stderr
+    assert "retention" in raftos("fs", "restore", "/www", "--at", "8d").stderr
+
+
+def test_restore_rejects_bad_input(raftos: Raftos) -> None:
+    for arguments in (
+        ("/", "--dry-run"),
+        ("/", "--at", "1h", "--version", "1"),
+        ("/", "--at", "2999-01-01"),
+        ("/", "--at", "5"),
+        ("/", "--at", "1h", "--to", ""),
+        ("", "--at", "1h"),
+    ):
+        assert raftos("fs", "restore", *arguments).exit_code == 2, arguments
+    assert raftos("fs", "restore", "/typo", "--at", "1h").exit_code == 3

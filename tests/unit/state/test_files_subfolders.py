@@ -75,7 +75,7 @@ def test_space_around_a_retained_subfolder_is_freed_in_steps(feeders, restored):
     cluster.ok(files.Remove("/team", recursive=True))
     wait(cluster, 0)
     wait(cluster, 2 * HOUR_MS)
-    assert chunks_known(cluster) == {"k"}
+    assert chunks_known(cluster) == {"k", "b"}  # The old versions have their own retention.
     assert cluster.ask(files.Retained("/team")).charged_bytes == size_of("k")
     assert cluster.ok(files.Restore(restored))["files"] == 1
     wait(cluster, 99 * HOUR_MS)

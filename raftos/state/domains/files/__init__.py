@@ -6,5 +6,6 @@ from raftos.state.domains.files.bundle_types import *
 from raftos.state.domains.files.chunk_types import *
 from raftos.state.domains.files.multipart_types import *
 from raftos.state.domains.files.purge_types import *
+from raftos.state.domains.files.restore_types import *
 from raftos.state.domains.files.spec import *
 from raftos.state.domains.files.types import *

@@ -538,7 +538,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
             "conflict",
             reworded(
                 "restore_exists",
-                "{path} already exists; give the version to restore, or another destination",
+                "{path} already exists; give a version, a time (--at) or another destination",
                 path=shown(command.path),
             ),
         )
@@ -549,8 +549,8 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
                 "not_found",
                 reworded(
                     "nothing_to_restore",
-                    "no deleted file or folder at {path} can be restored; it was never deleted, or its "
-                    "retention has expired",
+                    "{path} was not deleted as a whole, or its retention has expired; `raftos fs ls "
+                    "--deleted` lists deleted files, and `raftos fs restore --at` restores them",
                     path=shown(command.path),
                 ),
             )

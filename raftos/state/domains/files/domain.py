@@ -25,6 +25,7 @@ from raftos.state.domains.files.apply_bundles import (
 )
 from raftos.state.domains.files.apply_multipart import apply_begin, apply_join, apply_part
 from raftos.state.domains.files.apply_placement import apply_enroll, apply_place, apply_withdraw, list_stores
+from raftos.state.domains.files.apply_restores import apply_restore_many
 from raftos.state.domains.files.attribute_types import SetAttributes
 from raftos.state.domains.files.attributes import apply_set_attributes
 from raftos.state.domains.files.bucket_types import ExpireFile, GetRules, SetRules, SetTags
@@ -77,6 +78,8 @@ from raftos.state.domains.files.queries import (
     uploads,
 )
 from raftos.state.domains.files.replication import apply_replicate
+from raftos.state.domains.files.restore_queries import list_deleted, plan_restore
+from raftos.state.domains.files.restore_types import ListDeleted, PlanRestore, RestoreMany
 from raftos.state.domains.files.retention import apply_expire
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.types import (
@@ -291,6 +294,7 @@ DOMAIN = Domain(
         Copy: apply_copy,
         Remove: apply_remove,
         Restore: apply_restore,
+        RestoreMany: apply_restore_many,
         Set: apply_set,
         SetAttributes: apply_set_attributes,
         Loosen: apply_loosen,
@@ -320,6 +324,8 @@ DOMAIN = Domain(
         Parts: parts,
         Walk: walk,
         Retained: in_one_transaction(retained),
+        ListDeleted: in_one_transaction(list_deleted),
+        PlanRestore: in_one_transaction(plan_restore),
         GetRules: get_rules,
         Needed: needed,
         Chunks: chunks,
@@ -343,7 +349,7 @@ DOMAIN = Domain(
         each: lambda _: True
         for each in (Claim, ClaimMany, Commit, CommitMany, Mkdir, Copy, Begin, Part, Join, SetAttributes)
     }
-    | {ClaimStored: lambda _: True}
+    | {ClaimStored: lambda _: True, RestoreMany: lambda _: True}
     | {SetTags: lambda command: bool(command.tags), SetRules: lambda command: bool(command.cors)},
     due=due,
     check=check,

@@ -12,6 +12,7 @@ from raftos.levels import DROP_PURGES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import trash_file
+from raftos.state.domains.files.gaps import record_gap
 from raftos.state.domains.files.retention import FOLDER, current, drop_version, find_version
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.tree import Spot, find, prune, rules_of
@@ -40,6 +41,7 @@ def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Resul
             trash_file(db, spot, command.author, context)
             context.emit(FileRemoved(command.path, "file"))
         prune(db, spot.chain, context)
+    record_gap(db, command.file, command.version, command.version, context)
     drop_version(db, command.file, found, context, is_purged=context.level >= DROP_PURGES_SINCE)
     return Ok(Removed(command.path, int(is_newest), found.size_bytes))
 

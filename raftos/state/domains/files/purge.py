@@ -25,7 +25,7 @@ from raftos.state.domains.files.retention import (
     remove_from_trash,
 )
 from raftos.state.domains.files.spec import OLD_BYTES, READERS_MS, parts_of
-from raftos.state.domains.files.tree import Spot, add_totals, find, folder_of, unlink
+from raftos.state.domains.files.tree import Spot, add_totals, entries_after, find, folder_of, unlink
 from raftos.state.tally import enabled_level
 
 MAX_VERSIONS = 100
@@ -40,8 +40,6 @@ _TRASH = tuple(
 """Deletions at a path, and under it: `0` follows `/`."""
 _OLD = "SELECT 1 FROM file_versions WHERE file = ? LIMIT ? OFFSET 1"
 _TREES = "SELECT subject FROM file_trash WHERE path = ? AND kind = ? ORDER BY id"
-_NEXT_ENTRY = "SELECT name, id FROM file_entries WHERE parent = ? AND name > ? ORDER BY name LIMIT 1"
-_ENTRY = "SELECT id FROM file_entries WHERE parent = ? AND name = ?"
 _HURRY = """
 UPDATE file_leaving SET due_ms = ?1, kind = ?2
 WHERE id IN (
@@ -110,7 +108,7 @@ class _Step:
         spot = find(self._db, self._path)
         if spot.file is not None:
             yield from self._drop_old(spot.file)
-        for name, number in _entries(self._db, spot.folder.number, self.after) if spot.folder else ():
+        for name, number in entries_after(self._db, spot.folder.number, self.after) if spot.folder else ():
             if not name.endswith("/"):
                 yield from self._drop_old(number)
             self.after = name
@@ -150,27 +148,6 @@ def _inside_deleted_folders(db: sqlite3.Connection, path: str) -> Iterator[Spot]
         for (tree,) in db.execute(_TREES, ("/" + "/".join(parts[:cut]), FOLDER)).fetchall():
             if (spot := find(db, "/" + "/".join(parts[cut:]), tree)).exists:
                 yield spot
-
-
-def _entries(db: sqlite3.Connection, folder: int, after: str) -> Iterator[tuple[str, int]]:
-    """The entries under a folder that follow the relative path `after`, depth first."""
-    *above, last = after.split("/")
-    stack, prefix = [], ""
-    for part in above:
-        stack.append((folder, prefix, f"{part}/"))
-        if (row := db.execute(_ENTRY, (folder, f"{part}/")).fetchone()) is None:
-            break
-        folder, prefix = row[0], f"{prefix}{part}/"
-    else:
-        stack.append((folder, prefix, last))
-    while stack:
-        folder, prefix, last = stack.pop()
-        if row := db.execute(_NEXT_ENTRY, (folder, last)).fetchone():
-            name, number = row
-            stack.append((folder, prefix, name))
-            if name.endswith("/"):
-                stack.append((number, prefix + name, ""))
-            yield prefix + name, number
 
 
 def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:

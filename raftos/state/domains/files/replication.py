@@ -64,7 +64,7 @@ def replicate_content(db: sqlite3.Connection, content: int, chain: list[Folder],
     """Raise a content's replication factor to its folder's. The first segment is handled immediately."""
     if context.level >= FILE_REPLICATION_SINCE:
         copies = rules_of(chain).copies
-        if _queue_content(db, content, copies):
+        if queue_content(db, content, copies):
             groups: set[int] = set()
             _step_content(db, content, copies, 0, groups, context)
             _announce(groups, context)
@@ -117,7 +117,7 @@ def _has_fewer(db: sqlite3.Connection, content: int, copies: int) -> bool:
     return row is not None and copies_of(row[0]) < copies
 
 
-def _queue_content(db: sqlite3.Connection, content: int, copies: int) -> bool:
+def queue_content(db: sqlite3.Connection, content: int, copies: int) -> bool:
     """Returns False if it has these copies, or is queued for them already."""
     return _has_fewer(db, content, copies) and db.execute(_QUEUE_CONTENT, (content, copies)).rowcount > 0
 
@@ -127,7 +127,7 @@ def _step_folder(db: sqlite3.Connection, folder: int, copies: int, after: str) -
     entries = db.execute(_ENTRIES, (folder, after, ENTRIES_PER_STEP)).fetchall()
     for name, number in entries:
         if not name.endswith("/"):
-            _queue_content(db, current(db, number).content, copies)
+            queue_content(db, current(db, number).content, copies)
         elif folder_of(db, number).copies is None:
             db.execute(_QUEUE_FOLDER, (number, copies))
     if len(entries) == ENTRIES_PER_STEP:

@@ -5,7 +5,8 @@ its former path. When its retention ends, `files.expire` deletes it in steps of 
 that was restored meanwhile is no longer in the trash, so its queue entry is simply dropped.
 
 If subfolders have a longer retention, everything around them is deleted, and the folder stays in the trash
-until the next of those periods ends.
+until the next of those periods ends. Likewise, a deleted file stays in the trash while it has an old version
+with a longer retention. Before a folder expires, each such file in it gets a trash entry of its own.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from raftos.levels import SUBFOLDER_RETENTION_SINCE
+from raftos.levels import RESTORE_AT_SINCE, SUBFOLDER_RETENTION_SINCE, VERSION_RETENTION_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import CURRENT, release
@@ -32,10 +33,19 @@ from raftos.state.domains.files.contents import (
     release_segment,
     schedule_expiry,
 )
+from raftos.state.domains.files.gaps import record_gap
 from raftos.state.domains.files.history import unlink_predecessor
 from raftos.state.domains.files.spec import MAX_CHUNKS, OLD_BYTES
 from raftos.state.domains.files.subfolders import Expired, expired_around, retained_subfolders
-from raftos.state.domains.files.tree import add_totals, drop_folder, folder_of, unlink
+from raftos.state.domains.files.tree import (
+    Spot,
+    add_totals,
+    drop_folder,
+    entries_after,
+    find,
+    folder_of,
+    unlink,
+)
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 FILE, FOLDER = 0, 1
@@ -45,6 +55,7 @@ period for reads in progress.
 """
 
 _NEW_VERSION = "INSERT INTO file_versions VALUES (?, ?, ?, ?, ?, ?)"
+_NEW_VERSION_WITH_GAP = "INSERT INTO file_versions VALUES (?, ?, ?, ?, ?, ?, 0)"
 _VERSIONS = """
 SELECT version, content, ifnull(bytes, 0), length(headers)
 FROM file_versions LEFT JOIN file_contents ON id = content
@@ -57,13 +68,26 @@ WHERE file = ? AND version = ?
 """
 _DROP_VERSION = "DELETE FROM file_versions WHERE file = ? AND version = ?"
 _ADD_TRASH = "INSERT INTO file_trash VALUES (?, ?, ?, ?)"
+_ADD_DATED_TRASH = "INSERT INTO file_trash (id, path, kind, subject, time_ms) VALUES (?, ?, ?, ?, ?)"
 _DELETE_TRASH = "DELETE FROM file_trash WHERE id = ? RETURNING subject"
-_GET_TRASH = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
+GET_TRASH = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
 
 _DUE = "SELECT kind, subject, part FROM file_leaving WHERE id = ? AND due_ms <= ?"
 _DEQUEUE = "DELETE FROM file_leaving WHERE id = ?"
 _ADVANCE = "UPDATE file_leaving SET part = ? WHERE id = ?"
 _POSTPONE = "UPDATE file_leaving SET due_ms = due_ms - part + ?1, part = ?1 WHERE id = ?2"
+_RESCHEDULE = "UPDATE file_leaving SET due_ms = ? WHERE id = ?"
+_LATER_VERSION = """
+SELECT due_ms FROM file_leaving INDEXED BY file_leaving_subject
+CROSS JOIN file_versions ON file = subject AND version = part
+WHERE kind < 2 AND kind = ? AND subject = ? AND due_ms > ? AND content ORDER BY part DESC LIMIT 1
+"""
+# `scanned` is the last entry of a deleted folder that was checked for such versions; NULL once all were.
+_SCAN = "SELECT path, subject, time_ms, scanned FROM file_trash WHERE id = ?"
+_SCANNED = "UPDATE file_trash SET scanned = ? WHERE id = ?"
+_DATE_TRASH = "UPDATE file_trash SET time_ms = ? WHERE id = ?"
+_SEPARATED_IDS = -(1 << 52)
+"""Added to a file's id, this gives a trash id that no deletion has."""
 _IS_UPLOAD_EXPIRED = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_ms <= ?"
 _ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? ORDER BY name LIMIT ?"
 
@@ -102,7 +126,8 @@ def add_version(
     context: Context,
     headers: bytes = b"",
 ) -> None:
-    db.execute(_NEW_VERSION, (file, version, content, context.time_ms, author, headers))
+    statement = _NEW_VERSION_WITH_GAP if context.level >= RESTORE_AT_SINCE else _NEW_VERSION
+    db.execute(statement, (file, version, content, context.time_ms, author, headers))
     context.counts[STATE_BYTES] += ROW_BYTES + len(headers)
 
 
@@ -118,7 +143,10 @@ def add_to_trash(
     db: sqlite3.Connection, path: str, kind: int, subject: int, keep_ms: int, context: Context, number: int
 ) -> None:
     """Put an unlinked file or folder in the trash under its former path, to expire after `keep_ms`."""
-    db.execute(_ADD_TRASH, (number, path, kind, subject))
+    if context.level >= RESTORE_AT_SINCE:
+        db.execute(_ADD_DATED_TRASH, (number, path, kind, subject, context.time_ms))
+    else:
+        db.execute(_ADD_TRASH, (number, path, kind, subject))
     age_ms = keep_ms if context.level >= SUBFOLDER_RETENTION_SINCE else 0
     schedule_expiry(db, context.time_ms + keep_ms, TRASH, number, age_ms)
     context.counts[STATE_BYTES] += ROW_BYTES + len(path.encode())
@@ -178,6 +206,7 @@ def _expire_version(db: sqlite3.Connection, number: int, file: int, version: int
     db.execute(_DEQUEUE, (number,))
     found = find_version(db, file, version)
     if found is not None:
+        record_gap(db, file, version, version, context)
         drop_version(db, file, found, context)
     return 4
 
@@ -214,6 +243,8 @@ def drop_file(
     count.
     """
     found = db.execute(_VERSIONS, (file, limit + 1)).fetchall()
+    if len(found) > limit:
+        record_gap(db, file, found[0][0], found[limit - 1][0], context)
     for each in found[:limit]:
         drop_version(db, file, each, context, is_purged=is_purged)
     if len(found) > limit:
@@ -223,10 +254,18 @@ def drop_file(
 
 def _expire_trash(db: sqlite3.Connection, number: int, removal: int, age_ms: int, context: Context) -> int:
     """`age_ms` is the time from the deletion until this step was due; 0 for a deletion before level 9."""
-    found = db.execute(_GET_TRASH, (removal,)).fetchone()
+    found = db.execute(GET_TRASH, (removal,)).fetchone()
     rows, is_done = 1, True
     if found is not None:
         kind, subject, path = found
+        if context.level >= VERSION_RETENTION_SINCE:
+            if kind == FOLDER:
+                rows += _separate_retained_files(db, removal, age_ms, context)
+                if rows > _MAX_STEP_ITEMS:
+                    return rows
+            elif due_ms := _later_expiry_ms(db, subject, context):
+                db.execute(_RESCHEDULE, (due_ms, number))
+                return rows
         if kind == FILE:
             dropped, is_done = drop_file(db, subject, _MAX_STEP_ITEMS, context)
             rows += 4 * dropped
@@ -237,6 +276,7 @@ def _expire_trash(db: sqlite3.Connection, number: int, removal: int, age_ms: int
                 _drop_entries(db, expired, context)
             else:
                 db.execute(_POSTPONE, (min(each.keep_ms for each in retained), number))
+                db.execute(_SCANNED, ("", removal))
             return 4 * _MAX_STEP_ITEMS
         else:
             schedule_expiry(db, context.time_ms, TREE, subject)
@@ -245,6 +285,50 @@ def _expire_trash(db: sqlite3.Connection, number: int, removal: int, age_ms: int
     if is_done:
         db.execute(_DEQUEUE, (number,))
     return rows + 2
+
+
+def _later_expiry_ms(db: sqlite3.Connection, file: int, context: Context) -> int | None:
+    """When one of a file's old versions expires, unless all of them are due."""
+    row = db.execute(_LATER_VERSION, (VERSION, file, context.time_ms)).fetchone()
+    return row[0] if row else None
+
+
+def _separate_retained_files(db: sqlite3.Connection, removal: int, age_ms: int, context: Context) -> int:
+    """Continue to scan an expiring folder for files whose old versions are not due, and return the rows.
+
+    The scan is complete if those are fewer than `_MAX_STEP_ITEMS`.
+    """
+    path, folder, deleted_ms, after = db.execute(_SCAN, (removal,)).fetchone()
+    if after is None:
+        return 0
+    staying = {each.number for each in retained_subfolders(db, folder, age_ms)}
+    rows = 0
+    for name, subject in entries_after(db, folder, after):
+        rows += 1
+        if not name.endswith("/") and _later_expiry_ms(db, subject, context):
+            spot = find(db, f"/{name}", folder)._replace(path=f"{path}/{name}")
+            rows += 12 + len(spot.chain)
+            if staying.isdisjoint(each.number for each in spot.chain):
+                _separate_file(db, spot, deleted_ms or context.time_ms, context)
+        if rows >= 3 * _MAX_STEP_ITEMS:
+            db.execute(_SCANNED, (name, removal))
+            return rows
+    db.execute(_SCANNED, (None, removal))
+    return rows
+
+
+def _separate_file(db: sqlite3.Connection, spot: Spot, deleted_ms: int, context: Context) -> None:
+    """Give a file in a deleted folder its own trash entry. Its newest version expires with the folder."""
+    assert spot.file is not None
+    version, _, size_bytes = current(db, spot.file)
+    schedule_expiry(db, context.time_ms, VERSION, spot.file, version)
+    db.execute(_NEW_VERSION_WITH_GAP, (spot.file, version + 1, 0, deleted_ms, "", b""))
+    context.counts[STATE_BYTES] += ROW_BYTES
+    add_to_trash(db, spot.path, FILE, spot.file, 0, context, _SEPARATED_IDS + spot.file)
+    db.execute(_DATE_TRASH, (deleted_ms, _SEPARATED_IDS + spot.file))
+    unlink(db, spot.chain[-1].number, spot.name, context)
+    add_totals(db, spot.chain, -1, -size_bytes)
+    release(db, (spot.chain[0].number, 0), context, size_bytes)
 
 
 def _drop_entries(db: sqlite3.Connection, expired: Expired, context: Context) -> None:

@@ -10,6 +10,7 @@ and `check_` functions only read; the others write, after the command has been v
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -29,7 +30,8 @@ counter`, where `revision` is that of the creating command. One command can ther
 or folders, and 255 file contents.
 """
 
-_ENTRY = "SELECT 1 FROM file_entries WHERE parent = ? AND name = ?"
+_NEXT_ENTRY = "SELECT name, id FROM file_entries WHERE parent = ? AND name > ? ORDER BY name LIMIT 1"
+_ENTRY = "SELECT id FROM file_entries WHERE parent = ? AND name = ?"
 _FOLDER = "SELECT id, files, bytes, lasting, copies, keep_ms, quota_bytes FROM file_folders WHERE id = ?"
 _STEP = """
 SELECT id, files, bytes, lasting, copies, keep_ms, quota_bytes FROM file_entries JOIN file_folders USING (id)
@@ -118,6 +120,27 @@ def find_in(db: sqlite3.Connection, chain: list[Folder], path: str, name: str) -
 
 def folder_of(db: sqlite3.Connection, number: int) -> Folder:
     return Folder(*db.execute(_FOLDER, (number,)).fetchone())
+
+
+def entries_after(db: sqlite3.Connection, folder: int, after: str) -> Iterator[tuple[str, int]]:
+    """The entries under a folder that follow the relative path `after`, depth first."""
+    *above, last = after.split("/")
+    stack, prefix = [], ""
+    for part in above:
+        stack.append((folder, prefix, f"{part}/"))
+        if (row := db.execute(_ENTRY, (folder, f"{part}/")).fetchone()) is None:
+            break
+        folder, prefix = row[0], f"{prefix}{part}/"
+    else:
+        stack.append((folder, prefix, last))
+    while stack:
+        folder, prefix, last = stack.pop()
+        if row := db.execute(_NEXT_ENTRY, (folder, last)).fetchone():
+            name, number = row
+            stack.append((folder, prefix, name))
+            if name.endswith("/"):
+                stack.append((number, prefix + name, ""))
+            yield prefix + name, number
 
 
 class Rules(NamedTuple):

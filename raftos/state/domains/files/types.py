@@ -27,6 +27,7 @@ from raftos.state.domains.files.chunk_types import Upload, check_upload
 from raftos.state.domains.files.multipart_types import ANSWERS as PART_ANSWERS
 from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.purge_types import ANSWERS as PURGE_ANSWERS
+from raftos.state.domains.files.restore_types import ANSWERS as RESTORE_ANSWERS
 from raftos.state.domains.files.spec import (
     MAX_COPIES,
     MAX_KEEP_MS,
@@ -522,6 +523,7 @@ ANSWERS: Answers = {
     **PART_ANSWERS,
     **BUNDLE_ANSWERS,
     **PURGE_ANSWERS,
+    **RESTORE_ANSWERS,
     **BUCKET_ANSWERS,
     ExpireFile: Removed,
     Commit: Written,

@@ -3,6 +3,7 @@
 import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState } from "../lib.js";
 import { command, credential, may, me, useAnswer } from "../live.js";
 import { Filter, Pager } from "../table.js";
+import { DeletedFiles } from "./deleted-files.js";
 
 const PAGE = 500;
 /** It does not exist until the first upload. */
@@ -26,7 +27,7 @@ export function Files({ rest }) {
 function Place({ path }) {
   const { answer: stat, problem } = useAnswer("files/stat", { path }, "files.");
   if (path === home() && stat?.kind !== "file") return html`<${Folder} path=${path} />`;
-  if (path !== "/" && problem && !stat) return html`<section class="card"><${Trail} path=${path} /><p class="problem">${problem}</p></section>`;
+  if (path !== "/" && problem && !stat) return html`<section class="card"><${Trail} path=${path} /><p class="problem">${problem}</p></section><${DeletedFiles} path=${path} />`;
   if (path !== "/" && !stat) return html`<${Loading} />`;
   return stat?.kind === "file" ? html`<${File} path=${path} stat=${stat} />` : html`<${Folder} path=${path} />`;
 }
@@ -86,7 +87,8 @@ function Folder({ path }) {
       ${start && items?.length === 0 ? html`<${Empty} title=${`No name begins with “${start}”`} />` : isMissing || items?.length === 0 ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(items ?? []).map(row)}</ul>`}
       <${Pager} position=${position} next=${next} set=${setPosition} />
       ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
-    </section>`;
+    </section>
+    <${DeletedFiles} path=${path} />`;
 }
 
 function File({ path, stat }) {

@@ -1,0 +1,118 @@
+"""`raftos fs restore` and `fs ls --deleted`: finding and undoing deletions and overwrites."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from raftos.errors import RaftosError
+from raftos_cli.common.base import Command, Invocation, Moment, WholeNumber, pass_invocation
+from raftos_cli.common.follow import timestamp
+from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.sizes import counted, readable_size
+from raftos_cli.fs.paths import remote, remote_paths, report_age
+
+if TYPE_CHECKING:
+    from raftos.client.files import RestoredFiles
+
+REASONS = {
+    "not_retained": "its version of that time has expired or was purged",
+    "changed": "another client changed it during the restore",
+    "blocked": "another file or folder is in its way; move that, or use --to with a new folder",
+    "over_quota": "it exceeds a folder's quota; raise that with `raftos fs set`",
+    "too_long": "its path is too long",
+}
+
+
+def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
+    with run.client() as client:
+        found = list(client.files.deleted(path, stale=stale))
+        report_age(run, client, [path] * stale)
+    columns = [
+        Column("PATH"),
+        Column("SIZE", number=True),
+        Column("VERSION", number=True),
+        Column("DELETED"),
+        Column("RETAINED UNTIL"),
+    ]
+    rows = (
+        (
+            each.path,
+            readable_size(each.size_bytes),
+            each.version,
+            timestamp(each.deleted_ms),
+            timestamp(each.expires_ms),
+        )
+        for each in found
+    )
+    items = [each.path for each in found] if run.format == "name" else found
+    run.output.data({"items": items}, lambda: print_table(columns, list(rows)))
+    if not found:
+        run.output.say(f"No deleted files are retained at or under {path!r}.")
+
+
+@click.command(
+    "restore",
+    cls=Command,
+    examples="""
+        raftos fs restore /docs/old.md
+        raftos fs restore /docs/README.md --version 2
+        raftos fs restore /photos --to /photos-before
+        raftos fs restore /docs --at 10m --dry-run
+    """,
+)
+@click.argument("path", shell_complete=remote_paths)
+@click.option("--version", type=WholeNumber(1), metavar="N", help="Restore this version of a file.")
+@click.option("--to", metavar="PATH", help="Restore to a different path.")
+@click.option(
+    "--at",
+    type=Moment(),
+    metavar="TIME",
+    help="Restore the files deleted or overwritten since this date, or this long ago.",
+)
+@click.option("--dry-run", is_flag=True, help="With --at, only list the changes.")
+@pass_invocation
+def restore(
+    run: Invocation, path: str, version: int | None, to: str | None, at: int | None, dry_run: bool
+) -> None:
+    """Restore a deleted path, an old version, or a folder as of a time.
+
+    --at deletes no newer file and undoes no move. With --to, it copies all files of that time. It exits 1 if
+    some cannot be restored, and can be repeated.
+    """
+    destination = None if to is None else remote(to)
+    if at is None:
+        if dry_run:
+            raise click.UsageError("--dry-run needs --at")
+        with run.client() as client:
+            known = client.files.restore(remote(path), version=version, to=destination)
+        run.output.data(known, lambda: f"{known.path} is back, {readable_size(known.size_bytes)}")
+        return
+    if version is not None:
+        raise click.UsageError("specify either --at or --version")
+    if "" in {path, to}:
+        raise click.UsageError("a path is empty; use / for the root folder")
+    run.output.say(f"{'Comparing' if dry_run else 'Restoring'} {remote(path)} as of {timestamp(at)}.")
+    with run.client() as client:
+        restored = client.files.restore_at(remote(path), at, to=destination, dry_run=dry_run)
+    _report(run, restored, dry_run=dry_run)
+
+
+def _report(run: Invocation, restored: RestoredFiles, *, dry_run: bool) -> None:
+    lines = [
+        *(f"mkdir {path}" for path in restored.folders),
+        *(f"create {path}" for path in restored.created),
+        *(f"replace {path}" for path in restored.replaced),
+    ]
+    run.output.data([restored] if run.format == "jsonl" else restored, lambda: "\n".join(lines) or None)
+    files = counted(len(restored.created) + len(restored.replaced), "file")
+    run.output.say(f"Would restore {files}." if dry_run else f"Restored {files}.")
+    if restored.replaced and restored.started_ms:
+        run.output.say(f"To bring back the replaced versions, use --at {timestamp(restored.started_ms)}")
+    if restored.is_beyond_retention:
+        run.output.warn("that time is beyond the folder's retention; only a backup has the expired files")
+    for path, outcome in restored.skipped.items():
+        run.output.warn(f"cannot restore {path!r}: {REASONS[outcome]}")
+    if restored.skipped:
+        raise RaftosError(f"{counted(len(restored.skipped), 'path')} cannot be restored")

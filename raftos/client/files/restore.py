@@ -1,0 +1,124 @@
+"""Restores a folder as of a time.
+
+The whole plan is read before the first write, and each write is conditional. A file that another client
+writes after it was planned therefore stays as it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+import msgspec
+
+from raftos.client.arguments import WrongType
+from raftos.client.core import Core
+from raftos.client.options.values import parse_time_ms
+from raftos.errors import InvalidInput
+from raftos.state.domains.files import (
+    MAX_RESTORED,
+    PlanRestore,
+    RestoreItem,
+    RestoreMany,
+    RestoreOutcome,
+    RestoreOutcomes,
+    RestorePlan,
+)
+
+COMMANDS_IN_FLIGHT = 4
+MIN_TIME_MS = 10**11
+"""A smaller number is a date before 1974, so it was meant as seconds."""
+MAX_SKEW_MS = 60_000
+
+Time = int | str | datetime | timedelta
+"""Milliseconds since 1970, a date, or how long ago; as text, like `2026-11-21T14:03` or `10m`."""
+
+
+class RestoredFiles(msgspec.Struct, frozen=True):
+    """The destinations that a restore wrote, or in a dry run would write."""
+
+    created: list[str]
+    """The files that did not exist."""
+    replaced: list[str]
+    """The files whose current version became an old one."""
+    folders: list[str]
+    """The folders that were created with their former settings."""
+    skipped: dict[str, RestoreOutcome]
+    """The paths that were not restored, each with the reason."""
+    is_beyond_retention: bool
+    """Whether deleted files may have expired since the time. Those are unknown, and not in `skipped`."""
+    started_ms: int | None
+    """The time of the first write. A restore as of this time brings back what was replaced."""
+
+
+async def restore_at(core: Core, path: str, at: Time, to: str | None, *, dry_run: bool) -> RestoredFiles:
+    at_ms = _time_ms(at)
+    age_ms = time.time() * 1000 - at_ms
+    if age_ms < -MAX_SKEW_MS:
+        raise InvalidInput("the time is in the future; check its time zone")
+    plan = await _plan(core, PlanRestore(path, at_ms, to))
+    times_ms = [] if dry_run else await _write(core, plan)
+    done = [item for item in plan.items if item.to not in plan.skipped]
+    return RestoredFiles(
+        created=[item.to for item in done if item.version and not item.expect_version],
+        replaced=[item.to for item in done if item.expect_version],
+        folders=[item.to for item in done if not item.version],
+        skipped=dict(sorted(plan.skipped.items())),
+        is_beyond_retention=age_ms > plan.keep_ms,
+        started_ms=min(times_ms, default=None),
+    )
+
+
+def _time_ms(at: object) -> int:
+    if isinstance(at, datetime):
+        return int(at.timestamp() * 1000)
+    if isinstance(at, timedelta):
+        return int((time.time() - at.total_seconds()) * 1000)
+    if isinstance(at, str):
+        try:
+            return parse_time_ms(at)
+        except ValueError as error:
+            raise InvalidInput(f"`at`: {error}") from None
+    if not isinstance(at, int):
+        raise WrongType(f"`at` must be a datetime, text like '10m' or an int, not {type(at).__name__}")
+    if at < MIN_TIME_MS:
+        raise InvalidInput("the time is before 1974; a number means milliseconds since 1970")
+    return at
+
+
+async def _plan(core: Core, query: PlanRestore) -> RestorePlan:
+    plan = page = await core.query(query, RestorePlan)
+    while page.next is not None:
+        page = await core.query(msgspec.structs.replace(query, after=page.next), RestorePlan)
+        plan.items.extend(page.items)
+        plan.skipped.update(page.skipped)
+    return plan
+
+
+async def _write(core: Core, plan: RestorePlan) -> list[int]:
+    """Add each item that fails to `plan.skipped`, and return the times of the commands."""
+    times_ms = []
+
+    async def send(items: Sequence[RestoreItem]) -> None:
+        position = 0
+        while batch := tuple(items[position : position + MAX_RESTORED]):
+            result = await core.command(RestoreMany(batch), RestoreOutcomes)
+            times_ms.append(result.time_ms)
+            position += len(result.outcomes)
+            for item, outcome in zip(batch, result.outcomes, strict=False):
+                if outcome != "ok":
+                    plan.skipped[item.to] = outcome
+
+    # Folders come first and in order, or their files would create them without their settings.
+    await send([item for item in plan.items if not item.version])
+    files = [item for item in plan.items if item.version]
+    share = len(files) // COMMANDS_IN_FLIGHT + MAX_RESTORED
+    senders = [asyncio.create_task(send(files[at : at + share])) for at in range(0, len(files), share)]
+    try:
+        await asyncio.gather(*senders)
+    finally:
+        for sender in senders:
+            sender.cancel()
+    return times_ms

@@ -1,0 +1,38 @@
+"""Moves files to the hot tier."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftos.client.core import Core
+from raftos.client.files.types import Warmed
+from raftos.errors import NotFound
+from raftos.rpc.chunks import WARM, WarmFile
+
+if TYPE_CHECKING:
+    from raftos.client.files import AsyncFiles
+
+
+async def warm_path(core: Core, files: AsyncFiles, path: str) -> Warmed:
+    if (await files.status(path)).kind == "file":
+        return Warmed(path, 1, await _warm_file(core, path))
+    count = moved_bytes = 0
+    async for found in files.tree(path):
+        if found.entry.kind == "file":
+            try:
+                moved_bytes += await _warm_file(core, found.path)
+                count += 1
+            except NotFound:
+                # The file still exists, so NotFound means that the member is too old to support warming.
+                if await files.version(found.path):
+                    raise
+    return Warmed(path, count, moved_bytes)
+
+
+async def _warm_file(core: Core, path: str) -> int:
+    step = await core.ask(WARM, WarmFile(path))
+    moved_bytes = step.moved_bytes
+    while step.next_offset is not None:
+        step = await core.ask(WARM, WarmFile(path, step.next_offset))
+        moved_bytes += step.moved_bytes
+    return moved_bytes

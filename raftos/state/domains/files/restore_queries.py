@@ -1,0 +1,171 @@
+"""Answers `files.deleted` and `files.plan_restore`. Both need a transaction.
+
+Moves are not undone: a file belongs to the path where it is now, or where it was deleted. If several
+occupants of a path existed at the given time, the one that was deleted or replaced first is restored.
+"""
+
+from __future__ import annotations
+
+import heapq
+import sqlite3
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
+
+from raftos.errors import InvalidInput, NotFound, TooLarge
+from raftos.state.clock import cluster_time_of, wall_of
+from raftos.state.domains.files.contents import VERSION
+from raftos.state.domains.files.gaps import NOT_RETAINED, version_before
+from raftos.state.domains.files.occupants import Deletion, Occupant, occupants, queued_expiry
+from raftos.state.domains.files.restore_types import (
+    DeletedFile,
+    DeletedFiles,
+    ListDeleted,
+    PlanRestore,
+    RestoreItem,
+    RestoreOutcome,
+    RestorePlan,
+)
+from raftos.state.domains.files.retention import FILE, current
+from raftos.state.domains.files.spec import check_path
+from raftos.state.domains.files.tree import Spot, find, rules_of
+from raftos.state.limits import shown
+
+MAX_OCCUPANTS = 5_000
+"""A page starts no further path after this many occupants."""
+
+_NEWEST = """
+SELECT version, bytes FROM file_versions JOIN file_contents ON id = content
+WHERE file = ? ORDER BY version DESC LIMIT 1
+"""
+_DUE = "SELECT due_ms FROM file_leaving WHERE kind < 2 AND kind = ? AND subject = ? AND part = ?"
+_DATES = f"SELECT {wall_of('max(?1, 0)')}, {wall_of('?2')}"
+# A multipart object has no SHA-256.
+_IDENTITY = """
+SELECT iif(length(sha256), sha256, id), headers FROM file_versions JOIN file_contents ON id = content
+WHERE file = ? AND version = ?
+"""
+_IS_EXPLICIT = "SELECT 1 FROM file_folders WHERE id = ? AND made_ms < ? AND (lasting OR mode IS NOT NULL)"
+
+_path_of = attrgetter("path")
+Candidates = list[tuple[Deletion, int]]
+"""A path's occupants, in the order of their deletion."""
+
+
+def _page(found: Iterable[Occupant], limit: int) -> tuple[dict[str, Candidates], str | None]:
+    """Return the first paths with their occupants, and the cursor of the next page."""
+    paths: dict[str, Candidates] = {}
+    total = 0
+    for path, group in groupby(found, _path_of):
+        if len(paths) == limit or total >= MAX_OCCUPANTS:
+            return paths, next(reversed(paths))
+        paths[path] = sorted((each.deletion, each.subject) for each in group if each.deletion)
+        total += len(paths[path])
+    return paths, None
+
+
+def list_deleted(db: sqlite3.Connection, query: ListDeleted) -> DeletedFiles:
+    return list_deleted_under(db, query, [query.path])
+
+
+def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequence[str]) -> DeletedFiles:
+    """Read only what is at or under `tops`, so that not even the cursor reveals another path."""
+    found = heapq.merge(*(occupants(db, top, query.after) for top in tops), key=_path_of)
+    paths, cursor = _page(found, query.limit)
+    items = []
+    for path, candidates in paths.items():
+        if path.endswith("/") or find(db, path).file is not None:
+            continue
+        for deletion, file in reversed(candidates):
+            if row := db.execute(_NEWEST, (file,)).fetchone():
+                version, size_bytes = row
+                times = (deletion.time_ms, _expiry_ms(db, path, deletion, version))
+                deleted_ms, expires_ms = db.execute(_DATES, times).fetchone()
+                items.append(
+                    DeletedFile(path, size_bytes, version, deleted_ms, expires_ms, deletion.number, file)
+                )
+                break
+    return DeletedFiles(items, cursor)
+
+
+def _expiry_ms(db: sqlite3.Connection, path: str, deletion: Deletion, version: int) -> int:
+    if deletion.kind == FILE:
+        return int(db.execute(_DUE, (VERSION, deletion.subject, version)).fetchone()[0])
+    due_ms, age_ms = queued_expiry(db, deletion)
+    subfolders = find(db, path.removeprefix(deletion.path), deletion.subject).chain[1:]
+    return due_ms - age_ms + max([age_ms, *(each.keep_ms or 0 for each in subfolders)])
+
+
+def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
+    top = find(db, query.path)
+    if not top.exists and not any(occupants(db, query.path, "")):
+        raise NotFound(f"{shown(query.path)} does not exist, and no deleted files are retained there")
+    at_ms = cluster_time_of(db, query.at_ms)
+    found = occupants(db, query.path, query.after, since_ms=at_ms, with_current=True)
+    paths, cursor = _page(found, query.limit)
+    keep_ms = rules_of([*top.chain, top.folder] if top.folder else top.chain).keep_ms
+    plan = RestorePlan([], {}, keep_ms, cursor)
+    for path, candidates in paths.items():
+        relative = path.removeprefix(query.path.removesuffix("/")).removesuffix("/")
+        to = (query.to or query.path).removesuffix("/") + relative or "/"
+        planner = _plan_folder if path.endswith("/") else _plan_file
+        step = planner(db, path.removesuffix("/"), candidates, find(db, to), at_ms)
+        if isinstance(step, str):
+            plan.skipped[to] = step
+        elif step and _is_too_long(step):
+            plan.skipped[to] = "too_long"
+        elif step:
+            plan.items.append(step)
+    return plan
+
+
+def _is_too_long(item: RestoreItem) -> bool:
+    try:
+        for path in {item.path, item.to}:
+            check_path(path)
+    except (InvalidInput, TooLarge):
+        return True
+    return False
+
+
+def _plan_folder(
+    db: sqlite3.Connection, path: str, candidates: Candidates, target: Spot, at_ms: int
+) -> RestoreItem | RestoreOutcome | None:
+    """An implicit folder needs no item, because it returns with its first file."""
+    if target.folder is not None or not path:
+        return None
+    for deletion, folder in candidates:
+        if db.execute(_IS_EXPLICIT, (folder, at_ms)).fetchone():
+            if target.exists or target.obstacle:
+                return "blocked"
+            return RestoreItem(path, target.path, deletion.number, folder, 0)
+    return None
+
+
+def _plan_file(
+    db: sqlite3.Connection, path: str, candidates: Candidates, target: Spot, at_ms: int
+) -> RestoreItem | RestoreOutcome | None:
+    for deletion, file in candidates:
+        version = version_before(db, file, at_ms)
+        if version == NOT_RETAINED:
+            return "not_retained"
+        if not version:
+            continue
+        if target.folder is not None or target.obstacle:
+            return "blocked"
+        if target.file is None:
+            return RestoreItem(path, target.path, deletion.number, file, version)
+        newest = current(db, target.file).version
+        if _are_equal(db, (file, version), (target.file, newest)):
+            return None
+        if target.path != path:
+            return "blocked"
+        return RestoreItem(path, path, deletion.number, file, version, newest)
+    return None
+
+
+def _are_equal(db: sqlite3.Connection, first: tuple[int, int], second: tuple[int, int]) -> bool:
+    """Whether two versions have the same contents and headers."""
+    return first == second or (
+        db.execute(_IDENTITY, first).fetchall() == db.execute(_IDENTITY, second).fetchall()
+    )
