@@ -8,6 +8,7 @@ import click
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos_cli.common.base import Group, Invocation, Text, context_names, pass_invocation
+from raftos_cli.common.current_context import announcing_context, overriding_variables, report_overrides
 from raftos_cli.common.output import Column, print_table
 
 VERIFY_TIMEOUT_S = 2.0
@@ -34,7 +35,10 @@ context = Group(
 )
 @pass_invocation
 def ls(run: Invocation) -> None:
-    """List the saved contexts; a star marks the current one."""
+    """List the saved contexts; a star marks the current one.
+
+    Also names the environment variables that override it.
+    """
     from raftos.client import contexts
 
     known = contexts.load()
@@ -48,7 +52,9 @@ def ls(run: Invocation) -> None:
         ]
         print_table(columns, rows)
 
-    run.output.data({"current": known.current, "contexts": values}, table)
+    variables = overriding_variables(known.current)
+    run.output.data({"current": known.current, "contexts": values, "overridden_by": variables}, table)
+    report_overrides(run, known.current)
     if not values:
         run.output.say(
             "No context yet; `raftos dev start` creates one, `raftos context add` adds an existing cluster."
@@ -93,9 +99,11 @@ def add(run: Invocation, name: str, token_file: BinaryIO) -> None:
             cluster = client.status().cluster
     except Unavailable:
         run.output.say("The cluster is unreachable, so the token was not verified.")
-    contexts.put(name, contexts.Context(run.endpoints, token, cluster), use=False)
+    with announcing_context(run):
+        contexts.put(name, contexts.Context(run.endpoints, token, cluster), use=False)
     run.output.record(_value(name, contexts.load()), name, lambda: None)
-    run.output.say(f"Added context {name}; `raftos context use {name}` makes it the current context.")
+    if contexts.load().current != name:
+        run.output.say(f"Added context {name}; `raftos context use {name}` makes it the current context.")
 
 
 @context.command("rm", examples="raftos context rm prod")
@@ -106,7 +114,8 @@ def rm(run: Invocation, name: str) -> None:
     from raftos.client import contexts
 
     value = _value(name, contexts.load()) if _find(name) else {}
-    contexts.remove(name)
+    with announcing_context(run):
+        contexts.remove(name)
     run.output.record(value, name, lambda: None)
     run.output.say(f"Removed context {name}.")
 
@@ -150,6 +159,7 @@ def use(run: Invocation, name: str) -> None:
     contexts.put(name, _find(name))
     run.output.record(_value(name, contexts.load()), name, lambda: None)
     run.output.say(f"{name} is the current context.")
+    report_overrides(run, name)
 
 
 @context.command(

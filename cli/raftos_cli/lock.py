@@ -14,7 +14,7 @@ import click
 
 from raftos.errors import Conflict
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
-from raftos_cli.common.confirm import confirm, yes_option
+from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -173,7 +173,9 @@ def release(run: Invocation, name: str, token: int | None, force: bool, yes: boo
         if token is None:
             held = client.lock.show(name)
             run.is_served = True
-            confirm(f"{held.owner} holds {name}, with token {held.token}. Force its release?", yes=yes)
+            confirm_in_cluster(
+                run, f"{held.owner} holds {name}, with token {held.token}. Force its release?", yes=yes
+            )
             token = held.token
         client.lock.release(name, token)
     run.output.data({"name": name, "token": token}, lambda: f"{name}: released")

@@ -21,6 +21,7 @@ from raftos_cli.common.connect import (
     token_file_option,
     token_option,
 )
+from raftos_cli.common.current_context import announcing_context
 from raftos_cli.token import until
 
 if TYPE_CHECKING:
@@ -68,7 +69,8 @@ def login(
     else:
         access = _log_in_with_password(endpoint_of(host, tls=True), user, yes=yes)
     me, context = asyncio.run(_context(access, run.timeout_s))
-    chosen = save_context(context, name=name)
+    with announcing_context(run):
+        chosen = save_context(context, name=name)
     run.output.data(
         {"name": me.name, "role": me.role, "cluster": me.cluster, "context": chosen}, lambda: None
     )
@@ -166,7 +168,8 @@ def logout(run: Invocation) -> None:
     with run.client() as client:
         me = client.access.whoami()
         client.access.logout()
-    contexts.remove(name)
+    with announcing_context(run):
+        contexts.remove(name)
     run.output.data({"context": name}, lambda: None)
     run.output.say(f"{me.name} is logged out of {me.cluster!r}, and the context {name!r} is removed.")
 

@@ -35,6 +35,7 @@ from raftos_cli.common.connect import (
     token_file_option,
     token_option,
 )
+from raftos_cli.common.current_context import announcing_context
 from raftos_cli.common.removal import remove_member
 from raftos_cli.start import default_folder, host_name, print_member, run_daemon
 
@@ -114,7 +115,8 @@ def init(
             plan, cluster=cluster, cluster_id=str(uuid.uuid4()), voters=(plan.voter(),), joined=False
         )
     context = home.admin_context()
-    save_context(context)
+    with announcing_context(run):
+        save_context(context)
     pin = keys.pin_of(context.authority)
     invitation = keys.invitation(secret, pin, int(time.time()) + INVITATION_TTL_S)
     line = f"raftos join {shlex.quote(with_port(host, port)) if port else host} --token {invitation}"
@@ -181,7 +183,8 @@ def join(
         with Client([endpoint], token=str(credential), timeout_s=run.timeout_s) as client:
             config = home.finish(client)
         home.discard_plan()
-    save_context(home.admin_context(), use=False)
+    with announcing_context(run):
+        save_context(home.admin_context(), use=False)
     print_member(run, home, config)
     run.output.say(f"{config.name} joined the cluster {config.cluster!r}.")
     if not prepare:

@@ -11,7 +11,7 @@ import click
 
 from raftos.errors import REJOIN_ADVICE, Denied, InvalidInput, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
-from raftos_cli.common.confirm import confirm, yes_option
+from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.phases import phases
@@ -181,7 +181,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
         run.output.warn(
             f"these users have a home that exists only on {name}: {users}; see `raftos volume export --home`"
         )
-    confirm(f"Remove {name} from the cluster permanently?", yes=yes)
+    confirm_in_cluster(run, f"Remove {name} permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
             done = msgspec.to_builtins(

@@ -9,7 +9,7 @@ import click
 
 from raftos.errors import NotEnabled, NotFound
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
-from raftos_cli.common.confirm import confirm, read_line, yes_option
+from raftos_cli.common.confirm import confirm_in_cluster, read_line, yes_option
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
 
@@ -151,7 +151,7 @@ def _confirm_purge(run: Invocation, items: list[Belonging], *, yes: bool) -> Non
     if doomed := list(filter(is_purgeable, items)):
         for each in doomed:
             run.output.warn(f"this permanently deletes {_counted(each)}")
-        confirm("Delete these?", yes=yes)
+        confirm_in_cluster(run, "Delete these?", yes=yes)
 
 
 @user.command("passwd", examples="raftos user passwd")

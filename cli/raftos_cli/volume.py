@@ -10,7 +10,7 @@ import click
 
 from raftos.errors import RaftosError, Unavailable
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
-from raftos_cli.common.confirm import confirm, yes_option
+from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
@@ -71,7 +71,7 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
         if any(
             each.short_name == name.partition(".")[0] and not each.service for each in client.volumes.list()
         ):
-            confirm(f"Delete the volume {name} and its data permanently?", yes=yes)
+            confirm_in_cluster(run, f"Delete the volume {name} and its data permanently?", yes=yes)
         removed, deadline_s = client.volumes.remove(name), time.monotonic() + WAIT_S
         while (remains := removed in client.volumes.list()) and time.monotonic() < deadline_s:
             time.sleep(POLL_S)

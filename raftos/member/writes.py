@@ -31,8 +31,15 @@ from raftos.state.machine import Machine
 Done = Callable[[str, str, str, str, RaftosError | None], None]
 """The audit callback: `done(who, address, action, subject, error)`."""
 
-_SUBJECTS = ("user", "target", "node", "name", "id")
+_SUBJECTS = ("user", "target", "node", "name", "id", "room", "path")
 """Request fields that can be the subject of an audit entry, in order of preference."""
+
+
+def _default_subject(request: object) -> str:
+    if isinstance(request, access.AttachPolicy | access.DetachPolicy):
+        return f"{request.name} {request.principal}"
+    found = (getattr(request, field, None) for field in _SUBJECTS)
+    return next((str(value) for value in found if value), "")
 
 
 class WritePath:
@@ -154,11 +161,9 @@ class WritePath:
         # Skip a request forwarded by another member, which has already written its audit entry.
         if getattr(request, "relayed", False) and who.is_holder:
             return
-        found = (getattr(request, field, None) for field in _SUBJECTS)
-        subject = next((str(value) for value in found if value), "")
-        if isinstance(request, access.AttachPolicy | access.DetachPolicy):
-            subject = f"{request.name} {request.principal}"
-        self.on_done(who.name or subject, who.address, name, subject, error)
+        subject_of = REQUESTS.get(name, UNDECLARED).subject or _default_subject
+        if (subject := subject_of(request)) is not None:
+            self.on_done(who.name or subject, who.address, name, subject, error)
 
     async def query_own(self, query: Query, deadline: float) -> object:
         """Return the result or the error of a small linearizable query. Raises Unavailable."""

@@ -41,14 +41,14 @@ LONGEST_FILE_LINES = 600
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
     "blocks", "spec", "instance", "settings", "list_types", "attribute_types", "bucket_types", "chunk_types",
-    "default_types",
+    "default_types", "restore_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
-    "chunk_sizes", "contents", "history", "charges", "subfolders", "retention", "purge", "metering",
-    "admission",
+    "chunk_sizes", "contents", "history", "charges", "subfolders", "gaps", "retention", "purge", "metering",
+    "admission", "occupants", "restore_queries",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
-    "apply_multipart", "retry", "preemption",
+    "apply_multipart", "apply_restores", "retry", "preemption",
     "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 
@@ -328,6 +328,7 @@ def test_clients_load_only_type_definitions() -> None:
         "bundle_types",
         "multipart_types",
         "purge_types",
+        "restore_types",
     }
     assert "sqlite3" not in loaded
 

@@ -35,7 +35,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.confirm import Retention, confirm
+from raftos_cli.common.confirm import Retention, confirm_in_cluster
 from raftos_cli.common.follow import Time, number_or_time, read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
@@ -257,7 +257,7 @@ def remove(run: Invocation, room: str, yes: bool) -> None:
     """
     with run.client() as client:
         page = client.chat.page(room, last=1)
-        confirm(f"Delete {room} and its {page.last - page.first + 1:,} messages?", yes=yes)
+        confirm_in_cluster(run, f"Delete {room} and its {page.last - page.first + 1:,} messages?", yes=yes)
         deleted = client.chat.delete(room)
     run.output.data(deleted, lambda: f"{room}: deleted")
 

@@ -14,6 +14,7 @@ import click
 from raftos.common.textinput import MAX_SECRET_BYTES, read_lines
 from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Duration, Invocation, parsers
+from raftos_cli.common.current_context import cluster_of
 from raftos_cli.common.sanitizer import sanitize
 
 YES, NO = {"y", "yes"}, {"n", "no"}
@@ -28,15 +29,27 @@ def confirm(question: str, *, yes: bool) -> None:
     raise RaftosError("cancelled; nothing was changed")
 
 
+def confirm_in_cluster(run: Invocation, question: str, *, yes: bool) -> None:
+    """Like `confirm`, for an action in the command's cluster, which the prompt names."""
+    if not yes:
+        confirm(f"In {cluster_of(run)}: {question}", yes=False)
+
+
+def _is_interactive() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def warn_and_confirm(run: Invocation, warning: str, question: str, *, yes: bool = False) -> None:
     """Print a warning, and ask for confirmation on a terminal. A script continues, with stdin unread."""
     run.warn_once(warning)
-    if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
+    if _is_interactive():
         confirm(question, yes=yes)
 
 
 def warn_before_deleting(run: Invocation, warning: str, *, yes: bool) -> None:
-    warn_and_confirm(run, warning, "Delete anyway?", yes=yes)
+    run.warn_once(warning)
+    if _is_interactive():
+        confirm_in_cluster(run, "Delete anyway?", yes=yes)
 
 
 class Retention(Duration):

@@ -21,6 +21,7 @@ from raftos.common.progress import OnPhase
 from raftos.dev.place import MAX_MEMBERS, check_not_running
 from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
 from raftos_cli.common.base import Group, Invocation, ParamType, WholeNumber, pass_invocation
+from raftos_cli.common.current_context import announcing_context
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.common.phases import phases
 from raftos_cli.dev.location import locked_cluster, place_of
@@ -121,7 +122,7 @@ def start(
             cluster.enable_tls()
         cluster.record.etcd |= etcd
         place.register(cluster)
-        with start_timeout(run) as timeout:
+        with announcing_context(run), start_timeout(run) as timeout:
             late = startup.bring_up(cluster, port, *timeout)
     show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
 
@@ -304,7 +305,8 @@ def stop(run: Invocation, purge: bool) -> None:
         if purge:  # Delete before writing anything, because the disk may be full.
             cluster.stop(cluster.machines)
             cluster.purge()
-            place_of(run).forget()
+            with announcing_context(run):
+                place_of(run).forget()
         else:
             end(run, cluster)
     run.output.data({"stopped": stopped, "purged": purge}, lambda: None)

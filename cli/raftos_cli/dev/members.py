@@ -95,7 +95,7 @@ def remove(run: Invocation, number: int, yes: bool, force: bool, purge: bool) ->
     A leader transfers leadership first. The member's data is kept unless --purge is given.
     """
     member = place_of(run).current().member(number)
-    confirm(f"Remove {member.name} from the cluster permanently?", yes=yes)
+    confirm(f"Remove {member.name} from the cluster {place_of(run).name!r} permanently?", yes=yes)
     with locked_cluster(run) as cluster:
         member = cluster.member(number)
         if member in cluster.record.agents:
@@ -171,7 +171,7 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
     """
     cluster = place_of(run).current()
     if cluster.process(member := cluster.member(number)) is not None:
-        confirm(f"{member.name} is running; discard its data?", yes=yes)
+        confirm(f"{member.name} of {cluster.record.cluster!r} is running; discard its data?", yes=yes)
     with locked_cluster(run) as cluster:
         member = cluster.member(number)
         require_running(cluster, but=member)

@@ -12,6 +12,7 @@ from raftos.dev.cluster import DevCluster, is_unused
 from raftos.dev.place import Place
 from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Invocation
+from raftos_cli.common.current_context import announcing_context
 from raftos_cli.common.offline import run_offline
 from raftos_cli.common.phases import phases
 from raftos_cli.dev import commands as dev
@@ -32,7 +33,7 @@ def restore_cluster(
     with place.exclusively(run.output.say):
         cluster = _restore_members(run, _create(place, directory, size), file, *["--paused"] * paused)
         place.register(cluster)
-        with dev.start_timeout(run) as timeout:
+        with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
     dev.show_and_monitor(run, cluster, late, time.monotonic() - began, detach=detach)
 
@@ -61,7 +62,7 @@ def restore_backup(
             cluster.record.pending_backup = backup_id
             _restore_members(run, cluster, state_file)
         place.register(cluster)
-        with dev.start_timeout(run) as timeout:
+        with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
     local = Invocation(run)
     local.given["context"] = place.name

@@ -21,7 +21,7 @@ from raftos_cli.common.base import (
     pass_invocation,
     stale_option,
 )
-from raftos_cli.common.confirm import Retention, confirm
+from raftos_cli.common.confirm import Retention, confirm_in_cluster
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
 from raftos_cli.common.sizes import Size, counted, readable_size
@@ -349,7 +349,9 @@ def purge(run: Invocation, path: str, yes: bool) -> None:
     if not path:
         raise click.UsageError("PATH is empty; use / to purge everything")
     path = remote(path)
-    confirm(f"Permanently erase the deleted files and old versions at or under {path!r}?", yes=yes)
+    confirm_in_cluster(
+        run, f"Permanently erase the deleted files and old versions at or under {path!r}?", yes=yes
+    )
     with run.client() as client:
         purged = client.files.purge(path)
     run.output.data(purged, lambda: f"purged {readable_size(purged.size_bytes)} at or under {path}")

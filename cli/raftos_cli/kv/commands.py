@@ -23,6 +23,7 @@ from raftos_cli.common.base import (
     stale_option,
 )
 from raftos_cli.common.confirm import yes_option
+from raftos_cli.common.current_context import cluster_of
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.kv import compat
@@ -178,6 +179,7 @@ def delete(
     compat.confirm_lock_deletion(run, [key], yes=yes)
     with run.client() as client:
         if prefix:
+            run.output.remark(f"Deleting from {cluster_of(run)}.")
             count = client.kv.delete_prefix(key)
             run.output.data({"deleted": count}, lambda: f"{count} deleted")
         else:

@@ -64,7 +64,8 @@ class Prompt:
         if self._run.context:
             return self._run.context
         try:
-            return contexts.load().current or "no cluster"
+            target = contexts.resolve()
+            return (target.cluster and contexts.current(contexts.load())) or target.endpoints[0]
         except RaftosError:
             return "no cluster"
 

@@ -1,4 +1,4 @@
-"""Writes audit log entries: operator and admin commands, logins, and rejection counts once a minute.
+"""Writes audit log entries: operator and admin commands, bulk deletions, logins, and rejection counts.
 
 An entry is queued once the request's outcome is known, and is retried until it commits. Entries that are
 still queued when the member crashes are lost.

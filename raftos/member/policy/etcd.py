@@ -70,3 +70,12 @@ def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int
             raise Denied(f"missing grant: {mode} access to every etcd key of lease {lease}")
         key = queries.next_leased_key(db, lease, prefix[:-1] + bytes([prefix[-1] + 1]))  # UTF-8 has no 0xFF.
     return first is not None
+
+
+def deleted_ranges(txn: etcd.Txn) -> str | None:
+    """The ranges that any branch deletes, whether or not it runs."""
+    steps = [step for step in txn.steps if isinstance(step, etcd.Remove) and step.range_end]
+    if not steps:
+        return None
+    ranges = b", ".join(b"%b..%b" % (step.key, step.range_end) for step in steps)
+    return f"delete {ranges.decode(errors='replace')}"

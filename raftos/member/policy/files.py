@@ -170,3 +170,7 @@ def check_write(who: Identity, request: Any) -> None:
 
 def limit_purge(who: Identity, command: files.Purge, _level: int) -> files.Purge:
     return msgspec.structs.replace(command, only_path=True) if who.role == "user" else command
+
+
+def deleted_tree(command: files.Remove) -> str | None:
+    return command.path if command.recursive else None

@@ -26,3 +26,7 @@ def list_keys(db: sqlite3.Connection, who: Identity, query: kv.List) -> kv.Page:
     if not prefixes:
         raise missing_grant("read", "kv", query.prefix)
     return queries.list_keys(db, query, prefixes)
+
+
+def deleted_prefix(command: kv.DeletePrefix) -> str:
+    return f"{command.prefix}*"

@@ -60,6 +60,8 @@ class Request(NamedTuple):
     agents: bool = False
     """Agents may send it too: they need the member list, and the tasks whose output they serve."""
     audited: bool = False
+    subject: Callable[[Any], str | None] | None = None
+    """Returns the subject of its audit entry, or None if this request needs no entry."""
     lasting: bool = False
     """Denied to a JWT or a task, because its effect outlasts a credential that others may have seen."""
     needs_password: bool = False

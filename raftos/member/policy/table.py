@@ -50,7 +50,7 @@ _TABLE: dict[str, Request] = {
     # Keys and locks
     "kv.get": viewer(needs("read", "kv", "key")),
     "kv.put kv.increment kv.delete kv.touch": user(needs("write", "kv", "key"), simple=True),
-    "kv.delete_prefix": user(needs("write", "kv", "prefix")),
+    "kv.delete_prefix": user(needs("write", "kv", "prefix"), audited=True, subject=kv.deleted_prefix),
     "kv.lock kv.renew kv.unlock": user(Rule(kv.check_lock)),
     "kv.txn": user(Rule(kv.check_txn), simple=True),
     "kv.list": viewer(Rule(answer=kv.list_keys)),
@@ -71,7 +71,7 @@ _TABLE: dict[str, Request] = {
     "files.commit": user(_WRITE_PATH, owner="author", uploads=True),
     "files.begin files.mkdir files.loosen chunks.group files.set_attributes": user(_WRITE_PATH),
     "files.set_tags": user(_WRITE_PATH),
-    "files.remove": user(_WRITE_PATH, owner="author"),
+    "files.remove": user(_WRITE_PATH, owner="author", audited=True, subject=files.deleted_tree),
     "files.purge": user(Rule(lookup=files.check_purge, everyone=True), audited=True, sign=files.limit_purge),
     # Rules affect every file of a bucket, so they need a grant for all of it.
     "files.set_rules": user(_WRITE_PATH, lasting=True),
@@ -138,7 +138,7 @@ _TABLE: dict[str, Request] = {
     "ledger.chown usage.set_prices usage.set_budget": admin(lasting=True),
     # etcd
     "etcd.range": viewer(Rule(etcd.check_range)),
-    "etcd.txn": user(Rule(etcd.check_txn, etcd.check_txn_leases)),
+    "etcd.txn": user(Rule(etcd.check_txn, etcd.check_txn_leases), audited=True, subject=etcd.deleted_ranges),
     "etcd.grant": user(Rule(etcd.check_writer)),
     "etcd.renew etcd.revoke": user(Rule(etcd.check_writer, etcd.check_lease)),
     "etcd.lease": viewer(Rule(lookup=etcd.check_lease)),

@@ -62,3 +62,30 @@ def test_exported_variables_work_without_a_home_directory(
     for line in exported.splitlines():
         monkeypatch.setenv(*line.split("=", 1))
     assert raftos("kv", "put", "a", "1").exit_code == 0
+
+
+def test_changes_of_the_current_context_are_announced(raftos: Raftos, cluster: list[str]) -> None:
+    given = ("--endpoint", cluster[0], "--token-file", "-")
+    assert "No context is current" in raftos("context", "rm", "test").stderr
+    assert "is now a" in raftos("context", "add", "a", *given, stdin=TOKEN).stderr
+    assert "is now" not in raftos("context", "add", "b", *given, stdin=TOKEN).stderr
+    assert "current" not in raftos("context", "rm", "b").stderr
+
+
+@pytest.mark.parametrize("variable", ["RAFTOS_CONTEXT", "RAFTOS_ENDPOINTS", "RAFTOS_TOKEN"])
+def test_overriding_variable_is_named(raftos: Raftos, dead_context: str, monkeypatch, variable: str) -> None:
+    monkeypatch.setenv("RAFTOS_CONTEXT", "gone")
+    assert not raftos("context", "ls").stderr
+    monkeypatch.setenv(variable, "other")
+    for ran in (raftos("context", "ls"), raftos("context", "use", "gone")):
+        assert variable in ran.stderr
+        assert ("other" in ran.stderr) == (variable != "RAFTOS_TOKEN")
+    assert json.loads(raftos("context", "ls", "-o", "json").stdout)["overridden_by"] == [variable]
+
+
+@pytest.mark.parametrize("command", ["fs purge /", "chat rm general"])
+def test_prompt_names_the_cluster_that_is_reached(raftos: Raftos, cluster, monkeypatch, command: str) -> None:
+    raftos("chat", "create", "general")
+    assert "cluster 'test' at http" in raftos(*command.split(), stdin=b"n\n").stderr
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", cluster[1])
+    assert f"cluster at {cluster[1]}:" in raftos(*command.split(), stdin=b"n\n").stderr

@@ -1,0 +1,33 @@
+"""Deletions of many things are audited with their target, and single ones are not."""
+
+from raftos.member.auth.audit import Audit
+from raftos.state.domains import etcd
+from tests.unit.api.restricted import run
+
+
+def test_deleted_prefix_tree_and_room_are_named(tmp_path):
+    async def scenario(api, admin):
+        audit = Audit(api.member, {})
+        await admin.files.put_many([("/d/a", b"x"), ("/d/b", b"x")])
+        await admin.files.rm("/d/a")
+        await admin.files.rm("/d", recursive=True)
+        await admin.files.purge("/d")
+        await admin.kv.put("a", b"x")
+        await admin.kv.delete("a")
+        await admin.kv.delete_prefix("config/")
+        await admin.kv.delete_prefix("")
+        await admin.chat.create("general")
+        await admin.chat.delete("general")
+        for step in (etcd.Remove(b"a"), etcd.Remove(b"a/", b"a0")):
+            await admin.files._core.command(etcd.Txn((etcd.Branch(success=(step,)),)), etcd.Done)
+        await audit.flush()
+        assert [(each.action, each.subject) for each in await admin.access.audit()] == [
+            ("files.remove", "/d"),
+            ("files.purge", "/d"),
+            ("kv.delete_prefix", "config/*"),
+            ("kv.delete_prefix", "*"),
+            ("chat.delete", "general"),
+            ("etcd.txn", "delete a/..a0"),
+        ]
+
+    run(tmp_path, scenario)
