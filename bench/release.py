@@ -15,6 +15,7 @@ from pathlib import Path
 
 from bench.claims import bound
 from bench.compute.tasks import assignments_per_s
+from bench.files.backup import store
 from bench.files.contents import timed
 from bench.harness.figures import Row, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
@@ -23,6 +24,7 @@ from tests.compat.releases import RELEASED, Installation, build
 
 ROUNDS, ROUND_S = 16, 2.0
 JOBS, SMALL_FILES = 3, 10_000
+BACKUP_BYTES = 200 * 10**6
 JOB = '# /// script\n# dependencies = ["pandas"]\n# ///\nimport time\nprint(time.time())\n'
 
 
@@ -99,6 +101,16 @@ def download_rate(cluster: Raftos) -> float:
         return SMALL_FILES / timed(lambda: cluster.cli("fs", "get", "-r", "/tree", target))
 
 
+def backup_s(cluster: Raftos, *, is_full: bool) -> float:
+    """The time of `backup create` to an empty target, or to one that lacks only the state."""
+    if not (filled := cluster.folder / "backups").exists():
+        store(cluster, cluster.folder / "contents", BACKUP_BYTES)
+        cluster.cli("backup", "create", str(filled))
+    with tempfile.TemporaryDirectory(dir=cluster.folder) as empty:
+        os.sync()
+        return timed(lambda: cluster.cli("backup", "create", empty if is_full else str(filled)))
+
+
 MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
     "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
@@ -109,6 +121,8 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "warm job start": partial(job_start_s, is_cold=False),
     "cold job start": partial(job_start_s, is_cold=True),
     "download of small files": download_rate,
+    "full backup": partial(backup_s, is_full=True),
+    "incremental backup": partial(backup_s, is_full=False),
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
     "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
     "restart to ready": restart_s,

@@ -46,7 +46,7 @@ never falls.
 |       |         | `keep_logs` and `preemptible` of tasks, and their cluster-wide defaults           |
 |       |         | `files.remove` checks `expect_version` on a folder                                |
 | 9     | 0.8.0   | a deleted folder honours the retention of its subfolders                          |
-|       |         | `access.update_policy`                                                            |
+|       |         | `access.update_policy`, `cluster.record_backup_damage`                            |
 |       |         | `files.drop` purges, the removal of a member outlasts its restart                 |
 |       |         | a trigger tracks its older unfinished runs                                        |
 |       |         | a mount's save drops the checksums and times of S3 clients                        |
@@ -375,6 +375,9 @@ RESTORE_AT_SINCE = 9
 
 VERSION_RETENTION_SINCE = 9
 """An old version stays for its own retention, even if its deleted file or folder expires earlier."""
+
+BACKUP_DAMAGE_SINCE = 9
+"""The cluster records damage in its backup target."""
 
 RAW_DIGEST_SINCE = 9
 """The digest of the rows covers texts and blobs as they are stored."""

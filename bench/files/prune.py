@@ -54,9 +54,8 @@ def main() -> None:
         with Client() as client:
             needed_bytes = age(client, target)
             reads = {
-                "that deletes no backup": read_by_prune(client, target, keep=KEEP + 1, verify=True),
                 "with --no-verify": read_by_prune(client, target, keep=KEEP, verify=False),
-                "that verifies a backup": read_by_prune(client, target, keep=KEEP, verify=True),
+                "that verifies the backups": read_by_prune(client, target, keep=KEEP, verify=True),
             }
             client.backup.prune(target, keep=KEEP)
         size_bytes = sum(each.stat().st_size for each in target.glob("*/*"))

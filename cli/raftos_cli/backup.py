@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -80,19 +80,26 @@ passphrase_option = click.option(
 )
 @target_argument
 @click.option("--stale", is_flag=True, help="Back up one member's local state; works without a quorum.")
+@click.option("--require-existing", is_flag=True, help="Exit 3 instead of starting a new target.")
 @passphrase_option
 @pass_invocation
 @unwind_on_termination()
-def create(run: Invocation, target: str, stale: bool, passphrase: str | None) -> None:
+def create(run: Invocation, target: str, stale: bool, require_existing: bool, passphrase: str | None) -> None:
     """Back up the cluster to TARGET, at one point in time.
 
-    Needs the role admin. Only contents that TARGET lacks are copied.
+    Needs the role admin. Only contents that TARGET lacks are copied, and known damage is repaired.
     A passphrase given with the first backup encrypts TARGET.
     If no member has some contents, the backup is marked incomplete and the exit code is 1.
     """
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, phases(run) as on_phase:
         try:
-            made = client.backup.create(target, passphrase=passphrase, on_phase=on_phase, stale=stale)
+            made = client.backup.create(
+                target,
+                passphrase=passphrase,
+                on_phase=on_phase,
+                stale=stale,
+                require_existing=require_existing,
+            )
         except Unavailable as error:
             # A phase is reported only once a member is ready, so a later NotReady is about its snapshot.
             if not stale and (on_phase.current is None or not isinstance(error, NotReady)):
@@ -135,14 +142,20 @@ def _warn_without_store_key(run: Invocation, made: Backup) -> None:
     metavar="DURATION",
     help="Set the age that raises BACKUP_OVERDUE; 0 for none. Needs the role admin.",
 )
+@click.option("--clear-damage", is_flag=True, help="End BACKUP_DAMAGED after replacing the damaged target.")
 @pass_invocation
-def status(run: Invocation, max_age: float | None) -> None:
+def status(run: Invocation, max_age: float | None, clear_damage: bool) -> None:
     """Show when the last backup completed, or set its maximum age."""
     with run.client() as client:
         found = client.backup.status() if max_age is None else client.backup.set_max_age(max_age)
+        if clear_damage and found.damaged:
+            found = client.backup.record_damage(repaired=True)
     last = f"{local_time(found.completed_ms)}, revision {found.revision}" if found.completed_ms else "none"
     limit = duration_text(found.max_age_ms) if found.max_age_ms else "none"
-    run.output.data(found, lambda: f"last backup  {last}\nmaximum age  {limit}")
+    lines = [f"last backup  {last}", f"maximum age  {limit}"]
+    if found.damage_ms:
+        lines.append(f"damage       {'found' if found.damaged else 'ended'} {local_time(found.damage_ms)}")
+    run.output.data(found, lambda: "\n".join(lines))
 
 
 @backup.command(
@@ -178,18 +191,23 @@ def ls(run: Invocation, target: str, path: str | None, backup_id: str | None, pa
 
 def _list_backups(run: Invocation, target: str, passphrase: str | None) -> None:
     problems: list[str] = []
-    items = [each.backup for each in _open(target, passphrase).manifests(problems)]
+    repository = _open(run, target, passphrase)
+    manifests = repository.manifests(problems)
+    items = [each.backup for each in manifests]
+    if damaged := repository.damage.recorded():
+        run.output.warn(f"{target} has damage that is not repaired; see `raftos backup verify`")
+    rows = [_row(each.backup, is_damaged=each.name in damaged) for each in manifests]
     numbers = [Column(title, number=True) for title in ("FILES", "SIZE", "ADDED")]
     columns = [Column("ID (UTC)"), Column("CLUSTER"), *numbers, Column("STATE")]
-    run.output.data({"items": items}, lambda: print_table(columns, [_row(each) for each in items]))
+    run.output.data({"items": items}, lambda: print_table(columns, rows))
     if problems:
         raise DamagedBackup("; ".join(problems))
 
 
-def _row(item: Backup) -> list[object]:
+def _row(item: Backup, *, is_damaged: bool) -> list[object]:
     sizes = map(readable_size, (item.size_bytes, item.added_bytes))
     state = "incomplete" if not item.complete else "suspect" if item.suspect else "complete"
-    return [item.id, item.cluster_id[:8], item.files, *sizes, state]
+    return [item.id, item.cluster_id[:8], item.files, *sizes, "damaged" if is_damaged else state]
 
 
 @backup.command("verify", examples="raftos backup verify /mnt/backup")
@@ -197,15 +215,16 @@ def _row(item: Backup) -> list[object]:
 @click.option("--id", "backup_id", metavar="ID", help="Verify only this backup.")
 @passphrase_option
 @pass_invocation
+@unwind_on_termination()
 def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str | None) -> None:
     """Check every byte and every state of the backups in TARGET.
 
     Damaged packs and the affected files are named, and the exit code is 1.
     """
-    from raftos.backup import maintenance
+    from raftos.backup.verify import verify
 
     with phases(run) as on_phase:
-        result = maintenance.verify(_open(target, passphrase), backup_id, no_progress, on_phase)
+        result = verify(_open(run, target, passphrase), backup_id, no_progress, on_phase)
     run.output.data(result, lambda: "\n".join(map(one_line, result.problems)) or None)
     if not result.ok:
         intact = ", ".join(result.restorable) or "none"
@@ -215,29 +234,55 @@ def verify(run: Invocation, target: str, backup_id: str | None, passphrase: str 
     )
 
 
-@backup.command("prune", examples="raftos backup prune /mnt/backup --keep 7")
+@backup.command(
+    "prune",
+    examples="""
+        raftos backup prune /mnt/backup --keep 7
+        raftos backup prune /mnt/backup --keep-daily 7 --keep-weekly 5
+    """,
+)
 @target_argument
-@click.option("--keep", required=True, type=WholeNumber(1), metavar="N", help="Complete backups to keep.")
+@click.option("--keep", type=WholeNumber(1), metavar="N", help="Keep the N newest backups.")
+@click.option("--keep-daily", type=WholeNumber(0), metavar="N", help="Keep the newest of each of N days.")
+@click.option("--keep-weekly", type=WholeNumber(0), metavar="N", help="Keep the newest of each of N weeks.")
+@click.option("--keep-monthly", type=WholeNumber(0), metavar="N", help="Keep the newest of each of N months.")
 @click.option("--across-clusters", is_flag=True, help="Keep N in total, not N of each cluster.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted.")
-@click.option("--no-verify", is_flag=True, help="Do not read a remaining backup in full before deleting any.")
+@click.option("--no-verify", is_flag=True, help="Do not read the remaining backups in full first.")
 @passphrase_option
 @pass_invocation
+@unwind_on_termination()
 def prune(
     run: Invocation,
     target: str,
-    keep: int,
+    keep: int | None,
+    keep_daily: int | None,
+    keep_weekly: int | None,
+    keep_monthly: int | None,
     across_clusters: bool,
     dry_run: bool,
     no_verify: bool,
     passphrase: str | None,
 ) -> None:
-    """Delete all backups older than the N newest complete ones."""
-    from raftos.backup import maintenance
+    """Delete the backups that no --keep option keeps.
 
-    repository = _open(target, passphrase)
-    result = maintenance.prune(
-        repository, keep, no_progress, across_clusters=across_clusters, dry_run=dry_run, check=not no_verify
+    Only complete, intact backups count, and only the days, weeks and months (UTC) that have one.
+    A backup that is being read stays. If it finds new damage, the exit code is 1.
+    """
+    from raftos.backup.prune import prune
+    from raftos.backup.retention import Retention
+
+    retention = Retention(keep or 0, keep_daily or 0, keep_weekly or 0, keep_monthly or 0)
+    if not any(retention):
+        raise click.UsageError("give --keep, --keep-daily, --keep-weekly or --keep-monthly, with at least 1")
+    repository = _open(run, target, passphrase)
+    result = prune(
+        repository,
+        retention,
+        no_progress,
+        across_clusters=across_clusters,
+        dry_run=dry_run,
+        check=not no_verify,
     )
     run.output.data(result, lambda: "\n".join(result.removed) or None)
     run.output.say(
@@ -280,7 +325,7 @@ def get(
 
     if local == Path("-"):
         raise click.UsageError("LOCAL must be a file or a directory; standard output is not supported")
-    repository = _open(target, passphrase)
+    repository = _open(run, target, passphrase)
     backup_id = backup_id or _ask_for_backup(repository)
     path = "/" + path.strip("/")
     with progress_bar("get") as progress:
@@ -347,7 +392,7 @@ def _open_backup(
 ) -> Iterator[OpenBackup]:
     from raftos.backup.reader import open_backup
 
-    repository = _open(target, passphrase)
+    repository = _open(run, target, passphrase)
     with open_backup(repository, backup_id or _ask_for_backup(repository)) as source:
         run.output.say(f"Backup {source.backup.id}, as of {timestamp(source.backup.created_ms)}.")
         yield source
@@ -373,6 +418,7 @@ def _ask_for_backup(repository: Repository) -> str | None:
 )
 @target_argument
 @id_option
+@click.option("--of-cluster", metavar="ID", help="Take the newest backup of this cluster, as `ls` names it.")
 @click.option("--nodes", type=WholeNumber(1, MAX_MEMBERS), metavar="N", help="Local members.  [default: 3]")
 @click.option(
     "--data-dir", metavar="D", type=click.Path(path_type=Path), help="The local cluster's directory."
@@ -393,6 +439,7 @@ def restore(
     run: Invocation,
     target: str,
     backup_id: str | None,
+    of_cluster: str | None,
     nodes: int | None,
     data_dir: Path | None,
     detach: bool,
@@ -407,6 +454,7 @@ def restore(
     each new member the --state-file, start them, and finish with --contents-only. Existing data is never
     overwritten. Repeat an interrupted restore to resume it.
     """
+    from raftos.backup.leases import reading
     from raftos.backup.restore import export_state
     from raftos.client.backup import write_state_file
 
@@ -414,16 +462,15 @@ def restore(
         raise click.UsageError("choose one of --state-file, --contents-only and the local cluster's options")
     if paused and state_file:
         raise click.UsageError("a state file is always paused; give --paused to the --contents-only step")
+    if of_cluster is not None and (backup_id is not None or contents_only):
+        raise click.UsageError("--of-cluster excludes --id and --contents-only")
     if contents_only:
         if backup_id is not None:
             raise click.UsageError("--contents-only reads from all backups in TARGET; omit --id")
         run.output.data(_restore_contents(run, target, passphrase, paused=paused), lambda: None)
         return
-    repository = _open(target, passphrase)
-    backup_id = backup_id or _ask_for_backup(repository)
-    chosen = repository.choose(backup_id).backup
-    if backup_id is None and (problem := repository.ambiguity()):
-        run.output.warn(f"{problem}; restoring {chosen.id}. Choose another with --id")
+    repository = _open(run, target, passphrase)
+    chosen = _choose_for_restore(run, repository, backup_id, of_cluster)
     run.output.say(
         f"Backup {chosen.id}: {counted(chosen.files, 'file')} as of {timestamp(chosen.created_ms)}."
     )
@@ -438,20 +485,30 @@ def restore(
     require_linux("restoring into a local cluster")
     from raftos_cli.dev.restore import restore_backup
 
+    def send_contents(local: Invocation) -> None:
+        _restore_contents(local, target, passphrase, paused=paused)
+        lease.close()  # Without --detach, the command goes on to monitor the cluster.
+
     # The file has no name, so a killed restore leaves no decrypted state behind.
-    with scratch_file() as state:
+    with scratch_file() as state, ExitStack() as lease:
+        lease.enter_context(reading(repository.target, chosen.id))
         with phases(run) as on_phase:
             export_state(repository, chosen.id, state, on_phase)
         state.flush()
-        restore_backup(
-            run,
-            chosen.id,
-            Path(f"/proc/{os.getpid()}/fd/{state.fileno()}"),
-            lambda local: _restore_contents(local, target, passphrase, paused=paused),
-            nodes or 3,
-            data_dir,
-            detach=detach,
-        )
+        state_path = Path(f"/proc/{os.getpid()}/fd/{state.fileno()}")
+        restore_backup(run, chosen.id, state_path, send_contents, nodes or 3, data_dir, detach=detach)
+
+
+def _choose_for_restore(
+    run: Invocation, repository: Repository, backup_id: str | None, of_cluster: str | None
+) -> Backup:
+    if of_cluster is not None:
+        backup_id = repository.newest_of(of_cluster).backup.id
+    backup_id = backup_id or _ask_for_backup(repository)
+    chosen = repository.choose(backup_id).backup
+    if backup_id is None and (problem := repository.ambiguity()):
+        run.output.warn(f"{problem}; restoring {chosen.id}. Choose another with --id or --of-cluster")
+    return chosen
 
 
 def _restore_contents(
@@ -474,7 +531,22 @@ def _restore_contents(
     return result
 
 
-def _open(target: str, passphrase: str | None) -> Repository:
+def _open(run: Invocation, target: str, passphrase: str | None) -> Repository:
+    """When the command ends, the damage that it has found is reported to the cluster."""
     from raftos.backup.repository import Repository, open_target
 
-    return Repository(open_target(target), passphrase)
+    repository = Repository(open_target(target), passphrase)
+    click.get_current_context().call_on_close(lambda: _report_damage(run, repository))
+    return repository
+
+
+def _report_damage(run: Invocation, repository: Repository) -> None:
+    if not repository.damage.seen:
+        return
+    from raftos.client.backup import REPORT_S
+
+    try:
+        with run.client(REPORT_S) as client:
+            client.backup.record_damage(cluster_ids=repository.cluster_ids())
+    except RaftosError as error:
+        run.output.warn(f"the cluster has not recorded the damage: {error.message}")

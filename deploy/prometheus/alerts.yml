@@ -223,6 +223,25 @@ groups:
         annotations:
           summary: "The newest backup is more than eight days old"
           runbook: docs/operations/alarms.md#backup_overdue
+      - alert: RaftosBackupDamaged
+        expr: max by (job) (raftos_warning{warning="BACKUP_DAMAGED"}) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A backup target is damaged"
+          runbook: docs/operations/alarms.md#backup_damaged
+      - alert: RaftosBackupRepaired
+        # A retried backup job can repair the damage before the rule above fires.
+        expr: >-
+          time() - (max by (job) (raftos_backup_last_damage_timestamp_seconds) > 0) < 86400
+          unless on (job) raftos_warning{warning="BACKUP_DAMAGED"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A backup target needed a repair within the last day"
+          runbook: docs/operations/alarms.md#backup_damaged
       - alert: RaftosTokenExpiring
         expr: max by (job) (raftos_warning{warning="TOKEN_EXPIRING"}) == 1
         for: 5m

@@ -184,5 +184,7 @@ def catalog_of(index: ChunkIndex, manifest: Manifest, on_phase: OnPhase = ignore
             catalog = stack.enter_context(open_catalog(snapshot, on_phase))
             snapshot.close()  # Frees its space.
         except DamagedBackup as error:
-            raise DamagedBackup(f"backup {manifest.backup.id} has lost its state: {error.message}") from error
+            problem = f"backup {manifest.backup.id} has lost its state: {error.message}"
+            index.damage.add(manifest.name, problem)
+            raise DamagedBackup(problem) from error
         yield catalog

@@ -17,6 +17,7 @@ from typing import BinaryIO, NamedTuple, Protocol
 from raftos.backup.catalog import Catalog, open_catalog
 from raftos.backup.index import ChunkIndex, open_index
 from raftos.backup.pack_writer import PackWriter
+from raftos.backup.repair import finish_repair
 from raftos.backup.repository import Manifest, Repository, warned
 from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.backup.scratch import scratch_file
@@ -58,7 +59,12 @@ class _Batch(NamedTuple):
 
 def create(repository: Repository, source: Source, progress: Progress) -> Backup:
     """Add a backup to a locked repository. After an interruption the next one reuses the packs written."""
+
+    def repairing(_done_bytes: int, _total_bytes: int) -> None:
+        source.report(Phase("repairing the target"))
+
     with open_index(repository) as index:
+        index.verify_suspects(repairing)
         writer = PackWriter(repository, index)
         try:
             manifest = _copy(repository, index, writer, source, progress)
@@ -67,7 +73,13 @@ def create(repository: Repository, source: Source, progress: Progress) -> Backup
                 for pack in writer.written:
                     repository.target.delete(pack)
             raise
+        if gone := {*index.packs, *writer.written} - repository.packs().keys():
+            raise Conflict(
+                f"{min(gone)} was deleted from {repository.target} during the backup, perhaps by the "
+                "prune of an older version; no backup was added, so repeat it"
+            )
         repository.write_manifest(manifest)
+        finish_repair(repository, index, repairing)
         return warned(manifest).backup
 
 

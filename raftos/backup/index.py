@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 
 from raftos.backup.repository import Location, Repository
-from raftos.backup.results import DamagedBackup
+from raftos.backup.results import DamagedBackup, Progress
 from raftos.chunks.content import Content
 from raftos.errors import NotFound, RaftosError
 
@@ -17,8 +17,9 @@ READERS = 8
 _SCHEMA = """
 CREATE TABLE chunks (hash, pack, offset, length, compressed, PRIMARY KEY (hash, pack)) WITHOUT ROWID;
 CREATE INDEX by_pack ON chunks (pack, offset);
-CREATE TABLE needed (hash PRIMARY KEY) WITHOUT ROWID;
+CREATE TABLE needed (hash PRIMARY KEY, verified DEFAULT 0) WITHOUT ROWID;
 """
+_NEEDED_IN = "SELECT chunks.* FROM chunks JOIN needed USING (hash) WHERE pack = ?"
 
 
 class ChunkIndex:
@@ -27,12 +28,16 @@ class ChunkIndex:
         self._repository = repository
         self.packs: dict[str, int] = {}
         """The size of each pack that existed at the last `refresh`."""
-        self.damaged: dict[str, str] = {}
-        """For each damaged pack, a description of the error in its index or size."""
+        self.damage = repository.damage
         self._is_settled = False
         """Whether a second listing has confirmed the packs. One beside a prune can miss a moving chunk."""
         db.executescript(_SCHEMA)
         self.refresh()
+
+    @property
+    def damaged(self) -> dict[str, str]:
+        """The problem of each pack that was found damaged."""
+        return {name: problem for name, problem in self.damage.seen.items() if name in self.packs}
 
     def refresh(self) -> bool:
         """Follow a prune or a backup in another process, and return whether the packs have changed."""
@@ -53,17 +58,38 @@ class ChunkIndex:
         except NotFound:
             return []
         except DamagedBackup as error:
-            self.damaged[pack] = error.message
+            self.damage.add(pack, error.message)
             return []
         if (expected := locations[-1].offset + locations[-1].length) != size_bytes:
-            self.damaged[pack] = f"{pack} is damaged: it has {size_bytes} bytes, expected {expected}"
+            self.damage.add(pack, f"{pack} is damaged: it has {size_bytes} bytes, expected {expected}")
         return [each for each in locations if each.offset + each.length <= size_bytes]
 
     def add(self, locations: Iterable[Location]) -> None:
         self._db.executemany("REPLACE INTO chunks VALUES (?, ?, ?, ?, ?)", locations)
 
-    def discard(self, location: Location) -> None:
-        self._db.execute("DELETE FROM chunks WHERE hash = ? AND pack = ?", location[:2])
+    def verify(self, locations: list[Location]) -> None:
+        """Read chunks of one pack, and drop the damaged ones from the index."""
+        try:
+            for location, content in self._repository.read_chunks(locations):
+                if content is None:
+                    self._db.execute("DELETE FROM chunks WHERE hash = ? AND pack = ?", location[:2])
+        except NotFound:
+            self.forget(locations[0].pack)
+            self.refresh()
+
+    def verify_suspects(self, progress: Progress) -> None:
+        """Verify the packs in which any command has found damage."""
+        for pack in self.damage.recorded().intersection(self.packs):
+            progress(0, 0)
+            self.verify(self.in_pack(pack))
+
+    def verify_needed(self, progress: Progress) -> None:
+        """Verify the chunks that have become needed since the last call."""
+        query = f"{_NEEDED_IN} AND NOT verified ORDER BY offset"
+        for pack in self.packs:
+            progress(0, 0)
+            self.verify([Location(*row) for row in self._db.execute(query, (pack,))])
+        self._db.execute("UPDATE needed SET verified = 1 WHERE NOT verified")
 
     def forget(self, pack: str) -> None:
         self._db.execute("DELETE FROM chunks WHERE pack = ?", (pack,))
@@ -84,10 +110,10 @@ class ChunkIndex:
 
     def need(self, names: Iterable[bytes]) -> None:
         """Mark chunks that a retained backup uses."""
-        self._db.executemany("INSERT OR IGNORE INTO needed VALUES (?)", zip(names))
+        self._db.executemany("INSERT OR IGNORE INTO needed (hash) VALUES (?)", zip(names))
 
     def needed_in(self, pack: str) -> list[Location]:
-        query = "SELECT chunks.* FROM chunks JOIN needed USING (hash) WHERE pack = ? ORDER BY offset"
+        query = f"{_NEEDED_IN} ORDER BY offset"
         return [Location(*row) for row in self._db.execute(query, (pack,))]
 
     def find(self, name: bytes) -> list[Location]:

@@ -28,7 +28,7 @@ def sparse_packs(index: ChunkIndex) -> tuple[dict[str, int], dict[str, int]]:
     needed = {
         pack: sum(each.length for each in index.needed_in(pack))
         for pack in index.packs
-        if pack not in index.damaged
+        if pack not in index.damage.seen
     }
     unused = {pack: index.packs[pack] for pack, size_bytes in needed.items() if not size_bytes}
     waste = {
@@ -82,7 +82,7 @@ def _warn_of_rest(reason: str) -> None:
 
 
 def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], leaving: set[str]) -> int:
-    """A copy in a `leaving` pack does not count. That includes damaged packs, which users take away."""
+    """A copy in a `leaving` pack does not count. That includes damaged packs, which a repair deletes."""
 
     def is_elsewhere(location: Location) -> bool:
         copies = (each for each in index.find(location.hash) if each.pack not in leaving)
@@ -95,9 +95,6 @@ def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], le
         ]
         for location, content in repository.read_chunks(wanted):
             if content is None:
-                logging.getLogger(WARNINGS).warning(
-                    "%s is damaged and stays; run `raftos backup verify`", pack
-                )
                 break
             writer.add(location.hash, content)
             copied.add(location.hash)

@@ -4,6 +4,8 @@
     packs/RANDOM-N       an index of N bytes, then chunks, each compressed and encrypted on its own
     backups/ID           a manifest: the description of a backup and the chunks of its snapshot
 
+Beside them are the markers of `leases.py` and `damage.py`.
+
 Objects never change. A manifest is written after all that it needs, and deleted before. Chunks are looked up
 by hash in all packs, so a chunk that a later backup stores again also repairs the earlier backups, and a
 prune can move a chunk to a new pack.
@@ -14,7 +16,8 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -22,8 +25,10 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from raftos.backup.cipher import Cipher, WrappedKey, new_key, unwrap
-from raftos.backup.results import SUSPECT, Backup, DamagedBackup
-from raftos.backup.target import BACKUPS, CONFIG, LOCK, PACKS, DirectoryTarget, Target
+from raftos.backup.damage import Damage
+from raftos.backup.leases import LOCK, reading
+from raftos.backup.results import SUSPECT, Backup, DamagedBackup, TargetError
+from raftos.backup.target import BACKUPS, CONFIG, PACKS, DirectoryTarget, Target
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, name_of, packed, verified
 from raftos.common.textinput import WARNINGS
 from raftos.errors import UNDECODABLE, Denied, InvalidInput, NotFound, needs_extra
@@ -33,6 +38,10 @@ PACK_BYTES = 16 * 2**20
 PACK_CHUNKS = 20_000
 MAX_GAP_BYTES = 2**18
 """Skipping more than this is worth another request."""
+MAX_CONFIG_BYTES = 2**16
+MAX_MANIFEST_BYTES = 2**26
+SALVAGE_S = 60.0
+"""How long failing reads may take in one part of a pack, before the rest of it counts as unreadable."""
 
 _PACK_NAME = re.compile(r"[0-9a-f]{32}-[1-9][0-9]{0,7}")
 _BACKUP_ID = re.compile(r"[0-9]{8}-[0-9]{6}-[0-9a-f]{4}")
@@ -52,6 +61,10 @@ class Manifest(msgspec.Struct, frozen=True):
     snapshot: list[bytes]
     store_keys: dict[str, str] = {}
     """The keys of the snapshot's secrets, by id; only in an encrypted repository."""
+
+    @property
+    def name(self) -> str:
+        return f"{BACKUPS}/{self.backup.id}"
 
 
 class Location(NamedTuple):
@@ -90,8 +103,9 @@ class Repository:
 
     def __init__(self, target: Target, passphrase: str | None) -> None:
         self.target = target
+        self.damage = Damage(target)
         try:
-            config = msgspec.json.decode(target.read(CONFIG), type=_Config)
+            config = msgspec.json.decode(self._read_whole(CONFIG, MAX_CONFIG_BYTES), type=_Config)
         except NotFound:
             raise NotFound(f"there are no backups in {target}: it has no {CONFIG}") from None
         except UNDECODABLE as error:
@@ -105,7 +119,16 @@ class Repository:
 
     def manifest(self, backup_id: str) -> Manifest:
         name = f"{BACKUPS}/{backup_id}"
-        return self._decode(name, self.target.read(name), name, Manifest)
+        try:
+            return self._decode(name, self._read_whole(name, MAX_MANIFEST_BYTES), name, Manifest)
+        except DamagedBackup as error:
+            self.damage.add(name, error.message)
+            raise
+
+    def _read_whole(self, name: str, max_bytes: int) -> bytes:
+        if (size_bytes := self.target.size(name)) > max_bytes:
+            raise DamagedBackup(f"{name} is damaged: it has {size_bytes} bytes, and the limit is {max_bytes}")
+        return self.target.read(name, 0, size_bytes) if size_bytes else b""
 
     def manifests(self, problems: list[str] | None = None) -> list[Manifest]:
         """All manifests, oldest first. A damaged one is added to `problems`, or else raises DamagedBackup."""
@@ -113,11 +136,21 @@ class Repository:
         for backup_id in self.ids():
             try:
                 found.append(self.manifest(backup_id))
+            except NotFound:  # A prune has deleted it.
+                continue
             except DamagedBackup as error:
                 if problems is None:
                     raise DamagedBackup(f"{error.message}; delete it from {self.target}") from error
                 problems.append(error.message)
         return sorted(found, key=lambda manifest: manifest.sequence)
+
+    def _candidates(self) -> list[Manifest]:
+        """The manifests to choose from. Raises DamagedBackup if a damaged one may be the newest."""
+        problems: list[str] = []
+        found = self.manifests(problems)
+        if problems and max(self.ids()) not in {each.backup.id for each in found if each.backup.complete}:
+            raise DamagedBackup(f"{problems[-1]}; delete it from {self.target}")
+        return found
 
     def choose(self, backup_id: str | None) -> Manifest:
         """The named backup, or the newest complete one. Raises NotFound."""
@@ -125,7 +158,18 @@ class Repository:
             if backup_id not in self.ids():
                 raise NotFound(f"there is no backup {backup_id!r} in {self.target}; see `raftos backup ls`")
             return warned(self.manifest(backup_id))
-        manifests = self.manifests()
+        return warned(self._newest_complete(self._candidates()))
+
+    def newest_of(self, cluster: str) -> Manifest:
+        """The newest complete backup of the one cluster whose id starts with this. Raises NotFound."""
+        manifests = [
+            each for each in self._candidates() if cluster and each.backup.cluster_id.startswith(cluster)
+        ]
+        if (count := len({each.backup.cluster_id for each in manifests})) != 1:
+            raise NotFound(f"{cluster!r} matches {count} clusters in {self.target}; see `raftos backup ls`")
+        return self._newest_complete(manifests)
+
+    def _newest_complete(self, manifests: list[Manifest]) -> Manifest:
         complete = [each for each in manifests if each.backup.complete]
         if not complete:
             raise NotFound(f"there is no complete backup in {self.target}; see `raftos backup ls`")
@@ -137,11 +181,21 @@ class Repository:
                 len(skipped),
                 skipped[-1].backup.id,
             )
-        return warned(complete[-1])
+        return complete[-1]
+
+    @contextmanager
+    def pinned(self, backup_id: str | None) -> Iterator[Manifest]:
+        """Choose a backup, and keep prunes from deleting it. Raises NotFound."""
+        chosen = self.choose(backup_id).backup.id
+        with reading(self.target, chosen):
+            yield self.manifest(chosen)  # A prune may have been quicker than the lease.
+
+    def cluster_ids(self) -> set[str]:
+        return {each.backup.cluster_id for each in self.manifests(problems=[])}
 
     def newest_per_cluster(self) -> list[Backup]:
         """The newest backup of each cluster, a complete one if it has any; oldest first."""
-        backups = [each.backup for each in self.manifests()]
+        backups = [each.backup for each in self._candidates()]
         newest = {each.cluster_id: each for each in sorted(backups, key=lambda each: each.complete)}
         return sorted(newest.values(), key=backups.index)
 
@@ -153,8 +207,7 @@ class Repository:
         return f"{self.target} has backups of {len(newest)} clusters, whose newest are {', '.join(names)}"
 
     def write_manifest(self, manifest: Manifest) -> None:
-        name = f"{BACKUPS}/{manifest.backup.id}"
-        self.target.write(name, self._encode(manifest, name))
+        self.target.write(manifest.name, self._encode(manifest, manifest.name))
 
     def packs(self) -> dict[str, int]:
         """The size of each pack, by its object name."""
@@ -165,7 +218,7 @@ class Repository:
         """The chunks of a pack, also those beyond its end if it was truncated. Raises DamagedBackup."""
         label, _, length = pack.rpartition("-")
         offset, found = int(length), []
-        stored = self.target.read(pack, 0, offset) if size_bytes >= offset else b""
+        stored = self._read_pack(pack, 0, offset) if size_bytes >= offset else b""
         for name, size, compressed in self._decode(pack, stored, label, list[tuple[bytes, int, bool]]):
             found.append(Location(name, pack, offset, size, compressed))
             offset += size
@@ -194,10 +247,42 @@ class Repository:
                 runs.append([])
             runs[-1].append(each)
         for run in runs:
-            start = run[0].offset
-            data = memoryview(self.target.read(run[0].pack, start, run[-1].offset + run[-1].length - start))
-            for each in run:
-                yield each, self._decode_chunk(each, data[each.offset - start :][: each.length])
+            try:
+                yield from self._read_run(run)
+            except DamagedBackup as error:
+                self.damage.add(run[0].pack, error.message)
+                yield from self._salvage(run)
+
+    def _read_run(self, run: Sequence[Location]) -> Iterator[tuple[Location, Content | None]]:
+        start = run[0].offset
+        data = memoryview(self._read_pack(run[0].pack, start, run[-1].offset + run[-1].length - start))
+        for each in run:
+            content = self._decode_chunk(each, data[each.offset - start :][: each.length])
+            if content is None:
+                self.damage.add(each.pack, f"{each.pack} is damaged: a chunk fails its checksum")
+            yield each, content
+
+    def _salvage(self, run: Sequence[Location]) -> Iterator[tuple[Location, Content | None]]:
+        """Read chunks singly, so that a bad sector costs only those on it."""
+        failing_s = 0.0
+        for each in run:
+            content = None
+            began_s = time.monotonic()
+            try:
+                if failing_s < SALVAGE_S:
+                    [(_, content)] = self._read_run([each])
+            except DamagedBackup:
+                failing_s += time.monotonic() - began_s
+            yield each, content
+
+    def _read_pack(self, pack: str, start: int, length: int) -> bytes:
+        """Raises DamagedBackup if this pack is unreadable, and TargetError if the whole target is."""
+        try:
+            return self.target.read(pack, start, length)
+        except TargetError as error:
+            self.target.read(CONFIG, 0, 1)
+            self.damage.has_read_errors = True
+            raise DamagedBackup(f"{pack} is unreadable: {error.message}") from error
 
     def _decode_chunk(self, location: Location, stored: Content) -> Content | None:
         plain = self.cipher.decrypt(stored, location.hash)
@@ -218,13 +303,17 @@ class Repository:
 
 
 @contextmanager
-def open_for_backup(target: Target, passphrase: str | None) -> Iterator[Repository]:
-    """Lock the repository in a target, and create it if the target is empty."""
+def open_for_backup(
+    target: Target, passphrase: str | None, on_new: Callable[[], None]
+) -> Iterator[Repository]:
+    """Lock the repository in a target. An empty target gets one, unless `on_new` raises."""
     if passphrase == "":
         raise InvalidInput("the passphrase is empty")
     entries = target.entries() - {LOCK}
     if entries and CONFIG not in entries:
         raise InvalidInput(f"{target} is not empty and has no {CONFIG}; choose an empty directory or prefix")
+    if not entries:
+        on_new()
     with target.lock():
         if CONFIG not in target.entries():
             config = _Config(FORMAT, None if passphrase is None else new_key(passphrase))

@@ -36,8 +36,11 @@ class Destination(Protocol):
 def export_state(
     repository: Repository, backup_id: str | None, output: IO[bytes], on_phase: OnPhase = ignore_phase
 ) -> Backup:
-    manifest = repository.choose(backup_id)
-    with open_index(repository) as index, catalog_of(index, manifest, on_phase) as catalog:
+    with (
+        repository.pinned(backup_id) as manifest,
+        open_index(repository) as index,
+        catalog_of(index, manifest, on_phase) as catalog,
+    ):
         catalog.export(output, on_phase)
     return manifest.backup
 
@@ -47,12 +50,12 @@ def send_contents(repository: Repository, cluster: Destination, progress: Progre
     sent_bytes = done_bytes = 0
     sending: deque[tuple[Future[int], int]] = deque()
     with open_index(repository) as index, ThreadPoolExecutor(PACKS_IN_FLIGHT) as threads:
-        damaged, seen = set[str](), set[str]()
+        seen = set[str]()
         # A prune may move chunks to new packs meanwhile. It writes those before it deletes the old ones.
         while packs := {pack: size for pack, size in index.packs.items() if pack not in seen}:
             total_bytes = done_bytes + sum(packs.values())
             for count, (pack, size_bytes) in enumerate(packs.items(), 1):
-                sent = threads.submit(_send_pack, repository, cluster, index.in_pack(pack), damaged)
+                sent = threads.submit(_send_pack, repository, cluster, index.in_pack(pack))
                 sending.append((sent, size_bytes))
                 while len(sending) >= (PACKS_IN_FLIGHT if count < len(packs) else 1):
                     sent, pack_bytes = sending.popleft()
@@ -60,12 +63,10 @@ def send_contents(repository: Repository, cluster: Destination, progress: Progre
                     progress(done_bytes := done_bytes + pack_bytes, total_bytes)
             seen.update(packs)
             index.refresh()
-    return sent_bytes, sorted(damaged.union(index.damaged))
+    return sent_bytes, sorted(index.damaged)
 
 
-def _send_pack(
-    repository: Repository, cluster: Destination, locations: Sequence[Location], damaged: set[str]
-) -> int:
+def _send_pack(repository: Repository, cluster: Destination, locations: Sequence[Location]) -> int:
     groups = cluster.lacking([each.hash for each in locations])
     if not (wanted := [each for each in locations if each.hash in groups]):
         return 0
@@ -73,7 +74,6 @@ def _send_pack(
     read_bytes = sent_bytes = 0
     for location, content in _unless_pruned(repository.read_chunks(wanted)):
         if content is None:
-            damaged.add(location.pack)
             continue
         batch.append((location.hash, content, groups[location.hash]))
         read_bytes += len(content)

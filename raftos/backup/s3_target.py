@@ -1,15 +1,13 @@
 """A backup target in an S3 bucket, through obstore.
 
-The lock is a lease that needs no conditional writes and no shared clock. A writer stores an object under
-`lock/`, rewrites it periodically, and then lists the others. One that changes is in use; one that stays
-the same for `LEASE_S` is removed. A writer that could not renew for half of that time stops writing.
+A marker is an object `KIND/LABEL`, and its stamp is its ETag. The lock is a lease. A writer that could not
+renew it for half of its time stops writing.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -21,16 +19,15 @@ from typing import TYPE_CHECKING
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
+from raftos.backup import leases
+from raftos.backup.leases import LOCK
 from raftos.backup.results import TargetError
-from raftos.backup.target import LOCK, locked_error
 from raftos.common.system import TRUST_STORE_REMEDY
-from raftos.errors import InvalidInput, NotFound, RaftosError
+from raftos.errors import InvalidInput, NotFound
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig
 
-LEASE_S = 60.0
-RENEW_S = 5.0
 CREDENTIAL_SOURCES = (
     ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
@@ -86,6 +83,12 @@ class S3Target:
             found = self._store.list(folder).collect()
         return {each["path"].removeprefix(f"{folder}/"): each["size"] for each in found}
 
+    def size(self, name: str) -> int:
+        with self._errors("read", name), suppress(FileNotFoundError):
+            # The body is not consumed. Unlike a HEAD, a GET that fails says why.
+            return self._store.get(name).meta["size"]
+        raise NotFound(f"{name} is missing from {self}")
+
     def read(self, name: str, start: int = 0, length: int | None = None) -> bytes:
         with self._errors("read", name), suppress(FileNotFoundError):
             if length is None:
@@ -116,59 +119,44 @@ class S3Target:
         with self._errors("delete", name), suppress(FileNotFoundError):
             self._store.delete(name)
 
+    def mark(self, kind: str, label: str) -> None:
+        self.write(f"{kind}/{label}", os.urandom(16))
+
+    def unmark(self, kind: str, label: str) -> None:
+        with self._errors("delete", name := f"{kind}/{label}"), suppress(FileNotFoundError):
+            self._store.delete(name)
+
+    def markers(self, kind: str) -> dict[str, object]:
+        with self._errors("list", kind):
+            found = self._store.list(kind).collect()
+        return {
+            each["path"].removeprefix(f"{kind}/"): each["e_tag"] for each in found if each["path"] != kind
+        }
+
     @contextmanager
     def lock(self) -> Iterator[None]:
-        name = f"{LOCK}/{os.urandom(16).hex()}"
-        released = threading.Event()
-
-        def keep_renewing() -> None:
-            sent_s = began_s
-            while not released.wait(sent_s + RENEW_S - time.monotonic()):
-                sent_s = time.monotonic()
-                with suppress(RaftosError):  # The next write reports a lease that has run out.
-                    self._renew(name)
-
+        label = os.urandom(16).hex()
         began_s = time.monotonic()
-        self._renew(name)
-        if time.monotonic() - began_s > RENEW_S:
+        self._renew(label)
+        if time.monotonic() - began_s > leases.RENEW_S:
             # Start the lease again. That is safe, because the other writers are listed afterwards.
             self._renewed_s = None
-            self._renew(name)
-        renewer = threading.Thread(target=keep_renewing, name="raftos-backup-lock", daemon=True)
-        renewer.start()
+            self._renew(label)
         try:
-            self._wait_for_others(name)
-            yield
+            with leases.holding(self, LOCK, label, partial(self._renew, label), began_s):
+                leases.wait_for_other_writers(self, label)
+                yield
         finally:
-            released.set()
-            renewer.join(LEASE_S)
             self._renewed_s = None
-            with suppress(RaftosError):  # If the delete fails, the lock expires.
-                self.delete(name)
 
-    def _renew(self, name: str) -> None:
+    def _renew(self, label: str) -> None:
         started_s = time.time()  # Unlike the monotonic clock, this one counts while a laptop sleeps.
-        self.write(name, os.urandom(16))
+        self.mark(LOCK, label)
         self._renewed_s = started_s
 
     def _check_lease(self) -> None:
-        if self._renewed_s is not None and time.time() - self._renewed_s > LEASE_S / 2:
+        if self._renewed_s is not None and time.time() - self._renewed_s > leases.LEASE_S / 2:
             raise TargetError(f"could not renew the lock on {self}; check the connection and retry")
-
-    def _wait_for_others(self, own: str) -> None:
-        def others() -> set[tuple[str, str | None]]:
-            with self._errors("list", LOCK):
-                found = self._store.list(LOCK).collect()
-            return {(each["path"], each["e_tag"]) for each in found if each["path"] not in {own, LOCK}}
-
-        first = left = others()
-        deadline = time.monotonic() + LEASE_S
-        while left and time.monotonic() < deadline:
-            time.sleep(RENEW_S / 5)
-            if (left := others()) - first:
-                raise locked_error(self)
-        for name, _ in left:
-            self.delete(name)
 
     @contextmanager
     def _errors(self, action: str, name: str = "") -> Iterator[None]:

@@ -13,9 +13,11 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from raftos.backup import maintenance
+from raftos.backup.prune import prune
 from raftos.backup.repository import Manifest, Repository, open_target
 from raftos.backup.results import DamagedBackup, no_progress
+from raftos.backup.retention import Retention
+from raftos.backup.verify import verify
 from raftos.chunks.content import name_of
 from raftos.client.backup import get_files, write_state_file
 from raftos.consensus.snapshots import Decoder, write_to
@@ -101,7 +103,7 @@ def test_sigterm_during_get_leaves_no_partial_file(original, tmp_path):
 
 def verifies(work):
     try:
-        result = maintenance.verify(repository_in(work), None, no_progress)
+        result = verify(repository_in(work), None, no_progress)
     except RaftosError:
         return False
     assert result.ok != bool(result.problems)
@@ -189,7 +191,7 @@ def test_backup_of_a_damaged_state_verifies_only_if_it_restores(original, tmp_pa
         else:
             reported += 1
             with pytest.raises(RaftosError):
-                maintenance.prune(repository_in(work), 1, no_progress, across_clusters=False, dry_run=False)
+                prune(repository_in(work), Retention(1), no_progress, across_clusters=False, dry_run=False)
             assert len(repository_in(work).ids()) == 2
     assert reported
 
@@ -206,7 +208,7 @@ def test_prune_keeps_the_good_backup_when_the_newer_one_lacks_its_state(original
     _, pack = add_backup(work, (original / "snapshot").read_bytes())
     pack.write_bytes(pack.read_bytes()[:-8] + bytes(8))
     with pytest.raises(DamagedBackup):
-        maintenance.prune(repository_in(work), 1, no_progress, across_clusters=False, dry_run=False)
+        prune(repository_in(work), Retention(1), no_progress, across_clusters=False, dry_run=False)
     assert len(repository_in(work).ids()) == 2
 
 

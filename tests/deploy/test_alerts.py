@@ -76,7 +76,10 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     names = [alarm for alarm in alarms.NAMES if alarm not in {alarms.SERVICE_DOWN, alarms.TRIGGER_FAILED}]
     tests = [fired(alarm, {"a": 1, "b": 1}) for alarm in names]
     tests += [fired(alarm, {"a": 1, "b": 0}) for alarm in names if alarm != alarms.NO_QUORUM]
-    tests += [fired(each, {"a": 1, "b": 1}, "warning") for each in (alarms.TOKEN_EXPIRING, alarms.QUOTA_LOW)]
+    tests += [
+        fired(each, {"a": 1, "b": 1}, "warning")
+        for each in (alarms.TOKEN_EXPIRING, alarms.QUOTA_LOW, alarms.BACKUP_DAMAGED)
+    ]
     tests += [
         named(alarms.SERVICE_DOWN, "service_name", "critical", "The service web has no healthy instance"),
         named(alarms.TRIGGER_FAILED, "trigger", "warning", "The trigger web has failed or cannot run"),
@@ -95,6 +98,24 @@ def test_old_backup_alerts_without_a_maximum_age(tmp_path):
     ]
     samples = [{"labels": '{job="old"}', "value": 9 * 86_400 - 60}]
     check = {"expr": expression, "eval_time": "9d", "exp_samples": samples}
+    tests = [{"interval": "1d", "input_series": series, "promql_expr_test": [check]}]
+    (file := tmp_path / "tests.yml").write_text(json.dumps({"evaluation_interval": "1d", "tests": tests}))
+    output(program("promtool", "prometheus"), "test", "rules", file)
+
+
+@pytest.mark.nightly
+def test_repaired_backup_target_alerts_for_a_day(tmp_path):
+    [expression] = [rule["expr"] for rule in rules() if rule["alert"] == "RaftosBackupRepaired"]
+    series = [
+        {"series": f'raftos_backup_last_damage_timestamp_seconds{{job="{job}"}}', "values": f"{at_s}x3"}
+        for job, at_s in (("never", 0), ("old", 60), ("repaired", 172_000), ("damaged", 172_000))
+    ]
+    series.append({"series": 'raftos_warning{job="damaged", warning="BACKUP_DAMAGED"}', "values": "1x3"})
+    check = {
+        "expr": expression,
+        "eval_time": "2d",
+        "exp_samples": [{"labels": '{job="repaired"}', "value": 800}],
+    }
     tests = [{"interval": "1d", "input_series": series, "promql_expr_test": [check]}]
     (file := tmp_path / "tests.yml").write_text(json.dumps({"evaluation_interval": "1d", "tests": tests}))
     output(program("promtool", "prometheus"), "test", "rules", file)

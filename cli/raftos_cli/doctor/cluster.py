@@ -122,7 +122,7 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
             remedy = f"start it, or if its host is gone run `raftos node remove {shlex.quote(node.name)}`"
             yield Finding("problem", f"node {node.name}", f"it is {node.state}", remedy)
     for alarm in (*status.alarms, *status.warnings):
-        if alarm.alarm != "DOWN":
+        if alarm.alarm not in {"DOWN", "BACKUP_DAMAGED"}:  # These have findings of their own.
             text, _, remedy = alarm.message.partition("; ")
             remedy = remedy or f"see {alarm.alarm} in docs/operations/alarms.md"
             subject = f"{alarm.alarm} {alarm.node or ''}".strip()
@@ -294,6 +294,12 @@ async def _backup(core: Core) -> AsyncIterator[Finding]:
     record = BackupStatus(None, None, None)
     with suppress(NotEnabled):
         record = await AsyncBackup(core).status(stale=True)
+    if record.damaged:
+        remedy = "run `raftos backup create TARGET`, then `raftos backup verify TARGET`"
+        yield Finding("problem", "backup", "a backup target is damaged", remedy)
+    elif record.damage_ms and time.time() * 1000 - record.damage_ms < MAX_BACKUP_AGE_MS:
+        text = f"a backup target was damaged until {local_time(record.damage_ms)}"
+        yield Finding("note", "backup", text, "check its storage")
     # Older clusters and clients record only the start of a backup.
     started_ms = max((each.at_ms for each in await _snapshots(core)), default=0)
     if not (last_ms := record.completed_ms or started_ms):
@@ -309,6 +315,6 @@ async def _backup(core: Core) -> AsyncIterator[Finding]:
             yield Finding("note", "backup", newer, remedy)
         yield Finding("problem", "backup", text, _BACKUP_REMEDY)
     elif record.completed_ms:
-        yield Finding("ok", "backup", text)
+        yield Finding("note" if record.damaged else "ok", "backup", text)
     else:
         yield Finding("note", "backup", text, "check `raftos backup ls TARGET`")

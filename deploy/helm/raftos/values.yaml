@@ -178,7 +178,13 @@ backup:
   target: ""
   # The name of a PersistentVolumeClaim.
   existingClaim: ""
+  # Fail instead of starting a new target. Set it after the first backup.
+  requireExisting: false
+  # Keep the newest backups, and the newest of each of that many days, weeks and months.
   keep: 7
+  keepDaily: 0
+  keepWeekly: 0
+  keepMonthly: 0
   # 0 for no limit. The next run reuses the file contents that an interrupted one has copied.
   activeDeadlineSeconds: 21600
   # For AWS_* and RAFTOS_BACKUP_PASSPHRASE, such as [{secretRef: {name: raftos-backup}}].

@@ -31,6 +31,7 @@ from raftos.member.health import alarms
 from raftos.member.member import Member
 from raftos.rpc.base import HOLDER
 from raftos.security.throttle import AuthThrottle
+from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
@@ -197,6 +198,11 @@ class Metrics(Collector):
             "raftos_backup_last_success_timestamp_seconds",
             "When the newest backup completed; 0 if none has.",
             self._member.reads.backup_ms() / 1000,
+        )
+        yield GaugeMetricFamily(
+            "raftos_backup_last_damage_timestamp_seconds",
+            "When damage in a backup target was last found or repaired; 0 if never.",
+            (backup_status(machine.tallies).damage_ms or 0) / 1000,
         )
 
     def _consensus_metrics(self) -> Iterator[Metric]:

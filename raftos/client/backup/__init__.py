@@ -7,8 +7,8 @@ import builtins
 import logging
 import time
 import warnings
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -31,8 +31,9 @@ from raftos.client.kv.types import Item
 from raftos.client.quota import AsyncQuota
 from raftos.common.progress import OnPhase, ignore_phase
 from raftos.common.textinput import WARNINGS
-from raftos.errors import Denied, InvalidInput, NotEnabled, NotReady, RaftosError
+from raftos.errors import Denied, InvalidInput, NotEnabled, NotFound, NotReady, RaftosError
 from raftos.rpc.chunks import CHECK, HAS, RESTORING, RESTORING_S, AskStore, Checked, CheckFiles, Restoring
+from raftos.rpc.cluster import MEMBERS, ShowMembers
 from raftos.rpc.secrets import EXPORT, UNLOCK, ExportKeys, UnlockSecrets
 from raftos.state.domains import files, members
 from raftos.state.domains.chat import Message
@@ -40,6 +41,7 @@ from raftos.state.domains.cluster import (
     MAX_BACKUP_AGE_MS,
     BackupStatus,
     RecordBackup,
+    RecordBackupDamage,
     SetBackupMaxAge,
     ShowBackup,
 )
@@ -53,6 +55,8 @@ STALL_S = 60.0
 """How long a restore waits for placement, or for replication that makes no progress."""
 POLL_S = 0.5
 STALE_RECORD_S = 3.0
+REPORT_S = 5.0
+"""How long a command that needs no cluster tries to report damage to it."""
 
 Value = TypeVar("Value")
 
@@ -72,6 +76,7 @@ class AsyncBackup:
         progress: Progress | None = None,
         stale: bool = False,
         on_phase: OnPhase | None = None,
+        require_existing: bool = False,
     ) -> Backup:
         """Back up everything that was acknowledged before the call; needs the role admin.
 
@@ -83,16 +88,36 @@ class AsyncBackup:
         Unavailable, and RaftosError if the target fails.
 
         It waits as long as the member makes progress. `on_phase` is as in `snapshot.save`.
+        It repairs the damage that is known in the target, as far as the cluster has the data.
+        With `require_existing`, it raises NotFound instead of starting a new target.
         """
         from raftos.backup.create import create
         from raftos.backup.repository import open_for_backup, open_target
 
+        repository: Repository | None = None
+
+        def on_new() -> None:
+            advice = "check the path, and that its disk is mounted"
+            if require_existing:
+                raise NotFound(f"there is no backup target at {target}; {advice}")
+            if has_backups:
+                text = "starting a new target at %s, although this cluster has earlier backups; %s"
+                logging.getLogger(WARNINGS).warning(text, target, advice)
+
         def operation(worker: BackupWorker) -> Backup:
-            with open_for_backup(open_target(target), passphrase) as repository:
+            nonlocal repository
+            with open_for_backup(open_target(target), passphrase, on_new) as repository:
                 return create(repository, worker, worker.progress)
 
         await self._require_admin()
-        made = await BackupWorker(self._core, progress, stale=stale, on_phase=on_phase).run(operation)
+        has_backups = False
+        with suppress(NotEnabled):
+            has_backups = bool((await self.status(stale=True)).completed_ms)
+        try:
+            made = await BackupWorker(self._core, progress, stale=stale, on_phase=on_phase).run(operation)
+        finally:
+            if repository is not None:
+                await self._report(repository)
         if made.complete and not made.suspect:
             await self._record(made, STALE_RECORD_S if stale else None)
         return made
@@ -117,6 +142,44 @@ class AsyncBackup:
             raise InvalidInput("the maximum age must be from 1 second to 3650 days, or 0 for none")
         return await self._core.command(SetBackupMaxAge(round((max_age_s or 0) * 1000)), BackupStatus)
 
+    async def record_damage(
+        self, *, repaired: bool = False, cluster_ids: Collection[str] | None = None
+    ) -> BackupStatus:
+        """Raise the warning BACKUP_DAMAGED, or end it; the other methods do so automatically.
+
+        Needs the role admin. Raises NotEnabled before level 9, and NotFound unless this cluster is among
+        the given `cluster_ids`.
+        """
+        if cluster_ids is not None:
+            membership = await self._core.ask(MEMBERS, ShowMembers())
+            if membership.cluster_id not in cluster_ids:
+                raise NotFound("the backups are of another cluster")
+        return await self._core.command(RecordBackupDamage(repaired), BackupStatus)
+
+    async def _report(self, repository: Repository) -> None:
+        damage = repository.damage
+        if not (damage.seen or damage.is_repaired):
+            return
+        try:
+            cluster_ids = await self._run(lambda _: repository.cluster_ids())
+            async with asyncio.timeout(None if damage.is_repaired else REPORT_S):
+                await self.record_damage(repaired=damage.is_repaired, cluster_ids=cluster_ids)
+        except (RaftosError, TimeoutError) as error:
+            what = "repair" if damage.is_repaired else "damage"
+            text = "the cluster has not recorded the %s: %s"
+            logging.getLogger(WARNINGS).warning(text, what, str(error) or "no leader responded")
+
+    @asynccontextmanager
+    async def _opened(self, target: str | Path, passphrase: str | None) -> AsyncIterator[Repository]:
+        """Open a target, and afterwards report the damage that was found in it."""
+        from raftos.backup.repository import Repository, open_target
+
+        repository = await self._run(lambda _: Repository(open_target(target), passphrase))
+        try:
+            yield repository
+        finally:
+            await self._report(repository)
+
     async def get(
         self,
         target: str | Path,
@@ -137,7 +200,6 @@ class AsyncBackup:
         """
 
         def operation(worker: BackupWorker) -> Extracted:
-            repository = _open(target, passphrase)
             return get_files(
                 repository,
                 backup_id,
@@ -148,7 +210,8 @@ class AsyncBackup:
                 links=links,
             )
 
-        return await self._run(operation, progress)
+        async with self._opened(target, passphrase) as repository:
+            return await self._run(operation, progress)
 
     async def paths(
         self,
@@ -191,14 +254,16 @@ class AsyncBackup:
         from raftos.backup.reader import open_backup
 
         def operation(_: BackupWorker) -> builtins.list[Value]:
-            with open_backup(_open(target, passphrase), backup_id) as source:
+            with open_backup(repository, backup_id) as source:
                 return list(select(source.catalog))
 
-        return await self._run(operation)
+        async with self._opened(target, passphrase) as repository:
+            return await self._run(operation)
 
     async def list(self, target: str | Path, *, passphrase: str | None = None) -> builtins.list[Backup]:
         """List the backups in a target, oldest first. Raises NotFound, Denied."""
-        return await self._run(lambda _: [each.backup for each in _open(target, passphrase).manifests()])
+        async with self._opened(target, passphrase) as repository:
+            return await self._run(lambda _: [each.backup for each in repository.manifests()])
 
     async def verify(
         self,
@@ -209,40 +274,47 @@ class AsyncBackup:
         progress: Progress | None = None,
     ) -> Verification:
         """Check the state and every chunk of one backup, or of all. Raises NotFound, Denied."""
-        from raftos.backup.maintenance import verify
+        from raftos.backup.verify import verify
 
-        return await self._run(
-            lambda worker: verify(_open(target, passphrase), backup_id, worker.progress), progress
-        )
+        async with self._opened(target, passphrase) as repository:
+            return await self._run(lambda worker: verify(repository, backup_id, worker.progress), progress)
 
     async def prune(
         self,
         target: str | Path,
         *,
-        keep: int,
+        keep: int = 0,
+        keep_daily: int = 0,
+        keep_weekly: int = 0,
+        keep_monthly: int = 0,
         across_clusters: bool = False,
         dry_run: bool = False,
         verify: bool = True,
         passphrase: str | None = None,
     ) -> Pruned:
-        """Delete backups older than the `keep` newest complete ones of each cluster, or `across_clusters`.
+        """Delete the backups that no rule keeps. Each cluster counts separately, unless `across_clusters`.
 
-        With `verify`, a remaining backup is first read in full. Raises NotFound, Denied, Conflict (a writer).
+        It keeps the `keep` newest intact backups, and the newest of each of the last `keep_daily` days (UTC)
+        that have one; likewise for weeks and months. With `verify`, they are first read in full. Raises
+        NotFound, Denied, Conflict (a writer), and DamagedBackup after it has found new damage.
         """
-        from raftos.backup.maintenance import prune
+        from raftos.backup.prune import prune
+        from raftos.backup.retention import Retention
+
+        retention = Retention(keep, keep_daily, keep_weekly, keep_monthly)
 
         def operation(worker: BackupWorker) -> Pruned:
-            repository = _open(target, passphrase)
             return prune(
                 repository,
-                keep,
+                retention,
                 worker.progress,
                 across_clusters=across_clusters,
                 dry_run=dry_run,
                 check=verify,
             )
 
-        return await self._run(operation)
+        async with self._opened(target, passphrase) as repository:
+            return await self._run(operation)
 
     async def export_state(
         self,
@@ -259,12 +331,12 @@ class AsyncBackup:
         """
 
         def operation(_: BackupWorker) -> Backup:
-            repository = _open(target, passphrase)
             if backup_id is None and (problem := repository.ambiguity()):
                 warnings.warn(f"{problem}; restoring the newest complete one", stacklevel=1)
             return write_state_file(repository, backup_id, Path(file))
 
-        return await self._run(operation)
+        async with self._opened(target, passphrase) as repository:
+            return await self._run(operation)
 
     async def restore_contents(
         self,
@@ -283,14 +355,14 @@ class AsyncBackup:
         """
         from raftos.backup.restore import send_contents
 
-        repository = await self._run(lambda _: _open(target, passphrase))
-        await self._require_admin()
-        async with self._announced():
-            await self._wait_for_placement()
-            await self._unlock_secrets(repository)
-            sent_bytes, damaged = await self._run(
-                lambda worker: send_contents(repository, worker, worker.progress), progress
-            )
+        async with self._opened(target, passphrase) as repository:
+            await self._require_admin()
+            async with self._pinned(repository), self._announced():
+                await self._wait_for_placement()
+                await self._unlock_secrets(repository)
+                sent_bytes, damaged = await self._run(
+                    lambda worker: send_contents(repository, worker, worker.progress), progress
+                )
         checked = await self._wait_for_replication()
         quotas = AsyncQuota(self._core)
         is_paused = any(each.name == SCHEDULING and not each.most for each in await quotas.list())
@@ -306,6 +378,18 @@ class AsyncBackup:
         if not checked.clean:
             raise NotReady("all contents are restored, but not yet fully replicated; check `raftos fs fsck`")
         return RestoredContents(checked.files, sent_bytes)
+
+    @asynccontextmanager
+    async def _pinned(self, repository: Repository) -> AsyncIterator[None]:
+        """Keep prunes from deleting any backup, since the restored one is unknown."""
+        from raftos.backup.leases import reading
+
+        lease = ExitStack()
+        try:
+            await self._run(lambda _: lease.enter_context(reading(repository.target, None)))
+            yield
+        finally:
+            await self._run(lambda _: lease.close())
 
     @asynccontextmanager
     async def _announced(self) -> AsyncIterator[None]:
@@ -410,18 +494,13 @@ def get_files(
         )
 
 
-def _open(target: str | Path, passphrase: str | None) -> Repository:
-    from raftos.backup.repository import Repository, open_target
-
-    return Repository(open_target(target), passphrase)
-
-
 class BlockingBackup(Blocking):
     """`client.backup`: backups of the state and all file contents."""
 
     create = blocking(AsyncBackup.create)
     status = blocking(AsyncBackup.status)
     set_max_age = blocking(AsyncBackup.set_max_age)
+    record_damage = blocking(AsyncBackup.record_damage)
     get = blocking(AsyncBackup.get)
     paths = blocking(AsyncBackup.paths)
     keys = blocking(AsyncBackup.keys)

@@ -82,6 +82,7 @@ NAMES = (
 )  # fmt: skip
 NO_ENDPOINT, NO_LINK, REPAIRED, REPLACED = "NO_ENDPOINT", "NO_LINK", "REPAIRED", "REPLACED"
 TOKEN_EXPIRING, QUOTA_LOW = "TOKEN_EXPIRING", "QUOTA_LOW"
+BACKUP_DAMAGED = "BACKUP_DAMAGED"
 """The names of warnings."""
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.

@@ -1,4 +1,4 @@
-"""Warnings about a token or a quota that will soon stop work.
+"""Warnings about a token or a quota that will soon stop work, and about damaged backups.
 
 The member that serves a status or a scrape computes them from its own state, through indexes, so they cost
 nothing in between. Each caller gets only what it may read.
@@ -12,10 +12,11 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from raftos.levels import NOTICES_SINCE, OWN_PURGE_SINCE, SERVICES_SINCE
-from raftos.member.health.alarms import LOW_PERCENT, QUOTA_LOW, TOKEN_EXPIRING
+from raftos.member.health.alarms import BACKUP_DAMAGED, LOW_PERCENT, QUOTA_LOW, TOKEN_EXPIRING
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Alarm
 from raftos.state.clock import LAST_DATE_MS
+from raftos.state.domains.cluster import ShowBackup, backups
 from raftos.state.domains.files import tree
 from raftos.state.domains.services import records as services
 from raftos.state.domains.tasks.owners import has_work_that_ends_with_token
@@ -58,13 +59,16 @@ SELECT 1 FROM tokens WHERE name = ? AND role = ? AND uses IS NULL AND ifnull(exp
 
 
 def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
-    """The `TOKEN_EXPIRING` and `QUOTA_LOW` warnings that the caller may see, at this cluster time."""
+    """The warnings that the caller may see, at this cluster time."""
     level = enabled_level(db)
     found = list(_count_quotas(db))
     if level >= OWN_PURGE_SINCE:
         found += _folder_quotas(db, who, level)
     if level >= SERVICES_SINCE:
         found += _tokens(db, who, now_ms, level)
+    if backups.show(db, ShowBackup()).damaged:
+        remedy = "`raftos backup create` repairs what it can, and `raftos backup verify` names the rest"
+        found.append(Alarm(BACKUP_DAMAGED, f"a backup target is damaged; {remedy}"))
     return found
 
 

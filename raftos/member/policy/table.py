@@ -43,6 +43,7 @@ _TABLE: dict[str, Request] = {
     "cluster.level cluster.busiest processes exec.write exec.read": operator(audited=False),
     "agents.forget": operator(prepare=agents.revoke_token),
     "cluster.enable_level cluster.record_backup cluster.set_backup_max_age": admin(),
+    "cluster.record_backup_damage": admin(),
     "cluster.repair": admin(audited=False),
     "cluster.join": member(lasting=True),
     "agents.enroll": agent(lasting=True),

@@ -1,5 +1,6 @@
 """Backup and restore with real daemons."""
 
+import itertools
 import json
 import os
 import random
@@ -7,14 +8,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import boto3
 import psutil
 import pytest
 
-from raftos.backup import s3_target
+from raftos.backup import leases, s3_target
 from raftos.backup.results import TargetError
 from raftos.backup.target import DirectoryTarget
 from raftos.client import Client
@@ -311,8 +312,8 @@ def test_killed_backup_and_restore_resume(cluster, target, tmp_path, monkeypatch
 
 @pytest.mark.nightly
 def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr(s3_target, "LEASE_S", 8.0)
-    monkeypatch.setattr(s3_target, "RENEW_S", 0.3)
+    monkeypatch.setattr(leases, "LEASE_S", 8.0)
+    monkeypatch.setattr(leases, "RENEW_S", 0.3)
     url = "s3://backups/main"
     with cluster.client() as store:
         use_s3(store, monkeypatch, tmp_path)
@@ -326,6 +327,49 @@ def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypa
         second = client.backup.create(url, passphrase="p")
     assert client.backup.prune(url, keep=1, passphrase="p").removed == [first.id]
     assert client.backup.verify(url, passphrase="p").restorable == [second.id]
+
+
+@pytest.mark.nightly
+def test_encrypted_s3_target_is_repaired_and_spares_readers(source, client, cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(leases, "RENEW_S", 0.3)
+    url = "s3://backups/main"
+    with cluster.client() as store:
+        use_s3(store, monkeypatch, tmp_path)
+        store.files.mkdir("/backups")
+        first = client.backup.create(url, passphrase="p")
+        sizes = s3_target.S3Target(url).sizes("packs")
+        pack = f"/backups/main/packs/{max(sizes, key=sizes.get)}"
+        store.files.put(pack, store.files.cat(pack)[:-8] + bytes(8))
+    assert not client.backup.verify(url, passphrase="p").ok
+    assert "found" in source.cli("backup", "status").stdout
+    assert "ended" in source.cli("backup", "status", "--clear-damage").stdout
+    client.backup.create(url, passphrase="p")
+    assert client.backup.verify(url, passphrase="p").ok
+    with leases.reading(s3_target.S3Target(url), first.id):
+        assert client.backup.prune(url, keep=1, passphrase="p").removed == []
+    assert client.backup.prune(url, keep=1, passphrase="p").removed == [first.id]
+
+
+@pytest.mark.nightly
+@pytest.mark.root
+@pytest.mark.parametrize("filler_bytes", [0, 100_000], ids=["inodes", "blocks"])
+def test_completely_full_target_is_pruned(client, target, filler_bytes):
+    with disks.mounted(target, "size=12m,nr_inodes=200"):
+        first, _ = (client.backup.create(target) for _ in range(2))
+        with suppress(OSError):
+            for number in itertools.count():
+                (target / str(number)).write_bytes(bytes(filler_bytes))
+        assert client.backup.prune(target, keep=1).removed == [first.id]
+
+
+@pytest.mark.nightly
+@pytest.mark.root
+def test_read_only_target_is_read(client, target, tmp_path):
+    with disks.mounted(target, "size=12m"):
+        client.backup.create(target)
+        subprocess.run(["mount", "-o", "remount,ro", target], check=True)
+        assert client.backup.verify(target).ok
+        assert client.backup.get(target, "/d", tmp_path / "out").files == 3
 
 
 def test_only_a_completed_backup_is_recorded(cluster, target, monkeypatch):

@@ -11,10 +11,11 @@ import pytest
 
 from raftos.backup import repack
 from raftos.backup.index import open_index
-from raftos.backup.maintenance import prune
+from raftos.backup.prune import prune
 from raftos.backup.repository import Repository
 from raftos.backup.restore import send_contents
 from raftos.backup.results import DamagedBackup, TargetError, no_progress
+from raftos.backup.retention import Retention
 from raftos.backup.target import DirectoryTarget
 from raftos.chunks.content import name_of
 from tests.cluster.backup.test_backup import use_s3
@@ -129,7 +130,7 @@ def test_interrupted_prune_loses_nothing_and_can_be_repeated(
         with monkeypatch.context() as patch, suppress(Killed):
             for name in calls:
                 patch.setattr(DirectoryTarget, name, failing(getattr(DirectoryTarget, name), steps, step))
-            prune(opened(copy), 1, no_progress, across_clusters=False, dry_run=False)
+            prune(opened(copy), Retention(1), no_progress, across_clusters=False, dry_run=False)
         assert_restorable(client, copy, tmp_path / f"{step}-interrupted")
         client.backup.prune(copy, keep=1)
         assert size_of(copy) < OUTPUT_BYTES
@@ -144,7 +145,9 @@ def test_readers_follow_a_prune_that_moves_their_chunks(target):
         def lacking(self, names):
             with lock:
                 if not pruned:
-                    pruned.append(prune(opened(target), 1, no_progress, across_clusters=False, dry_run=False))
+                    pruned.append(
+                        prune(opened(target), Retention(1), no_progress, across_clusters=False, dry_run=False)
+                    )
             return dict.fromkeys(names, 0)
 
         def store(self, chunks):
@@ -164,7 +167,8 @@ def test_pack_stays_unless_its_chunks_read_back(client, target, monkeypatch, dam
     [pack] = [each for each in target.glob("packs/*") if note in each.read_bytes()]
     if damaged == "old":
         pack.write_bytes(pack.read_bytes().replace(note, note[::-1]))
-        client.backup.prune(target, keep=1, verify=False)
+        with pytest.raises(DamagedBackup):
+            client.backup.prune(target, keep=1, verify=False)
     else:
         monkeypatch.setattr(
             DirectoryTarget, "write", lambda own, name, data: write(own, name, data.replace(note, note[::-1]))
@@ -178,13 +182,13 @@ def test_pack_stays_unless_its_chunks_read_back(client, target, monkeypatch, dam
 
 
 def test_damaged_pack_does_not_replace_an_intact_one(client, target, tmp_path):
-    """The manual has users move a damaged pack out of the target."""
     before = shutil.copytree(target / "packs", tmp_path / "before")
     client.backup.prune(target, keep=1)
     [new] = [each for each in target.glob("packs/*") if not (before / each.name).exists()]
     shutil.copytree(before, target / "packs", dirs_exist_ok=True)  # As if the prune had been killed.
     new.write_bytes(new.read_bytes()[:-1])
-    client.backup.prune(target, keep=1)
+    with pytest.raises(DamagedBackup):
+        client.backup.prune(target, keep=1)
     new.unlink()
     assert_restorable(client, target, tmp_path / "out")
 

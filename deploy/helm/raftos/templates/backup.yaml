@@ -56,11 +56,33 @@ spec:
           initContainers:
             {{- include "raftos.items" $backup.initContainers | nindent 12 }}
             - name: create
-              args: [backup, create, {{ quote $target }}, "--endpoint={{ include "raftos.endpoint" . }}"]
+              args:
+                - backup
+                - create
+                - {{ quote $target }}
+                - "--endpoint={{ include "raftos.endpoint" . }}"
+                {{- if $backup.requireExisting }}
+                - --require-existing
+                {{- end }}
               {{- include "raftos.backupContainer" . | nindent 14 }}
           containers:
             - name: prune
-              args: [backup, prune, {{ quote $target }}, "--keep={{ $backup.keep | default 7 | int }}"]
+              # It contacts the cluster only to report damage.
+              args:
+                - backup
+                - prune
+                - {{ quote $target }}
+                - "--endpoint={{ include "raftos.endpoint" . }}"
+                - --keep={{ $backup.keep | default 7 | int }}
+                {{- with $backup.keepDaily }}
+                - --keep-daily={{ int . }}
+                {{- end }}
+                {{- with $backup.keepWeekly }}
+                - --keep-weekly={{ int . }}
+                {{- end }}
+                {{- with $backup.keepMonthly }}
+                - --keep-monthly={{ int . }}
+                {{- end }}
               {{- include "raftos.backupContainer" . | nindent 14 }}
           volumes:
             - name: secret

@@ -1,15 +1,21 @@
-"""The record of the newest completed backup, and the age at which it raises an alarm. Both are tallies."""
+"""The record of the newest completed backup, its maximum age, and damage in its target. All are tallies."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Mapping
 
-from raftos.levels import BACKUP_RECORD_SINCE
+from raftos.levels import BACKUP_DAMAGE_SINCE, BACKUP_RECORD_SINCE
 from raftos.state.clock import corrected
 from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
-from raftos.state.domains.cluster.types import BackupStatus, RecordBackup, SetBackupMaxAge, ShowBackup
+from raftos.state.domains.cluster.types import (
+    BackupStatus,
+    RecordBackup,
+    RecordBackupDamage,
+    SetBackupMaxAge,
+    ShowBackup,
+)
 from raftos.state.tally import Tally
 
 _COMPLETED_MS, _REVISION, _MAX_AGE_MS = _NAMES = (
@@ -17,11 +23,22 @@ _COMPLETED_MS, _REVISION, _MAX_AGE_MS = _NAMES = (
     "backup.revision",
     "backup.max_age_ms",
 )
-TALLIES = dict.fromkeys(_NAMES, Tally(since=BACKUP_RECORD_SINCE))
+_DAMAGE_MS = "backup.damage_ms"
+_DAMAGED = "backup.damaged"
+TALLIES = {
+    **dict.fromkeys(_NAMES, Tally(since=BACKUP_RECORD_SINCE)),
+    **dict.fromkeys((_DAMAGE_MS, _DAMAGED), Tally(since=BACKUP_DAMAGE_SINCE)),
+}
 
 
 def backup_status(tallies: Mapping[str, int]) -> BackupStatus:
-    return BackupStatus(*(tallies.get(name) or None for name in _NAMES))
+    return BackupStatus(
+        completed_ms=tallies.get(_COMPLETED_MS) or None,
+        revision=tallies.get(_REVISION) or None,
+        max_age_ms=tallies.get(_MAX_AGE_MS) or None,
+        damage_ms=tallies.get(_DAMAGE_MS) or None,
+        damaged=bool(tallies.get(_DAMAGED)),
+    )
 
 
 def apply_record(_db: sqlite3.Connection, command: RecordBackup, context: Context) -> Result:
@@ -32,13 +49,20 @@ def apply_record(_db: sqlite3.Connection, command: RecordBackup, context: Contex
     return Ok(backup_status(context.counts))
 
 
+def apply_damage(_db: sqlite3.Connection, command: RecordBackupDamage, context: Context) -> Result:
+    context.counts[_DAMAGE_MS] = context.wall_of(context.time_ms)
+    context.counts[_DAMAGED] = int(not command.repaired)
+    return Ok(backup_status(context.counts))
+
+
 def apply_max_age(_db: sqlite3.Connection, command: SetBackupMaxAge, context: Context) -> Result:
     context.counts[_MAX_AGE_MS] = command.max_age_ms
     return Ok(backup_status(context.counts))
 
 
 def show(db: sqlite3.Connection, _query: ShowBackup) -> BackupStatus:
-    tallies = dict(db.execute("SELECT name, value FROM tallies WHERE name IN (?, ?, ?)", _NAMES))
-    if tallies.get(_COMPLETED_MS):
-        tallies[_COMPLETED_MS] = corrected(db, tallies[_COMPLETED_MS])
+    tallies = dict(db.execute("SELECT name, value FROM tallies WHERE name GLOB 'backup.*'"))
+    for name in (_COMPLETED_MS, _DAMAGE_MS):
+        if tallies.get(name):
+            tallies[name] = corrected(db, tallies[name])
     return backup_status(tallies)

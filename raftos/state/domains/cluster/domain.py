@@ -18,6 +18,7 @@ from raftos.state.domains.cluster.types import (
     Level,
     LevelEnabled,
     RecordBackup,
+    RecordBackupDamage,
     SetBackupMaxAge,
     Show,
     ShowBackup,
@@ -90,6 +91,7 @@ DOMAIN = Domain(
     commands={
         Enable: apply_enable,
         RecordBackup: backups.apply_record,
+        RecordBackupDamage: backups.apply_damage,
         SetBackupMaxAge: backups.apply_max_age,
     },
     queries={Show: show, ShowBackup: backups.show},

@@ -21,7 +21,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import BACKUP_RECORD_SINCE
+from raftos.levels import BACKUP_DAMAGE_SINCE, BACKUP_RECORD_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_name, check_number
@@ -115,6 +115,13 @@ class RecordBackup(Command, frozen=True, tag="cluster.record_backup"):
         check_number("revision", self.revision, 0)
 
 
+class RecordBackupDamage(Command, frozen=True, tag="cluster.record_backup_damage"):
+    """Raise or end the warning BACKUP_DAMAGED; the `raftos backup` commands send this."""
+
+    since: ClassVar[int] = BACKUP_DAMAGE_SINCE
+    repaired: Annotated[bool, described("Whether the damage is gone.")] = False
+
+
 class SetBackupMaxAge(Command, frozen=True, tag="cluster.set_backup_max_age"):
     """Raise the alarm BACKUP_OVERDUE whenever no backup has completed for this long."""
 
@@ -131,18 +138,21 @@ class ShowBackup(Query, frozen=True, tag="cluster.backup"):
     min_level: ClassVar[int] = BACKUP_RECORD_SINCE
 
 
-class BackupStatus(msgspec.Struct, frozen=True):
+class BackupStatus(msgspec.Struct, frozen=True, omit_defaults=True):
     """When the newest backup completed (Unix time), its revision, and the maximum age; null for none."""
 
     completed_ms: int | None
     revision: int | None
     max_age_ms: int | None
+    damage_ms: Annotated[int | None, described("When damage in a target was last found or repaired.")] = None
+    damaged: Annotated[bool, described("Whether that damage remains.")] = False
 
 
 ANSWERS: Answers = {
     Enable: Level,
     Show: Level,
     RecordBackup: BackupStatus,
+    RecordBackupDamage: BackupStatus,
     SetBackupMaxAge: BackupStatus,
     ShowBackup: BackupStatus,
 }
