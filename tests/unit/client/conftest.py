@@ -83,7 +83,7 @@ async def _serve(
     voters = tuple(map(Voter, NAMES, NAMES, ["127.0.0.1:0"] * len(NAMES), endpoints))
     file_services: list[Files] = []
     for at, (voter, listener, port) in enumerate(zip(voters, listeners, ports, strict=True)):
-        machine = enabled(Machine(path / voter.name))
+        machine = enabled(Machine(path / voter.name, cluster_id="c1"))
         stack.callback(machine.close)
         consensus = memory_cluster.join(voter.id, machine)
         member = Member(
