@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -43,7 +44,7 @@ def audit(run: Invocation, since: int | None, follow: bool) -> None:
     since_ms = int((time.time() - 24 * 3600) * 1000) if since is None else since
     entries: list[Entry] = []
     after = 0
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=False) if follow else nullcontext():
         while True:
             page = client.access.audit(after=after, since_ms=max(0, since_ms), limit=PAGE_SIZE)
             after = page[-1].number if page else after

@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.follow import Revision, Time, read_since, timestamp
+from raftos_cli.common.follow import Revision, Time, keep_trying_option, read_since, timestamp
 from raftos_cli.common.output import one_line
 
 if TYPE_CHECKING:
@@ -45,8 +45,17 @@ DEFAULT_SINCE = -20
 @click.option(
     "--prefix", type=Text(), default="", metavar="P", help="Show only events whose subject starts with P."
 )
+@keep_trying_option
 @pass_invocation
-def events(run: Invocation, since: int | Time, follow: bool, topics: tuple[str, ...], prefix: str) -> None:
+def events(
+    run: Invocation,
+    since: int | Time,
+    follow: bool,
+    topics: tuple[str, ...],
+    prefix: str,
+    *,
+    keep_trying: bool = False,
+) -> None:
     """Print cluster events, one per line.
 
     Each line has the revision, time, type, subject and other fields; in JSON it is one object. With --follow
@@ -56,7 +65,7 @@ def events(run: Invocation, since: int | Time, follow: bool, topics: tuple[str, 
     from raftos.client.following import Bookmark
 
     give_up_s = None if follow else run.timeout_s
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=keep_trying):
         for item in read_since(
             run,
             lambda revision: client.events(topics, prefix=prefix, since=revision, give_up_s=give_up_s),

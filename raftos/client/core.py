@@ -120,12 +120,17 @@ class Core:
 
     async def query(self, query: Query, decode: Decode[Value], *, stale: bool = False) -> Value:
         """Run a query and return its result. Raises RaftosError."""
-        if (wait := current_wait()) is not None:
-            return await wait.retry(partial(self.query, query, decode, stale=stale), lambda: self._closed)
+        if current_wait() is not None:
+            return await self.repeatable(partial(self.query, query, decode, stale=stale))
         self._enter()
         check(query)
         call = (self._stale_batcher if stale else self._default_batcher).query(query, stale=stale)
         return _decode_response(await call.answer, _decoder(decode), call)
+
+    async def repeatable(self, step: Callable[[], Awaitable[Value]]) -> Value:
+        """Run an idempotent step. In a wait that has begun, repeat it until an outage is over."""
+        wait = current_wait()
+        return await (step() if wait is None else wait.retry(step, lambda: self._closed))
 
     async def request(
         self, request: Request, decode: Callable[[bytes], Value], *, attempt_timeout_s: float | None = None

@@ -20,6 +20,7 @@ events after it. Bookmarks advance the position while there are no events.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Protocol, TypeVar
@@ -34,6 +35,7 @@ from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import Attempts, error_from
 from raftos.client.http.sse import Message, MessageParser
 from raftos.client.http.streaming import Stream
+from raftos.client.outages import Wait, current_wait
 from raftos.errors import ErrorBody, InvalidInput, LimitReached, RaftosError
 
 SILENCE_S = 5.0
@@ -166,6 +168,8 @@ class EventSource(Generic[Value]):
         self._search: Attempts | None = None
         """The failed attempts and the deadline of the current reconnect; None while connected."""
         self._failures = 0
+        self._report_at = math.inf
+        """When the current reconnect has taken so long that it is an outage."""
 
     @property
     def connected(self) -> bool:
@@ -254,11 +258,15 @@ class EventSource(Generic[Value]):
         search.record_failure(error)
         self._failures += 1
         if self._failures == 1:
+            self._report_at = time.monotonic() + self._core.timeout_s
             return [interruption]
         await pool.back_off(self._failures, LONGEST_PAUSE_S)
         # Check after the backoff: an attempt with no time left would mask the real error.
         if not search.has_time_left():
             raise search.final_error("in time")
+        if time.monotonic() > self._report_at:
+            self._report_at = math.inf
+            (current_wait() or Wait()).report(error)
         return []
 
     def _is_retryable(self, error: RaftosError) -> bool:

@@ -6,12 +6,14 @@ For member health, use `client.status()`.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Literal
 
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.outages import Wait
 from raftos.common.progress import StallTimer
 from raftos.errors import InvalidInput, Moving, NotEnabled, RaftosError, Unavailable
 from raftos.rpc.cluster import (
@@ -108,8 +110,8 @@ class AsyncMembers:
                     return await self._core.ask(REMOVE, Remove(target, force))
                 while True:
                     await asyncio.sleep(MOVING_S)
-                    with suppress(Moving):
-                        return await self._resume_removal(target)
+                    with suppress(Moving), Wait(has_begun=True).active():
+                        return await self._core.repeatable(lambda: self._resume_removal(target))
         finally:
             if reporter:
                 reporter.cancel()
@@ -174,7 +176,8 @@ class AsyncMembers:
         timer = StallTimer(MIGRATION_STALL_S if status.migration_position else UNREPORTED_S)
         while status.migrating and not timer.has_expired(status.migration_position):
             await asyncio.sleep(MOVING_S)
-            status = await self.level()
+            with Wait(has_begun=True, deadline=time.monotonic() + UNREPORTED_S).active():
+                status = await self._core.repeatable(self.level)
         if status.migrating or status.enabled < status.newest:
             raise Unavailable(f"the migration to level {status.newest} has not finished; see `raftos status`")
         return status

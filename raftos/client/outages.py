@@ -1,7 +1,8 @@
 """Lets a wait for work outlast an outage of the cluster.
 
 A wait has **begun** once the cluster has answered one of its queries. From then on, its queries and streams
-are retried until the wait's own deadline, instead of the client's timeout. Commands are never repeated here.
+are retried until the wait's own deadline, instead of the client's timeout. Anything else is repeated only
+if it is idempotent, and goes through `Core.repeatable`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from functools import wraps
 from typing import Any, ParamSpec, TypeVar, cast
 
 from raftos.common.textinput import warn
-from raftos.errors import Unavailable
+from raftos.errors import RaftosError, Unavailable
 
 RETRY_S = 0.2
 """A query usually fails only after the client's timeout, so this pause rarely matters."""
@@ -56,18 +57,23 @@ class Wait:
         if self._outer is not None:
             self._outer.begin()
 
+    def report(self, error: RaftosError) -> None:
+        """Warn once for each outage."""
+        if not self._is_waiting:
+            self._is_waiting = True
+            warn(f"waiting for the cluster to return: {error.message}")
+
     async def retry(self, query: Callable[[], Awaitable[Value]], is_closed: Callable[[], bool]) -> Value:
-        """Return the query's result, and warn once for each outage. Raises RaftosError."""
+        """Return the query's result. Raises RaftosError."""
         while True:
             try:
                 with _made_current(None):
                     result = await query()
             except Unavailable as error:
-                if not self.has_begun or is_closed() or time.monotonic() >= self.deadline:
+                is_over = is_closed() or time.monotonic() >= self.deadline
+                if not self.has_begun or is_over or _is_permanent(error):
                     raise
-                if not self._is_waiting:
-                    self._is_waiting = True
-                    warn(f"waiting for the cluster to return: {error.message}")
+                self.report(error)
                 await asyncio.sleep(RETRY_S)
             else:
                 self._is_waiting = False
@@ -75,8 +81,14 @@ class Wait:
                 return result
 
 
-async def outlasting(wait: Awaitable[Value], *, has_begun: bool = False, deadline: float = math.inf) -> Value:
-    with Wait(has_begun=has_begun, deadline=deadline).active():
+def _is_permanent(error: Unavailable) -> bool:
+    from raftos.rpc.chunks import LOST
+
+    return LOST in error.message
+
+
+async def outlasting(wait: Awaitable[Value]) -> Value:
+    with Wait().active():
         return await wait
 
 

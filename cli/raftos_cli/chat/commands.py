@@ -36,7 +36,7 @@ from raftos_cli.common.base import (
     stale_option,
 )
 from raftos_cli.common.confirm import Retention, confirm_in_cluster
-from raftos_cli.common.follow import Time, number_or_time, read_updates
+from raftos_cli.common.follow import Time, keep_trying_option, number_or_time, read_updates
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, one_line, print_table
 from raftos_cli.common.show import add_show
@@ -409,16 +409,20 @@ def history(
 @room_argument
 @since_option(help="Start after message number N, or at this time.  [default: now]")
 @click.option("--changes", is_flag=True, help="Print messages again when they are edited or redacted.")
+@keep_trying_option
 @pass_invocation
-def follow(run: Invocation, room: str, since: int | Time | None, changes: bool) -> None:
+def follow(
+    run: Invocation, room: str, since: int | Time | None, changes: bool, *, keep_trying: bool = False
+) -> None:
     """Print the messages of ROOM as they are sent.
 
     Runs until interrupted, and fails over to another member without losing, reordering or repeating messages.
-    In JSON each message is one line. Exits 3 if there is no such room.
+    With --endpoint, it uses only those members. In JSON each message is one line. Exits 3 if there is no such
+    room.
     """
     from raftos.client.following import Bookmark
 
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=keep_trying):
         if isinstance(since, Time):
             page = client.chat.page(room, since_ms=since.time_ms, limit=1)
             since = page.items[0].sequence - 1 if page.items else page.last

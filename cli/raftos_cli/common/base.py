@@ -10,10 +10,12 @@ Every command imports this module, so it imports the client and Rich only when t
 from __future__ import annotations
 
 import importlib
+import math
 import re
+import time
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from inspect import cleandoc
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -142,6 +144,14 @@ class Invocation:
             raise WaitTimeout(
                 f"stopped waiting for {subject}, which continues; see `raftos {show}`"
             ) from None
+
+    def outlasting(self, *, has_begun: bool = True) -> AbstractContextManager[None]:
+        """Like `limited_wait`, but `--wait-timeout` ends only an outage, and not a download that works."""
+        from raftos.client.outages import Wait
+
+        self.is_served |= has_begun
+        deadline = time.monotonic() + (self.wait_timeout_s or math.inf)
+        return Wait(has_begun=has_begun, deadline=deadline).active()
 
     @contextmanager
     def client(self, timeout_s: float | None = None) -> Iterator[Client]:

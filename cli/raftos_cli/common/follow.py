@@ -1,8 +1,8 @@
 """Options and status messages shared by the commands that follow events.
 
 These commands print one unbuffered line per event until they are interrupted or stdout is closed. If their
-member fails they continue on another one. The failover is reported on stderr if that is a terminal, and never
-on stdout.
+member fails they continue on another one. A failover is reported on stderr if that is a terminal, and an
+outage always.
 """
 
 from __future__ import annotations
@@ -33,6 +33,12 @@ OLDEST = -(10**15)
 """Counting back stops at the oldest retained revision."""
 ATTEMPTS = 5
 """On a busy cluster, the oldest events can expire before they are sent."""
+
+keep_trying_option = click.option(
+    "--keep-trying",
+    is_flag=True,
+    help="Wait for a cluster that is unavailable at the start, as after a boot.",
+)
 
 
 class Follower(Protocol[Value_co]):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import InvalidInput, NotFound, Unavailable
+from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, json_line, print_table
 from raftos_cli.common.sanitizer import one_line
@@ -95,13 +95,9 @@ def drive(run: Invocation, id: str, retry_except: str | None) -> None:
 
 def _follow_through_outages(run: Invocation, flows: BlockingFlows, id: str) -> FlowRun:
     """The task's lease is the deadline: its supervisor stops it if an outage lasts longer."""
-    while True:
-        try:
-            _follow(run, flows, id)
-            return flows.show(id)
-        except Unavailable as error:
-            run.output.warn(f"{error.message}; retrying")
-            time.sleep(1)
+    with run.outlasting():
+        _follow(run, flows, id)
+        return flows.show(id)
 
 
 @flow.command(examples="raftos flow retry 5d41402abc4b2a76")
@@ -217,8 +213,9 @@ def _start(
                 f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"
             )
             raise
-        done = client.flows.show(started.id)
-        _report(run, client.flows, done, output_dir, otlp)
+        with run.outlasting():
+            done = client.flows.show(started.id)
+            _report(run, client.flows, done, output_dir, otlp)
     return 0 if done.state == "succeeded" else 1
 
 

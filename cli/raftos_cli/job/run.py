@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -146,6 +147,15 @@ def _follow(
         only = gathered.tasks[:1] if rule.agree else gathered.tasks
     else:
         code = wait_for_task(invocation, client, job, may_retry=may_retry)
+    with invocation.outlasting():
+        _deliver_outputs(invocation, client, job, output_dir, only)
+    return code
+
+
+def _deliver_outputs(
+    invocation: Invocation, client: Client, job: str, output_dir: str | None, only: Sequence[str] | None
+) -> None:
+    output = invocation.output
     if output_dir is not None:
         count = len(client.jobs.fetch(job, output_dir, only=only))
         output.say(f"Fetched {count} {'file' if count == 1 else 'files'} into {output_dir}.")
@@ -153,7 +163,6 @@ def _follow(
         with suppress(NotFound, InvalidInput):  # The job stored nothing, or is a plain task.
             folder = client.files.status(client.jobs.folder(job)).path
             output.say(f"Stored in {folder}; `raftos run --attach {job} --output-dir DIR` fetches outputs.")
-    return code
 
 
 def _list_bundled(invocation: Invocation) -> int:

@@ -21,9 +21,9 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import Compacted, InvalidInput, Unavailable
+from raftos.errors import Compacted, InvalidInput
 from raftos_cli.common.base import Invocation, Text, pass_invocation
-from raftos_cli.common.follow import Revision, Time, read_since
+from raftos_cli.common.follow import Revision, Time, keep_trying_option, read_since
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import one_line
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from raftos.client.following import Following, News
     from raftos.client.kv import BlockingKv, KeyChange
 
-RETRY_S = 1.0
 MIN_PIPE_BYTES = 4096
 
 
@@ -58,6 +57,7 @@ MIN_PIPE_BYTES = 4096
 @click.option(
     "--initial", is_flag=True, help="Start with the current values, and catch up after a compaction."
 )
+@keep_trying_option
 @pass_invocation
 @click.pass_context
 def watch(
@@ -68,6 +68,7 @@ def watch(
     since: int | Time | None,
     *,
     initial: bool = False,
+    keep_trying: bool = False,
 ) -> None:
     """Print the changes of KEY as they happen, or run CMD for each.
 
@@ -83,7 +84,7 @@ def watch(
     if initial and since is not None:
         raise click.UsageError("Give either --initial or --since.")
     words = words_of(ctx)
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=keep_trying):
         source = _Changes(run, client.kv, key, is_prefix=prefix)
         for change in source.from_current() if initial else source.since(since):
             if words:
@@ -151,10 +152,6 @@ class _Changes:
                     yield change
             except Compacted:
                 self._run.output.remark("the missed changes were compacted; reading the current values")
-            except Unavailable:
-                if self._listed_at is None:
-                    raise
-                time.sleep(RETRY_S)
             else:
                 return
 

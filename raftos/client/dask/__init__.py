@@ -25,6 +25,7 @@ from raftos.client.jobs import AsyncJobs
 from raftos.client.jobs.store import JobStore
 from raftos.client.kv import AsyncKv
 from raftos.client.options.spec import given_options
+from raftos.client.outages import Wait
 from raftos.client.tasks import AsyncTasks
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
@@ -114,7 +115,9 @@ class AsyncDask:
                 (await self._jobs.submit(script, arguments, inputs=inputs, count=workers, **given)).id
             )
             security = security_of(secret)
-            yield {"address": await self._wait(lease, jobs, security, timeout_s), "security": security}
+            with Wait(has_begun=True, deadline=time.monotonic() + timeout_s).active():
+                address = await self._wait(lease, jobs, security, timeout_s)
+            yield {"address": address, "security": security}
 
     async def _wait(self, lease: str, jobs: list[str], security: object, timeout_s: float) -> str:
         """Return the scheduler's address once all workers have joined, or all for which there is room."""

@@ -14,6 +14,7 @@ import builtins
 import hashlib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -138,7 +139,7 @@ class AsyncFlows:
         return await self._status(await self._open(run))
 
     async def _status(self, reader: StatusReader) -> FlowRun:
-        status = await reader.read()
+        status = await self._core.repeatable(reader.read)
         if status.state != "incomplete":
             return status
         if await self._drivers.active(reader.record):
@@ -169,22 +170,27 @@ class AsyncFlows:
         """
         reader, before = await self._open(run), dict[str, FlowStep]()
         while True:
-            now = await reader.read()
+            now = await self._core.repeatable(reader.read)
             if changed := [step for step in now.steps if step != before.get(step.name)]:
                 before.update({step.name: step for step in changed})
                 yield changed
             elif any(map(reader.can_expand, reader.record.steps)):
-                verified, manifest, _ = await self._verify(run)
-                if not verified.record.cancelled:
-                    await self._complete(verified.record, manifest)
+                await self._core.repeatable(partial(self._expand, run))
                 reader = await self._open(run)
             elif now.state == "running":
                 await asyncio.sleep(POLL_S)
             else:
                 if now.state == "succeeded" and not reader.record.succeeded:
+                    succeeded = msgspec.structs.replace(reader.record, succeeded=True)
                     with suppress(Denied):  # A viewer may follow a run too.
-                        await self._save(msgspec.structs.replace(reader.record, succeeded=True))
+                        await self._core.repeatable(partial(self._save, succeeded))
                 return
+
+    async def _expand(self, run: str) -> None:
+        """Submit the steps whose items have become known."""
+        verified, manifest, _ = await self._verify(run)
+        if not verified.record.cancelled:
+            await self._complete(verified.record, manifest)
 
     async def logs(
         self, run: str, step: str, *, follow: bool = False, tail: int | None = None
@@ -263,6 +269,9 @@ class AsyncFlows:
 
     async def fetch(self, run: str, output_dir: str | Path) -> builtins.list[Path]:
         """Download each step's outputs into `output_dir/STEP`, like `jobs.fetch`."""
+        return await self._core.repeatable(partial(self._fetch, run, output_dir))
+
+    async def _fetch(self, run: str, output_dir: str | Path) -> builtins.list[Path]:
         reader = await self._open(run)
         attempts: dict[str, str] = {}
         folders: dict[str, str] = {}

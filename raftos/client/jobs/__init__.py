@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Unpack, cast
 
@@ -27,7 +28,7 @@ from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
 from raftos.client.jobs.store import JobStore
 from raftos.client.jobs.submission import task_arguments, with_commit, with_group_secret
-from raftos.client.outages import outlasting
+from raftos.client.outages import Wait, outlasting
 from raftos.client.tasks import AsyncTasks
 from raftos.errors import Conflict, Denied, InvalidInput
 from raftos.launcher import layout
@@ -49,7 +50,9 @@ class AsyncJobs:
     """`client.jobs`: local scripts that run on the cluster."""
 
     def __init__(self, core: Core, files: AsyncFiles, tasks: AsyncTasks) -> None:
-        self._files, self._tasks = files, tasks
+        self._core = core
+        self._files = files
+        self._tasks = tasks
         self._store = JobStore(core, files)
 
     async def stage(
@@ -154,9 +157,10 @@ class AsyncJobs:
         if output_dir is not None:
             check_directory(output_dir)
         job = await self.submit(script, args, **options)
-        done = await outlasting(self._tasks.wait(job.id), has_begun=True)
-        if output_dir is not None:
-            await self.fetch(done.id, output_dir)
+        with Wait(has_begun=True).active():
+            done = await self._tasks.wait(job.id)
+            if output_dir is not None:
+                await self.fetch(done.id, output_dir)
         return done
 
     async def fetch(
@@ -174,7 +178,7 @@ class AsyncJobs:
             for task in sorted(tasks, key=lambda task: _index(task.id))
             if only is None or task.id in wanted
         }
-        return await download_outputs(self._files, attempts, Path(output_dir))
+        return await self._core.repeatable(partial(download_outputs, self._files, attempts, Path(output_dir)))
 
     async def folder(self, job: str) -> str:
         """The folder in the file store for a job's outputs and logs. It exists once a task has stored any."""
@@ -194,15 +198,18 @@ class AsyncJobs:
         `agree` requires a majority of equal results. `merge` is `list`, `object` (by item, or else by index)
         or `sum`. Raises RaftosError as soon as an answer is impossible.
         """
-        tally = Tally(FanOut(need, agree, merge), (await self._tasks.show(job)).count)
+        return await outlasting(self._gather(job, FanOut(need, agree, merge)))
+
+    async def _gather(self, job: str, rule: FanOut) -> Gathered:
+        tally = Tally(rule, (await self._tasks.show(job)).count)
         ids: dict[int, str] = {}
         async with aclosing(self._tasks.completed_pages(job)) as pages:
             async for page in pages:
                 ids.update({_index(task.id): task.id for task in page})
-                if any(tally.add(_reply(task, needs_result=agree or bool(merge))) for task in page):
+                if any(tally.add(_reply(task, needs_result=rule.agree or bool(rule.merge))) for task in page):
                     break
         with suppress(Conflict, Denied):  # All have ended, or they are another user's.
-            await self._tasks.cancel(job)
+            await self._core.repeatable(partial(self._tasks.cancel, job))
         accepted = sorted(reply.index for reply in tally.accepted)
         return Gathered(job, tally.answer(), [ids[index] for index in accepted], tally.failures)
 

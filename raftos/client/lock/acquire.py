@@ -28,6 +28,7 @@ import msgspec
 
 from raftos.client.kv import Item
 from raftos.client.lock.leases import FREED, Leases
+from raftos.client.outages import Wait
 from raftos.common.portable import uptime_s
 from raftos.errors import (
     Compacted,
@@ -116,6 +117,7 @@ class Claim:
         the first attempt or at the timeout. The lock is then not acquired, unless the error is
         OutcomeUnknown.
         """
+        wait = Wait()
         while True:
             try:
                 lease = await self._attempt() or await self._wait_for_holder()
@@ -124,6 +126,7 @@ class Claim:
             except Unavailable as error:
                 if self._is_past_deadline() or not (self._is_waiting or self.in_doubt):
                     raise self._final_error(error) from error
+                wait.report(error)
                 await _pause()
             else:
                 if lease is not None:

@@ -61,6 +61,64 @@ def test_waits_outlast_a_lost_quorum(cluster, tmp_path):
         assert [each.state for call in calls for each in call.result(60)] == ["succeeded"] * 3
 
 
+@pytest.mark.timeout(240)
+@pytest.mark.parametrize("idle", [1], indirect=True)
+def test_followers_and_lock_waiters_report_an_outage_and_continue(cluster, tmp_path):
+    files = {}
+    with ExitStack() as stack, cluster.client() as client:
+
+        def start(line):
+            files[line] = tmp_path / f"{len(files)}.out"
+            with cluster.environment(), files[line].open("w") as file:
+                process = subprocess.Popen(
+                    [RAFTOS, "--timeout", "2", *line.split()], stdout=file, stderr=file
+                )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+
+        def wait_for_all(text):
+            for line, file in files.items():
+                wait_until(f"`{line}` prints {text!r}", lambda file=file: text in file.read_text(), 60)
+
+        def write(word):
+            client.kv.put(word, b"")
+            client.chat.send("room", word)
+            assert cluster.cli("token", "create", "--role", "viewer", "--name", word).exit_code == 0
+
+        client.chat.create("room")
+        write("x-before")
+        client.kv.put("lock/x-before", b"")
+        watches = ("kv watch x --prefix --initial", "chat follow room --since 0", "events -f --since 0")
+        for line in (*watches, "audit -f", "lock acquire x-before -- echo x-after"):
+            start(line)
+        wait_for_all("x-before")
+        cluster.kill(*cluster.members)
+        for line in watches:
+            start(f"{line} --keep-trying")
+            assert cluster.cli("--timeout", "1", *line.split()).exit_code == Unavailable.exit_code
+        wait_for_all("waiting for the cluster")
+        cluster.start()
+        write("x-after")
+        client.kv.delete("lock/x-before")
+        wait_for_all("x-after")
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize("idle", [1], indirect=True)
+def test_flow_submits_its_later_steps_after_an_outage(cluster, tmp_path):
+    (flow := tmp_path / "flow.toml").write_text(
+        'steps.a.command = "echo [1] >$RAFTOS_RESULT"\n'
+        'steps.b = { command = "true", after = ["a"], each.result = "a" }'
+    )
+    run = cluster.cli("flow", "run", str(flow), "--detach").stdout.strip()
+    with ThreadPoolExecutor() as threads, cluster.client(timeout_s=2) as client:
+        for step in client.flows.follow(run):
+            if step.state == "succeeded":  # The follower's next write meets the outage.
+                cluster.kill(*cluster.members)
+                threads.submit(lambda: (time.sleep(4), cluster.start()))
+        assert client.flows.show(run).state == "succeeded"
+
+
 def test_name_with_several_matches_hides_no_failure(node):
     with node.client() as client:
         failed, newest = (client.tasks.submit([each], name="shard").id for each in ("false", "true"))
