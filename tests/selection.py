@@ -28,6 +28,7 @@ NIGHTLY = (
         f"tests/cluster/{folder}/"
         for folder in ("backup", "cli", "compute", "consensus", "data", "disks", "files", "services")
     ),
+    "tests/cluster/crossing/",
     "tests/cluster/security/test_large_responses.py",
     "tests/cluster/security/test_limits.py",
     "tests/damage/",
