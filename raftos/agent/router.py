@@ -22,7 +22,16 @@ from raftos.agent.processes import ORDER, Processes
 from raftos.agent.session.runtime import SessionRuntime
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.errors import Conflict, Denied, InvalidInput, NodeDown, NotFound, RaftosError, Unavailable
+from raftos.errors import (
+    Conflict,
+    Denied,
+    InvalidInput,
+    NodeDown,
+    NotFound,
+    NotReady,
+    RaftosError,
+    Unavailable,
+)
 from raftos.rpc import machines as verbs
 from raftos.rpc import sessions as streams
 from raftos.rpc.base import Given, Identity, Served, Verb
@@ -74,6 +83,7 @@ class NodeRouter:
         self._exec_commands = ExecCommands(agent.supervisor, agent.user)
         self._processes = Processes(name)
         self._clients: dict[str, Core] = {}
+        self._is_closed = False
         agent.sessions.show = self._session
         self.served = (
             self._for_owner(streams.CONNECT, SessionRuntime.connect),
@@ -90,9 +100,15 @@ class NodeRouter:
         )
 
     async def close(self) -> None:
+        self._is_closed = True
         self._exec_commands.close()
         for core in self._clients.values():
             await core.close()
+
+    def _require_open(self) -> None:
+        """The API serves a little longer than the router, and its clients must fail over."""
+        if self._is_closed:
+            raise NotReady(f"{self._name} is stopping; retry at another member")
 
     # Relaying to other nodes.
 
@@ -115,6 +131,7 @@ class NodeRouter:
             raise NodeDown(f"node {node}{detail} is down; try again when it is back") from error
 
     async def _relay_to(self, agent: agents.Agent, verb: Verb[Asked, Given], request: Asked) -> Given:
+        self._require_open()
         request = msgspec.structs.replace(request, relayed=True)
         if not agent.endpoint:
             return await self._send(agent, verb, request)
@@ -141,6 +158,7 @@ class NodeRouter:
         return msgspec.msgpack.decode(response, type=verb.answer)
 
     async def _query(self, query: Query, kind: type[Answer]) -> Answer:
+        self._require_open()
         return await self._cluster.query(query, msgspec.msgpack.Decoder(kind).decode)
 
     # Serving requests for task output.

@@ -40,6 +40,7 @@ from raftos.errors import (
     ErrorBody,
     Expired,
     Fault,
+    InvalidInput,
     NodeDown,
     NoQuorum,
     NoSpace,
@@ -445,10 +446,13 @@ def error_from(body: ErrorBody) -> RaftosError:
 
 
 def _retryable_if_stopping(error: RaftosError, path: str) -> RaftosError:
-    """Convert the Fault that a 0.1.0 member returns for a chunk request during shutdown to NotReady.
+    """Convert the wrong errors that old members return during shutdown to NotReady.
 
-    Chunk requests are idempotent, so retrying is safe.
+    Before 0.8.0, a request for a node met a closed client, and was not relayed. 0.1.0 returned a Fault for
+    chunk requests, which are idempotent.
     """
+    if isinstance(error, InvalidInput) and error.message.startswith("this client is closed"):
+        return NotReady("the member is stopping")
     if isinstance(error, Fault) and path.startswith("/v1/chunks/") and "RuntimeError" in error.message:
         return NotReady(error.message)
     return error

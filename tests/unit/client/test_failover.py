@@ -246,3 +246,12 @@ async def test_fault_of_a_stopping_old_member_is_retryable_only_for_chunks():
             with pytest.raises(RaftosError) as raised:
                 await pool.send(pool.pick(), Request("GET", path), 5)
             assert raised.value.retryable == retryable
+
+
+async def test_call_leaves_an_old_member_that_has_closed_its_own_client():
+    async with members(1) as listed, client_of(listed) as client:
+        listed[0].always = error_for("invalid", "this client is closed; open a new one")
+        pool = client._core.open_pool()
+        with pytest.raises(RaftosError) as raised:
+            await pool.send(pool.pick(), Request("GET", "/v1/status"), 5)
+        assert raised.value.retryable
