@@ -5,6 +5,7 @@ import random
 from contextlib import suppress
 from pathlib import Path
 
+import click
 import pytest
 
 from raftos.bundled.report import BadInput
@@ -20,7 +21,7 @@ from raftos.common.textinput import decode, read_lines
 from raftos.errors import InvalidInput
 from raftos_cli.apply import document
 from raftos_cli.kv import jsonl
-from raftos_cli.shell.commands import parse_line
+from raftos_cli.shell import syntax
 from raftos_cli.task.items import read_items
 
 CASES = 100
@@ -84,7 +85,11 @@ PARSERS = {
     "cron": (argument(triggers.preview), InvalidInput, "*|/|5| |2| |*| |*| |SAT|-|SUN"),
     "zone": (argument(zone_of), InvalidInput, "Europe|/|Berlin"),
     "check": (argument(parse_check), InvalidInput, "http|:|/"),
-    "shell": (argument(parse_line), ValueError, "kv| |put| '|a|'"),
+    "shell": (
+        argument(lambda line: syntax.split(line, print)),
+        (ValueError, click.UsageError),
+        "kv| |put| '|a|'",
+    ),
     "toml": (text(parse_toml), InvalidInput, "[|a|]\n|b| = |1"),
     "apply": (text(document.parse), InvalidInput, APPLY),
     "flow": (file(lambda path: plan_flow(path, "/.jobs/a")), InvalidInput, FLOW),

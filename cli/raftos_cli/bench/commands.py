@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import click
+from click.core import ParameterSource
 
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 
@@ -45,5 +46,7 @@ def measure_tasks(run: Invocation, count: int, nodes: int, dry: bool) -> None:
 
     from raftos_cli.bench import tasks
 
+    if not dry and click.get_current_context().get_parameter_source("nodes") is not ParameterSource.DEFAULT:
+        run.output.warn("--nodes has no effect without --dry; the tasks run on the cluster's own nodes")
     figures = tasks.dry(count, nodes) if dry else tasks.real(run, count)
     run.output.data(msgspec.to_builtins(figures), lambda: tasks.format_figures(figures))

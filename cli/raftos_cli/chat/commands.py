@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.common.textinput import read_text
+from raftos.common.textinput import read_lines, read_text
 from raftos.errors import Denied, NotEnabled, RaftosError
 from raftos_cli.common.base import (
     Group,
@@ -277,18 +277,31 @@ def remove(run: Invocation, room: str, yes: bool) -> None:
 @click.argument("text", metavar="TEXT")
 @as_option
 @click.option("--reply-to", type=WholeNumber(1), metavar="N", help="Reply to message number N.")
+@click.option("--lines", is_flag=True, help="Send each line as a message when it arrives; skip blank ones.")
 @pass_invocation
-def send(run: Invocation, room: str, text: str, name: str | None, reply_to: int | None) -> None:
+def send(
+    run: Invocation, room: str, text: str, name: str | None, reply_to: int | None, *, lines: bool = False
+) -> None:
     """Send TEXT to ROOM; - reads it from stdin.
 
     Exits 3 if there is no such room or no message N in it, 4 if the room is archived.
     """
-    content = _content(text)
+    contents = _lines(text) if lines else [_content(text)]
+    print_result = run.output.line if lines else run.output.data
     with run.client() as client:
-        posted = client.chat.send(room, content, sender=name, reply_to=reply_to)
-        _warn_if_ignored(run, client, name)
-    value = {"room": posted.room, "sequence": posted.sequence}
-    run.output.data(value, lambda: f"{room} #{posted.sequence}")
+        for number, content in enumerate(contents):
+            posted = client.chat.send(room, content, sender=name, reply_to=reply_to)
+            if number == 0:
+                _warn_if_ignored(run, client, name)
+            value = {"room": posted.room, "sequence": posted.sequence}
+            print_result(value, partial(str, f"{room} #{posted.sequence}"))
+
+
+def _lines(text: str) -> Iterable[str]:
+    from raftos.state.domains.chat import MAX_TEXT_BYTES
+
+    lines = read_lines(sys.stdin.buffer, MAX_TEXT_BYTES) if text == "-" else _content(text).split("\n")
+    return filter(str.strip, lines)
 
 
 @chat.command(

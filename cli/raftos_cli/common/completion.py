@@ -28,6 +28,16 @@ from raftos_cli.common.base import Invocation
 
 VARIABLE = "_RAFTOS_COMPLETE"
 SHELLS = ("bash", "zsh", "fish")
+CORRECTIONS = {
+    # zsh must add no space after a folder.
+    "compadd -U -V unsorted -a completions": (
+        'compadd -U -V unsorted -- "${(@)completions:#*/}"; '
+        'compadd -U -V unsorted -S "" -- "${(@M)completions:#*/}"'
+    ),
+    # fish must not split a name at its commas.
+    'string split ","': 'string split --max 1 ","',
+}
+"""Changes to click's scripts."""
 
 
 # Parsing a partial line.
@@ -122,7 +132,10 @@ def script(shell: str) -> str:
     """Return the script that enables completion of `raftos` in the given shell."""
     kind = Bash if shell == "bash" else get_completion_class(shell)
     assert kind is not None
-    return kind(click.Command("raftos"), {}, "raftos", VARIABLE).source()
+    source = kind(click.Command("raftos"), {}, "raftos", VARIABLE).source()
+    for original, corrected in CORRECTIONS.items():
+        source = source.replace(original, corrected)
+    return source
 
 
 def handle_completion(root: click.Command, instruction: str) -> int:

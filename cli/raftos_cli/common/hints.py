@@ -91,6 +91,7 @@ HINTS: dict[str, dict[str, str]] = {
 # Command names from kubectl, etcdctl, consul, nomad and redis-cli -> the raftos equivalent.
 EQUIVALENTS = {
     "raftos get": "kv get",
+    "raftos cat": "fs cat",
     "raftos put": "kv put",
     "raftos set": "kv put",
     "raftos ls": "kv ls",

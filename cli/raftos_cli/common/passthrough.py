@@ -5,6 +5,7 @@ Everything after the first `--` is passed to that command unparsed.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 import click
@@ -22,7 +23,10 @@ class Wrapping(Command):
         if separator and not words and not ctx.resilient_parsing:
             raise click.UsageError("No command follows the --.", ctx)
         ctx.meta[_WORDS] = words
-        return super().parse_args(ctx, own)
+        ctx.allow_extra_args = not separator
+        if (extra := super().parse_args(ctx, own)) and not ctx.resilient_parsing:
+            raise click.UsageError(f"Put -- before the command to run: `-- {shlex.join(extra)}`.", ctx)
+        return extra
 
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         return [*super().collect_usage_pieces(ctx), "[-- CMD...]"]

@@ -127,9 +127,11 @@ def resume(run: Invocation, /, id: str, **options: Any) -> int:
 @_otlp_option
 @pass_invocation
 def show(run: Invocation, id: str, output_dir: str | None, otlp: str | None) -> None:
-    """Show the steps of a run."""
+    """Show the steps of a run. RUN is an id, or a flow's name for its latest run."""
+    from raftos_cli.logs.resolve import resolve_flow
+
     with run.client() as client:
-        _report(run, client.flows, client.flows.show(id), output_dir, otlp)
+        _report(run, client.flows, client.flows.show(resolve_flow(client, id)), output_dir, otlp)
 
 
 @flow.command(examples="raftos flow logs 5d41402abc4b2a76 train -f")
@@ -140,10 +142,12 @@ def show(run: Invocation, id: str, output_dir: str | None, otlp: str | None) -> 
 @pass_invocation
 def logs(run: Invocation, id: str, step: str | None, follow: bool, tail: int | None) -> int:
     """Print the output of STEP, or of every step in order. Exits 1 if part of it is missing."""
+    from raftos_cli.logs.resolve import resolve_flow
     from raftos_cli.task.printer import AttemptFilter, TextPrinter
 
     printer = TextPrinter(run)
     with run.client() as client:
+        id = resolve_flow(client, id)
         for name in [step] if step else [each.name for each in client.flows.show(id).steps]:
             if not step:
                 run.output.say(f"==> {name} <==")
@@ -162,8 +166,11 @@ def logs(run: Invocation, id: str, step: str | None, follow: bool, tail: int | N
 @_run_argument
 @pass_invocation
 def cancel(run: Invocation, id: str) -> None:
-    """Cancel the steps that have not finished."""
+    """Cancel the steps that have not finished. A name must match only one unfinished run."""
+    from raftos_cli.logs.resolve import resolve_flow
+
     with run.client() as client:
+        id = resolve_flow(client, id, is_cancel=True)
         _report(run, client.flows, client.flows.cancel(id), None, None)
 
 

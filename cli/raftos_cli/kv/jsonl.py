@@ -39,6 +39,11 @@ def decode(stream: IO[bytes], prefix: str) -> Iterator[tuple[str, TxnPut]]:
         if not line.strip():
             continue
         where = f"{name_of(stream)}, line {number}"
+        if line.lstrip().startswith("["):
+            raise InvalidInput(
+                f"{where}: expected one object per line, but found a JSON array; convert a Consul export "
+                "with `jq -c '.[] | {key, value_base64: .value}'`"
+            )
         record = decode_document(line, DocumentPut, where)
         try:
             yield where, msgspec.structs.replace(record, key=prefix + record.key).write()

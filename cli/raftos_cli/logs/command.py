@@ -53,7 +53,7 @@ def logs(
     is missing.
     """
     from raftos_cli.logs.reader import LogReader
-    from raftos_cli.logs.resolve import resolve
+    from raftos_cli.logs.resolve import resolve, warn_of_other_runs
     from raftos_cli.service.logs import Selection, print_service
     from raftos_cli.task.printer import TextPrinter
 
@@ -63,6 +63,8 @@ def logs(
     selection = Selection(follow, tail, since_ms=since)
     with run.client() as client:
         work, reader = resolve(client, name), LogReader(client, printer, selection)
+        if not previous:
+            warn_of_other_runs(name, work)
         if attempt and work.kind in {"service", "flow"}:
             raise InvalidInput("--attempt needs one task; `raftos task ls` lists their ids")
         if work.kind == "service" and previous:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
@@ -32,12 +33,12 @@ class Work(NamedTuple):
         return f"{self.kind}/{self.name}{owner}" + "".join(f" ({run})" for run in self.runs[:1])
 
 
-def resolve(client: Client, text: str) -> Work:
+def resolve(client: Client, text: str, *, stale: bool = False) -> Work:
     """`text` is ID, NAME or KIND/NAME. Raises NotFound, and InvalidInput if it is ambiguous."""
     missing = NotFound(f"there is no work named {text!r}; `raftos task ls` lists the names")
     if TASK_ID.fullmatch(text):
         try:
-            task = client.tasks.show(text)
+            task = client.tasks.show(text, stale=stale)
             return Work("id", task.name, task.owner, [text])
         except NotFound as error:  # It may be a name, such as 2024.
             missing = error
@@ -48,7 +49,7 @@ def resolve(client: Client, text: str) -> Work:
     found: list[Work] = []
     for each in kinds:
         with suppress(NotEnabled, Denied):
-            found += _named(client, each, name)
+            found += _named(client, each, name, stale=stale)
     if not found:
         raise missing
     if len(found) > 1:
@@ -57,9 +58,21 @@ def resolve(client: Client, text: str) -> Work:
     return found[0]
 
 
-def _resolve_runs(client: Client, text: str, *, is_change: bool) -> Work:
+def _is_id(client: Client, text: str, *, stale: bool = False) -> bool:
+    """A number is a name only if a task has that name, and none has that id."""
+    if not TASK_ID.fullmatch(text):
+        return False
+    with suppress(NotEnabled, Denied, InvalidInput):  # Members before 0.4.0 have no filter by name.
+        try:
+            client.tasks.show(text, stale=stale)
+        except NotFound:
+            return not client.tasks.submissions(name=text, limit=1, stale=stale)
+    return True
+
+
+def _resolve_runs(client: Client, text: str, *, is_change: bool, stale: bool = False) -> Work:
     try:
-        work = resolve(client, text)
+        work = resolve(client, text, stale=stale)
     except NotFound as error:  # Text that is no id has always exited 2; 3 means a task that has expired.
         raise InvalidInput(error.message) from None
     if work.kind not in SUBMISSION_KINDS and (is_change or work.kind != "trigger"):
@@ -71,7 +84,7 @@ def _resolve_runs(client: Client, text: str, *, is_change: bool) -> Work:
 
 def resolve_all(client: Client, text: str) -> list[str]:
     """Return an id as it is, or the ids of all runs of a name, the oldest first."""
-    if TASK_ID.fullmatch(text):
+    if _is_id(client, text):
         return [text]
     work = _resolve_runs(client, text, is_change=False)
     for kind in SUBMISSION_KINDS:
@@ -83,9 +96,13 @@ def resolve_all(client: Client, text: str) -> list[str]:
     return work.runs[::-1]
 
 
-def resolve_task(client: Client, text: str, *, is_change: bool, only_unfinished: bool) -> str:
+def resolve_task(
+    client: Client, text: str, *, is_change: bool, only_unfinished: bool, stale: bool = False
+) -> str:
     """Return the id of a name's latest run, and warn of the others. For a change, those are an error."""
-    work = _resolve_runs(client, text, is_change=is_change)
+    if _is_id(client, text, stale=stale):
+        return text
+    work = _resolve_runs(client, text, is_change=is_change, stale=stale)
     runs = work.runs
     if only_unfinished and len(runs) < MAX_RUNS:  # Otherwise an older run may be unfinished too.
         runs = [each.id for each in client.tasks.show_many(runs) if each.state not in ENDED] or runs[:1]
@@ -93,19 +110,40 @@ def resolve_task(client: Client, text: str, *, is_change: bool, only_unfinished:
         raise InvalidInput(
             f"{text!r} matches several tasks, so nothing was changed; give an id: {_listed(runs)}"
         )
-    if len(runs) > 1 and work.kind != "trigger":
-        warn(
-            f"{text!r} means its newest task, {runs[0]}, and also matches {_listed(runs[1:])}; "
-            "`raftos task wait --all` waits for all"
-        )
+    warn_of_other_runs(text, work._replace(runs=runs))
     return runs[0]
+
+
+def resolve_flow(client: Client, text: str, *, is_cancel: bool = False) -> str:
+    """Return a run's id as it is, or the latest run of a name. To cancel, only one may be unfinished."""
+    if re.fullmatch("[0-9a-f]{16}", text):
+        return text
+    runs = [each for each in client.flows.list() if each.name == text]
+    if is_cancel:
+        runs = [each for each in runs if each.state in {"running", "incomplete"}] or runs[:1]
+    ids = [each.id for each in runs] or [text]
+    if is_cancel and len(ids) > 1:
+        raise InvalidInput(
+            f"{text!r} matches several runs, so nothing was changed; give an id: {_listed(ids)}"
+        )
+    warn_of_other_runs(text, Work("flow", text, "", ids))
+    return ids[0]
+
+
+def warn_of_other_runs(text: str, work: Work) -> None:
+    """A trigger is one thing with many runs, so its name cannot mislead."""
+    if len(work.runs) > 1 and work.kind != "trigger":
+        hint = "" if work.kind == "flow" else "; `raftos task wait --all` waits for all"
+        warn(f"{text!r} means the newest, {work.runs[0]}, and also matches {_listed(work.runs[1:])}{hint}")
 
 
 def _listed(ids: list[str]) -> str:
     return " ".join(ids[:10]) + " ..." * (len(ids) > 10)
 
 
-def _named(client: Client, kind: str, name: str) -> Iterator[Work]:
+def _named(client: Client, kind: str, name: str, *, stale: bool) -> Iterator[Work]:
+    if stale and kind not in SUBMISSION_KINDS:
+        return
     if kind == "service":
         yield from (Work(kind, name, each.owner, []) for each in client.services.list() if each.name == name)
     elif kind == "trigger":
@@ -117,6 +155,6 @@ def _named(client: Client, kind: str, name: str) -> Iterator[Work]:
             yield Work(kind, name, "", runs)
     else:
         [known] = [each for each in SUBMISSION_KINDS if each == kind]
-        rows = client.tasks.submissions(kind=known, name=name, limit=MAX_RUNS)
+        rows = client.tasks.submissions(kind=known, name=name, limit=MAX_RUNS, stale=stale)
         for owner in dict.fromkeys(row.owner for row in rows):
             yield Work(kind, name, owner, [row.id for row in rows if row.owner == owner])

@@ -8,11 +8,12 @@ the script is a file, not a pipe.
 
 from __future__ import annotations
 
-import shlex
+import os
 import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -22,6 +23,7 @@ from raftos.common.textinput import read_lines
 from raftos.errors import ErrorBody
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.output import report_error
+from raftos_cli.shell import syntax
 
 if TYPE_CHECKING:
     from raftos_cli.shell.prompt import Prompt
@@ -48,7 +50,10 @@ def shell(run: Invocation) -> int:
 
     Common options given here apply to every command. At a prompt, errors and Ctrl-C stop only the current
     command; `exit`, `quit` and Ctrl-D exit with code 0. A script exits with its last non-zero code, and
-    Ctrl-C stops it. Lines that start with # are comments.
+    Ctrl-C stops it.
+
+    `cd` changes the local directory, ~ in a local path is your home, and # starts a comment. There are no
+    pipes or redirection.
     """
     if run.shell is not None:
         raise click.UsageError("Already in a shell; `exit` leaves it.")
@@ -65,7 +70,7 @@ def _run_prompt(run: Invocation, prompt: Prompt) -> None:
     code = 0
     while True:
         try:
-            words = parse_line(prompt.ask(code))
+            words = syntax.split(prompt.ask(code), run.output.warn)
             if words in EXIT_COMMANDS:
                 return
             code = execute(run, words) if words else code
@@ -73,7 +78,7 @@ def _run_prompt(run: Invocation, prompt: Prompt) -> None:
             return
         except KeyboardInterrupt:
             code = 0
-        except ValueError as error:
+        except (ValueError, click.UsageError) as error:
             code = _report_parse_error(run, error)
 
 
@@ -83,8 +88,8 @@ def _run_script(run: Invocation) -> int:
     # Read one line at a time, leaving the rest for a command that reads stdin itself.
     for line in read_lines(sys.stdin.buffer, MAX_LINE_BYTES, keep_bytes=True):
         try:
-            words = parse_line(line)
-        except ValueError as error:
+            words = syntax.split(line, run.output.warn)
+        except (ValueError, click.UsageError) as error:
             last = _report_parse_error(run, error)
             continue
         if words in EXIT_COMMANDS:
@@ -95,23 +100,35 @@ def _run_script(run: Invocation) -> int:
     return last
 
 
-def parse_line(line: str) -> list[str]:
-    """Split a line into words, dropping a leading `raftos`. A comment has none. Raises ValueError."""
-    words = [] if line.lstrip().startswith("#") else shlex.split(line)
-    return words[1:] if words[:1] == ["raftos"] else words
-
-
 def execute(run: Invocation, words: list[str]) -> int:
     """Run one command with this shell's options, and return its exit code."""
     from raftos_cli.main import root
 
+    if words[0] == "cd":
+        return _change_directory(run, words[1:])
     with _own_signals():
         return root.run(words, run)
 
 
-def _report_parse_error(run: Invocation, error: ValueError) -> int:
-    body = ErrorBody("invalid", f"cannot parse this line: {str(error).lower()}")
-    report_error(body, as_json=run.output.as_json, hint="close the quote, or put a backslash before it")
+def _change_directory(run: Invocation, arguments: list[str]) -> int:
+    if len(arguments) > 1:
+        return _reject(run, "cd takes one directory")
+    try:
+        os.chdir(arguments[0] if arguments else Path.home())
+    except OSError as error:
+        return _reject(run, f"cannot enter the local directory {error.filename}: {error.strerror}")
+    return 0
+
+
+def _report_parse_error(run: Invocation, error: ValueError | click.UsageError) -> int:
+    if isinstance(error, click.UsageError):
+        return _reject(run, error.message)
+    problem = f"cannot parse this line: {str(error).lower()}"
+    return _reject(run, problem, hint="close the quote, or put a backslash before it")
+
+
+def _reject(run: Invocation, problem: str, hint: str | None = None) -> int:
+    report_error(ErrorBody("invalid", problem), as_json=run.output.as_json, hint=hint)
     return BAD_USAGE
 
 

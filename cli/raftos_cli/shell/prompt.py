@@ -30,7 +30,7 @@ from raftos_cli.common.output import coloured
 from raftos_cli.main import root
 
 HISTORY = "shell_history"
-OWN_WORDS = ("help", "exit", "quit")
+OWN_WORDS = ("help", "cd", "exit", "quit")
 STYLE = Style.from_dict({"cluster": "ansicyan bold", "code": "ansired"})
 
 

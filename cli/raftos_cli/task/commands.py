@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from raftos.errors import Denied, NotFound, RaftosError
-from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation, stale_option
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.task.display import description, print_tasks, state_text
 from raftos_cli.task.submit import submit, task_id
@@ -37,7 +37,8 @@ task.add_command(submit)
 
 @from_cluster
 def task_ids(client: Client, _typed: str) -> list[str]:
-    return [each.id for each in client.tasks.list(limit=100, stale=True)]
+    tasks = list(client.tasks.list(limit=100, stale=True))
+    return [*(each.id for each in tasks), *sorted({each.name for each in tasks if each.name})]
 
 
 tasks_argument = click.argument(
@@ -97,6 +98,7 @@ def wait(run: Invocation, ids: Sequence[str], *, takes_all: bool = False) -> int
 @click.option(
     "--limit", type=WholeNumber(1), default=50, metavar="N", help="Maximum number of tasks.  [default: 50]"
 )
+@stale_option
 @pass_invocation
 def ls(
     run: Invocation, /, id: str | None, state: str | None, node: str | None, limit: int, **filters: Any
@@ -107,11 +109,12 @@ def ls(
     """
     with run.client() as client:
         chosen: Any = state
-        id = None if id is None else task_id(client, id)
+        stale = filters.get("stale", False)
+        id = None if id is None else task_id(client, id, stale=stale)
         found = list(client.tasks.list(state=chosen, node=node, submission=id, limit=limit + 1, **filters))
         tasks = found[:limit]
         in_arrays = [each.id for each in tasks if "." in each.id and run.format != "name"]
-        items = {each.id: each.item for each in client.tasks.show_many(in_arrays)}
+        items = {each.id: each.item for each in client.tasks.show_many(in_arrays, stale=stale)}
     values = [{**msgspec.structs.asdict(each), "item": items.get(each.id)} for each in tasks]
     shown = [each.id for each in tasks] if run.format == "name" else values
     run.output.data({"items": shown}, lambda: print_tasks(tasks, items))
@@ -127,12 +130,14 @@ def ls(
     """,
 )
 @task_argument
+@stale_option
 @pass_invocation
-def show(run: Invocation, id: str) -> None:
+def show(run: Invocation, id: str, *, stale: bool = False) -> None:
     """Show a task's attempts and result, or why it is waiting."""
     with run.client() as client:
-        found, is_node_down = client.tasks.show(task_id(client, id)), False
-        if found.state == "running" and found.node:
+        found = client.tasks.show(task_id(client, id, stale=stale), stale=stale)
+        is_node_down = False
+        if found.state == "running" and found.node and not stale:
             with suppress(NotFound, Denied):
                 is_node_down = client.machines.show(found.node).state == "down"
     run.output.record(found, found.id, lambda: description(found, is_node_down=is_node_down))

@@ -12,7 +12,6 @@ import click
 
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation, WaitTimeout, pass_invocation
-from raftos_cli.common.names import TASK_ID
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED
@@ -82,13 +81,15 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
         return FAILED
 
 
-def task_id(client: Client, text: str, *, is_change: bool = False, is_cancel: bool = False) -> str:
+def task_id(
+    client: Client, text: str, *, is_change: bool = False, is_cancel: bool = False, stale: bool = False
+) -> str:
     """An id as it is, even if no task has it; for a name, see `resolve_task`."""
-    if TASK_ID.fullmatch(text):
-        return text
     from raftos_cli.logs.resolve import resolve_task
 
-    return resolve_task(client, text, is_change=is_change or is_cancel, only_unfinished=is_cancel)
+    return resolve_task(
+        client, text, is_change=is_change or is_cancel, only_unfinished=is_cancel, stale=stale
+    )
 
 
 def warn_of_unknown_node(run: Invocation, client: Client, node: str | None) -> None:

@@ -285,12 +285,15 @@ class AsyncKv:
         limit: int = MAX_ROWS,
         keys_only: bool = False,
         stale: bool = False,
+        by_folder: bool = False,
     ) -> KeyPage:
         """Return one page of keys, continuing from `cursor`.
 
         Use its `revision` to watch for later changes: `watch(prefix, prefix=True, since=revision)`.
+        `by_folder` omits the values, and lists the keys with a further `/` only as the page's `folders`.
         """
-        return await self._core.query(List(prefix, limit, cursor, keys_only), KeyPage, stale=stale)
+        query = List(prefix, limit, cursor, keys_only, by_folder or msgspec.UNSET)
+        return await self._core.query(query, KeyPage, stale=stale)
 
     async def pages(
         self, prefix: str = "", *, limit: int | None = None, keys_only: bool = False, stale: bool = False

@@ -32,9 +32,10 @@ class KeyChange(msgspec.Struct, frozen=True):
     value: bytes | None = None
 
 
-class KeyPage(msgspec.Struct, frozen=True):
+class KeyPage(msgspec.Struct, frozen=True, omit_defaults=True):
     """A page of keys, the `cursor` of the next page, and the revision at which it was read."""
 
     items: list[Item]
     cursor: str | None
     revision: int
+    folders: list[str] = []

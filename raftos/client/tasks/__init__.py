@@ -217,12 +217,12 @@ class AsyncTasks:
         """Show a task, or a submission as a whole. Raises NotFound."""
         return await self._core.query(Show(task), TaskDetail, stale=stale)
 
-    async def show_many(self, tasks: Sequence[str]) -> Sequence[TaskDetail]:
+    async def show_many(self, tasks: Sequence[str], *, stale: bool = False) -> Sequence[TaskDetail]:
         """Show several tasks with few round trips, in order. Tasks that do not exist are left out."""
 
         async def find(task: str) -> TaskDetail | None:
             with suppress(NotFound):
-                return await self.show(task)
+                return await self.show(task, stale=stale)
             return None
 
         found: list[TaskDetail] = []

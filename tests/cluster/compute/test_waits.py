@@ -127,3 +127,26 @@ def test_name_with_several_matches_hides_no_failure(node):
     assert f"also matches {failed}" in done.stderr
     done = node.cli("task", "wait", "shard", newest, "--all", "-o", "name")
     assert (done.exit_code, done.stdout.split(), done.stderr) == (1, [failed, newest], "")
+
+
+def test_names_of_flows_and_names_that_are_numbers(node, tmp_path):
+    task = node.cli("task", "submit", "--name", "20261231", "--", "sleep", "60").stdout.strip()
+    node.cli("task", "submit", "--name", task, "--", "true")
+    for text in ("20261231", task):
+        assert node.cli("task", "show", text, "-o", "name").stdout.strip() == task
+    assert [node.cli("task", "cancel", each).exit_code for each in ("20261231", "20261230")] == [0, 3]
+    (flow := tmp_path / "flow.toml").write_text(
+        'name = "etl"\nsteps.a.command = "sleep 60"\nsteps.a.cpu = 99'
+    )
+    older, newer = (node.cli("flow", "run", str(flow), "--detach").stdout.strip() for _ in range(2))
+    shown = node.cli("flow", "show", "etl", "-o", "name")
+    assert (shown.stdout.strip(), older in shown.stderr) == (newer, True)
+    assert [node.cli("flow", "cancel", each).exit_code for each in ("etl", newer, "other")] == [2, 0, 3]
+    assert node.cli("flow", "cancel", "etl", "-o", "name").stdout.strip() == older
+
+
+def test_tasks_are_shown_without_a_quorum(cluster):
+    task = cluster.cli("task", "submit", "--name", "long", "--count", "2", "--", "sleep", "60").stdout.strip()
+    cluster.kill(*cluster.followers())
+    for words in (["ls"], ["ls", "long"], ["show", task], ["show", "long"]):
+        assert "sleep 60" in cluster.cli("task", *words, "--stale").stdout, words

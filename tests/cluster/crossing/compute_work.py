@@ -13,7 +13,7 @@ import hashlib, json, os, pathlib, signal, sys, time
 outside = pathlib.Path(sys.argv[1])
 saved = pathlib.Path(os.environ["RAFTOS_CHECKPOINT"], "state")
 step, weights = json.loads(saved.read_text()) if saved.exists() else (0, "")
-print("resuming from", step, flush=True)
+print("resuming from", step, file=sys.stderr)
 with (outside / "starts").open("a") as starts:
     print(step, file=starts)
 signals = []

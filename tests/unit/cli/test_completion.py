@@ -56,6 +56,8 @@ def names(cluster: list[str]) -> None:
     with Client() as client:
         client.kv.put("user:1:name", "1")
         client.kv.put("it is", "2")
+        client.kv.put("x,y", "3")
+        client.kv.put("dir/sub/key", "4")
     contexts.put("other", contexts.Context(("http://127.0.0.1:9",), "ab" * 32, "lost"))
     contexts.put("test", contexts.load().contexts["test"])
 
@@ -88,6 +90,8 @@ TYPED = {
     "raftos kv get user": "raftos kv get user:1:name",
     "raftos kv get user:1": "raftos kv get user:1:name",
     "raftos kv get it": "raftos kv get it\\ is",
+    "raftos kv get x": "raftos kv get x,y",
+    "raftos kv get di": "raftos kv get dir/sub/key",
     "raftos kv get --context oth": "raftos kv get --context other",
     "raftos kv put --file photo": "raftos kv put --file photograph.jpg",
 }
@@ -126,6 +130,17 @@ def test_shell_completes_commands_options_keys_contexts_and_files(
 )
 def test_bash_completions_start_after_the_last_word_break(names: None, line: str, offered: list[str]) -> None:
     assert complete_with_retries(line) == [f"plain,{name}" for name in offered]
+
+
+@pytest.mark.nightly
+def test_large_folder_hides_no_key(cluster):
+    with Client() as client:
+        for key in ("app/settings", *(f"app/cache/{number:03}" for number in range(120))):
+            client.kv.put(key, "")
+        client.tasks.submit(["true"], name="train")
+    assert complete_with_retries("raftos kv get app/") == ["plain,app/cache/", "plain,app/settings"]
+    assert "plain,app/cache/" in complete_with_retries("raftos kv get app/cache/")
+    assert complete_with_retries("raftos task show tr") == ["plain,train"]
 
 
 def complete_with_retries(line: str) -> list[str]:

@@ -105,3 +105,19 @@ def test_submissions_are_checked(raftos, cluster):
     assert "--placeholders" in raftos(*submit, "echo", "{.}", stdin=b"a").stderr
     assert raftos("task", "show", name, "-o", "name").stdout == f"{name}\n"
     assert json.loads(raftos("task", "show", name, "-o", "jsonl").stdout)["id"] == name
+
+
+def test_each_line_becomes_a_message(raftos, cluster):
+    raftos("chat", "create", "log")
+    assert raftos("chat", "send", "log", "-", "--lines", stdin=b"\xef\xbb\xbfone\r\n\r\ntwo").exit_code == 0
+    with Client() as client:
+        assert [each.text for each in client.chat.page("log").items] == ["one", "two"]
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [("task submit sleep 1", "`-- sleep 1`"), ("cat /a", "fs cat"), ("kv import - --format jsonl", "Consul")],
+)
+def test_habits_from_other_tools_get_advice(raftos, home, line, advice):
+    done = raftos(*line.split(), stdin=b'[\n\t{\n\t\t"key": "a"')
+    assert (done.exit_code, advice in done.stderr) == (2, True), done.stderr

@@ -12,6 +12,7 @@ import pytest
 
 from raftos.client import Client, contexts
 from raftos_cli.common.completion import Typed
+from raftos_cli.shell import syntax
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import CTRL_C, CTRL_D, RAFTOS, TAB, Terminal
 
@@ -267,3 +268,41 @@ def test_ctrl_c_stops_the_whole_script(environment: dict[str, str], tmp_path: Pa
 )
 def test_partial_line_is_split_with_shell_quoting(line: str, words: list[str], word: str, at: int) -> None:
     assert Typed.of(line) == Typed(words, word, at)
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("kv get a # it's a comment", "kv,get,a"),
+        ("status #all", "status"),
+        ("kv ls # all", "kv,ls"),
+        ("fs rm /a #b # old", "fs,rm,/a,#b"),
+        ("kv put colour #fff", "kv,put,colour,#fff"),
+        ("kv put colour #fff # white", "kv,put,colour,#fff"),
+        ("-o json kv put # > --ttl 5s", "-o,json,kv,put,#,>,--ttl,5s"),
+        ("fs rm '>' \\| \"a \\\" b\"c ''", 'fs,rm,>,|,a " bc,'),
+        ("kv put ~ ~/a", "kv,put,~,~/a"),
+        ("kv put a --file ~/a", "kv,put,a,--file,/home/ann/a"),
+        ("fs put ~/a/ '~' /b", "fs,put,/home/ann/a/,~,/b"),
+        ("cd ~", "cd,/home/ann"),
+        ("exec n1 -- expr ~ > 2", "exec,n1,--,expr,~,>,2"),
+    ],
+)
+def test_comments_and_home_leave_values_alone(line, words, monkeypatch):
+    monkeypatch.setenv("HOME", "/home/ann")
+    warnings = []
+    assert syntax.split(line, warnings.append) == words.split(",")
+    assert len(warnings) == line.count(" -- ")
+
+
+@pytest.mark.parametrize("line", ["kv ls > keys", "fs cat /a >b", "fs rm /a && fs ls", "version | wc -l"])
+def test_pipes_and_redirection_are_rejected(raftos, home, line):
+    done = raftos("shell", stdin=line.encode())
+    assert (done.exit_code, done.stdout, "has no pipes" in done.stderr) == (2, "", True)
+
+
+def test_cd_changes_the_directory_of_later_commands(raftos, cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir("/")
+    (tmp_path / "value").write_text("here")
+    done = raftos("shell", stdin=f"cd {tmp_path}\ncd missing\nkv put a --file value\nkv get a".encode())
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (2, "here")
