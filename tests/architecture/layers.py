@@ -208,6 +208,7 @@ READ_BY_TEXT = {
     "raftos/node/logs.py": "uvloop reports a closed connection as a plain RuntimeError",
     "raftos/backup/s3_target.py": "obstore has one class for TLS and HTTP failures",
     "raftos/client/files/download.py": "released members send lost contents as `unavailable`",
+    "raftos/client/outages.py": "released members send lost contents as `unavailable`",
     "raftos/client/http/pool.py": "released members have no code for an unknown token, route or field",
     "raftos/gateways/etcd/errors.py": "etcd identifies an error by its whole message",
     "raftos/gateways/etcd/locks.py": "etcd identifies an error by its whole message",

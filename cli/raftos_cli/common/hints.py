@@ -15,6 +15,7 @@ from raftos.errors import RaftosError
 # Commands that accept --stale and can therefore run without a leader.
 STALE_READERS = (
     *("raftos kv get", "raftos kv ls"),
+    *("raftos task ls", "raftos task show"),
     *("raftos fs ls", "raftos fs tree", "raftos fs cat", "raftos fs get"),
     *("raftos chat rooms", "raftos chat history", "raftos chat search"),
 )
