@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftos.errors import Conflict, Denied, NotEnabled, NotReady, OutcomeUnknown
 from raftos.member.auth.authorizer import Authorizer
 from raftos.state.domains import files
-from tests.unit.api.restricted import client_of, run
+from tests.unit.api.restricted import client_of, run, s3_request
 from tests.unit.api.test_required_grants import send
 
 
@@ -190,5 +190,23 @@ def test_users_list_and_restore_only_their_own_deleted_files(tmp_path, is_whole)
                 await ann.files.restore_at("/home", found[0].deleted_ms)
             assert (await ann.files.restore_at("/home/ann", found[0].deleted_ms)).created == own
         assert (await admin.files.du()).files == 2
+
+    run(tmp_path, scenario)
+
+
+def test_objects_that_s3_deleted_or_replaced_return_with_their_metadata(tmp_path):
+    async def scenario(api, admin):
+        s3 = partial(s3_request, api, await personal(admin))
+        await admin.files.mkdir("/home/ann")
+        for name in "ab":
+            await s3("PUT", f"/home/ann/{name}", b"first", {"x-amz-meta-colour": "red"})
+        await asyncio.sleep(0.01)
+        await s3("DELETE", "/home/ann/a")
+        await s3("PUT", "/home/ann/b", b"second")
+        [deleted] = [each async for each in admin.files.deleted()]
+        await admin.files.restore_at("/home", deleted.deleted_ms)
+        for name in "ab":
+            response = await s3("GET", f"/home/ann/{name}")
+            assert (response.body, response.headers["x-amz-meta-colour"]) == (b"first", "red")
 
     run(tmp_path, scenario)

@@ -349,7 +349,8 @@ DOMAIN = Domain(
         each: lambda _: True
         for each in (Claim, ClaimMany, Commit, CommitMany, Mkdir, Copy, Begin, Part, Join, SetAttributes)
     }
-    | {ClaimStored: lambda _: True, RestoreMany: lambda _: True}
+    | {ClaimStored: lambda _: True}
+    | {RestoreMany: lambda _: True}
     | {SetTags: lambda command: bool(command.tags), SetRules: lambda command: bool(command.cors)},
     due=due,
     check=check,
