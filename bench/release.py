@@ -43,6 +43,17 @@ def task_rate(cluster: Raftos) -> float:
     )
 
 
+def cluster_start_s(cluster: Raftos) -> float:
+    """The time until a new local cluster of the same version accepts writes."""
+    with tempfile.TemporaryDirectory() as folder, closing(Raftos(Path(folder), cluster.python)) as fresh:
+        return timed(partial(fresh.cli, "dev", "start", "--detach"))
+
+
+def mirror_delay_s(cluster: Raftos) -> float:
+    """Each version runs its own SDK."""
+    return float(cluster.run_script(Path(__file__).parent / "harness" / "mirror_delay.py"))
+
+
 def restart_s(cluster: Raftos) -> float:
     """The mean time until a killed member has caught up. Each takes a turn, since the lower id dials."""
     total_s = 0.0
@@ -125,6 +136,8 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "incremental backup": partial(backup_s, is_full=False),
     "write outage after a killed leader": lambda cluster: cluster.failover_gap_ms(3),
     "write outage after a frozen leader": lambda cluster: cluster.failover_gap_ms(4, pause=True),
+    "cluster start": cluster_start_s,
+    "mirror delay": mirror_delay_s,
     "restart to ready": restart_s,
     "restart under load": restart_under_load_s,
     "writes of 2 KiB": larger_values,  # Last, because it leaves the keys large.

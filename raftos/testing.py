@@ -14,7 +14,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -24,6 +23,7 @@ from raftos.dev import startup
 from raftos.dev.cluster import POLL_S, DevCluster
 from raftos.dev.place import DEFAULT, LEADER, MAX_MEMBERS, Place
 from raftos.dev.record import Member
+from raftos.dev.report import Report, reporting
 from raftos.errors import InvalidInput, NotReady, StartupError
 
 _WATCHDOG = 'read _ || { "$0" -c "from raftos.testing import _stop_abandoned as s; s()" && rm -r "$1"; }'
@@ -72,7 +72,8 @@ def _stop_abandoned() -> None:
 class Cluster:
     """`size` members named `n1`, `n2` and so on, followed by `agents` nodes that only run tasks.
 
-    Methods take a node's name, or `leader`. A wait raises NotReady after `timeout_s`.
+    The lists `members` and `agents` have their names. Methods take one of these, or `leader`.
+    A wait raises NotReady after `timeout_s`.
     """
 
     def __init__(self, size: int = 3, *, agents: int = 0, timeout_s: Duration = 60) -> None:
@@ -84,7 +85,7 @@ class Cluster:
         self.members = [f"n{number}" for number in range(1, size + 1)]
         self._timeout_s, self._stack = seconds("timeout_s", timeout_s), ExitStack()
         self._started: DevCluster | None = None
-        self._faults: list[str] = []
+        self._report: Report
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -100,6 +101,7 @@ class Cluster:
             )  # fmt: skip
             stack.callback(watchdog.communicate, b"\n", self._timeout_s)
             stack.callback(self._stop)
+            self._report = stack.enter_context(reporting(dev.directory))
             try:
                 self._start()
             except StartupError:  # A concurrent test may have taken a port.
@@ -144,9 +146,6 @@ class Cluster:
                 raise InvalidInput(f"there is no node {name!r}; use one of {', '.join(known)}")
         return {name: dev.named(self.leader() if name == LEADER else name) for name in set(names)}
 
-    def _record(self, fault: str) -> None:
-        self._faults.append(f"{datetime.now(UTC).time().isoformat('milliseconds')} {fault}")
-
     def _wait(self, problem: str, find: Callable[[], Value | None]) -> Value:
         deadline = time.monotonic() + self._timeout_s
         while not (found := find()):
@@ -182,20 +181,20 @@ class Cluster:
         )
 
     def leader(self) -> str:
-        """Wait until a running member leads, and return its name."""
+        """Wait until a running member leads a majority, and return its name."""
         return startup.wait_for_leader(self._dev, self._timeout_s).name
 
     def kill(self, member: str) -> None:
         """Kill only a node's daemon, with SIGKILL. Its tasks keep running, and its data stays."""
         node = self._node(member)
         self._dev.kill([node])
-        self._record(f"kill {node.name}")
+        self._report.add_fault(f"kill {node.name}")
 
     def crash(self, node: str) -> str:
         """Kill a node with its supervisor, tasks and services, and return its name. Its data stays."""
         found = self._node(node)
         self._dev.crash(found)
-        self._record(f"crash {found.name}")
+        self._report.add_fault(f"crash {found.name}")
         return found.name
 
     def partition(self, group: str | Iterable[str], other: str | Iterable[str] | None = None) -> None:
@@ -209,31 +208,31 @@ class Cluster:
         added = self._dev.partition(
             [nodes[name] for name in first], None if other is None else [nodes[name] for name in second]
         )
-        self._record(f"partition {added.describe(self._dev.names)}")
+        self._report.add_fault(f"partition {added.describe(self._dev.names)}")
 
     def heal(self) -> None:
         """End all partitions. The nodes then reconnect and catch up in the background."""
         self._dev.heal()
-        self._record("heal")
+        self._report.add_fault("heal")
 
     def pause(self, member: str) -> None:
         """Freeze a node's daemon with SIGSTOP."""
         node = self._node(member)
         self._dev.pause(node)
-        self._record(f"pause {node.name}")
+        self._report.add_fault(f"pause {node.name}")
 
     def resume(self, member: str) -> None:
         """Continue a paused node."""
         node = self._node(member)
         self._dev.resume(node)
-        self._record(f"resume {node.name}")
+        self._report.add_fault(f"resume {node.name}")
 
     def restart(self, member: str) -> None:
         """Start a node again with its data. If a member reaches a quorum, wait until it has caught up."""
         name = self._node(member).name
         dev = self._dev
         node = dev.named(name)
-        self._record(f"restart {name}")
+        self._report.add_fault(f"restart {name}")
         startup.restart(dev, node, self._timeout_s)
         if node in dev.members:
             self._wait_until_caught_up(name)

@@ -20,6 +20,7 @@ import msgspec
 
 import raftos.client
 from raftos.client import AsyncClient
+from raftos.testing import Cluster
 
 Kinds = dict[type, None]
 """An ordered set of types, in order of first appearance."""
@@ -40,7 +41,17 @@ def reference() -> str:
         (kind for kind in met if issubclass(kind, msgspec.Struct)), key=lambda kind: kind.__name__
     )
     parts += ["### Return types\n", *map(_struct_part, structs)]
+    parts += _class_part("Cluster", Cluster, _cluster_introduction(), {})
     return "\n".join(parts)
+
+
+def _cluster_introduction() -> str:
+    signature = _signature(Cluster.__init__).removesuffix(" -> None")
+    return (
+        f"```py\nraftos.testing.Cluster{signature}\n```\n\n"
+        "A private cluster for [tests](howto/resilience.md), which runs inside its `with` block. "
+        f"The fixture `raftos_cluster` yields one.\nIt has {inspect.getdoc(Cluster)}"
+    )
 
 
 def _namespaces() -> Iterator[tuple[str, type, ModuleType]]:

@@ -34,6 +34,7 @@ class Raftos:
     """A raftos dev cluster. `close()` stops every process that it started."""
 
     def __init__(self, folder: Path, python: str = sys.executable) -> None:
+        self.python = python
         self._program = Path(python).absolute().with_name("raftos")
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
@@ -49,6 +50,10 @@ class Raftos:
         if done.returncode:
             raise RuntimeError(f"{' '.join(command)} failed with {done.returncode}: {done.stderr}")
         return done.stdout
+
+    def run_script(self, script: Path) -> str:
+        """Run a script with this cluster's version of the SDK, and return its stdout."""
+        return subprocess.check_output([self.python, "-P", script], text=True, env=self._environment)
 
     def start(self, *more: str) -> None:
         """Start three members and return after the first acknowledged write."""

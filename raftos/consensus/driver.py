@@ -113,6 +113,7 @@ class Driver:
         self._role_listeners: list[Callable[[Role, int], None]] = []
         self._applied_listeners: list[Callable[[int], None]] = []
         self._last_role: tuple[Role, int] = (Role.FOLLOWER, 0)
+        self._logged_leader_term = 0
         self.failed: asyncio.Future[None]
         """A future that receives the exception that stopped this member. The process must then exit."""
 
@@ -427,6 +428,9 @@ class Driver:
             self._last_role = role, term
             for listener in self._role_listeners:
                 listener(role, term)
+        if term != self._logged_leader_term and (leader := self._replica.core.leader):
+            log.info("new leader", leader=leader, term=term)
+            self._logged_leader_term = term
 
     def _fail(self, failure: Exception) -> None:
         log.critical(

@@ -6,8 +6,9 @@ lines, such as interpreter tracebacks, are displayed unchanged.
 
 from __future__ import annotations
 
+import heapq
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -52,11 +53,19 @@ class Follower:
         return whole.decode(errors="replace").splitlines()
 
 
-def follow(follower: Follower) -> Iterator[str]:
-    """Yield new lines indefinitely."""
-    while True:
-        yield from follower.fresh()
+def tail(files: Mapping[str, Path], count: int, *, follow: bool) -> Iterator[tuple[str, str]]:
+    """Yield the last `count` lines of several logs with their names, and then new ones if `follow`."""
+    followers = {name: Follower(file) for name, file in files.items()}
+    yield from _merged({name: last_lines(file, count) for name, file in files.items()})[-count:]
+    while follow:
+        yield from _merged({name: follower.fresh() for name, follower in followers.items()})
         time.sleep(POLL_S)
+
+
+def _merged(logs: Mapping[str, list[str]]) -> list[tuple[str, str]]:
+    """Merge by time. A line without one, as in a traceback, stays directly after its predecessor."""
+    named = ([(name, line) for line in lines] for name, lines in logs.items())
+    return list(heapq.merge(*named, key=lambda each: str((fields_of(each[1]) or {}).get("timestamp", ""))))
 
 
 def fields_of(line: str) -> dict[str, Any] | None:
@@ -77,8 +86,9 @@ def readable(line: str) -> str:
 
 
 def _format_event(fields: dict[str, Any]) -> str:
-    """Format a log record's event, followed by its extra fields as `key=value`."""
-    known = {"timestamp", "level", "event", "member"}
+    """Format a log record's event, followed by its extra fields as `key=value`. Names replace member ids."""
+    fields = fields | fields.get("names", {})
+    known = {"timestamp", "level", "event", "member", "names"}
     rest = " ".join(f"{name}={value}" for name, value in fields.items() if name not in known)
     return f"{fields.get('event', '')}  {rest}".strip()
 

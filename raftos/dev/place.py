@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -104,6 +104,15 @@ class Place:
     def forget(self) -> None:
         self.pointer.unlink()
         contexts.remove(self.name)
+
+
+def endpoints_by_name(context: str | None) -> dict[str, str]:
+    """The members' URLs, if the given or current context belongs to a dev cluster. Otherwise empty."""
+    with suppress(InvalidInput, NotFound):
+        place = Place(context or contexts.current(contexts.load()) or "")
+        if place.pointer.exists():
+            return {each.name: each.endpoint for each in place.current().members}
+    return {}
 
 
 def check_not_running(cluster: DevCluster) -> None:

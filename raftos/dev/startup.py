@@ -100,6 +100,10 @@ class Status(msgspec.Struct, frozen=True):
     nodes: list[NodeStatus]
 
 
+def partition_lines(cluster: DevCluster) -> list[str]:
+    return [f"partition: {each.describe(cluster.names)}" for each in partitions.load(cluster.directory)]
+
+
 def reachable_from(cluster: DevCluster, node: Member) -> list[Member]:
     """The running members that no partition separates from `node`, which may be one of them."""
     saved = partitions.load(cluster.directory)
@@ -390,6 +394,7 @@ class Watch:
         self.followers = [(each.name, Follower(cluster.home(each).log_file)) for each in cluster.members]
         self.states = self._states()
         self.leader = leader_of(cluster)
+        self.partitions = partition_lines(cluster)
 
     def __iter__(self) -> Iterator[str]:
         while self._refresh():
@@ -416,6 +421,9 @@ class Watch:
                 yield f"{name} is {state}"
         for name, follower in self.followers:
             yield from (f"{name}: {message}" for line in follower.fresh() if (message := alarm(line)))
+        if (current := partition_lines(self.cluster)) != self.partitions:
+            self.partitions = current
+            yield from current or ["no node is partitioned"]
         previous, self.leader = self.leader, leader_of(self.cluster)
         if self.leader != previous:
             yield f"{self.leader} is now the leader" if self.leader else "there is no leader"

@@ -8,6 +8,8 @@ from __future__ import annotations
 import logging
 import os
 import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import structlog
 
@@ -15,6 +17,28 @@ _SHARED: list[structlog.typing.Processor] = [
     structlog.stdlib.add_log_level,
     structlog.processors.TimeStamper(fmt="iso", utc=True),
 ]
+_ID_FIELDS = ("leader", "peer", "voters", "learners")
+_name_lookups: list[Callable[[str], str]] = []
+
+
+@contextmanager
+def naming_members(name_of: Callable[[str], str]) -> Iterator[None]:
+    """During the block, a line with member ids also has `names`: the same fields, with the members' names."""
+    _name_lookups.append(name_of)
+    try:
+        yield
+    finally:
+        _name_lookups.remove(name_of)
+
+
+def _add_names(_logger: object, _level: str, line: structlog.typing.EventDict) -> structlog.typing.EventDict:
+    if _name_lookups:
+        name_of = _name_lookups[-1]
+        for field in _ID_FIELDS:
+            if ids := line.get(field):
+                names = name_of(ids) if isinstance(ids, str) else list(map(name_of, ids))
+                line.setdefault("names", {})[field] = names
+    return line
 
 
 def _renderers() -> list[structlog.typing.Processor]:
@@ -45,7 +69,7 @@ def configure_logs(level: str, member: str) -> None:
     last = _renderers()
     structlog.contextvars.bind_contextvars(member=member)
     structlog.configure(
-        processors=[structlog.contextvars.merge_contextvars, *_SHARED, *last],
+        processors=[structlog.contextvars.merge_contextvars, _add_names, *_SHARED, *last],
         wrapper_class=structlog.make_filtering_bound_logger(number),
         logger_factory=structlog.WriteLoggerFactory(sys.stderr),
     )

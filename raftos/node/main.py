@@ -76,7 +76,7 @@ from raftos.node.encryption import protect_cold, protected
 from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
-from raftos.node.logs import configure_logs
+from raftos.node.logs import configure_logs, naming_members
 from raftos.node.repair.record import RepairRecord
 from raftos.node.repair.steps import Repairer
 from raftos.node.repair.watcher import RepairWatcher
@@ -309,8 +309,7 @@ async def running(
             avoids=driver.takeover.avoids,
             restore_problem=lambda: folder.restore_problem if folder else None,
         )
-        stack.callback(member.close)
-        copies.attach(member, driver.takeover)
+        _attach(stack, member, driver)
         renew = certificates.renew_if_due if certificates else None
         background = Background(member, probe, _checks(stack, member, driver, opened), refusals.counts, renew)
         await driver.start()
@@ -336,6 +335,13 @@ async def running(
         stack.callback(asyncio.create_task(_announce(config, member.endpoint, pin_of(authority))).cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
+
+
+def _attach(stack: AsyncExitStack, member: Member, driver: Driver) -> None:
+    """Give the log and the detection of copies access to the member, which closes with `stack`."""
+    stack.callback(member.close)
+    stack.enter_context(naming_members(member.roster.name_of))
+    copies.attach(member, driver.takeover)
 
 
 def _record_start(

@@ -31,7 +31,7 @@ MAY_IMPORT = {
         "agent.accounts", "agent.teardown", "client", "encryption", "rpc", "security", *VOCABULARY,
         *FOUNDATION,
     },
-    "pytest_plugin": {"testing"},
+    "pytest_plugin": {"testing", "dev"},
     "common.redaction": set(),
     "probes": {"config", "state.domains"},
     "agent": {

@@ -68,7 +68,13 @@ class Invocation:
         # shell`.
         here: Mapping[str, Any] = self.given.maps[0]
         given = (here if "context" in here else self.given).get("endpoints", ())
-        return tuple(each.strip() for listed in given for each in listed.rstrip(", ").split(","))
+        words = tuple(each.strip() for listed in given for each in listed.rstrip(", ").split(","))
+        if all(":" in word for word in words):
+            return words
+        from raftos.dev.place import endpoints_by_name
+
+        named = endpoints_by_name(self.context)
+        return tuple(named.get(word, word) for word in words)
 
     @property
     def context(self) -> str | None:

@@ -114,8 +114,8 @@ class Writer(threading.Thread):
     type=click.Choice([*(each.replace(" ", "-") for each in FAULTS), "all"]),
     multiple=True,
     metavar="KIND",
-    help="kill, pause, restart, hand-over, damage, slow-disk, overload or all; repeatable.  [default: the "
-    "first four]",
+    help="kill, pause, restart, hand-over, damage, slow-disk, overload, crash, partition or all; "
+    "repeatable.  [default: the first four]",
 )
 @pass_invocation
 def chaos(run: Invocation, duration: float, seed: int | None, chosen: tuple[str, ...]) -> int:
@@ -129,7 +129,7 @@ def chaos(run: Invocation, duration: float, seed: int | None, chosen: tuple[str,
     seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311 - not security-sensitive
     with locked_cluster(run) as cluster:
         require_running(cluster)
-        if len(cluster.active) < MIN_MEMBERS or len(cluster.living()) < len(cluster.machines):
+        if len(cluster.active) < MIN_MEMBERS or not all(map(cluster.process, cluster.machines)):
             raise Conflict(f"this needs at least {MIN_MEMBERS} members, all running; see `raftos dev status`")
         require_possible(cluster, kinds)
         room = f"chaos-{seed}-{int(time.time())}"

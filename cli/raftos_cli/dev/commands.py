@@ -19,12 +19,20 @@ import click
 
 from raftos.common.progress import OnPhase
 from raftos.dev.place import MAX_MEMBERS, check_not_running
-from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
-from raftos_cli.common.base import Group, Invocation, ParamType, WholeNumber, pass_invocation
+from raftos.errors import InvalidInput, NotFound, StartupError
+from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.current_context import announcing_context
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.common.phases import phases
 from raftos_cli.dev.location import locked_cluster, place_of
+from raftos_cli.dev.nodes import (
+    Node,
+    NumberOrLeader,
+    complete_numbers,
+    find_node,
+    node_argument,
+    number_argument,
+)
 
 if TYPE_CHECKING:
     from raftos.dev.cluster import DevCluster
@@ -37,6 +45,7 @@ dev = Group(
     help="Run a local cluster for development and testing.",
     files={
         **dict.fromkeys(("add", "remove", "rejoin", "recover"), "raftos_cli.dev.members"),
+        **dict.fromkeys(("crash", "partition", "heal"), "raftos_cli.dev.outages"),
         "chaos": "raftos_cli.dev.chaos",
     },
     examples="""
@@ -47,30 +56,6 @@ dev = Group(
         raftos dev stop                stop all members, keep their data
     """,
 )
-
-
-class Number(ParamType[int]):
-    """A member's 1-based number. Its name, such as n2, is also accepted."""
-
-    name = "N"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        digits = str(value).removeprefix("n")
-        if not (digits.isascii() and digits.isdigit()):
-            self.fail(f"{value!r} is not the number of a member; they are numbered from 1", param, ctx)
-        return int(digits)
-
-
-def _numbers(ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
-    """Complete member numbers for the shell."""
-    try:
-        members = place_of(ctx.ensure_object(Invocation)).current().members
-    except RaftosError:
-        return []
-    return [number for each in members if (number := each.name[1:]).startswith(incomplete)]
-
-
-number_argument = click.argument("number", metavar="N", type=Number(), shell_complete=_numbers)
 
 
 @dev.command(
@@ -181,7 +166,7 @@ def show_and_monitor(
 )
 @pass_invocation
 def status(run: Invocation) -> None:
-    """Show each member's process and the leader."""
+    """Show each node's process, the leader and any partition."""
     cluster = place_of(run).current()
     show(run, cluster)
     if cluster.is_stopped:
@@ -191,20 +176,26 @@ def status(run: Invocation) -> None:
 @dev.command(
     "kill",
     examples="""
-        raftos dev kill 1      SIGKILL: simulate a crash
+        raftos dev kill 1      SIGKILL: simulate a crash of the daemon
     """,
 )
-@number_argument
+@node_argument
 @pass_invocation
-def kill(run: Invocation, number: int) -> None:
-    """Kill member N immediately (SIGKILL)."""
+def kill(run: Invocation, number: Node) -> None:
+    """Kill the daemon of node N (SIGKILL).
+
+    N is a number, a name or `leader`. The node's tasks keep running; `raftos dev crash` kills them too.
+    """
     with locked_cluster(run) as cluster:
-        member = cluster.member(number)
+        member = find_node(run, cluster, number)
         was_alive = cluster.process(member) is not None
         cluster.kill([member])
     outcome = "is dead" if was_alive else "was not running"
     report_member(
-        run, cluster, member, f"{member.name} {outcome}; `raftos dev restart {number}` starts it again."
+        run,
+        cluster,
+        member,
+        f"{member.name} {outcome}; `raftos dev restart {member.number}` starts it again.",
     )
 
 
@@ -215,14 +206,16 @@ def kill(run: Invocation, number: int) -> None:
         raftos dev resume 2
     """,
 )
-@number_argument
+@node_argument
 @pass_invocation
-def pause(run: Invocation, number: int) -> None:
+def pause(run: Invocation, number: Node) -> None:
     """Pause member N (SIGSTOP)."""
     with locked_cluster(run) as cluster:
-        member = cluster.member(number)
+        member = find_node(run, cluster, number)
         cluster.pause(member)
-    report_member(run, cluster, member, f"{member.name} is paused; `raftos dev resume {number}` resumes it.")
+    report_member(
+        run, cluster, member, f"{member.name} is paused; `raftos dev resume {member.number}` resumes it."
+    )
 
 
 @dev.command(
@@ -233,10 +226,10 @@ def pause(run: Invocation, number: int) -> None:
 )
 @number_argument
 @pass_invocation
-def resume(run: Invocation, number: int) -> None:
+def resume(run: Invocation, number: Node) -> None:
     """Resume the paused member N (SIGCONT)."""
     with locked_cluster(run) as cluster:
-        member = cluster.member(number)
+        member = find_node(run, cluster, number)
         cluster.resume(member)
     report_member(run, cluster, member, f"{member.name} is running.")
 
@@ -247,14 +240,14 @@ def resume(run: Invocation, number: int) -> None:
         raftos dev restart 1
     """,
 )
-@number_argument
+@node_argument
 @pass_invocation
-def restart(run: Invocation, number: int) -> None:
+def restart(run: Invocation, number: Node) -> None:
     """Restart member N with its data, or start it if it is stopped."""
     from raftos.dev import startup
 
     with locked_cluster(run) as cluster:
-        member = cluster.member(number)
+        member = find_node(run, cluster, number)
         with start_timeout(run) as timeout:
             caught_up = startup.restart(cluster, member, *timeout)
     outcome = "is back" if caught_up else "is running, but has not caught up yet"
@@ -264,29 +257,32 @@ def restart(run: Invocation, number: int) -> None:
 @dev.command(
     "logs",
     examples="""
-        raftos dev logs 1
+        raftos dev logs
         raftos dev logs 1 -f --lines 0
         raftos dev logs 1 -o json | jq .event
     """,
 )
-@number_argument
+@click.argument(
+    "number", metavar="[N]", type=NumberOrLeader(), required=False, shell_complete=complete_numbers
+)
 @click.option("-f", "--follow", is_flag=True, help="Follow new entries until Ctrl-C.")
 @click.option(
     "--lines", type=WholeNumber(0), metavar="N", default=50, help="Show the last N lines.  [default: 50]"
 )
 @pass_invocation
-def logs(run: Invocation, number: int, follow: bool, lines: int) -> None:
-    """Print the log of member N; -o json prints raw records."""
+def logs(run: Invocation, number: Node | None, follow: bool, lines: int) -> None:
+    """Print the log of node N, or of all nodes in order of time.
+
+    -o json prints raw records.
+    """
     from raftos.dev import logs
 
     cluster = place_of(run).current()
-    file = cluster.home(cluster.member(number)).log_file
-    follower = logs.Follower(file)
-    printed = (lambda line: line) if run.output.as_json else logs.readable
-    for line in logs.last_lines(file, lines):
-        echo(printed(line))
-    for line in logs.follow(follower) if follow else ():
-        echo(printed(line))
+    nodes = cluster.machines if number is None else [find_node(run, cluster, number)]
+    files = {node.name: cluster.home(node).log_file for node in nodes}
+    for name, line in logs.tail(files, lines, follow=follow):
+        prefix = f"{name} " if number is None else ""
+        echo(line if run.output.as_json else prefix + logs.readable(line))
 
 
 @dev.command(
@@ -368,9 +364,15 @@ def node_value(cluster: DevCluster, member: Member) -> dict[str, Any]:
     }
 
 
+def partitions_value(cluster: DevCluster) -> list[tuple[list[str], list[str]]]:
+    from raftos.dev import partitions
+
+    return [each.sides(cluster.names) for each in partitions.load(cluster.directory)]
+
+
 def show(run: Invocation, cluster: DevCluster) -> None:
     """Print all members and the leader, as `dev status` does."""
-    from raftos.dev.startup import leader_of, learners_of
+    from raftos.dev.startup import leader_of, learners_of, partition_lines
 
     nodes = [node_value(cluster, member) for member in cluster.machines]
     if cluster.record.etcd:
@@ -402,8 +404,10 @@ def show(run: Invocation, cluster: DevCluster) -> None:
             for node in nodes
         ]
         print_table(columns, rows)
+        for line in partition_lines(cluster):
+            echo(line)
 
-    run.output.data({"nodes": nodes, "leader": leader}, table)
+    run.output.data({"nodes": nodes, "leader": leader, "partitions": partitions_value(cluster)}, table)
 
 
 def _role(node: dict[str, Any], leader: str | None, learners: set[str]) -> str | None:

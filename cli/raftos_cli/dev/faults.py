@@ -17,6 +17,7 @@ from raftos.common.durable import write_json
 from raftos.common.progress import ignore_phase
 from raftos.config import load
 from raftos.config.env import apply_overrides
+from raftos.dev import partitions
 from raftos.errors import Conflict, NotReady, RaftosError
 from raftos.levels import VERIFIED_SINCE
 from raftos_cli.dev.members import client_of
@@ -36,6 +37,21 @@ def _kill(cluster: DevCluster, member: Member, duration_s: float) -> None:
     cluster.kill([member])
     time.sleep(duration_s)
     _start(cluster, member)
+
+
+def _crash(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    cluster.crash(member)
+    time.sleep(duration_s)
+    _start(cluster, member)
+
+
+def _partition(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    try:
+        cluster.partition([member])
+        time.sleep(duration_s)
+    finally:
+        cluster.heal()
+    _wait_back(cluster, member)
 
 
 def _pause(cluster: DevCluster, member: Member, duration_s: float) -> None:
@@ -194,12 +210,18 @@ FAULTS: dict[str, Callable[[DevCluster, Member, float], None]] = {
     "damage": _damage,
     "slow disk": _slow_disk,
     "overload": _overload,
+    "crash": _crash,
+    "partition": _partition,
 }
 DEFAULT_FAULTS = tuple(FAULTS)[:4]
 
 
 def require_possible(cluster: DevCluster, kinds: Collection[str]) -> None:
     """Raise Conflict if a fault cannot be injected, or the cluster could not recover from it."""
+    if partitions.load(cluster.directory):
+        raise Conflict("this cluster is partitioned; run `raftos dev heal` first")
+    if "partition" in kinds:
+        cluster.check_partitionable()
     if "slow disk" in kinds:
         _delay_syncs(cluster.active[0], 3 * POLL_S)
     if "damage" in kinds:

@@ -22,8 +22,9 @@ from raftos.host.home import Role
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.confirm import confirm, yes_option
-from raftos_cli.dev.commands import number_argument, report_member, show, start_timeout
+from raftos_cli.dev.commands import report_member, show, start_timeout
 from raftos_cli.dev.location import locked_cluster, place_of
+from raftos_cli.dev.nodes import number_argument
 
 if TYPE_CHECKING:
     from raftos.client import Client

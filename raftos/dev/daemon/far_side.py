@@ -14,6 +14,7 @@ from pathlib import Path
 
 from raftos.agent.supervisor import procfs
 from raftos.dev import partitions
+from raftos.errors import RaftosError
 
 _CLOSED = "0"
 """The inode of a socket that no process holds any longer."""
@@ -27,7 +28,7 @@ class FarSide:
         self._pids: list[int] = []
         self._tables: dict[str, str] = {}
         # Without a free descriptor, for example, the daemon must behave as it does in production.
-        with suppress(OSError):
+        with suppress(OSError, RaftosError):
             if saved := partitions.load(folder.parent):
                 self._find_nodes(folder, saved)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftos.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_message, readable
+from raftos.dev.logs import BLOCK_BYTES, Follower, alarm, last_lines, last_message, readable, tail
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 1_000])
@@ -72,3 +72,11 @@ def test_exit_reason_is_the_last_log_message(tmp_path: Path, log: str, words: st
     file = tmp_path / "log"
     file.write_text(log)
     assert last_message(file) == words
+
+
+def test_merged_logs_keep_a_traceback_after_its_line(tmp_path: Path) -> None:
+    files = {name: tmp_path / name for name in ("n1", "n2", "missing")}
+    files["n1"].write_text('{"timestamp": "2"}\nTraceback\n{"timestamp": "4"}\n')
+    files["n2"].write_text('{"timestamp": "1"}\n{"timestamp": "3"}\n')
+    for count, names in {0: "", 2: "n2 n1", 9: "n2 n1 n1 n2 n1"}.items():
+        assert [name for name, _ in tail(files, count, follow=False)] == names.split()
