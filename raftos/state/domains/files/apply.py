@@ -549,8 +549,8 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
                 "not_found",
                 reworded(
                     "nothing_to_restore",
-                    "{path} was not deleted as a whole, or its retention has expired; `raftos fs ls "
-                    "--deleted` lists deleted files, and `raftos fs restore --at` restores them",
+                    "no deleted file or folder at {path} can be restored; if its files were deleted singly, "
+                    "`raftos fs ls --deleted` lists them, and `raftos fs restore --at` restores them",
                     path=shown(command.path),
                 ),
             )
