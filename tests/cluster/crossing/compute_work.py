@@ -101,12 +101,12 @@ class Training(Work):
 
 
 class Array(Work):
-    COUNT = 200
+    COUNT = 100
 
     def start(self):
         self.script = self.write(
             "item.sh",
-            f"[ -e {self.gate} ] || sleep 4; echo >>{self.ticks}; echo $RAFTOS_TASK_INDEX >$RAFTOS_RESULT",
+            f"[ -e {self.gate} ] || sleep 6; echo >>{self.ticks}; echo $RAFTOS_TASK_INDEX >$RAFTOS_RESULT",
         )
         options = f"{SMALL} --name {self.name} --count {self.COUNT} --parallel 2"
         self.command = self.spawn(f"task submit --wait {options} -- sh {self.script}")

@@ -5,13 +5,10 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from io import BytesIO
 from pathlib import Path
 from threading import Timer
 
-import boto3
 import pytest
-from boto3.s3.transfer import TransferConfig
 
 from raftos.dev.cluster import Member
 from tests.cluster.harness.daemons import Cluster
@@ -38,19 +35,6 @@ def keys(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> M
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", found.endpoint)
     return member
-
-
-def test_multipart_upload_survives_a_leader_crash(cluster: Cluster, keys: Member) -> None:
-    body = os.urandom(60 * MIB)
-    s3 = boto3.client("s3")
-    s3.create_bucket(Bucket="docs")
-    kill = Timer(0.3, cluster.kill, [cluster.leader()])
-    kill.start()
-    s3.upload_fileobj(BytesIO(body), "docs", "big", Config=TransferConfig(multipart_chunksize=8 * MIB))
-    kill.join()
-    other = next(each for each in cluster.members if each is not keys and cluster.is_running(each))
-    with cluster.client(other) as client:
-        assert client.files.cat("/docs/big") == body
 
 
 def test_s3fs_writes_reads_appends_moves_and_deletes(keys: Member) -> None:

@@ -4,10 +4,10 @@ import os
 import shlex
 import shutil
 import subprocess
-from contextlib import suppress
 
 import psutil
 
+from raftos.agent.teardown import kill_node
 from raftos.client import Client
 from raftos.config import task_directories
 from raftos.host.home import Home
@@ -86,12 +86,8 @@ class TeamHosts:
 
     def kill(self, name):
         """Kill a host's daemon, supervisor and tasks."""
-        daemon, supervisor = self._daemons.pop(name), self.home(name).supervisor()
-        for root in filter(None, (daemon, supervisor)):
-            with suppress(psutil.NoSuchProcess):
-                for process in [root, *root.children(recursive=True)]:
-                    with suppress(psutil.NoSuchProcess):
-                        process.kill()
+        daemon = self._daemons.pop(name)
+        kill_node(self.home(name).data, daemon.pid if daemon.poll() is None else None)
         daemon.wait(30)
 
     def close(self):
