@@ -117,6 +117,8 @@ class AttemptFilter:
         self._id, self._attempt, self._has_ended = "", 0, False
         self._printed, self._printed_bytes = hashlib.sha256(), 0
         self._repeated, self._unmatched_bytes = hashlib.sha256(), 0
+        self._lost_end: Piece | None = None
+        """Marks an attempt whose node left. That is no error if another attempt replaces it."""
 
     @classmethod
     @contextmanager
@@ -130,6 +132,8 @@ class AttemptFilter:
     def feed(self, event: OutputEvent) -> None:
         if isinstance(event, TaskDetail):
             self._update(event)
+        elif isinstance(event, Piece) and event.stream == "gap" and not event.missing_bytes:
+            self._lost_end = event
         elif isinstance(event, MissingOutput) or event.stream == "stderr" or self._is_terminal:
             self._printer.write(self._id, event)
         elif self._unmatched_bytes:
@@ -142,6 +146,9 @@ class AttemptFilter:
     def finish_task(self) -> None:
         if self._unmatched_bytes:
             self._diverge()
+        if self._lost_end:
+            self._printer.write(self._id, self._lost_end)
+            self._lost_end = None
         self._printed, self._printed_bytes, self._attempt = hashlib.sha256(), 0, 0
 
     def _update(self, task: TaskDetail) -> None:
@@ -154,6 +161,7 @@ class AttemptFilter:
                     f"Attempt {self._attempt} did not succeed; this is attempt {task.attempt} of {task.id}."
                 )
             self._attempt = task.attempt
+            self._lost_end = None
             self._repeated, self._unmatched_bytes = hashlib.sha256(), self._printed_bytes
             self._discard()
         if self._has_ended and not self._unmatched_bytes:

@@ -7,6 +7,8 @@ from raftos.state.domains.tasks.types import TaskDetail
 from raftos_cli.common.base import Invocation
 from raftos_cli.task.printer import AttemptFilter, Printer
 
+GAPS = {"GAP": Piece(0, "gap", b"", 9), "LEFT": Piece(0, "gap", b"", 0)}
+
 
 def task(state, attempt):
     return TaskDetail(
@@ -23,6 +25,8 @@ def task(state, attempt):
         (False, ["ab", "a", "a bc d"], "abcd", True),
         (False, ["a b", "x yz"], "abxyz", False),
         (False, ["a b", "a"], "aba", False),
+        (False, ["a LEFT", "a b"], "ab", True),
+        (False, ["a LEFT"], "a", False),
     ],
 )
 def test_attempts(capsys, hold, outputs, printed, is_complete):
@@ -31,7 +35,7 @@ def test_attempts(capsys, hold, outputs, printed, is_complete):
         for attempt, output in enumerate(outputs, 1):
             attempts.feed(task("running", attempt))
             for word in output.split():
-                attempts.feed(Piece(0, "gap", b"", 9) if word == "GAP" else Piece(0, "stdout", word.encode()))
+                attempts.feed(GAPS.get(word) or Piece(0, "stdout", word.encode()))
         attempts.feed(task("succeeded", len(outputs)))
     out, err = capsys.readouterr()
     assert (out, printer.is_complete, "Error" not in err) == (printed, is_complete, is_complete)
