@@ -211,7 +211,7 @@ class Folder:
                 f"cannot read {self._restore_file}: {error}; remove it, and finish with `raftos backup "
                 "restore TARGET --contents-only`"
             ) from error
-        return self._start.restore or recorded
+        return msgspec.structs.replace(self._start.restore or recorded, backup_id=recorded.backup_id)
 
     def end_restore(self) -> None:
         with self._writing():

@@ -11,10 +11,13 @@ import sqlite3
 import tempfile
 import threading
 import time
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import msgspec
 import structlog
 
+from raftos.backup.leases import reading
 from raftos.backup.passphrase import read_passphrase
 from raftos.backup.repository import Repository, open_target
 from raftos.backup.restore import export_state
@@ -41,10 +44,10 @@ def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
     if restore.backup_id is None and (problem := repository.ambiguity()):
         raise InvalidInput(f"{problem}; choose one with --restore-id")
     try:
-        with tempfile.TemporaryFile() as state:
-            backup = export_state(repository, restore.backup_id, state)
+        with repository.pinned(restore.backup_id) as manifest, tempfile.TemporaryFile() as state:
+            backup = export_state(repository, manifest.backup.id, state)
             state.flush()
-            folder.begin_restore(restore)
+            folder.begin_restore(msgspec.structs.replace(restore, backup_id=backup.id))
             offline.restore(Path(f"/proc/self/fd/{state.fileno()}"), config)
     except OSError as error:
         raise StartupError(f"cannot extract the backup: {error}; check the space in TMPDIR") from error
@@ -55,6 +58,12 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
     """Send the contents in the background, until that succeeds or the process exits."""
 
     def run() -> None:
+        with ExitStack() as lease:
+            with suppress(InvalidInput):  # Each attempt reports an unusable target.
+                lease.enter_context(reading(open_target(restore.target), restore.backup_id))
+            send_until_done()
+
+    def send_until_done() -> None:
         pause_s = FIRST_RETRY_S
         while True:
             try:

@@ -422,6 +422,19 @@ def test_suspect_backup_warns_and_displaces_no_other(source, client, target, mon
     assert client.backup.prune(target, keep=1).removed == []
 
 
+@pytest.mark.nightly
+def test_unfinished_restore_of_a_seed_keeps_only_its_backup(client, target, tmp_path):
+    older, restored = (client.backup.create(target).id for _ in range(2))
+    largest_pack(target).unlink()
+    with Hosts(tmp_path / "hosts", 1) as hosts:
+        hosts.start(0, "--restore-from", target)
+        hosts.wait_for_voters(1)
+        directory = DirectoryTarget(target)
+        wait_until(
+            "it waits to retry", lambda: leases.being_read(directory, [older, restored]) == {restored}, 90
+        )
+
+
 @pytest.mark.parametrize("posts", [1, 5])
 def test_chat_follower_reports_a_restore(tmp_path, target, posts):
     with Hosts(tmp_path / "hosts", 1) as hosts:
