@@ -135,7 +135,9 @@ def test_prune_reads_the_newer_backup_before_deleting_the_older(cluster, tmp_pat
         client.backup.create(target)
         pack = max((target / "packs").iterdir(), key=lambda file: file.stat().st_size)
         pack.write_bytes(pack.read_bytes()[:-8] + bytes(8))
-        assert good.id in client.backup.prune(target, keep=1).kept
+        with pytest.raises(DamagedBackup):
+            client.backup.prune(target, keep=1)
+        assert client.backup.verify(target).restorable == [good.id]
 
 
 def test_damaged_state_of_an_old_member_is_fetched_from_another(tmp_path, monkeypatch):
