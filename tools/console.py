@@ -166,7 +166,8 @@ def run(command: str, home: Path) -> tuple[int, str]:
 
 def normalize(output: str) -> list[str]:
     """Return the sorted lines of an output, with numbers, paths and whitespace normalized."""
-    text = re.sub(r"~?/\S+", "/PATH", output)
+    text = re.sub(r"(?m)^\[\d+ s\] .*", "", output)  # Only a command on a slow host prints its phases.
+    text = re.sub(r"~?/\S+", "/PATH", text)
     text = re.sub(r"\d+(\.\d+)?", "0", text)
     lines = (re.sub(r"[\s─━]+", " ", line).strip() for line in text.splitlines())
     return sorted(line for line in lines if line)

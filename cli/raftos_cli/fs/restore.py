@@ -76,7 +76,7 @@ def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
 def restore(
     run: Invocation, path: str, version: int | None, to: str | None, at: int | None, dry_run: bool
 ) -> None:
-    """Restore a deleted path, an old version, or a folder as of a time.
+    """Restore a deleted path, an old version, or a folder at a time.
 
     --at deletes no newer file and undoes no move. With --to, it copies all files of that time. It exits 1 if
     some cannot be restored, and can be repeated.
