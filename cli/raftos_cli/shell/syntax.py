@@ -71,6 +71,7 @@ def _takers(typed: list[str], at: int, *, exactly: bool) -> Iterator[click.Param
         words = words[: words.index("--")]
     if "#" in words[at:] and typed[at] != "#":  # A comment after it is no surplus.
         words = words[: words.index("#", at)]
+    words = list(map(_unquoted, words))
     context = click.Context(root, resilient_parsing=True)
     with suppress(click.UsageError):
         while True:
@@ -85,6 +86,12 @@ def _takers(typed: list[str], at: int, *, exactly: bool) -> Iterator[click.Param
             if inner is None:
                 return
             context = click.Context(inner, context, resilient_parsing=True, **inner.context_settings)
+
+
+def _unquoted(word: str) -> str:
+    with suppress(ValueError):  # A comment may contain an open quote.
+        return "".join(shlex.split(word))
+    return word
 
 
 def _contains(value: Any, word: str) -> bool:
