@@ -229,14 +229,20 @@ def _not_ready(cluster: DevCluster, deadline: Deadline, *, enough: int) -> list[
         # The checks above would take CPU from the starting members, so first wait with a cheaper one.
         check_at_s = min(deadline.at_s, time.monotonic() + EXIT_CHECK_S)
         time.sleep(POLL_S)
-        while time.monotonic() < check_at_s and not any(map(_is_listening, late)):
+        while time.monotonic() < check_at_s and not any(_is_listening(cluster, each) for each in late):
             time.sleep(POLL_S)
 
 
-def _is_listening(member: Member) -> bool:
+def _is_listening(cluster: DevCluster, member: Member) -> bool:
     with socket.socket() as connection:
         connection.settimeout(PROBE_TIMEOUT_S)
-        return connection.connect_ex((LOOPBACK, member.api_port)) == 0
+        if connection.connect_ex((LOOPBACK, member.api_port)) != 0:
+            return False
+        if member.tls:  # A member logs a connection without a handshake as rejected.
+            context = trusting(cluster.record.authority)
+            with contextlib.suppress(OSError), context.wrap_socket(connection) as secured:
+                secured.unwrap()
+        return True
 
 
 def require_quorum(cluster: DevCluster) -> None:

@@ -52,3 +52,9 @@ def test_partition_then_crash(tls, tmp_path, monkeypatch):
         assert processes_in(folder) + processes_in(tmp_path) == []
         assert not (tmp_path / "warned").exists()
     assert processes_in(folder.parent) == []
+
+
+def test_start_with_tls_logs_no_rejected_connection(monkeypatch):
+    monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
+    with Cluster(1) as cluster:
+        assert '"event": "refused"' not in cluster.log_file("n1").read_text()
