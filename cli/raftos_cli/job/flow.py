@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -146,7 +146,7 @@ def logs(run: Invocation, id: str, step: str | None, follow: bool, tail: int | N
     from raftos_cli.task.printer import AttemptFilter, TextPrinter
 
     printer = TextPrinter(run)
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=False) if follow else nullcontext():
         id = resolve_flow(client, id)
         for name in [step] if step else [each.name for each in client.flows.show(id).steps]:
             if not step:

@@ -83,8 +83,8 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
     try:
         with invocation.client() as client:
             if id:
-                id = task_id(client, id)
                 with invocation.limited_wait(f"job {id}", f"run --attach {id}", has_begun=False):
+                    id = task_id(client, id)
                     client.tasks.show(id)
                 return _follow(invocation, client, id, rule, output_dir, may_retry=True)
             job = _submit(invocation, client, script[0] or None, words, arguments)

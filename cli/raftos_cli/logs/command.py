@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 import click
@@ -61,7 +62,7 @@ def logs(
         raise click.UsageError("Give either --previous or --attempt.")
     printer = TextPrinter(run)
     selection = Selection(follow, tail, since_ms=since)
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=False) if follow else nullcontext():
         work, reader = resolve(client, name), LogReader(client, printer, selection)
         if not previous:
             warn_of_other_runs(name, work)

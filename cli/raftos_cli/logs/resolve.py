@@ -70,6 +70,14 @@ def _is_id(client: Client, text: str, *, stale: bool = False) -> bool:
     return True
 
 
+def _may_be_expired_id(client: Client, text: str) -> bool:
+    """Whether `text` is a number below the newest id. Ids only rise."""
+    if not TASK_ID.fullmatch(text):
+        return False
+    number = int(text.partition(".")[0])
+    return any(number <= int(newest.id) for newest in client.tasks.submissions(limit=1))
+
+
 def _resolve_runs(client: Client, text: str, *, is_change: bool, stale: bool = False) -> Work:
     try:
         work = resolve(client, text, stale=stale)
@@ -103,6 +111,9 @@ def resolve_task(
     if _is_id(client, text, stale=stale):
         return text
     work = _resolve_runs(client, text, is_change=is_change, stale=stale)
+    if is_change and _may_be_expired_id(client, text):
+        warn(f"{text} is taken as an id; for the {work.kind} of that name, give {work.kind}/{text}")
+        return text
     runs = work.runs
     if only_unfinished and len(runs) < MAX_RUNS:  # Otherwise an older run may be unfinished too.
         runs = [each.id for each in client.tasks.show_many(runs) if each.state not in ENDED] or runs[:1]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -65,14 +66,13 @@ def wait(run: Invocation, ids: Sequence[str], *, takes_all: bool = False) -> int
     """
     from raftos_cli.logs.resolve import resolve_all
 
-    with run.client() as client:
+    show = f"task show {shlex.quote(ids[0])}" if len(ids) == 1 and not takes_all else "task ls"
+    with run.client() as client, run.limited_wait("the work", show, has_begun=False):
         if takes_all:
             ids = list(dict.fromkeys(each for text in ids for each in resolve_all(client, text)))
         else:
             ids = [task_id(client, each) for each in ids]
-        show = f"task show {ids[0]}" if len(ids) == 1 else "task ls"
-        with run.limited_wait("the work", show, has_begun=False):
-            ended = [client.tasks.wait(each) for each in ids]
+        ended = [client.tasks.wait(each) for each in ids]
     run.output.data(
         {"items": [each.id for each in ended] if run.format == "name" else ended},
         lambda: "\n".join(f"{each.id}: {state_text(each)}" for each in ended),
@@ -163,7 +163,7 @@ def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int 
     from raftos_cli.task.printer import AttemptFilter, TextPrinter
 
     printer = TextPrinter(run)
-    with run.client() as client:
+    with run.client() as client, run.outlasting(has_begun=False) if follow else nullcontext():
         id = task_id(client, id)
         if "." in id or attempt is not None or not client.tasks.show(id).states:
             for piece in client.tasks.logs(id, attempt=attempt, tail=tail, follow=follow):

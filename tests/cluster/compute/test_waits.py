@@ -1,5 +1,6 @@
 """Waits for tasks end with the tasks' own results, despite an outage or a shared name."""
 
+import logging
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -7,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from raftos.common.textinput import WARNINGS
 from raftos.errors import Unavailable
 from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
@@ -117,6 +119,39 @@ def test_flow_submits_its_later_steps_after_an_outage(cluster, tmp_path):
                 cluster.kill(*cluster.members)
                 threads.submit(lambda: (time.sleep(4), cluster.start()))
         assert client.flows.show(run).state == "succeeded"
+
+
+@pytest.mark.timeout(180)
+@pytest.mark.parametrize("idle", [1], indirect=True)
+def test_wait_begins_when_its_name_is_resolved(cluster, monkeypatch):
+    with cluster.client() as client:
+        for _ in range(2):
+            client.tasks.wait(client.tasks.submit(["true"], name="shard").id)
+
+    def interrupt_cluster(message):
+        logger.log(logging.WARNING, message)
+        if "also matches" in message:
+            cluster.kill(*cluster.members)
+            threads.submit(lambda: (time.sleep(3), cluster.start()))
+
+    logger = logging.getLogger(WARNINGS)
+    monkeypatch.setattr(logger, "warning", interrupt_cluster)
+    results = {}
+    for line in ("task wait", "task logs -f", "logs -f"):
+        with ThreadPoolExecutor() as threads:
+            done = cluster.cli("--timeout", "2", *line.split(), "shard")
+        results[line] = done.exit_code, "waiting for the cluster" in done.stderr
+    assert results == dict.fromkeys(results, (0, True))
+
+
+def test_id_of_an_expired_task_cancels_no_task_of_that_name(node):
+    with node.client() as client:
+        unused = str(client.kv.put("takes-a-revision", b"").revision)
+        task = client.tasks.submit(["sleep", "60"], name=unused).id
+    done = node.cli("task", "cancel", unused)
+    assert (done.exit_code, f"task/{unused}" in done.stderr) == (3, True)
+    assert node.cli("task", "show", unused, "-o", "name").stdout.strip() == task
+    assert node.cli("task", "cancel", f"task/{unused}").exit_code == 0
 
 
 def test_name_with_several_matches_hides_no_failure(node):
