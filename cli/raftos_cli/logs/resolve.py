@@ -70,14 +70,6 @@ def _is_id(client: Client, text: str, *, stale: bool = False) -> bool:
     return True
 
 
-def _may_be_expired_id(client: Client, text: str) -> bool:
-    """Whether `text` is a number below the newest id. Ids only rise."""
-    if not TASK_ID.fullmatch(text):
-        return False
-    number = int(text.partition(".")[0])
-    return any(number <= int(newest.id) for newest in client.tasks.submissions(limit=1))
-
-
 def _resolve_runs(client: Client, text: str, *, is_change: bool, stale: bool = False) -> Work:
     try:
         work = resolve(client, text, stale=stale)
@@ -111,7 +103,7 @@ def resolve_task(
     if _is_id(client, text, stale=stale):
         return text
     work = _resolve_runs(client, text, is_change=is_change, stale=stale)
-    if is_change and _may_be_expired_id(client, text):
+    if is_change and TASK_ID.fullmatch(text):  # It may be the id of a task that has expired.
         warn(f"{text} is taken as an id; for the {work.kind} of that name, give {work.kind}/{text}")
         return text
     runs = work.runs

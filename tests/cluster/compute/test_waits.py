@@ -169,7 +169,7 @@ def test_names_of_flows_and_names_that_are_numbers(node, tmp_path):
     node.cli("task", "submit", "--name", task, "--", "true")
     for text in ("20261231", task):
         assert node.cli("task", "show", text, "-o", "name").stdout.strip() == task
-    assert [node.cli("task", "cancel", each).exit_code for each in ("20261231", "20261230")] == [0, 3]
+    assert [node.cli("task", "cancel", each).exit_code for each in ("task/20261231", "20261230")] == [0, 3]
     (flow := tmp_path / "flow.toml").write_text(
         'name = "etl"\nsteps.a.command = "sleep 60"\nsteps.a.cpu = 99'
     )
