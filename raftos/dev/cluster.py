@@ -325,9 +325,14 @@ class DevCluster:
             process = psutil.Process(member.pid)
             same_start = abs(process.create_time() - member.started_s) < START_TIME_TOLERANCE_S
             ended = process.status() in {psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD}
+            if ended:
+                return None
+            words = process.cmdline()
+            config = str(self.home(member).config_file)
             # The command line is empty for a moment when a repaired member executes itself again.
-            words = process.cmdline() if same_start and not ended else None
-            ours = words is not None and (not words or str(self.home(member).config_file) in words)
+            ours = same_start and (not words or config in words)
+            # A step of the clock shifts the start time, but only the daemon has this command line.
+            ours = ours or words[-4:] == ["-m", DAEMON, "--config", config]
         except (psutil.NoSuchProcess, psutil.AccessDenied):
             return None
         return process if ours else None

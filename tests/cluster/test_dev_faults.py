@@ -3,6 +3,7 @@
 import psutil
 import pytest
 
+from raftos.dev.cluster import DevCluster
 from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos.testing import Cluster
 from tests.cluster.harness.daemons import wait_until
@@ -58,3 +59,11 @@ def test_start_with_tls_logs_no_rejected_connection(monkeypatch):
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
     with Cluster(1) as cluster:
         assert '"event": "refused"' not in cluster.log_file("n1").read_text()
+
+
+def test_daemon_is_recognized_after_a_clock_step():
+    with Cluster(1) as cluster:
+        dev = DevCluster.open(cluster.log_file("n1").parents[1])
+        [member] = dev.members
+        member.started_s -= 30  # A step of the clock shifts the start time of every process.
+        assert dev.state(member) == "running"
