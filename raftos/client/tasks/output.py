@@ -23,6 +23,8 @@ from raftos.rpc.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, Read
 from raftos.state.domains.tasks.types import TaskDetail
 
 ENDED = frozenset({"succeeded", "failed", "cancelled"})
+SLOW_NODE_RETRIES = 5
+"""Each lasts as long as the client's timeout."""
 WINDOW = 64
 SHORTEST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.5
@@ -166,12 +168,14 @@ class OutputReader:
             return missing
 
     async def _ask(self, request: ReadLogs, *, is_last_chance: bool) -> Logs:
-        try:
-            return await self._core.ask(LOGS, request)
-        except Unavailable as error:
-            if isinstance(error, NodeDown) or not (is_last_chance and current_wait()):
+        """In a wait, the output of an ended task is given up early only if its node is marked down."""
+        for _ in range(SLOW_NODE_RETRIES if is_last_chance and current_wait() else 0):
+            try:
+                return await self._core.ask(LOGS, request)
+            except NodeDown:
                 raise
-        await self._show(request.id)  # If the whole cluster was unavailable, this waits for it.
+            except Unavailable:
+                await self._show(request.id)  # If the whole cluster was unavailable, this waits for it.
         return await self._core.ask(LOGS, request)
 
 
