@@ -96,6 +96,27 @@ def test_file_filter_searches_past_the_first_page(page, look, home):
     expect(rows).to_have_count(100)
 
 
+def test_late_response_does_not_replace_a_newer_file_list(page):
+    call(page, "command", "files/mkdir", path="/late/a")
+    held = []
+
+    def hold(route):
+        held.append((route, route.fetch()))
+        page.evaluate("document.body.dataset.held = 'yes'")
+
+    page.route("**/v1/files/list*", hold, times=1)
+    visit(page, "files/late")
+    page.wait_for_selector("body[data-held]")
+    call(page, "command", "files/mkdir", path="/late/b")
+    rows = page.locator(".rows li span")
+    expect(rows).to_have_text(["a", "b"])
+    [(route, response)] = held
+    with page.expect_request_finished(lambda request: request == route.request):
+        route.fulfill(response=response)
+    call(page, "query", "files/stat", path="/late")  # Lets the page handle that response.
+    assert rows.all_text_contents() == ["a", "b"]
+
+
 def test_events_show_no_bookkeeping(page, look, home):
     printed(f"cd {home}; mkdir -p up/sub; echo 1 > up/sub/f; raftos fs put -r up /up", home)
     call(page, "command", "files/mkdir", path="/.jobs/admin/runs/1")

@@ -91,13 +91,18 @@ export function useAnswer(name, fields, topic, version) {
   const [found, setFound] = useState({});
   useEffect(() => {
     let gone = false, timer = null;
+    let sent = 0;
+    let shown = 0; // Responses can arrive out of order.
     const renew = async () => {
       timer = null;
+      const request = ++sent;
       try {
         const answer = await query(name, fields);
-        if (!gone) setFound({ answer });
+        if (gone || request < shown) return;
+        shown = request;
+        setFound({ answer });
       } catch (error) {
-        if (gone) return;
+        if (gone || request < shown) return;
         setFound((old) => ({ ...old, problem: error.message, isMissing: error.status === 404 }));
         if (!(error.status < 500)) timer ??= setTimeout(renew, POLL_MS); // A member that starts, or none that answers.
       }
