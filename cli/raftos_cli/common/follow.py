@@ -140,7 +140,10 @@ def local_time(time_ms: int) -> str:
 
 def timestamp(time_ms: int) -> str:
     """Format a time: as `local_time` on a terminal, and for programs as RFC 3339 in UTC."""
-    if sys.stdout.isatty():
-        return local_time(time_ms)
+    return local_time(time_ms) if sys.stdout.isatty() else exact_time(time_ms)
+
+
+def exact_time(time_ms: int) -> str:
+    """Format a time as RFC 3339 in UTC, which can be passed to another command."""
     moment = datetime.fromtimestamp(time_ms / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

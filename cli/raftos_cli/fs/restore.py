@@ -8,7 +8,7 @@ import click
 
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Command, Invocation, Moment, WholeNumber, pass_invocation
-from raftos_cli.common.follow import timestamp
+from raftos_cli.common.follow import exact_time, timestamp
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import counted, readable_size
 from raftos_cli.fs.paths import remote, remote_paths, report_age
@@ -93,7 +93,7 @@ def restore(
         raise click.UsageError("specify either --at or --version")
     if "" in {path, to}:
         raise click.UsageError("a path is empty; use / for the root folder")
-    run.output.say(f"{'Comparing' if dry_run else 'Restoring'} {remote(path)} as of {timestamp(at)}.")
+    run.output.say(f"{'Comparing' if dry_run else 'Restoring'} {remote(path)} as of {exact_time(at)}.")
     with run.client() as client:
         restored = client.files.restore_at(remote(path), at, to=destination, dry_run=dry_run)
     _report(run, restored, dry_run=dry_run)
@@ -109,9 +109,11 @@ def _report(run: Invocation, restored: RestoredFiles, *, dry_run: bool) -> None:
     files = counted(len(restored.created) + len(restored.replaced), "file")
     run.output.say(f"Would restore {files}." if dry_run else f"Restored {files}.")
     if restored.replaced and restored.started_ms:
-        run.output.say(f"To bring back the replaced versions, use --at {timestamp(restored.started_ms)}")
+        run.output.say(f"To bring back the replaced versions, use --at {exact_time(restored.started_ms)}")
     if restored.is_beyond_retention:
-        run.output.warn("that time is beyond the folder's retention; only a backup has the expired files")
+        run.output.warn(
+            "that time is beyond the folder's retention, or a subfolder's; only a backup has expired files"
+        )
     for path, outcome in restored.skipped.items():
         run.output.warn(f"cannot restore {path!r}: {REASONS[outcome]}")
     if restored.skipped:

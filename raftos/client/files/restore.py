@@ -94,6 +94,7 @@ async def _plan(core: Core, query: PlanRestore) -> RestorePlan:
         page = await core.query(msgspec.structs.replace(query, after=page.next), RestorePlan)
         plan.items.extend(page.items)
         plan.skipped.update(page.skipped)
+        plan = msgspec.structs.replace(plan, keep_ms=min(plan.keep_ms, page.keep_ms))
     return plan
 
 

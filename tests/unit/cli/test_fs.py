@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -264,7 +265,7 @@ def test_wrong_sync_is_listed_restored_and_the_restore_undone(raftos: Raftos, fo
     assert names(raftos, "/www", "--deleted") == ["/www/img/logo"]
     assert "--at" in raftos("fs", "restore", "/www/img").stderr
     at = raftos("fs", "log", "/www/index.html").stdout.splitlines()[1].split()[-1]
-    changes = "create /www/img/logo\nreplace /www/index.html\n"
+    changes = "mkdir /www/img\ncreate /www/img/logo\nreplace /www/index.html\n"
     assert raftos("fs", "restore", "/www", "--at", at, "--dry-run").stdout == changes
     restored = raftos("fs", "restore", "/www", "--at", at)
     assert (restored.exit_code, restored.stdout) == (0, changes)
@@ -289,3 +290,10 @@ def test_restore_rejects_bad_input(raftos: Raftos) -> None:
     ):
         assert raftos("fs", "restore", *arguments).exit_code == 2, arguments
     assert raftos("fs", "restore", "/typo", "--at", "1h").exit_code == 3
+
+
+def test_restore_prints_exact_times_on_a_terminal(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
+    terminal = SimpleNamespace(stdout=SimpleNamespace(isatty=lambda: True))
+    monkeypatch.setattr("raftos_cli.common.follow.sys", terminal)
+    at = "2020-01-02T03:04:05.678Z"
+    assert at in raftos("fs", "restore", "/", "--at", at).stderr

@@ -18,10 +18,12 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import charge, charge_write, check_retained, release
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
+from raftos.state.domains.files.empty_folders import delete_empty_folder, prune, restore_ancestors
 from raftos.state.domains.files.history import link_predecessor, owner_of
 from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.replication import replicate_content, replicate_folder
 from raftos.state.domains.files.retention import (
+    EMPTY_FOLDER,
     FILE,
     FOLDER,
     add_to_trash,
@@ -40,7 +42,6 @@ from raftos.state.domains.files.tree import (
     add_totals,
     check_ancestors,
     check_room,
-    drop_folder,
     find,
     find_in,
     folder_of,
@@ -50,7 +51,6 @@ from raftos.state.domains.files.tree import (
     make_folder,
     make_folders,
     missing,
-    prune,
     rules_of,
     unlink,
 )
@@ -486,7 +486,7 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
         files, size_bytes = folder.files, folder.size_bytes
         _detach_folder(db, folder, spot, context)
         if empty:
-            drop_folder(db, folder.number, context)
+            delete_empty_folder(db, [*spot.chain, folder], context)
         else:
             keep_ms = rules_of([*spot.chain, folder]).keep_ms
             add_to_trash(db, spot.path, FOLDER, folder.number, keep_ms, context, context.revision)
@@ -522,7 +522,7 @@ def _removals(db: sqlite3.Connection, path: str) -> Iterator[Removal]:
     for cut in range(len(parts), 0, -1):
         above, rest = "/" + "/".join(parts[:cut]), "/" + "/".join(parts[cut:])
         for number, kind, subject in db.execute(_TRASHED, (above,)).fetchall():
-            if cut == len(parts):
+            if cut == len(parts) and kind != EMPTY_FOLDER:
                 file, folder = (subject, None) if kind == FILE else (None, folder_of(db, subject))
                 yield Removal(number, Spot(path, [], [], parts[-1], file, folder))
                 break
@@ -568,6 +568,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     add_content_reference(db, content.number)
     replicate_content(db, content.number, target.chain, context)
     write(db, target, content, command.author, context)
+    restore_ancestors(db, target, context)
     return Ok(status_of(db, target.path))
 
 
@@ -583,6 +584,7 @@ def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, cont
         remove_from_trash(db, removal.number, removal.spot.path, context)
     context.counts[OLD_BYTES] -= folder.size_bytes
     _attach_folder(db, folder, target, context)
+    restore_ancestors(db, target, context)
     # The restored folder's former parent may be deleted, so the replication factor that it inherited is
     # unknown. Assume the lowest, 1.
     replicate_folder(db, folder, target.chain, 1, context)

@@ -14,6 +14,7 @@ from raftos.state.command import Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import add_to, check_target, content_of
 from raftos.state.domains.files.contents import add_content_reference
+from raftos.state.domains.files.empty_folders import restore_ancestors
 from raftos.state.domains.files.replication import queue_content
 from raftos.state.domains.files.restore_types import (
     UNDO_MS,
@@ -85,6 +86,7 @@ def _restore_file(
     add_content_reference(db, content.number)
     queue_content(db, content.number, rules.copies)
     chain = make_folders(db, target, ids, context)
+    restore_ancestors(db, target, context)
     chain[-1] = msgspec.structs.replace(chain[-1], keep_ms=max(rules.keep_ms, UNDO_MS))
     _, more_bytes = add_to(db, chain, target, content, author, ids, context)
     add_totals(db, chain, int(target.file is None), more_bytes)
@@ -98,6 +100,7 @@ def _restore_folder(
         return "blocked"
     if target.folder is None:
         parent = make_folders(db, target, ids, context)[-1]
+        restore_ancestors(db, target, context)
         folder = make_folder(db, parent.number, target.name, ids, context, lasting=True)
         db.execute(_COPY_ATTRIBUTES, (item.subject, folder.number))
         if item.to == item.path:  # Only an operator may give another path a policy.

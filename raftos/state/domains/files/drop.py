@@ -12,10 +12,11 @@ from raftos.levels import DROP_PURGES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import trash_file
+from raftos.state.domains.files.empty_folders import prune
 from raftos.state.domains.files.gaps import record_gap
 from raftos.state.domains.files.retention import FOLDER, current, drop_version, find_version
 from raftos.state.domains.files.spec import OLD_BYTES
-from raftos.state.domains.files.tree import Spot, find, prune, rules_of
+from raftos.state.domains.files.tree import Spot, find, rules_of
 from raftos.state.domains.files.types import Drop, FileRemoved, Removed
 from raftos.state.limits import shown
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
 
@@ -28,7 +28,7 @@ from raftos.state.domains.files.restore_types import (
 )
 from raftos.state.domains.files.retention import FILE, current
 from raftos.state.domains.files.spec import check_path
-from raftos.state.domains.files.tree import Spot, find, rules_of
+from raftos.state.domains.files.tree import Spot, find, folder_of, rules_of
 from raftos.state.limits import shown
 
 MAX_OCCUPANTS = 5_000
@@ -104,7 +104,7 @@ def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
     found = occupants(db, query.path, query.after, since_ms=at_ms, with_current=True)
     paths, cursor = _page(found, query.limit)
     keep_ms = rules_of([*top.chain, top.folder] if top.folder else top.chain).keep_ms
-    plan = RestorePlan([], {}, keep_ms, cursor)
+    plan = RestorePlan([], {}, min([keep_ms, *_retentions_ms(db, paths)]), cursor)
     for path, candidates in paths.items():
         relative = path.removeprefix(query.path.removesuffix("/")).removesuffix("/")
         to = (query.to or query.path).removesuffix("/") + relative or "/"
@@ -117,6 +117,14 @@ def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
         elif step:
             plan.items.append(step)
     return plan
+
+
+def _retentions_ms(db: sqlite3.Connection, paths: dict[str, Candidates]) -> Iterator[int]:
+    """The periods of the folders that have their own."""
+    for path, candidates in paths.items():
+        for _, subject in candidates:
+            if path.endswith("/") and (keep_ms := folder_of(db, subject).keep_ms) is not None:
+                yield keep_ms
 
 
 def _is_too_long(item: RestoreItem) -> bool:

@@ -128,7 +128,10 @@ class PlanRestore(Query, frozen=True, tag="files.plan_restore"):
 
 
 class RestorePlan(msgspec.Struct, frozen=True):
-    """A page of items, and the destinations that cannot be restored. `keep_ms` is the path's retention."""
+    """A page of items, and the destinations that cannot be restored.
+
+    `keep_ms` is the shortest retention of the path and of the page's folders.
+    """
 
     items: list[RestoreItem]
     skipped: dict[str, RestoreOutcome]

@@ -303,13 +303,3 @@ def keep_parent(db: sqlite3.Connection, chain: list[Folder], _context: Context) 
     """Make the last folder of `chain` persist if it is now empty."""
     if not chain[-1].lasting and is_empty(db, chain[-1].number):
         db.execute("UPDATE file_folders SET lasting = 1 WHERE id = ?", (chain[-1].number,))
-
-
-def prune(db: sqlite3.Connection, chain: list[Folder], context: Context) -> None:
-    """Delete the implicitly created folders of `chain` that are now empty, deepest first."""
-    for folder in reversed(chain[1:]):
-        if folder.lasting or not is_empty(db, folder.number):
-            return
-        parent, name = db.execute(_UP, (folder.number,)).fetchone()
-        unlink(db, parent, f"{name}/", context)
-        drop_folder(db, folder.number, context)
