@@ -104,6 +104,7 @@ def test_late_response_does_not_replace_a_newer_file_list(page):
         held.append((route, route.fetch()))
         page.evaluate("document.body.dataset.held = 'yes'")
 
+    page.evaluate("() => { AbortSignal.timeout = () => new AbortController().signal; }")
     page.route("**/v1/files/list*", hold, times=1)
     visit(page, "files/late")
     page.wait_for_selector("body[data-held]")
