@@ -49,6 +49,7 @@ def test_work_ends_with_the_right_result(site, event):
     site.wait_for("status --check")
     wait_until("no process of a task is left", lambda: not site.task_processes(), 60)
     with site.client("admin") as admin:
-        assert [each for state in ("pending", "running") for each in admin.tasks.list(state=state)] == []
+        wait_until("the nodes have reported all ends", lambda: not any(admin.tasks.list(state="running")))
+        assert list(admin.tasks.list(state="pending")) == []
         assert list(admin.status().alarms) == []
     daemon_logs.check(site.folder)
