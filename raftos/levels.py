@@ -52,6 +52,7 @@ never falls.
 |       |         | a mount's save drops the checksums and times of S3 clients                        |
 |       |         | members hash their rows without converting them to hexadecimal                    |
 |       |         | restoring a folder as of a time, old versions outlast the deletion of their file  |
+|       |         | `force` of `tasks.cancel`                                                         |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -378,6 +379,9 @@ VERSION_RETENTION_SINCE = 9
 
 BACKUP_DAMAGE_SINCE = 9
 """The cluster records damage in its backup target."""
+
+FORCED_CANCEL_SINCE = 9
+"""A cancellation can kill tasks without waiting for their stop timeout."""
 
 RAW_DIGEST_SINCE = 9
 """The digest of the rows covers texts and blobs as they are stored."""

@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.agent.accounts import Account
 from raftos.common.limits import LEASE_GRACE_S, LEASE_SHARE, MIN_LEASE_S
-from raftos.rpc.agents import Assigned, Attempt, Ended, Sync, Told, Wanted
+from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told, Wanted
 from raftos.state.domains.tasks import CORE
 from raftos.state.domains.tasks.instance import STAGING, ImageDigests, InstanceOptions, SessionOptions
 
@@ -256,7 +256,7 @@ class Attempts:
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
             self._renew_leases(covered - revoked, sent_s, response.lease_ms / 1000)
         for stop in response.stop:  # After the renewal, which lets a frozen attempt handle its stop signal.
-            self._stop(Attempt(stop.task, stop.attempt), cancelled=stop.cancelled, reason=stop.reason)
+            self._stop(stop)
         for noted in response.noted:
             run = run_of(noted.task, noted.attempt)
             if (held := self._held.get(run)) is not None and held.state == "ended":
@@ -287,21 +287,22 @@ class Attempts:
                 attempt, "waiting", allocation, assigned, granted=assigned.granted, since_s=now_s
             )
 
-    def _stop(self, attempt: Attempt, *, cancelled: bool, reason: str) -> None:
+    def _stop(self, stop: Stop) -> None:
+        attempt = Attempt(stop.task, stop.attempt)
         run = run_of(attempt.task, attempt.attempt)
         held = self._held.get(run)
         if held is None or held.state == "waiting":
             self._held.pop(run, None)
-            if cancelled:  # The leader waits for an end report of a cancelled attempt, even an unstarted one.
+            if stop.cancelled:  # The leader waits for its end report, even if it has not started.
                 end = Ended(attempt.task, attempt.attempt, reason="cancelled before it started")
                 self._held[run] = Held(attempt, "ended", Allocation({}), end=end)
-        elif held.state == "running" and reason:
-            self._executor.interrupt(run, reason)
+        elif held.state == "running" and stop.reason:
+            self._executor.interrupt(run, stop.reason)
         elif held.state == "running":
-            self._executor.stop(run, held.taken.grace_for(cancelled=cancelled))
-            if not cancelled:
+            self._executor.stop(run, 0.0 if stop.force else held.taken.grace_for(cancelled=stop.cancelled))
+            if not stop.cancelled:
                 held.state = "dropped"
-        elif held.state == "ended" and not cancelled:
+        elif held.state == "ended" and not stop.cancelled:
             self._forget(run)
 
     def _renew_leases(self, runs: set[str], sent_s: float, lease_s: float) -> None:

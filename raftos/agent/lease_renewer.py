@@ -147,9 +147,10 @@ class LeaseRenewer:
             if response.lease_ms and stopped.get(run, True)
         }
         messages: list[dict[str, object]] = [{"do": "cover", "runs": leases}]
-        for run, cancelled in stopped.items():
-            grace_s = self._runs.get(run, Allocation({})).grace_for(cancelled=cancelled)
-            messages.append({"do": "stop", "run": run, "grace_s": grace_s})
+        for stop in response.stop:
+            run = run_of(stop.task, stop.attempt)
+            grace_s = self._runs.get(run, Allocation({})).grace_for(cancelled=stop.cancelled)
+            messages.append({"do": "stop", "run": run, "grace_s": 0.0 if stop.force else grace_s})
         self._writer.write(b"".join(msgspec.json.encode(message) + b"\n" for message in messages))
 
 

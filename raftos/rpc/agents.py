@@ -226,12 +226,14 @@ class Stop(msgspec.Struct, frozen=True, omit_defaults=True):
     If `cancelled`, the agent stops it as its spec says, and reports the exit, even for an unknown attempt.
     Otherwise the node no longer owns it: the agent sends no report, and kills it unless it has a volume.
     A `reason` says what has preempted it. The agent then reports no exit code, unless it had already exited.
+    With `force`, the agent kills it immediately.
     """
 
     task: str
     attempt: int
     cancelled: bool = False
     reason: str = ""
+    force: bool = False
 
 
 class Errand(msgspec.Struct, frozen=True, omit_defaults=True):

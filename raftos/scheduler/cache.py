@@ -30,6 +30,7 @@ from raftos.scheduler.shares import Owner, Shares, add_needs
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import (
     ASSIGNED,
+    KILLED,
     NUMBER_BITS,
     PENDING,
     PREEMPTED,
@@ -174,6 +175,7 @@ class SchedulerCache:
                 self._wait(task.id, task.not_before_ms, now_ms)
             else:
                 self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state), task.since_ms)
+                self.places[task.id].is_killed = task.reason == KILLED
             self._note_preempted(task.id, task.reason or "")
         for agent in agents:
             self.update_agent(agent)
@@ -291,6 +293,7 @@ class SchedulerCache:
                 self._note_preempted(task, event["reason"])
                 continue
             self.places[task].state = STOPPING
+            self.places[task].is_killed = "force" in event
             self.ahead.pop(task, None)
             self._note_service(self.queues[task >> NUMBER_BITS])
             self.cancelled.add(task >> NUMBER_BITS)

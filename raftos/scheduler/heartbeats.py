@@ -30,7 +30,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from raftos.common.limits import LEASE_SHARE
-from raftos.levels import GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
+from raftos.levels import FORCED_CANCEL_SINCE, GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
 from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.endings import ending_of
@@ -405,7 +405,11 @@ class HeartbeatTracker:
             if key not in held or places[key[0]].state == STOPPING or key[0] in preempted
         ]
         for key in map(Key._make, sorted(changed)):
-            if places[key.task].state == STOPPING or key.task in preempted:
+            if places[key.task].is_killed:
+                # An older agent ignores `force`, but kills an attempt that it no longer owns.
+                is_reported = node.level >= FORCED_CANCEL_SINCE or key not in held
+                stop.append(Stop(name_of(key.task), key.attempt, is_reported, force=True))
+            elif places[key.task].state == STOPPING or key.task in preempted:
                 stop.append(Stop(name_of(key.task), key.attempt, True, preempted.get(key.task, "")))
             elif key not in held and self._can_send(node, key.task):
                 self._withheld.pop(key, None)

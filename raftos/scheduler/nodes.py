@@ -36,6 +36,8 @@ class TaskLocation(msgspec.Struct, gc=False):
     """Whether the node reported that it cannot start tasks."""
     end_ms: float = math.inf
     """When its time limit will have ended it."""
+    is_killed: bool = False
+    """Whether it was cancelled by force."""
 
 
 class Reservation(NamedTuple):

@@ -183,8 +183,9 @@ def logs(run: Invocation, id: str, follow: bool, tail: int | None, attempt: int 
     """,
 )
 @tasks_argument
+@click.option("--force", is_flag=True, help="Kill immediately, without waiting for the stop timeout.")
 @pass_invocation
-def cancel(run: Invocation, ids: Sequence[str]) -> None:
+def cancel(run: Invocation, ids: Sequence[str], *, force: bool = False) -> None:
     """Cancel tasks or the rest of arrays. Exits 4 if one has already finished.
 
     A name must match only one unfinished task.
@@ -193,12 +194,14 @@ def cancel(run: Invocation, ids: Sequence[str]) -> None:
     with run.client() as client:
         for each in dict.fromkeys([task_id(client, text, is_cancel=True) for text in ids]):
             try:
-                done[each] = client.tasks.cancel(each)
+                done[each] = client.tasks.cancel(each, force=force)
             except RaftosError as error:
                 errors.append(error)
     if done:
         value = {"items": [*done.values()]} if len(ids) > 1 else next(iter(done.values()))
         run.output.data(value, lambda: "\n".join(_cancelled_line(*each) for each in done.items()))
+    if not force and any(not (each.cancelled or each.stopping) for each in done.values()):
+        run.output.remark("Tasks that are already stopping keep their stop timeout; --force kills them.")
     for later in errors[1:]:
         run.report(later)
     if errors:

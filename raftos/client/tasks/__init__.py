@@ -434,9 +434,20 @@ class AsyncTasks:
                     elif not isinstance(item, Bookmark):
                         yield None
 
-    async def cancel(self, task: str) -> Cancelled:
-        """Cancel a task or the rest of a submission. Raises NotFound, Conflict (already finished)."""
-        return await self._core.command(Cancel(task), Cancelled)
+    async def cancel(self, task: str, *, force: bool = False) -> Cancelled:
+        """Cancel a task or the rest of a submission. Raises NotFound, Conflict (already finished).
+
+        With `force`, running and stopping tasks are killed without waiting for their stop timeout.
+        """
+        command = Cancel(task, force=True) if force else Cancel(task)
+        parts = [await self._core.command(command, Cancelled)]
+        if not force:
+            return parts[0]
+        with suppress(Conflict):
+            while parts[-1].more:
+                parts.append(await self._core.command(command, Cancelled))
+        cancelled = sum(each.cancelled for each in parts)
+        return Cancelled(task, cancelled, sum(each.stopping for each in parts), more=False)
 
     async def retry(self, task: str) -> Retried:
         """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""

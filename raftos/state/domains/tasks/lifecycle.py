@@ -43,6 +43,7 @@ from raftos.state.domains.tasks.spec import (
     CANCELLED,
     CORE,
     FAILED,
+    KILLED,
     MAX_ARRAY,
     MAX_BULK,
     NUMBER_BITS,
@@ -257,6 +258,8 @@ class Ended:
             return False
         if is_preempted := (mark or "").startswith(PREEMPTED):
             item = msgspec.structs.replace(item, exit_code=None, reason=mark, started=True)
+        elif mark == KILLED:
+            item = msgspec.structs.replace(item, reason=mark)
         is_lost = item.exit_code is None or not item.started
         may_retry = is_preempted or failures < retries
         may_restart = may_retry or retries or failures == RETRY_REQUESTED
@@ -373,6 +376,11 @@ SELECT id, state, node FROM tasks INDEXED BY tasks_open
 WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} AND state < {STOPPING} ORDER BY id LIMIT ?
 """
 _STOP = f"UPDATE tasks SET state = {STOPPING}, since_ms = ? WHERE id = ?"
+_TO_KILL = f"""
+SELECT id, node FROM tasks INDEXED BY tasks_open
+WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} AND state = {STOPPING} AND reason IS NOT ?
+ORDER BY id LIMIT ?
+"""
 _END = "UPDATE tasks SET state = ?, since_ms = ?, reason = ?, node = NULL WHERE id = ?"
 _ENDING = """
 UPDATE submissions SET ending = ?1, growing = 0, ended_ms = CASE WHEN open = 0 THEN ?2 END WHERE id = ?3
@@ -401,12 +409,28 @@ def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> R
     if has_ended:
         return Rejected("conflict", f"{command.id} has ended; there is nothing to cancel")
     if first != last:
-        return Ok(Cancelled(command.id, *cancel_submission(db, submission, open_tasks, "cancelled", context)))
-    if context.level >= GROUPS_SINCE and (group := db.execute(_RESTARTING, (first,)).fetchone()):
-        first, last = group
-        db.execute("DELETE FROM task_group_restarts WHERE first = ?", (first,))
-    cancelled, stopping = end_some(db, first, last, CANCELLED, "cancelled", context)
-    return Ok(Cancelled(command.id, cancelled, stopping, more=False))
+        done = Cancelled(command.id, *cancel_submission(db, submission, open_tasks, "cancelled", context))
+    else:
+        if context.level >= GROUPS_SINCE and (group := db.execute(_RESTARTING, (first,)).fetchone()):
+            first, last = group
+            db.execute("DELETE FROM task_group_restarts WHERE first = ?", (first,))
+        done = Cancelled(command.id, *end_some(db, first, last, CANCELLED, "cancelled", context), more=False)
+    if command.force:
+        killed = _kill_some(db, first, last, context)
+        done = msgspec.structs.replace(done, stopping=killed, more=done.more or killed == MAX_BULK)
+    return Ok(done)
+
+
+def _kill_some(db: sqlite3.Connection, first: int, last: int, context: Context) -> int:
+    """Mark up to `MAX_BULK` stopping tasks as killed, and return how many."""
+    by_node: defaultdict[str, list[str]] = defaultdict(list)
+    rows = db.execute(_TO_KILL, (first, last, KILLED, MAX_BULK)).fetchall()
+    for task, node in rows:
+        db.execute("UPDATE tasks SET reason = ? WHERE id = ?", (KILLED, task))
+        by_node[node].append(name_of(task))
+    for node, tasks in by_node.items():
+        context.emit(TasksStopping(node, tasks, force=True))
+    return len(rows)
 
 
 def cancel_submission(

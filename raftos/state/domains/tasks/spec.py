@@ -53,6 +53,8 @@ MAX_COUNT = MAX_ROWS
 MAX_ARRAY = 2**20 - 1
 MAX_KEPT = 1_000_000
 MAX_REASON_BYTES = 1024
+KILLED = "cancelled by force"
+"""The `reason` of a stopping task that gets no stop timeout. It is stored, so it never changes."""
 PREEMPTED = "preempted by "
 """The prefix of the `reason` of an attempt that was stopped to make room for other work."""
 WAS_PAUSED = "it was paused"

@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import NAMES_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
+from raftos.levels import FORCED_CANCEL_SINCE, NAMES_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
 from raftos.state.command import Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
@@ -190,6 +190,11 @@ class Cancel(Command, frozen=True, tag="tasks.cancel"):
     since: ClassVar[int] = TASKS_SINCE
 
     id: Id
+    force: Annotated[
+        bool | msgspec.UnsetType,
+        described("Kill running and stopping tasks immediately. Repeat it while the response has `more`."),
+        since(FORCED_CANCEL_SINCE),
+    ] = msgspec.UNSET
 
     validate = _check_id
 
@@ -530,6 +535,7 @@ class TasksStopping(Event, frozen=True, tag="tasks.stopping"):
     node: Annotated[str, described("The node's name.")]
     tasks: Annotated[list[str], described("The tasks' ids.")]
     reason: Annotated[str | msgspec.UnsetType, described("What has preempted them.")] = msgspec.UNSET
+    force: Annotated[bool | msgspec.UnsetType, described("They get no stop timeout.")] = msgspec.UNSET
 
 
 class TasksReturned(Event, frozen=True, tag="tasks.returned"):

@@ -1,0 +1,55 @@
+"""A cancellation by force reaches the supervisor, also under a new leader and on an older agent."""
+
+import msgspec
+import pytest
+
+from raftos.agent.attempts import Attempts
+from raftos.levels import FORCED_CANCEL_SINCE
+from raftos.rpc.agents import About, Ended, Sync
+from raftos.state.domains.tasks import KILLED, Cancel, Retry, Show, Spec
+from tests.unit.agent.test_attempts import RecordingExecutor
+from tests.unit.scheduler.planned import loaded_cache
+
+DAY_S = 86_400
+
+
+@pytest.mark.parametrize("level", [FORCED_CANCEL_SINCE - 1, FORCED_CANCEL_SINCE])
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_task_is_killed_without_its_stop_timeout(cluster, level, is_stopping):
+    def beat():
+        held, starts, ends = attempts.report()
+        sync = Sync(agent="id", about=about, held=held, starts=starts, ends=ends)
+        for command in leader.receive([sync], "m", 0):
+            cluster.ok(command)
+        response = leader.answer(sync)
+        if level < FORCED_CANCEL_SINCE:
+            known = [msgspec.structs.replace(each, force=False) for each in response.stop]
+            response = msgspec.structs.replace(response, stop=known)
+        attempts.apply_response(sync, 0, response, 0)
+        return executor.done[-1:]
+
+    about = About("a", capacity={"cpu": 1000}, level=level)
+    attempts = Attempts(executor := RecordingExecutor(), about.capacity)
+    leader = cluster.agents()
+    beat()
+    task = cluster.submit(Spec(("x",), stop_timeout_ms=DAY_S * 1000))
+    cluster.round()
+    beat()
+    if is_stopping:
+        cluster.ok(Cancel(task))
+        assert beat() == [("stop", f"{task}-1", DAY_S)]
+    cluster.ok(Cancel(task, force=True))
+    assert [each.is_killed for each in loaded_cache(cluster.read, cluster.now_ms).places.values()] == [True]
+    assert beat() == [("stop", f"{task}-1", 0)]
+    beat()
+    assert cluster.ask(Show(task)).state == "running"
+    attempts.on_ended(f"{task}-1", Ended(task, 1, 137))
+    beat()
+    beat()
+    assert (cluster.ask(Show(task)).state, cluster.ask(Show(task)).reason) == ("cancelled", KILLED)
+
+    cluster.ok(Retry(task))
+    cluster.round()
+    beat()
+    cluster.ok(Cancel(task))
+    assert beat() == [("stop", f"{task}-2", DAY_S)]
