@@ -26,8 +26,9 @@ class Installation:
     source: Path
     bin: Path
 
-    def run(self, program, *arguments, home, stdin=b"", check=True, timeout_s=120):
+    def run(self, program, *arguments, home, stdin=b"", check=True, timeout_s=120, variables=()):
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTOS_")}
+        environment.update(variables)
         done = subprocess.run(
             [self.bin / program, *map(str, arguments)],
             cwd=self.source,  # `python -m raftos` imports from the working directory first.

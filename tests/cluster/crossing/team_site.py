@@ -21,6 +21,7 @@ from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.team_hosts import SET_UP
 from tests.compat.releases import CURRENT
 
+SETTINGS = {"RAFTOS_ETCD_CLIENT_CERTIFICATES": "true"}
 SHARE = """
 policy set lab --write chat:lab
 user put ann --role user --keep --policy personal --policy lab
@@ -81,7 +82,9 @@ class Site:
         self.run("ann", f"login {self.dev.endpoints[0]} --user ann", "y\na long password\n")
 
     def _run_dev(self, line):
-        self.installation.cli("dev", *line.split(), "--timeout", "90", home=self.folder / "admin")
+        self.installation.cli(
+            "dev", *line.split(), "--timeout", "90", home=self.folder / "admin", variables=SETTINGS
+        )
 
     def _add_agent(self):
         """Like an agent of the installation guide, it has its own token, and a uid for each user."""
