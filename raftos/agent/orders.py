@@ -17,7 +17,7 @@ from raftos.agent.containers import Mount
 from raftos.agent.environment import with_thread_defaults
 from raftos.agent.preparations import CannotPrepare
 from raftos.agent.settings import Settings
-from raftos.agent.supervisor.run import Order
+from raftos.agent.supervisor.run import STORE_S, Order
 from raftos.agent.supervisor.spawn import user
 from raftos.agent.volumes import VolumeStore
 from raftos.client.services.identity import DIRECTORY_VARIABLE
@@ -81,6 +81,7 @@ class OrderBuilder:
             grace_s=taken.grace_s if taken.grace_s != GRACE_S or taken.volumes else None,
             signals_main_only=spec.stop_target == "main",
             files=_files(assigned),
+            store_s=STORE_S if is_job(spec) and not (spec.image or assigned.service) else 0.0,
             max_pause_s=MAX_PAUSE_S if taken.pauses else 0.0,
         )  # fmt: skip
         return self._with_launcher(order) if spec.image is None and is_job(spec) else order

@@ -18,7 +18,7 @@ from raftos.agent.agent import Agent
 from raftos.agent.attempts import GRACE_S
 from raftos.agent.heartbeats import ANNOUNCE_S, DRAIN_POLL_S
 from raftos.agent.supervisor import procfs
-from raftos.agent.supervisor.run import boot_s
+from raftos.agent.supervisor.run import STORE_S, boot_s
 
 INITS = ("tini", "docker-init", "podman-init", "catatonit", "dumb-init")
 """Programs that exit when their first child does."""
@@ -66,13 +66,13 @@ async def stop_slow_tasks(agent: Agent, drain_s: float) -> None:
 
 
 async def stop_remaining_tasks(agent: Agent) -> None:
-    """Start no more tasks, signal those that run, wait for their stop timeouts at most, and report them."""
+    """Start no more tasks, signal those that run, wait for their stops and checkpoints, and report them."""
     if not (agent.running or agent.heartbeats.registered.is_set()):
         return
     _log.info("stopping the tasks, because this node shuts down", tasks=agent.running)
     agent.stop_starting()
     reporting = asyncio.create_task(agent.heartbeats.drain())
-    longest_s = max(agent.stop_timeouts.values(), default=0.0)
+    longest_s = max(agent.stop_timeouts.values(), default=0.0) + STORE_S
     _extend_stop_timeout(longest_s)
     deadline_s = boot_s() + longest_s
     try:

@@ -17,7 +17,7 @@ from pathlib import Path
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.containment import MARK, base_name
 from raftos.agent.supervisor.freezer import kill_stopped
-from raftos.agent.supervisor.run import GRACE_S
+from raftos.agent.supervisor.run import GRACE_S, STORE_S
 from raftos.errors import Conflict
 
 KILL_TIMEOUT_S = 5.0
@@ -57,6 +57,8 @@ def stop_tasks(data: Path) -> bool:
     for each in [*supervisors, *last_guards] or left:
         _signal(each.pid, signal.SIGCONT)
     kill_s = time.monotonic() + grace_s
+    if supervisors and re.search('"store_s":[1-9]', record):  # It kills all but the jobs' launchers in time.
+        kill_s += STORE_S
     while left := _with_descendants(left) or _with_descendants(_task_processes(folder, marks)):
         if time.monotonic() > kill_s + KILL_TIMEOUT_S:
             raise _still_running(data, left)

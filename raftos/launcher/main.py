@@ -26,7 +26,6 @@ from raftos.launcher.process import run_program
 from raftos.launcher.project import extract_project, link_files
 from raftos.launcher.steps import fetch_step
 
-KILLED = 137
 LOGS_RETRY_S = 10.0
 MAX_RESULT_BYTES = 64 * 1024
 """Repeats `common/limits.py`, which is not in the launcher's archive. A test compares the two."""
@@ -82,9 +81,8 @@ def launch(manifest_path: str, argv: list[str]) -> int:
             checkpoint.start()
         before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
-        code, was_stopped = run_program(argv, work, logs if has_plain_logs else None)
-    # A program that was killed may have been writing its checkpoint.
-    checkpoint.stop(store=was_stopped if code == 0 else code > 0 and code != KILLED)
+        code, was_stopped = run_program(argv, work, logs if has_plain_logs else None, checkpoint.writers)
+    checkpoint.stop(store=was_stopped or code != 0)
     attempt = f"{task}/{number}"
     try:
         if code == 0:
@@ -119,8 +117,8 @@ def _prepare_environment(
     if "project" in manifest:
         project = staged.read_json(manifest["project"])
         extract_project(staged, project, tree)
+    env.setdefault("PYTHONUNBUFFERED", "1")  # A stop would lose buffered output, also behind a shell.
     if manifest["python"]:
-        env.setdefault("PYTHONUNBUFFERED", "1")
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
     if not table or is_met_by_node(staged, table, tree.parent):
         return

@@ -1,4 +1,8 @@
-"""Runs a job's program, and optionally copies its stdout and stderr to files."""
+"""Runs a job's program, passes signals on to it, and optionally copies its stdout and stderr to files.
+
+After the stop signal, the program has ended only when all its processes have: a shell dies immediately, while
+its child still saves a checkpoint. The supervisor bounds that wait.
+"""
 
 from __future__ import annotations
 
@@ -8,57 +12,160 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import IO
 
-from raftos.launcher.layout import STOP_VARIABLE
+from raftos.launcher import descendants, layout
+from raftos.launcher.writers import Writers
 
 POLL_S = 0.2
 DRAIN_S = 1.0
 """How long background processes may keep the pipes open after the program has exited."""
+FORWARDED = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 
-def run_program(argv: list[str], directory: Path, logs: Path | None) -> tuple[int, bool]:
+def run_program(argv: list[str], directory: Path, logs: Path | None, writers: Writers) -> tuple[int, bool]:
     """Return the exit code, or the negative number of the fatal signal, and whether the stop signal came."""
-    received: set[int] = set()
-    stop_signal, is_alone = map(int, os.environ.pop(STOP_VARIABLE, f"{signal.SIGTERM:d} 0").split())
-    # The program decides when to exit.
-    signal.signal(stop_signal, lambda number, _: received.add(number))
+    stop_signal, is_main_only = map(
+        int, os.environ.pop(layout.STOP_VARIABLE, f"{signal.SIGTERM:d} 0").split()
+    )
+    signals = _signal_pipe(stop_signal, signal.SIGCHLD, *FORWARDED)
+    if layout.CONTAINER_VARIABLE not in os.environ:  # What podman leaves behind is its own cleanup.
+        descendants.adopt_orphans()
     pipe = subprocess.PIPE if logs else None
     try:
         process = subprocess.Popen(argv, cwd=directory, stdout=pipe, stderr=pipe)
     except OSError as error:
         sys.stderr.write(f"cannot run {argv[0]} on this node: {error.strerror}\n")
         return 127 if isinstance(error, FileNotFoundError) else 126, False
-
-    def forward(number: int, _: object) -> None:
-        received.add(number)
-        process.send_signal(number)
-
-    forwarded = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, stop_signal}
-    for each in forwarded if is_alone else forwarded - {stop_signal}:
-        signal.signal(each, forward)
-    with process:
-        if logs:
-            _copy_output(process, logs)
-    return process.returncode, stop_signal in received
+    program = _Program(process, writers, signals, stop_signal, is_main_only=bool(is_main_only))
+    with process, _Output(process, logs) as output:
+        while not program.has_ended():
+            output.copy(POLL_S if program.is_stopped else None, signals)
+        output.drain()
+    return process.returncode, program.is_stopped
 
 
-def _copy_output(process: subprocess.Popen[bytes], logs: Path) -> None:
-    with ExitStack() as stack:
-        sinks = {
-            getattr(process, name): (getattr(sys, name).buffer, stack.enter_context((logs / name).open("wb")))
-            for name in ("stdout", "stderr")
+def _signal_pipe(*numbers: int) -> int:
+    """Return a descriptor that yields one byte for each of these signals."""
+    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
+    for number in numbers:
+        signal.signal(number, lambda *_: None)
+    return reading
+
+
+class _Program:
+    def __init__(
+        self,
+        main: subprocess.Popen[bytes],
+        writers: Writers,
+        signals: int,
+        stop_signal: int,
+        *,
+        is_main_only: bool,
+    ) -> None:
+        self._main = main
+        self._writers = writers
+        self._signals = signals
+        self._stop_signal = stop_signal
+        self._is_main_only = is_main_only
+        self._signalled: set[int] = set()
+        self.is_stopped = False
+
+    def has_ended(self) -> bool:
+        """Handle the signals and exits since the last call."""
+        has_children = self._reap()
+        if self._main.returncode is None:
+            return False
+        if self.is_stopped and has_children:
+            self._stop_orphans()
+            return False
+        return True
+
+    def _reap(self) -> bool:
+        """Returns whether a child is left."""
+        with suppress(ChildProcessError):
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+                code = os.waitstatus_to_exitcode(status)
+                is_main = pid == self._main.pid and self._main.returncode is None
+                if is_main:
+                    self._main.returncode = code
+                had_signals = self._handle_signals()  # The stop signal may be the cause of this exit.
+                if not (pid or had_signals):
+                    return True
+                if pid and (is_main or self.is_stopped):
+                    self._writers.note_exit(code, is_main=is_main)
+        return False
+
+    def _handle_signals(self) -> bool:
+        """Returns whether there were any, in which case another child may have exited."""
+        with suppress(BlockingIOError):
+            for number in os.read(self._signals, 1 << 16):
+                if number == self._stop_signal:
+                    self._stop()
+                elif number in FORWARDED and self._main.returncode is None:
+                    descendants.send([self._main.pid], number)
+            return True
+        return False
+
+    def _stop(self) -> None:
+        marker = Path(os.environ["RAFTOS_RESULT"]).with_name(layout.RELAY_MARKER)
+        is_relayed = self._is_main_only or (marker.exists() and not self.is_stopped)
+        with descendants.frozen() as processes:
+            if not self.is_stopped:
+                self._writers.note_stop(self._stop_signal, is_exact=is_relayed)
+            if is_relayed:
+                self._send([each.pid for each in processes if self._is_target(each)])
+        self.is_stopped = True
+
+    def _is_target(self, process: descendants.Descendant) -> bool:
+        return process.pid == self._main.pid if self._is_main_only else process.group == os.getpgrp()
+
+    def _stop_orphans(self) -> None:
+        """A process that was no target gets the signal once its parent has exited."""
+        orphans = {
+            each.pid
+            for each in descendants.find()
+            if each.parent == os.getpid() and not self._is_target(each)
         }
-        running_s, is_last_round = time.monotonic(), False
-        while sinks and not is_last_round:
-            if process.poll() is None:
-                running_s = time.monotonic()
-            is_last_round = process.returncode is not None and time.monotonic() > running_s + DRAIN_S
-            for source in select.select(list(sinks), [], [], POLL_S)[0]:
-                block = os.read(source.fileno(), 1 << 20)
-                for sink in sinks[source]:
-                    sink.write(block)
-                    sink.flush()
-                if not block:
-                    del sinks[source]
+        if new := orphans - self._signalled:
+            with descendants.frozen():
+                self._send(list(new))
+
+    def _send(self, pids: list[int]) -> None:
+        self._writers.note_recipients(pids, self._stop_signal)
+        self._signalled.update(pids)
+        descendants.send(pids, self._stop_signal)
+
+
+class _Output(ExitStack):
+    """Copies the program's pipes, if it has any, to the launcher's own streams and to files in `logs`."""
+
+    def __init__(self, process: subprocess.Popen[bytes], logs: Path | None) -> None:
+        super().__init__()
+        self._sinks: dict[int, tuple[IO[bytes], ...]] = {}
+        if logs:
+            for name in ("stdout", "stderr"):
+                file = self.enter_context((logs / name).open("wb"))
+                self._sinks[getattr(process, name).fileno()] = (getattr(sys, name).buffer, file)
+
+    def copy(self, timeout_s: float | None, *others: int) -> None:
+        """Wait until a pipe or one of `others` is readable, and copy what has arrived."""
+        readable = select.select([*self._sinks, *others], [], [], timeout_s)[0]
+        for source in self._sinks.keys() & readable:
+            block = os.read(source, 1 << 20)
+            for sink in self._sinks[source]:
+                sink.write(block)
+                sink.flush()
+            if not block:
+                del self._sinks[source]
+
+    def drain(self) -> None:
+        deadline = time.monotonic() + DRAIN_S
+        is_last_round = False
+        while self._sinks and not is_last_round:
+            is_last_round = time.monotonic() > deadline
+            self.copy(POLL_S)

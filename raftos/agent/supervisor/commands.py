@@ -371,7 +371,7 @@ def is_own_folder(path: str) -> bool:
 def starting(order: Order, account: User, mark: str, kind: str) -> dict[str, Any]:
     """Build the record saved before a command starts, by which a restarted supervisor finds its processes."""
     return {
-        "run": order.run, "note": order.note,
+        "run": order.run, "note": order.note, **({"store_s": order.store_s} if order.store_s else {}),
         "boot": procfs.boot_id(), "uid": account.uid, "mark": mark, "kind": kind,
     }  # fmt: skip
 

@@ -50,6 +50,8 @@ from raftos.levels import (
 
 GRACE_S = 10.0
 """The default time from the stop signal to SIGKILL."""
+STORE_S = 300.0
+"""How long a job's launcher may outlive the stop timeout, to upload the checkpoint."""
 NEVER_S = math.inf
 RETRY_S = 0.1
 """The interval at which SIGKILL is repeated until the command has exited."""
@@ -67,6 +69,7 @@ STDERR_TAIL_BYTES = 4_096
 MAX_RESULT_LEVELS = 100
 RESULT = ".raftos-result"
 LOST_MARKER = ".raftos-lost"
+RELAY_MARKER = ".raftos-relay"
 """As in `launcher/layout.py`, which the supervisor does not import."""
 ENGINE_BYTES, ENGINE_PROCESSES = 128 * 2**20, 128
 """The allowance for podman, which shares a task's cgroup. The container's own cgroup has the exact limits."""
@@ -124,6 +127,10 @@ class Order(NamedTuple):
     """How long it may stay frozen after its lease has expired; 0 to stop it instead."""
     tmp: str | None = None
     """A directory to create as its `TMPDIR`. Supervisors before 0.5.0 start the command without it."""
+    store_s: float = 0.0
+    """If set, the main process is a job's launcher. It passes the stop signal on, and is killed this much
+    later than the other processes. Supervisors before 0.8.0 treat it like the others.
+    """
 
     @property
     def limits(self) -> Limits:
@@ -200,6 +207,8 @@ class Run:
         self.was_killed = False
         """Whether the supervisor has sent the command SIGKILL, and so has met the lease's deadline."""
         self._warn_s = self._kill_s = NEVER_S
+        self._kill_main_s = NEVER_S
+        """Later than `_kill_s` only for a launcher, and never after the lease."""
         self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0
         self._waited: resource.struct_rusage | None = None
@@ -226,17 +235,27 @@ class Run:
         if reason == "stopped" and grace_s != 0:
             self._resume(now_s)  # A cancelled attempt that is still current gets its grace period.
         if self._paused_s is not None:
-            self._kill_s = now_s
+            self._kill_s = self._kill_main_s = now_s
         if self.state == "running" or reason == "lost":
             self._reason = self._reason or reason
         if self.state == "running":
             if self._kill_s == NEVER_S:
-                if reason in {"lease", "lost"} and self.order.scratch is not None:
-                    with suppress(OSError):
-                        os.mkdir(f"{self.order.scratch}/{LOST_MARKER}")
-                self._signal(self.pid if self.order.signals_main_only else -self.pid)
+                if reason in {"lease", "lost"}:
+                    self._mark(LOST_MARKER)
+                is_relayed = bool(self.order.store_s) and self._mark(RELAY_MARKER)
+                self._signal(self.pid if is_relayed or self.order.signals_main_only else -self.pid)
             grace_s = (self.order.grace_s or GRACE_S) if grace_s is None else grace_s
             self._kill_s = min(self._kill_s, now_s + grace_s)
+            store_s = self.order.store_s if grace_s and reason != "lease" else 0.0
+            self._kill_main_s = min(self._kill_main_s, now_s + grace_s + store_s)
+
+    def _mark(self, name: str) -> bool:
+        """Leave a note for the command in its scratch directory. Returns whether it is there."""
+        if self.order.scratch is None:
+            return False
+        with suppress(OSError):
+            os.mkdir(f"{self.order.scratch}/{name}")
+        return os.path.lexists(f"{self.order.scratch}/{name}")
 
     def _signal(self, target: int) -> None:
         # A stopped process needs SIGCONT to react.
@@ -250,7 +269,7 @@ class Run:
         left = {each.pid: each for each in stats if each.state != "Z"}
         for pid, process in left.items():
             had_it = pid in self._signalled or (
-                process.group == self.pid and not self.order.signals_main_only
+                process.group == self.pid and not (self.order.signals_main_only or self.order.store_s)
             )
             if process.parent not in left and not had_it:
                 self._signalled.add(pid)
@@ -296,6 +315,14 @@ class Run:
             kill_stopped(self.group.pids())
         self.group.kill()
 
+    def _kill_all_but_main(self) -> None:
+        """All are stopped first, so that none sees another die and then exits as if it had finished."""
+        others = set(self.group.pids()) - {self.pid}
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for pid in others:
+                with suppress(ProcessLookupError, PermissionError):
+                    os.kill(pid, number)
+
     def check(self, now_s: float) -> float:
         """Enforce the lease, the time limit and the grace period; return the time of the next check."""
         if self.state != "running":
@@ -311,10 +338,13 @@ class Run:
             if now_s >= self._kill_s or not self._signal_orphans():
                 self._close(self._waited, now_s)
             return now_s + ORPHANS_S
-        if now_s >= self._kill_s:
+        if now_s >= self._kill_main_s:
             self._kill()
             self.was_killed = True
             return now_s + RETRY_S
+        if now_s >= self._kill_s:
+            self._kill_all_but_main()
+            return min(now_s + RETRY_S, self._kill_main_s)
         return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
 
     def apply_limits(self) -> bool:
