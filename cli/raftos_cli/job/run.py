@@ -15,6 +15,7 @@ from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.sizes import progress_bar
 from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import JOB_OPTIONS, fan_out_of, fan_out_options, job_options, output_dir_option
+from raftos_cli.task.exits import ExitGuard, cancel_on_exit_option
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import submit_arguments, task_options
 from raftos_cli.task.submit import task_id, wait_for_task, warn_of_unknown_node
@@ -28,6 +29,9 @@ if TYPE_CHECKING:
 class ScriptCommand(Wrapping):
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         return ["[OPTIONS]", "SCRIPT", "[-- ARGS...]"]
+
+
+CONTINUES = "job {0} continues; `raftos run --attach {0}` follows it again"
 
 
 @click.command(
@@ -48,6 +52,7 @@ class ScriptCommand(Wrapping):
 @click.option("-d", "--detach", is_flag=True, help="Print the job's id and return at once.")
 @click.option("--attach", metavar="NAME|ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
+@cancel_on_exit_option
 @fan_out_options
 @task_options(
     "task",
@@ -75,30 +80,30 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
     rule, output_dir = fan_out_of(options), options["output_dir"]
     if options["detach"] and (rule or output_dir or options["attach"]):
         raise InvalidInput("--detach does not wait; get outputs and results with `raftos run --attach ID`")
+    cancels = options.pop("cancel_on_exit", False)
+    if cancels and options["detach"]:
+        raise click.UsageError("Give either --cancel-on-exit or --detach.", ctx)
     if output_dir is not None:
         check_directory(output_dir)
     words = [*script[1:], *words_of(ctx)]
     arguments = _job_arguments(invocation, words, options) if script else {}
     id = options["attach"]
     try:
-        with invocation.client() as client:
+        with invocation.client() as client, ExitGuard(invocation, client, cancels=cancels) as guard:
             if id:
                 with invocation.limited_wait(f"job {id}", f"run --attach {id}", has_begun=False):
                     id = task_id(client, id)
                     client.tasks.show(id)
+                guard.watch(id, CONTINUES.format(id))
                 return _follow(invocation, client, id, rule, output_dir, may_retry=True)
-            job = _submit(invocation, client, script[0] or None, words, arguments)
-            id = job.id
+            job = _submit(invocation, client, script[0] or None, words, arguments, guard)
+            guard.watch(job.id, CONTINUES.format(job.id))
             warn_of_unknown_node(invocation, client, options["node"])
             if options["detach"]:
                 invocation.output.data(job, lambda: job.id)
                 return 0
             invocation.output.say(f"Submitted job {job.id}.")
             return _follow(invocation, client, job.id, rule, output_dir, may_retry=bool(options["retries"]))
-    except KeyboardInterrupt:
-        if id:
-            invocation.output.warn(f"job {id} continues; `raftos run --attach {id}` follows it again")
-        raise
     except RaftosError as error:
         # A plain RaftosError says that the tasks gave no answer, which is not a failure of raftos.
         has_no_answer = rule and type(error) is RaftosError
@@ -109,12 +114,23 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
 
 
 def _submit(
-    invocation: Invocation, client: Client, script: str | None, words: list[str], arguments: dict[str, Any]
+    invocation: Invocation,
+    client: Client,
+    script: str | None,
+    words: list[str],
+    arguments: dict[str, Any],
+    guard: ExitGuard,
 ) -> Submitted:
     if project := arguments["project"]:
         invocation.output.say(f"Sending {project} without .git, environments, caches and git-ignored files.")
     arguments["after"] = [task_id(client, each, is_change=True) for each in arguments.get("after") or ()]
-    with progress_bar("Uploading") as progress:
+    with progress_bar("Uploading") as show:
+
+        def progress(done_bytes: int, total_bytes: int) -> None:
+            guard.abort_if_signalled()
+            if show:
+                show(done_bytes, total_bytes)
+
         return client.jobs.submit(script, words, progress=progress, **arguments)
 
 

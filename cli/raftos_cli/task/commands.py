@@ -140,7 +140,14 @@ def show(run: Invocation, id: str, *, stale: bool = False) -> None:
         if found.state == "running" and found.node and not stale:
             with suppress(NotFound, Denied):
                 is_node_down = client.machines.show(found.node).state == "down"
-    run.output.record(found, found.id, lambda: description(found, is_node_down=is_node_down))
+        checkpoint = None
+        if found.kind != "task" and not stale:
+            with suppress(NotFound, Denied):
+                checkpoint = client.jobs.checkpoint(found.id)
+    value = {**msgspec.to_builtins(found), "checkpoint": checkpoint} if checkpoint else found
+    run.output.record(
+        value, found.id, lambda: description(found, is_node_down=is_node_down, checkpoint=checkpoint)
+    )
 
 
 @task.command(

@@ -15,6 +15,7 @@ from raftos_cli.common.sanitizer import one_line, sanitize_json
 from raftos_cli.common.sizes import amount_text, readable_size
 
 if TYPE_CHECKING:
+    from raftos.client.jobs.checkpoints import StoredCheckpoint
     from raftos.state.domains.tasks.types import Task, TaskDetail
 
 COLUMNS = (
@@ -97,7 +98,9 @@ def age_text(age_ms: float) -> str:
     return f"{seconds}s"
 
 
-def description(found: TaskDetail, *, is_node_down: bool = False) -> str:
+def description(
+    found: TaskDetail, *, is_node_down: bool = False, checkpoint: StoredCheckpoint | None = None
+) -> str:
     facts: dict[str, Any] = {
         "id": found.id,
         "name": found.name or None,
@@ -115,6 +118,8 @@ def description(found: TaskDetail, *, is_node_down: bool = False) -> str:
         "tasks": state_text(found) if found.states else None,
         "needs": ", ".join(amount_text(name, amount) for name, amount in found.needs.items()),
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
+        "preemptible": "yes" if found.preemptible else "no",
+        "checkpoint": checkpoint and _checkpoint_text(checkpoint),
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,
         "environment": " ".join(found.env) or None,
         "image": found.image or None,
@@ -130,6 +135,17 @@ def description(found: TaskDetail, *, is_node_down: bool = False) -> str:
         if len(found.attempts) > 1
     ]
     return "\n".join(map(one_line, lines))
+
+
+def _checkpoint_text(checkpoint: StoredCheckpoint) -> str:
+    text = "none"
+    if checkpoint.attempt:
+        age = age_text(time.time() * 1000 - checkpoint.stored_ms)
+        text = f"{readable_size(checkpoint.size_bytes)} from attempt {checkpoint.attempt}, {age} old"
+    if lost := checkpoint.lost_attempts:
+        noun = "attempt" if len(lost) == 1 else "attempts"
+        text += f"; {noun} {', '.join(map(str, lost))} ended without storing a last one"
+    return text
 
 
 def _usage_text(found: TaskDetail) -> str | None:

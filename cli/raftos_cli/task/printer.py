@@ -2,7 +2,8 @@
 
 A program that reads stdout must get the accepted attempt's output once. So either stdout is held in a
 temporary file until the attempt is accepted, or it is streamed and a later attempt skips what it repeats.
-If a later attempt printed something else, the output counts as incomplete. Stderr is always streamed.
+If a later attempt printed something else, the output counts as incomplete. Only a preemptible task, which is
+expected to resume, then has all its attempts printed. Stderr is always streamed.
 """
 
 from __future__ import annotations
@@ -117,6 +118,10 @@ class AttemptFilter:
         self._id, self._attempt, self._has_ended = "", 0, False
         self._printed, self._printed_bytes = hashlib.sha256(), 0
         self._repeated, self._unmatched_bytes = hashlib.sha256(), 0
+        self._may_resume = False
+        self._has_resumed = False
+        self._head = bytearray()
+        """A preemptible task's first bytes, with which a resumed attempt is recognized without delay."""
         self._lost_end: Piece | None = None
         """Marks an attempt whose node left. That is no error if another attempt replaces it."""
 
@@ -149,12 +154,15 @@ class AttemptFilter:
         if self._lost_end:
             self._printer.write(self._id, self._lost_end)
             self._lost_end = None
+        self._has_resumed = False
+        self._head.clear()
         self._printed, self._printed_bytes, self._attempt = hashlib.sha256(), 0, 0
 
     def _update(self, task: TaskDetail) -> None:
         if task.id != self._id:
             self.finish_task()
         self._id, self._has_ended = task.id, task.state in ENDED
+        self._may_resume = task.preemptible
         if task.attempt != self._attempt and task.state not in {"pending", "assigned"}:
             if self._attempt:
                 self._printer.run.output.say(
@@ -162,7 +170,8 @@ class AttemptFilter:
                 )
             self._attempt = task.attempt
             self._lost_end = None
-            self._repeated, self._unmatched_bytes = hashlib.sha256(), self._printed_bytes
+            self._repeated = hashlib.sha256()
+            self._unmatched_bytes = 0 if self._has_resumed else self._printed_bytes
             self._discard()
         if self._has_ended and not self._unmatched_bytes:
             self._release()
@@ -171,11 +180,12 @@ class AttemptFilter:
         """Compare a new attempt's output with the bytes that earlier ones printed."""
         self._store(piece)
         head, rest = piece.data[: self._unmatched_bytes], piece.data[self._unmatched_bytes :]
+        offset = self._printed_bytes - self._unmatched_bytes
+        differs = not head.startswith(self._head[offset : offset + len(head)])
         self._repeated.update(head)
         self._unmatched_bytes -= len(head)
-        if piece.stream == "gap" or (
-            not self._unmatched_bytes and self._repeated.digest() != self._printed.digest()
-        ):
+        differs |= not self._unmatched_bytes and self._repeated.digest() != self._printed.digest()
+        if piece.stream == "gap" or differs:
             self._diverge()
         elif not self._unmatched_bytes:
             self._discard()
@@ -183,7 +193,9 @@ class AttemptFilter:
                 self._print(msgspec.structs.replace(piece, data=rest))
 
     def _diverge(self) -> None:
-        self._printer.fail(
+        self._has_resumed = self._may_resume
+        report = self._printer.run.output.warn if self._may_resume else self._printer.fail
+        report(
             f"the first {self._printed_bytes} bytes on stdout are from an attempt that was not accepted; "
             f"`raftos task logs {self._id}` prints only the last attempt"
         )
@@ -191,6 +203,8 @@ class AttemptFilter:
         self._release()
 
     def _print(self, piece: Piece) -> None:
+        if self._may_resume and len(self._head) < SPOOL_MEMORY_BYTES:
+            self._head += piece.data
         self._printed.update(piece.data)
         self._printed_bytes += len(piece.data)
         self._printer.write(self._id, piece)

@@ -16,6 +16,7 @@ from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.stdin import unread_bytes
 from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import keep_logs_option
+from raftos_cli.task.exits import ExitGuard, cancel_on_exit_option
 from raftos_cli.task.items import placeholder_warnings
 from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, task_options
 
@@ -39,9 +40,12 @@ COMPARED_ITEMS = 1_000
 @task_options("task", output_limit="Output to keep, up to 8GiB.  [default: 16MiB; 1GiB with --wait]")
 @keep_logs_option
 @click.option("--wait", is_flag=True, help="Wait for the task, print its output and exit with its exit code.")
+@cancel_on_exit_option
 @pass_invocation
 @click.pass_context
-def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -> int:
+def submit(
+    ctx: click.Context, run: Invocation, /, wait: bool, cancel_on_exit: bool = False, **options: Any
+) -> int:
     """Submit CMD as a task.
 
     Prints the id of the task. The program must exist on the node; `raftos run` sends a local script.
@@ -50,17 +54,22 @@ def submit(ctx: click.Context, run: Invocation, /, wait: bool, **options: Any) -
     words = words_of(ctx)
     if not (words or options["image"]):
         raise click.UsageError("Write the command after --, like: raftos task submit -- /opt/job.sh", ctx)
+    if cancel_on_exit and not wait:
+        raise click.UsageError("--cancel-on-exit needs --wait.", ctx)
     arguments = submit_arguments(options)
     if arguments["items"] and not options["placeholders"]:
         for warning in placeholder_warnings(words, options["replace"]):
             run.output.warn(warning)
     try:
-        with run.client() as client:
+        with run.client() as client, ExitGuard(run, client, cancels=cancel_on_exit) as guard:
             arguments["after"] = [
                 task_id(client, each, is_change=True) for each in arguments.get("after") or ()
             ]
             submitted = client.tasks.submit(
                 words, **arguments, large_output=wait, keep_logs=options["keep_logs"]
+            )
+            guard.watch(
+                submitted.id, f"{submitted.id} keeps running; `raftos task cancel {submitted.id}` stops it"
             )
             warn_of_unknown_node(run, client, options["node"])
             if options["key"] is not None and _differs(client, submitted.id, words, arguments):

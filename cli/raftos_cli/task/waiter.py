@@ -48,9 +48,6 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
                         printer.fail(outcome_line(event))
             done = client.tasks.wait(id)
             fields.update(msgspec.to_builtins(done))
-    except KeyboardInterrupt:
-        run.output.say(f"\n{id} keeps running; `raftos task cancel {id}` stops it.")
-        raise
     except Unavailable:
         run.output.warn(f"{id} was submitted and may still run; check it with `raftos task show {id}`.")
         raise

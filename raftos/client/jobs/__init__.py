@@ -22,6 +22,7 @@ from raftos.client.core import Core
 from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
+from raftos.client.jobs.checkpoints import StoredCheckpoint, find_checkpoint
 from raftos.client.jobs.options import JobOptions, RunOptions
 from raftos.client.jobs.outputs import check_directory, download_outputs, has_outputs
 from raftos.client.jobs.package import Package
@@ -184,6 +185,12 @@ class AsyncJobs:
         """The folder in the file store for a job's outputs and logs. It exists once a task has stored any."""
         return layout.task_folder(await self._root_of(job), job).rpartition("/")[0]
 
+    async def checkpoint(self, task: str) -> StoredCheckpoint | None:
+        """Describe one task's checkpoint; None if it never had one. Raises NotFound, Denied."""
+        shown = await self._tasks.show(task)
+        is_job = len(shown.argv) > 1 and shown.argv[0] == layout.PROGRAM
+        return await find_checkpoint(self._files, shown) if is_job else None
+
     async def _root_of(self, job: str) -> str:
         argv = (await self._tasks.show(job)).argv
         if len(argv) < 2 or argv[0] != layout.PROGRAM:
@@ -219,6 +226,7 @@ class BlockingJobs(Blocking):
 
     stage = blocking(AsyncJobs.stage)
     submit = blocking(AsyncJobs.submit)
+    checkpoint = blocking(AsyncJobs.checkpoint)
     run = blocking(AsyncJobs.run)
     fetch = blocking(AsyncJobs.fetch)
     folder = blocking(AsyncJobs.folder)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftos.client.jobs.resolver import OLDEST_PYTHON, find_uv, resolve_once, run_uv
+from raftos.client.jobs.sbatch import warn_of_directives
 from raftos.common.documents import parse_toml
 from raftos.common.textinput import decode, read_bytes, warn, wide_encoding
 from raftos.errors import InvalidInput
@@ -48,6 +49,7 @@ def read_script(file: Path) -> Script:
     if b"\r" in content.partition(b"\n")[0]:
         content = re.sub(b"\r\n?", b"\n", content)
     text = content.decode(errors="replace").replace("\r\n", "\n")
+    warn_of_directives(file, text)
     shebang = text.partition("\n")[0][2:].strip() if text.startswith("#!") else ""
     uses_uv = "uv run" in shebang
     if not (file.suffix.lower() == ".py" or "python" in shebang or uses_uv):

@@ -13,7 +13,7 @@ import hashlib, json, os, pathlib, signal, sys, time
 outside = pathlib.Path(sys.argv[1])
 saved = pathlib.Path(os.environ["RAFTOS_CHECKPOINT"], "state")
 step, weights = json.loads(saved.read_text()) if saved.exists() else (0, "")
-print("resuming from", step, file=sys.stderr)
+print("resuming from", step, flush=True)
 with (outside / "starts").open("a") as starts:
     print(step, file=starts)
 signals = []
@@ -79,15 +79,16 @@ class Training(Work):
         self.write("train.py", TRAIN)
         self.write("job.sh", f"set -e\npython3 train.py {self.folder}\necho trained\n")
         self.starts = self.write("starts", "")
-        options = f"{SMALL} --name {self.name} --env RAFTOS_CHECKPOINT_INTERVAL_S=3"
+        options = f"{SMALL} --memory 256MiB --name {self.name} --preemptible --priority 10"
+        options += " --env RAFTOS_CHECKPOINT_INTERVAL_S=3"
         self.command = self.spawn(f"run job.sh --input train.py --output-dir out {options}")
         self.has_checkpoint = False
 
     def progress(self):
         if not self.has_checkpoint and super().progress():
             [job] = self.client.tasks.submissions(name=self.name)
-            stored = f"{self.client.jobs.folder(job.id)}/{job.id}/1/checkpoint/files.tar"
-            self.has_checkpoint = bool(self.client.files.version(stored))
+            stored = self.client.jobs.checkpoint(job.id)
+            self.has_checkpoint = bool(stored and stored.attempt)
         return self.has_checkpoint and super().progress()
 
     def check(self):

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftos.levels import LEVEL
+from tests.cluster.crossing.compute_work import Training
 from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT
 
@@ -92,6 +93,19 @@ def replaced_member(site, row):
     site.admin(f"dev remove {dead} --yes --timeout 90")
 
 
+def preemption(site, row):
+    """Only the training job reserves memory, so a task that needs all of it displaces that job."""
+    for _ in range(2):
+        agent = row.training_node()
+        memory = row.client.machines.show(agent).capacity["memory"]
+        site.run("ann", f"task submit --wait --node {agent} --cpu 0.1 --memory {memory}B -- true")
+        row.wait_for_progress("after a preemption")
+    training = row.work[Training]
+    wait_until("it has resumed twice", lambda: len(training.starts.read_text().split()) == 3)
+    [job] = row.client.tasks.submissions(name=training.name)
+    assert row.client.jobs.checkpoint(job.id).lost_attempts == []
+
+
 UPGRADE = Event(upgrade)
 EVENTS = (
     Event(crashed_leader),
@@ -100,5 +114,6 @@ EVENTS = (
     Event(minute_without_quorum, loses_quorum=True),
     Event(rolling_restart),
     Event(drain),
+    Event(preemption),
     Event(replaced_member),
 )

@@ -1,5 +1,6 @@
 """Stdout has the accepted attempt once, or the output is reported as incomplete."""
 
+import msgspec
 import pytest
 
 from raftos.rpc.machines import Piece
@@ -39,3 +40,15 @@ def test_attempts(capsys, hold, outputs, printed, is_complete):
         attempts.feed(task("succeeded", len(outputs)))
     out, err = capsys.readouterr()
     assert (out, printer.is_complete, "Error" not in err) == (printed, is_complete, is_complete)
+
+
+def test_preemptible_task_streams_every_attempt_that_resumes(capsys):
+    printer = Printer(Invocation())
+    with AttemptFilter.open(printer, hold=False) as attempts:
+        for attempt, (output, printed) in enumerate(
+            [("abc", "abc"), ("abcd", "d"), ("x", "x"), ("a", "a")], 1
+        ):
+            attempts.feed(msgspec.structs.replace(task("running", attempt), preemptible=True))
+            attempts.feed(Piece(0, "stdout", output.encode()))
+            assert capsys.readouterr().out == printed
+    assert printer.is_complete

@@ -240,6 +240,7 @@ def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:
         "needs": demand_of(kept).needs,
         "where": kept.spec.where,
         "priority": kept.priority,
+        "preemptible": kept.preemptible,
         "after": list(kept.after),
         "owner": kept.owner,
         "service": kept.service.name if kept.service and not kept.service.transfer else msgspec.UNSET,

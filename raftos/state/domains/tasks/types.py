@@ -473,6 +473,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     commit: str | msgspec.UnsetType = msgspec.UNSET
     kind: Kind = "task"
     name: str = ""
+    preemptible: bool = False
 
 
 # Events. One event can cover many tasks. Watchers filter by an event's first field: the node name for

@@ -1,0 +1,99 @@
+"""What happens to submitted work when INT, TERM or HUP ends the command that waits for it."""
+
+from __future__ import annotations
+
+import signal
+import threading
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Self
+
+import click
+
+from raftos.common.portable import available_signals
+from raftos.errors import Conflict, RaftosError
+from raftos_cli.common.base import Invocation
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+
+REPEAT_S = 0.5
+"""Signals within this time count as one."""
+
+cancel_on_exit_option = click.option(
+    "--cancel-on-exit",
+    is_flag=True,
+    help="Cancel the work on INT, TERM or HUP, and wait until it has stopped.",
+)
+
+
+class ExitGuard:
+    """After a signal, cancels the work or says that it continues. The signal then has its usual effect.
+
+    If it cancels, the first signal waits for a submission in flight, whose id would otherwise stay unknown.
+    """
+
+    def __init__(self, run: Invocation, client: Client, *, cancels: bool) -> None:
+        self._run = run
+        self._client = client
+        self._cancels = cancels
+        self._id: str | None = None
+        self._notice = ""
+        self._received: list[int] = []
+        self._received_s = 0.0
+        self._handlers: dict[int, Any] = {}
+
+    def __enter__(self) -> Self:
+        if threading.current_thread() is threading.main_thread():
+            for number in available_signals("SIGINT", "SIGTERM", "SIGHUP"):
+                if signal.getsignal(number) not in {signal.SIG_IGN, None}:  # As under nohup.
+                    self._handlers[number] = signal.signal(number, self._on_signal)
+        return self
+
+    def watch(self, id: str, notice: str) -> None:
+        """Name the work, and the message that says that it continues."""
+        self._notice = notice
+        self._id = id
+        if self._received:
+            raise KeyboardInterrupt
+
+    def abort_if_signalled(self) -> None:
+        """For any thread, while nothing is submitted yet."""
+        if self._received:
+            raise RaftosError("interrupted")
+
+    def _on_signal(self, number: int, _: object) -> None:
+        self._received.append(number)
+        if len(self._received) == 1:
+            self._received_s = time.monotonic()
+            if self._id or not self._cancels:
+                raise KeyboardInterrupt
+        # `timeout` and a closing terminal send their signal twice, so only a person's Ctrl-C counts again.
+        elif number == signal.SIGINT and time.monotonic() > self._received_s + REPEAT_S:
+            raise KeyboardInterrupt
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            if self._received and self._id:
+                self._leave(self._id)
+        finally:
+            for number, handler in self._handlers.items():
+                signal.signal(number, handler)
+        if self._received:
+            signal.raise_signal(self._received[0])
+
+    def _leave(self, id: str) -> None:
+        if not self._cancels:
+            self._warn(self._notice)
+            return
+        try:
+            with suppress(Conflict):  # It has ended.
+                self._client.tasks.cancel(id)
+                self._warn(f"cancelled {id}; waiting until it has stopped")
+                self._client.tasks.wait(id)
+        except RaftosError as error:
+            self._warn(f"{id} may still run: {error.message}; `raftos task cancel {id}` stops it")
+
+    def _warn(self, message: str) -> None:
+        with suppress(OSError):  # The terminal is gone after HUP.
+            self._run.output.warn(message)
