@@ -53,6 +53,7 @@ never falls.
 |       |         | members hash their rows without converting them to hexadecimal                    |
 |       |         | restoring a folder as of a time, old versions outlast the deletion of their file  |
 |       |         | `force` of `tasks.cancel`                                                         |
+|       |         | stored task output outlasts a rotation of the cluster secret                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -385,6 +386,9 @@ FORCED_CANCEL_SINCE = 9
 
 RAW_DIGEST_SINCE = 9
 """The digest of the rows covers texts and blobs as they are stored."""
+
+SECRET_ROTATION_SINCE = 9
+"""The former keys of task output are stored, and agents renew the credentials of running tasks."""
 
 
 def unknown(level: int) -> str:

@@ -147,12 +147,13 @@ def rotate(run: Invocation) -> None:
 )
 @pass_invocation
 def unlock(run: Invocation, file: str) -> None:
-    """Unlock the secrets of a restored snapshot or unencrypted backup."""
+    """Unlock the secrets and the stored task output of a restored snapshot or backup."""
     text = read_text(sys.stdin.buffer if file == "-" else file, MAX_SECRET_BYTES)
     with run.client() as client:
         changed = client.secrets.unlock(text)
     run.output.data({"changed": changed}, lambda: None)
     run.output.say("The secrets are unlocked." if changed else "The secrets were not locked.")
+    run.output.say("Any task output that was stored under this cluster secret is readable.")
 
 
 @secret.command("scope", examples="raftos secret scope named")

@@ -304,12 +304,12 @@ def _has_joined(known: AgentConfig, access: Target) -> bool:
 
     given, own = keys.read(access.token), keys.read(known.token)
     if given and own and given.pin and own.pin:
-        return given.pin == own.pin
+        return given.pin in {own.pin, *keys.pins_of(known.authority)}
     return not set(access.endpoints).isdisjoint(known.endpoints)
 
 
 def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> bool:
-    """Whether the environment's token belongs to another cluster than the agent's, or to a new secret.
+    """Whether the environment's token belongs to another cluster, or to a secret that the agent missed.
 
     This lets agents follow a reinstalled cluster without their directories being deleted on every host. One
     that kept its secret has the same CA, and is recognized by a new join token and a rejected credential. A
@@ -321,16 +321,19 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
     given, own = keys.read(contexts.environment_token()), keys.read(known.token)
     if given is None or own is None:
         return False
-    if given.pin != own.pin:
-        return True
     record = home.folder / JOIN_TOKEN_ID
+    if given.pin not in {own.pin, *keys.pins_of(known.authority)}:
+        # An unchanged join token has only outlasted its CA. All administrator's tokens have one id.
+        is_unchanged = record.exists() and record.read_bytes() == given.id.encode()
+        return given.id == keys.ADMINISTRATOR or not is_unchanged
     if not record.exists():
         _record_join_token(home)
     if record.read_bytes() == given.id.encode():
         return False
     try:
         endpoints = contexts.resolve(list(run.endpoints) or None, run.context).endpoints
-        with Client(endpoints, token=known.token, timeout_s=CREDENTIAL_CHECK_S) as client:
+        token = str(msgspec.structs.replace(own, pin=given.pin))
+        with Client(endpoints, token=token, timeout_s=CREDENTIAL_CHECK_S) as client:
             client.status()
     except Unauthorized:
         return True

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import NoQuorum, RaftosError, Unavailable
-from raftos.levels import FIRST_LEVEL
+from raftos.levels import FIRST_LEVEL, SECRET_ROTATION_SINCE
 from raftos_cli.common.base import Command, Duration, Invocation, pass_invocation
 from raftos_cli.common.output import Column, table_lines
 from raftos_cli.common.sanitizer import one_line
@@ -81,8 +81,13 @@ COLUMNS = (
 )
 @click.option("--check", is_flag=True, help="Exit 0 if healthy, 1 if degraded, 5 without a quorum.")
 @click.option("--check-members", is_flag=True, help="Exit 0 if another member may stop now, else 1 or 5.")
+@click.option(
+    "--check-rotation", is_flag=True, help="Exit 0 if nothing needs the old cluster secret, else 1 or 5."
+)
 @pass_invocation
-def status(run: Invocation, interval_s: float | None, check: bool, check_members: bool) -> int:
+def status(
+    run: Invocation, interval_s: float | None, check: bool, check_members: bool, check_rotation: bool
+) -> int:
     """Show the leader, and every member's role, state and load.
 
     --watch continues even if all members fail, until interrupted (exit code 130). It refreshes in place on a
@@ -102,7 +107,11 @@ def status(run: Invocation, interval_s: float | None, check: bool, check_members
     voters = sum(node["role"] in {"leader", "follower"} for node in value["nodes"])
     if check_members and voters in {1, 2} and not members_verdict(value):
         run.output.warn("with fewer than three voters, stopping one stops all writes until it is back")
-    return max(verdict(value) if check else 0, members_verdict(value) if check_members else 0)
+    return max(
+        verdict(value) if check else 0,
+        members_verdict(value) if check_members else 0,
+        rotation_verdict(value) if check_rotation else 0,
+    )
 
 
 def verdict(value: Value) -> int:
@@ -118,6 +127,17 @@ def members_verdict(value: Value) -> int:
     if (code := verdict(value)) == NoQuorum.exit_code:
         return code
     return RaftosError.exit_code if value["blockers"] else 0
+
+
+def rotation_verdict(value: Value) -> int:
+    """Return the exit code of `--check-rotation`."""
+    if (code := verdict(value)) == NoQuorum.exit_code:
+        return code
+    if value["level"] < SECRET_ROTATION_SINCE:
+        raise RaftosError(
+            f"--check-rotation needs feature level {SECRET_ROTATION_SINCE}; upgrade all members"
+        )
+    return RaftosError.exit_code if any(each["alarm"] == "OLD_SECRET" for each in value["warnings"]) else 0
 
 
 def fetch_status(run: Invocation) -> tuple[Value, RaftosError | None]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -44,6 +44,7 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor.directory_locks import DirectoryLocks
 from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import Ended, Running, SupervisorClient
+from raftos.agent.task_tokens import TaskTokens, tokens_digest
 from raftos.agent.volumes import VolumeStore
 from raftos.common.background import Jobs
 from raftos.launcher.layout import LOGS_MARKER, START_MARKER
@@ -67,7 +68,9 @@ class Agent:
         load: Callable[[], Load],
         *,
         kind: str = "cgroup",
+        rotation_steps: Sequence[Callable[[], Awaitable[None]]] = (),
     ) -> None:
+        """`rotation_steps` run when the members' cluster secrets have changed."""
         self._settings = settings
         self._gpus = GpuSampler()
         volumes = settings.volumes or folder / "volumes"
@@ -96,6 +99,7 @@ class Agent:
         self._certificates = InstanceCertificates(
             settings.work, self.supervisor, lambda request: cluster.ask(SIGN_INSTANCE, request)
         )
+        self._tokens = TaskTokens(settings, cluster, [*rotation_steps, self._certificates.renew_all])
         self._volumes = VolumeStore(volumes)
         self._caches = CacheCleaner(settings)
         self._orders = OrderBuilder(
@@ -105,14 +109,7 @@ class Agent:
             lambda run: f"{folder}/output/{self.output_names.of(run)}",
         )
         self._preparations = Preparations(self.supervisor, self._on_event)
-        self._instances = InstanceMonitor(
-            self.supervisor,
-            lambda: self.heartbeats.address,
-            self._due.set,
-            self._certificates,
-            self._preparations,
-            lambda run: self._attempts.may_be_paused(run, boot_s()),
-        )
+        self._instances = self._instance_monitor()
         self.heartbeats: Heartbeats = Heartbeats(
             settings,
             cluster,
@@ -127,6 +124,17 @@ class Agent:
             gpus=self._gpus,
             load=load,
             stop=self.stop,
+            on_secrets=self._tokens.note_secrets,
+        )
+
+    def _instance_monitor(self) -> InstanceMonitor:
+        return InstanceMonitor(
+            self.supervisor,
+            lambda: self.heartbeats.address,
+            self._due.set,
+            self._certificates,
+            self._preparations,
+            lambda run: self._attempts.may_be_paused(run, boot_s()),
         )
 
     @property
@@ -179,6 +187,7 @@ class Agent:
             self._jobs.every(CHECK_S, "session checks", self.sessions.check)
             self._jobs.start("instance sampling", self._instances.sample_cpu)
             self._jobs.start("instance certificates", self._certificates.keep_renewing)
+            self._jobs.start("task tokens", self._tokens.renew, wake=self._tokens.due)
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._take_over())
                 await self.heartbeats.run(supervisor)
@@ -226,8 +235,10 @@ class Agent:
             password=secrets.token_urlsafe(24) if allocation.session else "",
             start_marker=f"{scratch}/{START_MARKER}" if assigned.service and is_job(spec) else "",
             logs_marker=f"{scratch}/{LOGS_MARKER}" if is_job(spec) else "",
+            tokens_digest=tokens_digest(assigned.environment),
         )
         self._caches.watch(run, allocation.account)
+        self._tokens.watch(run, allocation)
         variables = environment(
             assigned,
             allocation,
@@ -270,6 +281,7 @@ class Agent:
             self._instances.watch(event.run, allocation)
             self.sessions.watch(event.run, allocation)
             self._uploader.watch(event.run, allocation)
+            self._tokens.watch(event.run, allocation)
             self._caches.watch(event.run, allocation.account)
             if allocation.service and allocation.service.tls:
                 self._certificates.watch(event, allocation.service.tls)
@@ -280,6 +292,7 @@ class Agent:
         self._instances.forget(event.run)
         self._certificates.forget(event.run)
         self._caches.forget(event.run)
+        self._tokens.forget(event.run)
         self._attempts.on_ended(event.run, ended_of(event, self.sessions.forget(event.run)))
         allocation = msgspec.convert(event.note, Allocation) if event.note else Allocation({})
         if self._uploader.finish(event.run, allocation, event.end.output_bytes):

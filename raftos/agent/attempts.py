@@ -64,6 +64,8 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
     keeps_logs: bool = False
     logs_marker: str = ""
     """The file that the job launcher creates if the job has `--keep-logs`."""
+    tokens_digest: str = ""
+    """Identifies the credentials with which it started."""
 
     @property
     def volumes(self) -> set[str]:

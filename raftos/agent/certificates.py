@@ -50,6 +50,7 @@ class InstanceCertificates:
         self._supervisor = supervisor
         self._sign = sign
         self._running: dict[str, tuple[int, TlsOptions]] = {}
+        self._renewing = asyncio.Lock()
 
     def folder(self, run: str) -> Path:
         return self._work / (run + TLS_SUFFIX)
@@ -67,15 +68,23 @@ class InstanceCertificates:
     async def keep_renewing(self) -> None:
         """Run until cancelled."""
         while True:
-            failure = ""
+            try:
+                await self.renew_all()
+            except (RaftosError, OSError) as error:
+                _log.warning("cannot renew the certificate of an instance; retrying", reason=str(error))
+            await asyncio.sleep(identity.REFRESH_S)
+
+    async def renew_all(self) -> None:
+        """Renew those that are due, or whose roots have changed. Raises the last RaftosError or OSError."""
+        failure = None
+        async with self._renewing:
             for run in list(self._running):
                 try:
                     await self._renew(run)
                 except (RaftosError, OSError) as error:
-                    failure = str(error) if run in self._running else failure
-            if failure:
-                _log.warning("cannot renew the certificate of an instance; retrying", reason=failure)
-            await asyncio.sleep(identity.REFRESH_S)
+                    failure = error if run in self._running else failure
+        if failure:
+            raise failure
 
     async def _request(self, run: str, current: TlsIdentity | None) -> TlsIdentity:
         return await identity.renewed(
@@ -105,8 +114,9 @@ class InstanceCertificates:
         folder = self.folder(order.run)
         make_scratch(str(folder), user(None))
         try:
-            _replace(folder / identity.KEY_FILE, issued.key.encode(), 0o400)
-            os.chown(folder / identity.KEY_FILE, order.uid or user(order.user).uid, -1)
+            replace_file(
+                folder / identity.KEY_FILE, issued.key.encode(), 0o400, order.uid or user(order.user).uid
+            )
             _install(folder, issued)
             self._work.chmod(0o711)  # The daemon's umask may have removed bits.
             folder.chmod(0o755)
@@ -128,16 +138,17 @@ class InstanceCertificates:
 
 
 def _install(folder: Path, issued: TlsIdentity) -> None:
-    _replace(folder / identity.ROOTS_FILE, issued.roots.encode(), 0o444)
-    _replace(folder / identity.CERTIFICATE_FILE, issued.certificate.encode(), 0o444)
-    _replace(folder / OWN_FILE, msgspec.json.encode(issued), 0o400)
+    replace_file(folder / identity.ROOTS_FILE, issued.roots.encode(), 0o444)
+    replace_file(folder / identity.CERTIFICATE_FILE, issued.certificate.encode(), 0o444)
+    replace_file(folder / OWN_FILE, msgspec.json.encode(issued), 0o400)
 
 
-def _replace(file: Path, content: bytes, mode: int) -> None:
+def replace_file(file: Path, content: bytes, mode: int, uid: int = -1) -> None:
     """Atomic, but not synced: no instance survives a reboot."""
     staged = file.with_name(".new")
     staged.unlink(missing_ok=True)
     staged.touch(0o600)
     staged.write_bytes(content)
     staged.chmod(mode)
+    os.chown(staged, uid, -1)
     staged.replace(file)

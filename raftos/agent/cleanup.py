@@ -13,15 +13,17 @@ import structlog
 from raftos.agent.certificates import TLS_SUFFIX
 from raftos.agent.supervisor.commands import is_own_folder
 from raftos.common.mounts import require_no_mount
+from raftos.launcher.layout import TOKENS_SUFFIX
 
 TMP_SUFFIX = ".tmp"
+_SUFFIXES = (TLS_SUFFIX, TMP_SUFFIX, TOKENS_SUFFIX)
 
 _log = structlog.get_logger(__name__)
 
 
 def remove_finished(work: Path, runs: Iterable[str]) -> None:
     for run in runs:
-        for left in (f"{work}/{run}{TLS_SUFFIX}", f"{work}/{run}{TMP_SUFFIX}", f"{work}/{run}"):
+        for left in (f"{work}/{run}{suffix}" for suffix in (*_SUFFIXES, "")):
             if os.access(left, os.F_OK):
                 _remove_tree(left)
 
@@ -37,7 +39,7 @@ def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
             _log.error("cannot run tasks: another user owns the task directory", folder=str(work))
             return
         for folder in work.iterdir():
-            if not is_running(folder.name.removesuffix(TLS_SUFFIX).removesuffix(TMP_SUFFIX)):
+            if not is_running(folder.stem if folder.suffix in _SUFFIXES else folder.name):
                 _remove_tree(str(folder))
 
 

@@ -117,7 +117,9 @@ class Heartbeats:
         gpus: GpuSampler,
         load: Callable[[], Load],
         stop: Callable[[str, float], None],
+        on_secrets: Callable[[tuple[str, ...]], None],
     ) -> None:
+        self._on_secrets = on_secrets
         self._settings, self._cluster, self._due = settings, cluster, due
         self._attempts, self._supervisor, self._stop = attempts, supervisor, stop
         self._instances, self._sessions, self._ports = instances, sessions, ports
@@ -244,6 +246,7 @@ class Heartbeats:
                     self._volumes.delete(response.delete_volumes, self._attempts.volumes_in_use)
                     self._lease_ms, self._renewed_s = response.lease_ms, sent_s
                     self.registered.set()
+                    self._on_secrets(response.secret_ids)
             delay_s = self._delay_after(heartbeat, response)
         except RaftosError as error:
             self._on_error(error)

@@ -46,6 +46,8 @@ ANSWER_S = 3.5
 KEEP_ALIVE_S = 20.0
 ENDPOINTS_FILE = "endpoints.json"
 """In the supervisor's directory: the current members, which may have changed since the renewer started."""
+AUTHORITY_FILE = "authority.pem"
+"""Likewise, the current CAs of an agent that is not a member."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -96,8 +98,13 @@ class LeaseRenewer:
                 if self._until_s and not is_needed and not self._runs:
                     break
                 self._updated.clear()
-                if (current := self._access()) != access:
-                    core.open_pool().set_members((access := current).endpoints)
+                current = self._access()
+                if (current.token, current.authority) != (access.token, access.authority):
+                    await core.close()
+                    core = Core(current, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S)
+                elif current != access:
+                    core.open_pool().set_members(current.endpoints)
+                access = current
                 if is_needed or not self._until_s:
                     requests = {each for each in requests if not each.done()}
                     requests.add(asyncio.create_task(self._renew(core) if is_needed else _keep_alive(core)))
@@ -115,6 +122,10 @@ class LeaseRenewer:
         with suppress(OSError, *UNDECODABLE):
             if self._folder is not None:
                 saved = msgspec.json.decode((self._folder / ENDPOINTS_FILE).read_bytes(), type=list[str])
+        with suppress(OSError, ValueError):
+            if self._folder is not None and access.authority:
+                authority = (self._folder / AUTHORITY_FILE).read_text("ascii")
+                access = msgspec.structs.replace(access, authority=authority)
         return msgspec.structs.replace(access, endpoints=tuple(dict.fromkeys((*saved, *access.endpoints))))
 
     async def _listen(self) -> None:

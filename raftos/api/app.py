@@ -48,6 +48,7 @@ from raftos.member.handlers.secrets import SecretService
 from raftos.member.handlers.users import UserService
 from raftos.member.handlers.workload_signer import WorkloadSigner
 from raftos.member.member import Member
+from raftos.member.rotation.task_tokens import TaskTokenService
 from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
 from raftos.rpc.agents import RETURN, SYNC
 from raftos.rpc.base import Identity, Served
@@ -116,6 +117,7 @@ def build_routes(
         *SecretService(member).served,
         *DiscoveryViews(member).served,
         *WorkloadSigner(member).served,
+        *TaskTokenService(member).served,
         *member.upgrades.served,
         *more,
         HISTORY.by(member.load_history.show),

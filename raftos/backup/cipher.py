@@ -29,7 +29,9 @@ class WrappedKey(msgspec.Struct, frozen=True):
 class Cipher:
     """Encrypts values and binds each to a label, so that none can replace another. No key: plaintext."""
 
-    def __init__(self, key: bytes | None) -> None:
+    def __init__(self, key: bytes | None, second_key: bytes = b"") -> None:
+        """`second_key` only decrypts."""
+        self._second = Cipher(second_key) if second_key else None
         self._aead = None if key is None else AESGCM(key)
         self.encrypts = key is not None
 
@@ -47,7 +49,7 @@ class Cipher:
         try:
             return self._aead.decrypt(view[:NONCE_BYTES], view[NONCE_BYTES:], label)
         except (InvalidTag, ValueError):
-            return None
+            return self._second.decrypt(stored, label) if self._second else None
 
 
 def new_key(passphrase: str) -> WrappedKey:

@@ -27,6 +27,7 @@ from raftos.client.http.bulk import Reply
 from raftos.client.http.connection import Answer, Broken
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
+from raftos.client.http.task_token import own_task_token
 from raftos.client.http.trust import Trust
 from raftos.client.outages import current_wait
 from raftos.errors import InvalidInput, RaftosError
@@ -84,7 +85,9 @@ class Core:
         self._target = target
         credential = read(target.token)
         self.is_delegated = credential is None or task_in(credential) is not None
-        self.trust = Trust(target.authority, credential.pin if credential else "")
+        self.trust = Trust(
+            target.authority, credential.pin if credential else "", own_task_token(target.token)
+        )
         self.timeout_s = float(timeout_s)
         self.attempt_timeout_s = attempt_timeout_s
         self._closed = False

@@ -22,7 +22,7 @@ import msgspec
 
 from raftos.client import contexts
 from raftos.common.progress import OnPhase
-from raftos.dev import partitions
+from raftos.dev import partitions, rotation
 from raftos.dev.cluster import POLL_S, DevCluster, State
 from raftos.dev.deadline import Deadline
 from raftos.dev.logs import Follower, alarm, last_message
@@ -177,6 +177,7 @@ def bring_up(
     Raises StartupError if too many exit to leave a quorum, NotReady if no member is ready or accepts a write
     in time. With `on_phase`, the timeout counts from their last progress.
     """
+    rotation.update_authority(cluster)
     cluster.assign_ports(first_port)
     cluster.heal()
     before = contexts.load()
@@ -323,6 +324,9 @@ def restart(cluster: DevCluster, node: Member, timeout_s: float, on_phase: OnPha
         cluster.start_agent(node)
         return True
     cluster.check_startable(node)
+    rotation.update_authority(cluster)
+    if rotation.has_old_context(cluster):
+        refresh_context(cluster)
     cluster.stop([node], keep_tasks=True)
     cluster.spawn(node)
     return wait_until_back(cluster, node, timeout_s, on_phase)

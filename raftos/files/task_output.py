@@ -26,9 +26,9 @@ from raftos.files.download import Downloads
 from raftos.files.upload import UploadRequest, Uploads
 from raftos.launcher import layout
 from raftos.member.member import Member
+from raftos.member.rotation.output_keys import output_key, readable_output_keys
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.machines import PAGE_BYTES, Logs, Piece, ReadLogs, StoredOutput, StoreOutput
-from raftos.security import keys
 from raftos.state.domains import files, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.files import queries as file_queries
@@ -78,7 +78,7 @@ class TaskOutput:
             start, earlier = await self._load(parts[-1])
             pieces, old = earlier + pieces, [parts.pop()]
         path = f"{folder}/{end:015}" + ".last" * request.is_last
-        cipher = _cipher(member.credentials.secrets[0])
+        cipher = _cipher(output_key(member.credentials.secrets[0]))
         content = bytes(cipher.encrypt(_encode((start, pieces)), path.encode()))
         source, root = BytesIO(content), folder.rsplit("/", 2)[0]
         spot = member.read_now(lambda db: find(db, root))
@@ -175,13 +175,15 @@ class TaskOutput:
         return 0
 
     async def _load(self, part: _Part) -> tuple[int, list[Piece]]:
-        """A part's start and pieces. One that was deleted, changed or has an earlier secret has none."""
+        """A part's start and pieces. A deleted one has none, and one that no key opens is a gap."""
         with suppress(NotFound):
             opened = self._member.read_now(lambda db: file_queries.open_file(db, files.Open(part.path)))
             content = self._downloads.peek(opened) or await self._downloads.read_small(opened)
-            for secret in self._member.credentials.secrets:
-                if plain := _cipher(secret).decrypt(content, part.path.encode()):
+            secrets = self._member.credentials.secrets
+            for key in self._member.read_now(lambda db: readable_output_keys(db, secrets)):
+                if plain := _cipher(key).decrypt(content, part.path.encode()):
                     return _decode(plain)
+            return 0, [Piece(0, "gap", missing_bytes=part.end, is_locked=True)]
         return part.end, []
 
 
@@ -189,10 +191,10 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[int, list[Piece]]).decode
 
 
-def _cipher(secret: bytes) -> Cipher:
+def _cipher(key: bytes) -> Cipher:
     from raftos.backup.cipher import Cipher  # Slow to import.
 
-    return Cipher(keys.derive(secret, "raftos task output", 32))
+    return Cipher(key)
 
 
 def _parts(folder: str, position: int, db: sqlite3.Connection) -> list[_Part]:

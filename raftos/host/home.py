@@ -234,7 +234,11 @@ class Home:
         agent_id = known.member_id if known else secrets.token_hex(8)
         own, offered = keys.read(known.token) if known else None, keys.read(access.token)
         # Send the agent's previous credential only to the cluster that issued it, identified by its CA pin.
-        before = str(own) if own and offered and own.pin == offered.pin else ""
+        before = (
+            str(own)
+            if known and own and offered and offered.pin in {own.pin, *keys.pins_of(known.authority)}
+            else ""
+        )
 
         async def ask(core: Core) -> AgentConfig:
             own = await core.ask(ENROLL, Enroll(agent_id, before))

@@ -14,13 +14,14 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from io import BytesIO
+from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote, urlencode
 
-from raftos.launcher.layout import LEASE_VARIABLE
+from raftos.launcher.layout import ACCESS_VARIABLE, LEASE_VARIABLE, TOKEN_VARIABLE, renewed_token_file
 
 RETRY_S = 60.0
 """How much longer than the task's lease a request is retried, so that an outage never fails a task."""
@@ -53,7 +54,8 @@ class Api(threading.local):
     """Each thread has its own connection. All methods raise JobError."""
 
     def __init__(self, token: str | None = None, retry_s: float = 0.0) -> None:
-        self._token = token or os.environ.get("RAFTOS_TOKEN", "")
+        self._token = token or os.environ.get(ACCESS_VARIABLE, "")
+        self._token_file = Path(renewed_token_file(TOKEN_VARIABLE if token else ACCESS_VARIABLE))
         if not self._token:
             raise JobError("the task has no credential; submit it with --access user")
         self._endpoints = os.environ["RAFTOS_ENDPOINTS"].split(",")
@@ -169,6 +171,8 @@ class Api(threading.local):
     def _send(
         self, method: str, target: str, body: IO[bytes] | Producer | None, headers: dict[str, str]
     ) -> HTTPResponse:
+        with suppress(OSError):  # It exists only after a rotation of the cluster secret.
+            self._token = self._token_file.read_text("ascii")
         if self._connection is None or self._connection.sock is None:
             self._connection = self._connect()
         blocks = (

@@ -10,6 +10,7 @@ SHA-256, and the manifest names every other file by its SHA-256, so the command 
 
 from __future__ import annotations
 
+import os
 import re
 import zlib
 from typing import Any, NotRequired, TypedDict
@@ -42,6 +43,9 @@ AFTER_VARIABLE = "RAFTOS_FLOW_AFTER"
 REUSED_VARIABLE = "RAFTOS_FLOW_REUSED"
 """For a step that runs only some items: the hash of the list with a reused task or null for each item."""
 TOKEN_VARIABLE = "RAFTOS_JOB_TOKEN"  # noqa: S105 - a name
+ACCESS_VARIABLE = "RAFTOS_TOKEN"
+TOKEN_VARIABLES = (ACCESS_VARIABLE, TOKEN_VARIABLE)
+TOKENS_SUFFIX = ".tokens"
 STOP_VARIABLE = "RAFTOS_JOB_STOP"
 """The number of the stop signal, then 1 if only the launcher gets it and 0 if the program does too."""
 LEASE_VARIABLE, GRACE_VARIABLE = "RAFTOS_JOB_LEASE_S", "RAFTOS_JOB_GRACE_S"
@@ -148,3 +152,9 @@ def merge_tasks(reused: list[str | None], submitted: list[str]) -> list[str]:
     """The tasks of a flow's step in item order. The submitted ones fill the gaps between the reused ones."""
     rest = iter(submitted)
     return [*filter(None, [each or next(rest, None) for each in reused]), *rest]
+
+
+def renewed_token_file(variable: str) -> str:
+    """Where the agent puts this task's token after a rotation of the cluster secret; empty outside a task."""
+    scratch = os.environ.get("RAFTOS_RESULT", "").rpartition("/")[0]
+    return scratch and f"{scratch}{TOKENS_SUFFIX}/{variable}"

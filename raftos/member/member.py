@@ -121,22 +121,27 @@ class Member:
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         self.warning_sources: list[Callable[[], Sequence[Alarm]]] = []
         self.beacons = beacons.Beacons(config.member_id, consensus)
-        self.agent_relay = agent_relay.AgentRelay(config.member_id, consensus, config.cluster_id)
+        self.agent_relay = agent_relay.AgentRelay(
+            config.member_id, consensus, config.cluster_id, self.credentials.secret_ids
+        )
         self.agent_caller = agent_calls.AgentCaller(config.member_id, self.endpoint, consensus)
-        self.monitor = ClusterMonitor(
-            config,
-            consensus,
-            machine,
+        self.monitor = self._monitor()
+        sample = partial(self.status, is_complete=False)  # Each node takes about 75 kB of history.
+        self.load_history = load_history.LoadHistory(config.member_id, consensus, sample)
+        self._serve_peers()
+        self._follow_access_changes()
+
+    def _monitor(self) -> ClusterMonitor:
+        return ClusterMonitor(
+            self.config,
+            self.consensus,
+            self.machine,
             report=self.report,
             records=self.roster.records,
             backup_ms=self.reads.backup_ms,
             placement=self._placement,
             heed=self.trust.check_verdict,
         )
-        sample = partial(self.status, is_complete=False)  # Each node takes about 75 kB of history.
-        self.load_history = load_history.LoadHistory(config.member_id, consensus, sample)
-        self._serve_peers()
-        self._follow_access_changes()
 
     def _follow_access_changes(self) -> None:
         self.consensus.on_applied(self._check_access_changes)
@@ -156,6 +161,7 @@ class Member:
             grants_of=lambda principal: read(lambda db: grants_of(db, principal)),
             has_named_scope=lambda: bool(machine.tallies.get(access.NAMED_SECRETS)),
             ahead_ms=lambda: machine.ahead_ms,
+            now_ms=self.consensus.cluster_time_ms,
             cluster=self.config.cluster,
             accept_secret=not self.config.tls,
         )

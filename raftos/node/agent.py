@@ -20,16 +20,17 @@ import structlog
 from raftos.agent.agent import Agent
 from raftos.agent.calls import CallHandler
 from raftos.agent.heartbeats import RETRY_S, first_of
-from raftos.agent.lease_renewer import save_endpoints
+from raftos.agent.lease_renewer import AUTHORITY_FILE, save_endpoints
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
 from raftos.agent.shutdown import is_node_ending, stop_remaining_tasks, stop_slow_tasks
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.background import Jobs
+from raftos.common.durable import write_file
 from raftos.config import AgentConfig, save
 from raftos.config.env import apply_overrides
-from raftos.errors import RaftosError
+from raftos.errors import NotReady, RaftosError
 from raftos.node.directory import lock_directory
 from raftos.node.local_agent import HEARTBEAT_TIMEOUT_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus
@@ -60,14 +61,17 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     lock = lock_directory(data, f"another agent uses {data}; stop it first, or choose another directory")
     effective = apply_overrides(config)
     settings = settings_of(effective, data, "", access)
-    agent = Agent(settings, core, data / "agent", lambda: load_of(probe))
+    saved = SavedAccess(core, config, file)
+    agent = Agent(
+        settings, core, data / "agent", lambda: load_of(probe), rotation_steps=[saved.renew_authority]
+    )
     router = NodeRouter(config.name, agent, core, access)
     calls = CallHandler(router.served, access)
     agent.heartbeats.on_calls = calls.take
     probe.count_tasks = lambda: agent.running
     jobs = Jobs()
     jobs.start("agent", agent.run, retry_s=RETRY_S)
-    jobs.start("member list", lambda: _follow_members(core, config, file, changed))
+    jobs.start("member list", lambda: saved.follow_members(changed))
     jobs.every(SAMPLE_INTERVAL_S, "load sampling", probe.sample)
     _log.info("serving tasks", cluster=config.cluster)
     try:
@@ -124,29 +128,62 @@ async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
         _log.warning("exiting before the drain has finished", tasks=agent.running)
 
 
-async def _follow_members(core: Core, config: AgentConfig, file: Path, changed: asyncio.Event) -> None:
-    """Track the members' endpoints and the cluster's CA certificates, and save them for the next start."""
-    known, given, saved = set(config.endpoints), config.endpoints, None
-    while True:
-        changed.clear()
-        with suppress(RaftosError):
-            status = await core.ask(STATUS, ShowStatus())
-            members = {node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint}
-            # The endpoint that has responded stays as the last choice: the advertised ones may not work.
-            pool = core.open_pool()
-            found = {*members, pool.pick().address.url} if members else known
-            if found != known or core.trust.authority != config.authority:
-                pool.set_members(sorted(members or found))
-                pool.add_members(sorted(found))
-                known = found
-                config = msgspec.structs.replace(
-                    config, endpoints=tuple(sorted(found)), authority=core.trust.authority
-                )
-                await asyncio.to_thread(save, file, config)
-            folder, endpoints = Path(config.data_dir, "agent"), [*given, *sorted(found)]
-            if found != saved and await asyncio.to_thread(save_endpoints, folder, endpoints):
-                saved = found
-        await asyncio.sleep(RETRY_S)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(REFRESH_MEMBERS_S):
-                await changed.wait()
+class SavedAccess:
+    """Saves the members' endpoints and the cluster's CAs, for the next start and for the lease renewer."""
+
+    def __init__(self, core: Core, config: AgentConfig, file: Path) -> None:
+        self._core = core
+        self._config = config
+        self._file = file
+        self._folder = Path(config.data_dir, "agent")
+        self._endpoints = set(config.endpoints)
+        self._renewer_authority = ""
+        self._saving = asyncio.Lock()
+
+    async def follow_members(self, changed: asyncio.Event) -> None:
+        """Run until cancelled."""
+        given = self._config.endpoints
+        saved = None
+        while True:
+            changed.clear()
+            with suppress(RaftosError):
+                status = await self._core.ask(STATUS, ShowStatus())
+                members = {node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint}
+                # The endpoint that has responded stays as the last choice: the advertised ones may not work.
+                pool = self._core.open_pool()
+                found = {*members, pool.pick().address.url} if members else self._endpoints
+                if found != self._endpoints:
+                    pool.set_members(sorted(members))
+                    pool.add_members(sorted(found))
+                    self._endpoints = found
+                await self._save()
+                endpoints = [*given, *sorted(found)]
+                if found != saved and await asyncio.to_thread(save_endpoints, self._folder, endpoints):
+                    saved = found
+            await asyncio.sleep(RETRY_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REFRESH_MEMBERS_S):
+                    await changed.wait()
+
+    async def renew_authority(self) -> None:
+        """Download the CAs now, and save them. Raises RaftosError, OSError."""
+        address = self._core.open_pool().pick().address
+        if address.trust:
+            try:
+                await address.trust.update(address.host, address.port)
+            except OSError as error:
+                raise NotReady(f"cannot download the CAs from {address.url}: {error}") from error
+            await self._save()
+
+    async def _save(self) -> None:
+        async with self._saving:
+            authority = self._core.trust.authority
+            if self._endpoints != set(self._config.endpoints) or authority != self._config.authority:
+                endpoints = tuple(sorted(self._endpoints))
+                config = msgspec.structs.replace(self._config, endpoints=endpoints, authority=authority)
+                await asyncio.to_thread(save, self._file, config)
+                self._config = config
+            if authority != self._renewer_authority:
+                with suppress(OSError):  # The supervisor may not have created its directory yet.
+                    await asyncio.to_thread(write_file, self._folder / AUTHORITY_FILE, authority.encode())
+                    self._renewer_authority = authority

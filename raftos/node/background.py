@@ -29,6 +29,7 @@ from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.health.alarms import job_warnings
 from raftos.member.member import Member
+from raftos.member.rotation.progress import RotationProgress
 from raftos.node.checkpoints import checkpoint
 from raftos.node.scan import FIRST_SCAN_S, Scanner
 from raftos.node.writeback import Writeback
@@ -122,8 +123,8 @@ class Background:
             jobs.every(REPAIR_S, "member repair", self._on_change(repair, self._is_damaged))
         if self._renew is not None:
             jobs.every(RENEW_S, "certificate renewal", self._renew)
-        if len(member.credentials.secrets) > 1:
-            jobs.every(WRAP_S, "secret rotation", self._wrap_store_keys)
+        if member.credentials.is_rotating:
+            jobs.every(WRAP_S, "secret rotation", self._follow_rotation)
         if scan_s := member.config.scan_interval_ms / 1000:
             jobs.every(scan_s, "state scan", self._scanner.run, first_s=min(scan_s, FIRST_SCAN_S))
 
@@ -195,10 +196,12 @@ class Background:
         )
         self._checkpoint_rest_s = min(rest_s, MAX_CHECKPOINT_INTERVAL_S)
 
-    async def _wrap_store_keys(self) -> None:
+    async def _follow_rotation(self) -> None:
+        self._member.credentials.sample_uses()
         # On failure, an alarm stays raised until a later run of this job succeeds.
         with suppress(Unavailable, Conflict):
             await SecretService(self._member).wrap_for_both_secrets(self._deadline())
+            await RotationProgress(self._member).end_old_logins(self._deadline())
 
     async def expire_job_files(self) -> None:
         consensus, machine = self._member.consensus, self._member.machine

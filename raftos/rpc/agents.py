@@ -42,7 +42,7 @@ from typing import Annotated
 import msgspec
 
 from raftos.common.redaction import Confidential
-from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, OutcomeUnknown
+from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, NotFound, OutcomeUnknown
 from raftos.levels import (
     AGENT_HOLDERS_SINCE,
     FAILING_JOBS_SINCE,
@@ -281,6 +281,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     cluster_id: Annotated[str, described("The cluster's id; empty from members before 0.4.0.")] = ""
     delete_volumes: Annotated[tuple[str, ...], described("The directories of removed volumes.")] = ()
     is_copy: Annotated[bool, described("It is rejected, and has run beside the holder of its id.")] = False
+    secret_ids: Annotated[tuple[str, ...], described("Names the member's cluster secrets, in order.")] = ()
 
     def brings_news(self) -> bool:
         """Whether this response contains an update, and so must be sent without long polling."""
@@ -339,4 +340,41 @@ ENROLL = Verb(
     name="agents.enroll", request=Enroll, answer=Enrolled, raises=(Denied, Conflict, NoQuorum, OutcomeUnknown)
 )
 
-VERBS = (SYNC, RETURN, ENROLL)
+
+class HeldTokens(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The tokens with which an attempt started."""
+
+    attempt: Attempt
+    digest: Annotated[str, described("Their hash; empty if there are none, or it is unknown.")]
+
+
+class RenewTokens(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Get the tokens of an agent's running attempts under the current cluster secret."""
+
+    agent: Annotated[str, described("The agent's id.")]
+    held: Annotated[tuple[HeldTokens, ...], described("Its running attempts.")] = ()
+    finished: Annotated[tuple[str, ...], described("The `secret_ids` of its last complete renewal.")] = ()
+
+
+class RenewedAttempt(msgspec.Struct, frozen=True):
+    """An attempt's tokens, by the name of their variable."""
+
+    attempt: Attempt
+    tokens: dict[str, str]
+
+    def __repr__(self) -> str:
+        return f"RenewedAttempt({self.attempt})"
+
+
+class RenewedTokens(msgspec.Struct, frozen=True):
+    """The names of the member's cluster secrets, and the tokens under the first."""
+
+    secret_ids: tuple[str, ...]
+    attempts: tuple[RenewedAttempt, ...]
+
+
+RENEW_TOKENS = Verb(
+    name="agents.renew_tokens", request=RenewTokens, answer=RenewedTokens, raises=(Denied, NotFound, NoQuorum)
+)
+
+VERBS = (SYNC, RETURN, ENROLL, RENEW_TOKENS)

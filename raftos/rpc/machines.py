@@ -40,6 +40,9 @@ class Piece(msgspec.Struct, frozen=True, omit_defaults=True):
     stream: Literal["stdout", "stderr", "gap"]
     data: bytes = b""
     missing_bytes: Annotated[int, described("The length of a gap; 0 if it is unknown.")] = 0
+    is_locked: Annotated[bool, described("The gap is stored, but the cluster secret does not open it.")] = (
+        False
+    )
 
 
 class Output(msgspec.Struct, frozen=True, kw_only=True):

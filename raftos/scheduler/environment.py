@@ -11,13 +11,12 @@ from functools import partial
 import msgspec
 
 from raftos.errors import RaftosError
-from raftos.launcher.layout import TOKEN_VARIABLE
 from raftos.member.handlers.secret_cipher import TaskSecrets
 from raftos.member.member import Member
 from raftos.scheduler.secrets import read_secrets
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import port_variable
-from raftos.state.domains.tasks.instance import TRANSFER_KEY
+from raftos.state.domains.tasks.instance import SECOND_TRANSFER_KEY, TRANSFER_KEY
 from raftos.state.domains.tasks.queries import Work
 
 
@@ -29,15 +28,12 @@ def with_environment(member: Member, task: int, work: Work) -> Work | None:
             variables, files = member.read_now(partial(read_secrets, member, spec, work.origin))
         except RaftosError:
             return None
-    if (spec.access or spec.has_launcher_token) and work.origin is not None:
-        token = partial(member.credentials.task_token, task, work.token, work.origin.principal)
+    if tokens := member.credentials.task_tokens(task, work.token, spec, work.origin):
         variables["RAFTOS_ENDPOINTS"] = ",".join(member.roster.endpoints())
-        if spec.access:
-            variables["RAFTOS_TOKEN"] = token()
-        if spec.has_launcher_token:
-            variables[TOKEN_VARIABLE] = token(launcher=True)
+        variables |= tokens
     if work.service and (step := work.service.transfer) and step.is_encrypted:
-        variables[TRANSFER_KEY] = member.credentials.transfer_key(step.path).hex()
+        transfer_keys = [key.hex() for key in member.credentials.transfer_keys(step.path)]
+        variables.update(zip((TRANSFER_KEY, SECOND_TRANSFER_KEY), transfer_keys, strict=False))
     if work.together > 1:
         variables |= member.read_now(lambda db: _head_variables(db, work))
     return msgspec.structs.replace(work, environment=variables, files=files) if variables or files else work

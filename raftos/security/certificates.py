@@ -73,7 +73,7 @@ class Authority:
         self._key = ec.derive_private_key(number % (_P256_ORDER - 1) + 1, ec.SECP256R1())
         identifier = x509.SubjectKeyIdentifier.from_public_key(self._key.public_key())
         # Chains are built by issuer name, so each secret's CA needs a distinct name.
-        self._name = f"raftos {base32(identifier.digest)[:16]}"
+        self.name = f"raftos {base32(identifier.digest)[:16]}"
         self.pem = _pem(self.cross_sign(self, authorities_below=1))
         """The CA's self-signed certificate, for clients to trust. It is public."""
 
@@ -81,7 +81,7 @@ class Authority:
         """Return a CA certificate for `other`, signed by this CA."""
         key = other._key.public_key()
         unsigned = (
-            self._unsigned(other._name, key, _CA_VALIDITY)
+            self._unsigned(other.name, key, _CA_VALIDITY)
             .serial_number(1)
             .add_extension(x509.BasicConstraints(ca=True, path_length=authorities_below), critical=True)
             .add_extension(_SIGNS_CERTIFICATES, critical=True)
@@ -109,7 +109,7 @@ class Authority:
         return (
             x509.CertificateBuilder()
             .subject_name(_named(subject))
-            .issuer_name(_named(self._name))
+            .issuer_name(_named(self.name))
             .public_key(key)
             .not_valid_before(not_before)
             .not_valid_after(not_after)

@@ -60,6 +60,10 @@ class Signer:
         signed_part = f"{header}.{_encode(msgspec.json.encode(claims))}"
         return f"{signed_part}.{_encode(key.sign(signed_part.encode()))}"
 
+    def is_current(self, text: str) -> bool:
+        """Whether a JWT names the current key."""
+        return text.startswith(next(iter(self._keys)))
+
     def read(self, text: str) -> Claims | None:
         """Return a JWT's claims, or None if this cluster did not sign it. Expiry is not checked."""
         signed_part, _, signature = text.rpartition(".")

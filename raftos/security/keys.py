@@ -23,6 +23,7 @@ import hmac
 import os
 import re
 import ssl
+from collections.abc import Iterable
 
 import msgspec
 
@@ -35,6 +36,8 @@ Random token ids are shorter than invitation ids, so the two cannot be confused.
 """
 TASK = "run"
 """Id prefix of task credentials; the task id follows in 13 characters."""
+BOUND = "sec"
+"""Id prefix of the stored tokens that end with a cluster secret; see `bound_prefix`."""
 PLAIN = "plain"
 """Replaces the CA fingerprint in the credentials of a cluster without TLS."""
 PAGE = "page"
@@ -44,6 +47,7 @@ CERTIFICATE_URI = "raftos:token/"
 SECRET_BYTES = 20
 _ID_BYTES = 5
 _ID_CHARACTERS = 8
+_SECRET_ID_BYTES = 10
 _PIN_BYTES = 16
 _HASH_BYTES = 32
 CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
@@ -117,9 +121,30 @@ def read(text: str) -> Credential | None:
     return Credential(*found.groups()) if found else None
 
 
-def mint(pin: str) -> Credential:
+def mint(pin: str, id_prefix: str = "") -> Credential:
     """Generate a random credential. It becomes valid once its hash is committed."""
-    return Credential(pin, base32(os.urandom(_ID_BYTES)), base32(os.urandom(SECRET_BYTES)))
+    return Credential(pin, id_prefix + base32(os.urandom(_ID_BYTES)), base32(os.urandom(SECRET_BYTES)))
+
+
+def secret_id(secret: bytes) -> str:
+    """A public name for a cluster secret."""
+    return base32(derive(secret, "raftos secret id", _SECRET_ID_BYTES))
+
+
+def bound_prefix(secret: bytes) -> str:
+    """Put before a random id, it makes a token valid only while the members have this secret."""
+    return (BOUND + secret_id(secret))[:_ID_CHARACTERS]
+
+
+def has_lost_secret(token_id: str, secrets: Iterable[bytes]) -> bool:
+    """Whether a token is bound to a cluster secret other than these."""
+    is_bound = len(token_id) == 2 * _ID_CHARACTERS and token_id.startswith(BOUND)
+    return is_bound and not token_id.startswith(tuple(map(bound_prefix, secrets)))
+
+
+def digest_of(tokens: Iterable[str]) -> str:
+    """Identify a set of tokens without revealing them."""
+    return hashlib.sha256(" ".join(sorted(tokens)).encode()).hexdigest()[:32]
 
 
 def shared_login(secret: bytes, pin: str, token_id: str) -> Credential:
@@ -200,6 +225,11 @@ def pin_of(authority_pem: str) -> str:
         return PLAIN
     fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(found[0])).digest()
     return base32(fingerprint[:_PIN_BYTES])
+
+
+def pins_of(authority_pem: str) -> frozenset[str]:
+    """Return the truncated fingerprints of all CA certificates in the PEM text."""
+    return frozenset(map(pin_of, CERTIFICATE.findall(authority_pem)))
 
 
 def overlap(one_pem: str, other_pem: str) -> bool:

@@ -6,4 +6,7 @@ ACTIONS = (
     "ALTER TABLE file_trash ADD COLUMN time_ms INTEGER",
     "ALTER TABLE file_trash ADD COLUMN scanned TEXT DEFAULT ''",
     "CREATE INDEX file_leaving_subject ON file_leaving (subject, part) WHERE kind < 2",
+    """CREATE TABLE output_keys (
+        id TEXT NOT NULL, fingerprint TEXT NOT NULL, wrapped BLOB NOT NULL, PRIMARY KEY (id, fingerprint)
+    ) STRICT, WITHOUT ROWID""",
 )

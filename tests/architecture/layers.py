@@ -36,6 +36,7 @@ MAY_IMPORT = {
     "probes": {"config", "state.domains"},
     "agent": {
         "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
+        "security.keys",
         "common.durable", "levels", "config", "common.system", "errors", "backup.cipher", "launcher.eviction",
         "common.mounts",
     },
@@ -45,7 +46,9 @@ MAY_IMPORT = {
         *VOCABULARY, *FOUNDATION,
     },
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
+    "client.http.task_token": {"launcher.layout", "security.keys"},
     "client.http": {
+        "client.http.task_token",
         "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
         "state.command", "levels", "errors",
     },
@@ -88,7 +91,7 @@ MAY_IMPORT = {
         "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
-        "levels", "config", "errors", "common.system", "member.health.maintenance",
+        "levels", "config", "errors", "common.system", "member.health.maintenance", "security.certificates",
     },
     "member.health.monitor": {
         "member.health.maintenance", "member.health.alarms", "member.health.reports", "consensus", "state",
@@ -177,7 +180,8 @@ ADD_ON_EXCEPTIONS = {
     ("member/policy/files.py", "mount"): "an inode is authorized by the rules for its file's path",
     ("member/policy/tasks.py", "jobs"): "a task's output is copied to its owner's folder for jobs",
     ("member/policy/tasks.py", "sessions"): "a session is a task, and is listed by the same rule",
-    ("scheduler/environment.py", "jobs"): "the launcher names the variable for a task's token",
+    ("member/rotation/dependents.py", "jobs"): "the launcher always follows a rotation",
+    ("member/rotation/output_keys.py", "secrets"): "these keys are wrapped and stored like the store keys",
     ("scheduler/environment.py", "secrets"): "secrets are decrypted only when an assignment is sent",
     ("scheduler/shares.py", "usage"): "a new leader derives fair shares from the recorded usage",
 }
@@ -192,7 +196,7 @@ OWN_LOOPS = {
     "agent/shutdown.py:stop_slow_tasks": RESTARTED,
     "member/admission.py:run": RESTARTED,
     "member/health/disk_guard.py:run": RESTARTED,
-    "node/agent.py:_follow_members": RESTARTED,
+    "node/agent.py:follow_members": RESTARTED,
     "agent/heartbeats.py:run": "leases set its timing, and its error restarts the agent's job",
     "agent/supervisor_client.py:run": "its error ends the heartbeats, and so restarts the agent's job",
     "consensus/links/transport.py:_keep_linked": "Raft's links have their own backoff for each peer",

@@ -68,6 +68,7 @@ WORK = {
     "store enrollment": "files.manager:Files._enroll",
     "task address": "agent.heartbeats:find_address",
     "task cleanup": "agent.agent:Agent._clean_up_soon",
+    "task tokens": "agent.task_tokens:TaskTokens.renew",
     "triggers": "member.writes:WritePath.submit",
     "unreferenced chunks": "files.gc:GarbageCollector.release",
     "watchers": "api.routes.watch:Streams._bookmark",

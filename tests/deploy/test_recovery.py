@@ -1,4 +1,4 @@
-"""A Helm release on one Kubernetes node survives wrong upgrades and damaged volumes."""
+"""A Helm release on one Kubernetes node survives wrong upgrades, damaged volumes and a new secret."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from raftos_cli.dev.faults import flip_journal_bit, zero_first_page
 from tests.deploy import tools
 from tests.deploy.kubernetes import Kubernetes
 from tests.deploy.manual import (
+    AGENTS_READY,
     ALIAS,
     DIAGNOSIS,
     MEMBERS,
@@ -41,6 +42,9 @@ kubectl create namespace raftos && kubectl config set-context --current --namesp
 kubectl create quota requests --hard=requests.cpu=8,requests.memory=16Gi
 helm install raftos deploy/helm/raftos
 """
+WAITING_JOB = (
+    "echo begun; until [ -e /tmp/rotated ]; do sleep 1; done; echo ended | tee $RAFTOS_OUTPUT/result"
+)
 CANARY = "canary-0" * 4000
 """Long enough for database pages of its own, which later writes leave alone."""
 
@@ -101,6 +105,29 @@ def test_corrected_install_runs_tasks_with_git_and_shared_memory(cluster: Kubern
     check_works(cluster)
     script = "git init -q . && fallocate -l 100M /dev/shm/a && rm /dev/shm/a && stat -c %a /dev/shm"
     assert follow(cluster, None, f"raftos task submit --wait -- sh -c '{script}'") == "1777\n"
+
+
+def test_secret_is_rotated_under_a_running_job(cluster: Kubernetes) -> None:
+    check_works(cluster)
+    old_token = follow(cluster, None, "raftos token show").strip()
+    cluster.run("kubectl exec -i raftos-0 -- tee /tmp/job.sh", stdin=WAITING_JOB)
+    job = follow(cluster, None, "raftos run /tmp/job.sh --cpu 0.1 --detach --keep-logs -o name").strip()
+    cluster.wait(f"{ALIAS}\nraftos task logs {job} | grep begun")
+    follow(cluster, "old=$(kubectl get secret raftos")
+    assert follow(cluster, None, f"raftos task logs {job}") == "begun\n"
+    cluster.run("kubectl exec daemonset/raftos-agent -- touch /tmp/rotated")
+    follow(cluster, None, f"raftos task wait {job}")
+    assert follow(cluster, None, f"raftos fs cat '/.jobs/*/runs/{job}/{job}/1/output/result'") == "ended\n"
+
+    new_pin = follow(cluster, None, "raftos token show").split("_")[1]
+    repinned = old_token.replace(old_token.split("_")[1], new_pin)
+    assert (
+        cluster.tried(f"kubectl exec raftos-0 -- env RAFTOS_TOKEN={repinned} raftos whoami").returncode == 6
+    )
+    follow(cluster, None, f"{UPGRADE} --wait --wait-for-jobs")
+    cluster.run(f"kubectl rollout restart daemonset raftos-agent\n{AGENTS_READY}")
+    assert follow(cluster, None, f"raftos task logs {job}") == "begun\nended\n"
+    follow(cluster, None, "raftos task submit --wait -- true")
 
 
 def test_upgrade_with_a_member_down_is_rejected(cluster: Kubernetes) -> None:

@@ -113,6 +113,7 @@ def test_every_environment_variable_is_documented() -> None:
         "RAFTOS_TASK_PORT_DASK",
         "RAFTOS_TASK_PORT_WORKER",
         "RAFTOS_TRANSFER_KEY",
+        "RAFTOS_SECOND_TRANSFER_KEY",
         "RAFTOS_TRANSFER_WARNING",
     }
     page = (DOCS / "configuration.md").read_text(encoding="utf-8")

@@ -55,6 +55,11 @@ class Printer:
             write_piece(piece)
         if piece.stream == "gap" and gap_is_error and not piece.missing_bytes:
             self.fail(f"the output of {task} may be incomplete: its node left before storing the end")
+        elif piece.is_locked and gap_is_error:
+            self.fail(
+                f"the output of {task} is incomplete: {piece.missing_bytes} bytes were stored under a former "
+                "cluster secret, or changed; an admin can run `raftos secret unlock --old-secret-file FILE`"
+            )
         elif piece.stream == "gap" and gap_is_error:
             self.fail(
                 f"the output of {task} is incomplete: {piece.missing_bytes} bytes were not kept (over the "

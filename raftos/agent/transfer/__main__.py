@@ -30,10 +30,13 @@ from raftos.client import Client
 from raftos.common.durable import sync_filesystem, sync_folder
 from raftos.errors import RaftosError
 from raftos.launcher.api import Api, JobError
-from raftos.state.domains.tasks.instance import STAGING, TRANSFER_KEY, TRANSFER_WARNING
+from raftos.state.domains.tasks.instance import SECOND_TRANSFER_KEY, STAGING, TRANSFER_KEY, TRANSFER_WARNING
 
 TIMEOUT_S = 120
-CIPHER = Cipher(bytes.fromhex(os.environ.get(TRANSFER_KEY, "")) or None)
+CIPHER = Cipher(
+    bytes.fromhex(os.environ.get(TRANSFER_KEY, "")) or None,
+    second_key=bytes.fromhex(os.environ.get(SECOND_TRANSFER_KEY, "")),
+)
 
 
 def archive_blocks(

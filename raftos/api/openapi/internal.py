@@ -6,7 +6,7 @@ _BY_CALLER = {
     "members and agents": (
         "agents/enroll agents/sync agents/return seed cluster/join cluster/repair files/groups "
         "files/needed files/stores services/sign_instance stores/has stores/keep stores/read "
-        "stores/promote stores/inspect stores/{hash}"
+        "stores/promote stores/inspect stores/{hash} agents/renew_tokens"
     ),
     "file transfers and backups": (
         "chunks/group chunks/lacking chunks/store files/abandon files/chunks files/claim files/claim_many "

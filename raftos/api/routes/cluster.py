@@ -10,6 +10,7 @@ from collections import Counter
 import msgspec
 
 from raftos.member.member import Member
+from raftos.member.rotation.progress import RotationProgress
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import (
     BUSIEST,
@@ -35,6 +36,8 @@ from raftos.rpc.cluster import (
 class ClusterService:
     def __init__(self, member: Member) -> None:
         self._member = member
+        self._rotation = RotationProgress(member)
+        self._rotation.serve_peers()
         self.served = (
             STATUS.by(self._status),
             LEADER.by(self._leader),
@@ -47,7 +50,8 @@ class ClusterService:
         if who.role == "agent":  # Every agent polls this, only to find the members.
             return await self._member.status(is_complete=False)
         status = await self._member.status()
-        return msgspec.structs.replace(status, warnings=[*status.warnings, *self._member.notices(who)])
+        warnings = [*status.warnings, *self._member.notices(who), *await self._rotation.warnings(who)]
+        return msgspec.structs.replace(status, warnings=warnings)
 
     async def _busiest(self, _: ShowBusiest, _who: Identity, _deadline: float) -> Busiest:
         rates: Counter[str] = Counter()

@@ -32,6 +32,7 @@ from raftos.client.http.connection import (
 )
 from raftos.client.http.endpoints import BROKEN_S, GONE_S, UNAVAILABLE_S, Endpoint, Endpoints
 from raftos.client.http.streaming import Stream, open_stream
+from raftos.client.http.task_token import own_task_token
 from raftos.client.http.trust import Trust
 from raftos.client.http.watchdog import abort_if_hung
 from raftos.common.body_reader import PATIENCE_S
@@ -224,8 +225,9 @@ class Pool:
         on_members: Callable[[str, list[str]], None] | None = None,
     ) -> None:
         self.clock = ClusterClock()
-        self._identity = _VERSION_HEADER + (f"Authorization: Bearer {token}\r\n" if token else "")
+        self._identity = _identity_of(token)
         self._has_token = bool(token)
+        self._task_token = own_task_token(token)
         self._on_members = on_members
         self._members, self._members_due_s = "", 0.0 if on_members else math.inf
         self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
@@ -356,6 +358,8 @@ class Pool:
         without progress.
         """
         address = endpoint.address
+        if self._task_token:
+            self._identity = _identity_of(str(self._task_token.current()))
         head = (
             f"{method} {path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"Content-Length: {len(body)}\r\n{headers}\r\n"
@@ -393,6 +397,8 @@ class Pool:
         await self._dialling.close()
 
     def _head(self, address: Address, request: Request, timeout_s: float, more: str = "") -> bytes:
+        if self._task_token:
+            self._identity = _identity_of(str(self._task_token.current()))
         # Give the member 80 % of the timeout, so that the caller gets its "no quorum" error instead of a less
         # informative client timeout.
         return (
@@ -409,6 +415,10 @@ class Pool:
         except RaftosError:
             return False
         return True
+
+
+def _identity_of(token: str) -> str:
+    return _VERSION_HEADER + (f"Authorization: Bearer {token}\r\n" if token else "")
 
 
 def _aside_s(error: RaftosError) -> float:

@@ -6,90 +6,94 @@ checks it against the pin. A new handshake then verifies the member against that
 
 During a secret rotation the cluster has two cross-signed CAs. The client downloads both from a member that it
 verified with either, so it keeps working before, during and after the rotation.
+
+What one client learns holds for all clients of the process that started from the same CAs, also idle and
+later ones. Clients that started from others are unaffected, because any server can list any certificate.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
+from raftos.client.http.task_token import TaskToken
 from raftos.errors import Denied, InvalidInput
 from raftos.security import keys, tls
 
 PATH = "/authority.pem"
-REFRESH_TIMEOUT_S = 1.0
+REFRESH_TIMEOUT_S = 3.0
 NAME_CHECK_TIMEOUT_S = 3.0
-REFRESH_INTERVAL_S = 60.0
-"""How often a client that trusts several CA certificates checks whether all are still in use."""
 _LONGEST_BYTES = 64 * 1024
 
-_successors: dict[str, str] = {}
-"""Maps replaced CA certificates to their successors, for later clients that start with the old ones."""
+
+class _Authorities(NamedTuple):
+    pem: str
+    context: ssl.SSLContext
+    names: list[Any]
+    """The certificates' subjects, in the format of the `ssl` module."""
+    is_complete: bool
+    """False if an unauthenticated download also listed certificates that are not trusted yet."""
+
+
+_trusted: dict[frozenset[str], _Authorities] = {}
+"""The CAs that this process trusts, by the fingerprints from which its clients started."""
 
 
 class Trust:
-    """The CAs that a client trusts: `authority` (PEM), or else the CA whose fingerprint is `pin`."""
+    """A client's view of the trusted CAs. It starts from `authority` (PEM), or else the fingerprint `pin`.
 
-    def __init__(self, authority: str = "", pin: str = "") -> None:
-        self.authority = ""
+    In a task, it starts again from the fingerprint in a renewed `task_token`.
+    """
+
+    def __init__(self, authority: str = "", pin: str = "", task_token: TaskToken | None = None) -> None:
         self.on_change: Callable[[], None] = lambda: None
-        """Called when the trusted CA certificates change."""
-        self._pin = pin
-        self._context: ssl.SSLContext | None = None
-        self._names: list[Any] = []
-        """The subjects of the trusted certificates, in the format of the `ssl` module."""
-        self._refreshed_s = -REFRESH_INTERVAL_S
-        self._knows_all = True
-        """False if the first, unauthenticated CA download also listed certificates that do not match the
-        pinned fingerprint, and so are not trusted yet.
-        """
-        if authority:
-            self._trust(_successors.get(authority, authority))
+        """Called at the next connection after the trusted CA certificates have changed."""
+        self._pins = keys.pins_of(authority) if authority else frozenset([pin or keys.PLAIN])
+        self._task_token = task_token
+        if authority and self._pins not in _trusted:
+            self._trust(authority)
+        self._reported = self.authority
+
+    @property
+    def authority(self) -> str:
+        """The trusted certificates as PEM; empty until they are known."""
+        known = _trusted.get(self._pins)
+        return known.pem if known else ""
 
     async def context(self, host: str, port: int) -> ssl.SSLContext:
         """Return the TLS context, downloading the CA first if needed. Raises Denied, InvalidInput,
         OSError.
         """
-        if self._context is None:
-            if self._pin in {"", keys.PLAIN}:
-                raise InvalidInput(
-                    f"cannot verify the identity of https://{host}:{port}; provide a token or context for "
-                    "the cluster"
-                )
-            certificates = await fetch_authorities(host, port)
-            for certificate in certificates:
-                if keys.pin_of(certificate) == self._pin:
-                    self._knows_all = len(certificates) == 1
-                    return self._trust(certificate)
-            raise Denied(f"https://{host}:{port} does not belong to the cluster that this token is for")
-        return self._context
+        pins = frozenset([self._task_token.current().pin]) if self._task_token else self._pins
+        if pins not in _trusted:
+            _trusted.setdefault(pins, await _fetch_pinned(host, port, pins))
+        self._pins = pins
+        return _trusted[pins].context
 
     async def refresh(self, host: str, port: int, shown: Any) -> None:
         """Refresh the trusted CAs after a verified handshake in which the member presented `shown`.
 
-        The CAs are downloaded again if that certificate has an unknown issuer, or periodically if several are
-        trusted.
+        Nothing is downloaded if its issuer is the only trusted CA. So the first connection after a rotation
+        ends the trust in the old one.
         """
-        assert self._context is not None
-        is_new = shown.get("issuer") not in self._names or not self._knows_all
-        if not is_new and (
-            len(self._names) == 1 or time.monotonic() - self._refreshed_s < REFRESH_INTERVAL_S
-        ):
-            return
-        self._refreshed_s = time.monotonic()
-        with suppress(OSError):  # If the download fails, keep the current CAs; a later connection retries.
-            async with asyncio.timeout(REFRESH_TIMEOUT_S):
-                certificates = "".join(await fetch_authorities(host, port, self._context))
-            self._knows_all = True
-            if certificates and certificates != self.authority:
-                before = self.authority
-                self._trust(certificates)
-                _successors[before] = certificates
-                self.on_change()
+        known = _trusted[self._pins]
+        if known.names != [shown.get("issuer")] or not known.is_complete:
+            with suppress(OSError):  # Keep the current CAs; a later connection retries.
+                await self.update(host, port)
+        if self._reported != self.authority:
+            self._reported = self.authority
+            self.on_change()
+
+    async def update(self, host: str, port: int) -> None:
+        """Trust exactly the CAs that a verified member lists. Raises as `context`."""
+        async with asyncio.timeout(REFRESH_TIMEOUT_S):
+            certificates = await fetch_authorities(host, port, await self.context(host, port))
+        if not certificates:
+            raise ConnectionError(f"https://{host}:{port} sent no CA certificate")
+        self._trust("".join(certificates))
 
     async def covers(self, host: str, port: int) -> bool:
         """Whether the member's certificate names `host`, as other HTTPS clients require. True if unknown."""
@@ -103,10 +107,25 @@ class Trust:
         writer.transport.abort()
         return True
 
-    def _trust(self, authority: str) -> ssl.SSLContext:
-        self.authority, self._context = authority, tls.trusting(authority)
-        self._names = [each["subject"] for each in self._context.get_ca_certs()]
-        return self._context
+    def _trust(self, authority: str) -> None:
+        _trusted[self._pins] = _load(authority, is_complete=True)
+
+
+def _load(pem: str, *, is_complete: bool) -> _Authorities:
+    context = tls.trusting(pem)
+    return _Authorities(pem, context, [each["subject"] for each in context.get_ca_certs()], is_complete)
+
+
+async def _fetch_pinned(host: str, port: int, pins: frozenset[str]) -> _Authorities:
+    if keys.PLAIN in pins:
+        raise InvalidInput(
+            f"cannot verify the identity of https://{host}:{port}; provide a token or context for the cluster"
+        )
+    certificates = await fetch_authorities(host, port)
+    for certificate in certificates:
+        if keys.pin_of(certificate) in pins:
+            return _load(certificate, is_complete=len(certificates) == 1)
+    raise Denied(f"https://{host}:{port} does not belong to the cluster that this token is for")
 
 
 async def fetch_authorities(host: str, port: int, context: ssl.SSLContext | None = None) -> list[str]:

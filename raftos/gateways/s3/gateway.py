@@ -43,6 +43,8 @@ from raftos.gateways.s3.upload_listing import list_uploads, uploads_in
 from raftos.gateways.s3.xml import XML, Malformed
 from raftos.levels import BUCKET_TAGS_SINCE
 from raftos.member.member import Member
+from raftos.member.rotation import usage
+from raftos.security.keys import login_of
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import files
 from raftos.state.domains.files.buckets import bucket_rules
@@ -253,6 +255,9 @@ class Gateway:
         async with self._signer(request, claim.access_key) as keys:
             signing_key = sigv4.check(request, pairs, claim, keys)
             sigv4.check_time(claim, time.time())
+        if len(keys) > 1:
+            is_old = signing_key != sigv4.key_of(keys[0], claim.scope)
+            self._member.credentials.note_use(usage.S3, login_of(claim.access_key) or "", is_old=is_old)
         if request.intake is None and claim.payload not in {sigv4.UNSIGNED, _sha256(request.body)}:
             raise S3Error("XAmzContentSHA256Mismatch", "the body does not match the signed SHA-256")
         request.headers |= sigv4.headers_in(parameters)

@@ -126,9 +126,13 @@ class AccessService:
         for token in map(derived, [each.id for each in member.read_now(lambda db: tokens_of(db, user))]):
             if (stored := member.credentials.find(token.id)) and stored.hash == keys.hashed(token):
                 return token
-        token = derived(keys.mint(self._pin).id)
+        token = derived(self._mint_bound().id)
         await member.submit_own(CreateToken(token.id, keys.hashed(token), user, user=user), deadline)
         return token
+
+    def _mint_bound(self) -> keys.Credential:
+        """Generate a token that ends with the current cluster secret."""
+        return keys.mint(self._pin, keys.bound_prefix(self._member.credentials.secrets[0]))
 
     async def _is_password(self, user: str, password: str, address: str, deadline: float) -> bool:
         loop = asyncio.get_running_loop()
@@ -172,7 +176,7 @@ class AccessService:
         if found is None or created_ms(found[1]) < self._member.consensus.cluster_time_ms() - CODE_TTL_MS:
             raise Unauthorized(_STALE_CODE)
         login, request_id = found
-        token = keys.mint(self._pin)
+        token = self._mint_bound() if login == keys.ADMINISTRATOR else keys.mint(self._pin)
         if login == keys.ADMINISTRATOR and self._member.machine.level < PRINCIPALS_SINCE:
             command: Command = CreateToken(token.id, keys.hashed(token), login, "admin", ttl_ms=LOGIN_TTL_MS)
         else:

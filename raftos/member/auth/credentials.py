@@ -17,9 +17,10 @@ import msgspec
 
 from raftos.launcher import layout
 from raftos.member.policy import roles
+from raftos.member.rotation import usage
 from raftos.rpc.base import HOLDER, Identity
 from raftos.security import keys
-from raftos.state.domains.access import Credential
+from raftos.state.domains.access import Credential, Origin
 from raftos.state.domains.access.grants import ADMIN_GRANTS, DEFAULT_GRANTS, Grants, Mode
 from raftos.state.domains.access.policies import ANONYMOUS
 from raftos.state.domains.tasks import Spec, name_of
@@ -50,12 +51,17 @@ class Credentials:
         grants_of: Callable[[str], Grants] = lambda _principal: DEFAULT_GRANTS,
         has_named_scope: Callable[[], bool] = lambda: False,
         ahead_ms: Callable[[], int] = lambda: 0,
+        now_ms: Callable[[], int] = lambda: 0,
         cluster: str = "",
         accept_secret: bool = False,
     ) -> None:
         self._legacy_tokens = [secret.hex() for secret in secrets if accept_secret]
         self.secrets = tuple(secrets)
-        self.find, self.find_task = find, find_task
+        self.secret_ids = tuple(map(keys.secret_id, secrets))
+        self.is_rotating = len(set(secrets)) > 1
+        self.uses = usage.UsageRecorder(now_ms)
+        self._find = find
+        self.find_task = find_task
         self.pin = keys.PLAIN
         self.grants_of = grants_of
         """Returns the permissions that access policies currently grant to a user or token."""
@@ -72,6 +78,29 @@ class Credentials:
         self._by_id: dict[str, Identity] = {}
         self._changes = -1
         self._listeners: list[Callable[[], object]] = []
+
+    def find(self, token_id: str) -> Credential | None:
+        """Return a stored token, unless it has ended with a former cluster secret."""
+        return None if keys.has_lost_secret(token_id, self.secrets) else self._find(token_id)
+
+    def note_use(self, kind: str, name: str, *, is_old: bool) -> None:
+        """During a rotation, record which secret a verified credential comes from."""
+        if self.is_rotating:
+            self.uses.note(kind, name, is_old=is_old)
+
+    def note_certificate(self, token_id: str, issuer: str) -> None:
+        """Record the use of an etcd client's certificate."""
+        self.note_use(usage.CERTIFICATE, token_id, is_old=issuer != self._client_authority_name)
+
+    @cached_property
+    def _client_authority_name(self) -> str:
+        from raftos.security.certificates import ClientAuthority  # Slow to import.
+
+        return ClientAuthority(self.secrets[0]).name
+
+    def sample_uses(self) -> None:
+        """Have the next use of each token verified, and thus recorded."""
+        self._identities.clear()
 
     def on_change(self, listener: Callable[[], object]) -> None:
         """Register `listener` to be called when previously resolved identities may have become invalid."""
@@ -134,9 +163,20 @@ class Credentials:
         subject = _subject(principal, launcher=launcher)
         return str(keys.task_credential(self.secrets[0], self.pin, task, fencing_token, subject))
 
-    def transfer_key(self, folder: str) -> bytes:
-        """Return the key for the files of one volume move."""
-        return keys.derive(self.secrets[0], f"raftos transfer {folder}", 32)
+    def task_tokens(self, task: int, fencing_token: int, spec: Spec, origin: Origin | None) -> dict[str, str]:
+        """Return the tokens of one run of a task, by the name of their variable."""
+        tokens = {}
+        if origin and spec.access:
+            tokens[layout.ACCESS_VARIABLE] = self.task_token(task, fencing_token, origin.principal)
+        if origin and spec.has_launcher_token:
+            tokens[layout.TOKEN_VARIABLE] = self.task_token(
+                task, fencing_token, origin.principal, launcher=True
+            )
+        return tokens
+
+    def transfer_keys(self, folder: str) -> list[bytes]:
+        """Return the keys for the files of one volume move, one for each cluster secret."""
+        return [keys.derive(secret, f"raftos transfer {folder}", 32) for secret in self.secrets]
 
     def _task_identity(self, task: int, *, launcher: bool) -> Identity | None:
         found = self.find_task(task, launcher)
@@ -155,12 +195,22 @@ class Credentials:
             who = None if task is None else self._task_identity(task, launcher=launcher)
             if who is not None and who.attempt is not None:
                 subject = _subject(who.principal, launcher=launcher)
-                expected = (
-                    keys.task_credential(secret, "", *who.attempt, subject) for secret in self.secrets
-                )
-                if any(hmac.compare_digest(credential.secret, each.secret) for each in expected):
+                expected = [
+                    keys.task_credential(each, "", *who.attempt, subject).secret for each in self.secrets
+                ]
+                # Only the program's own token shows whether the program follows a rotation.
+                name = "" if launcher else usage.attempt_name(*who.attempt)
+                if self._matches(credential.secret, expected, usage.ATTEMPT, name):
                     return who
         return None
+
+    def _matches(self, given: str, expected: Sequence[str], kind: str, name: str) -> bool:
+        """Compare a credential with what each cluster secret gives, and record its use."""
+        for position, each in enumerate(expected):
+            if hmac.compare_digest(given, each):
+                self.note_use(kind, name, is_old=position > 0)
+                return True
+        return False
 
     def s3_keys(self, login: str) -> tuple[str, str]:
         """Derive the S3 access key and secret key of a login, given the id of its token."""
@@ -207,7 +257,7 @@ class Credentials:
         if credential is None:
             return self._verify_jwt(token) if "." in token else self._verify_legacy(token)
         if credential.id == keys.ADMINISTRATOR:
-            matches = any(hmac.compare_digest(credential.secret, known) for known in self._administrators)
+            matches = self._matches(credential.secret, self._administrators, usage.ADMIN, keys.ADMINISTRATOR)
             return HOLDER if matches else None
         for secret in self.secrets:
             if (until_s := keys.invited_until_s(credential, secret)) is not None:
@@ -218,6 +268,8 @@ class Credentials:
         found = self.find(credential.id)
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
             return self._verify_task_credential(credential)
+        if credential.pin != keys.PLAIN and found.role != "agent":
+            self.note_use(usage.PIN, credential.id, is_old=credential.pin != self.pin)
         return self._identity(found, credential.id)
 
     def _identity(self, found: Credential, login: str) -> Identity:
@@ -227,7 +279,9 @@ class Credentials:
         )
 
     def _verify_legacy(self, token: str) -> Identity | None:
-        matches = token.isascii() and any(hmac.compare_digest(token, known) for known in self._legacy_tokens)
+        matches = token.isascii() and self._matches(
+            token, self._legacy_tokens, usage.ADMIN, keys.ADMINISTRATOR
+        )
         return HOLDER if matches else None
 
     def _verify_jwt(self, token: str) -> Identity | None:
@@ -243,6 +297,7 @@ class Credentials:
                 min(expires_ms, found.expires_ms or expires_ms),
                 self._identity(found, claims.sid),
             )
+        self.note_use(usage.JWT, claims.sid, is_old=not self.signer.is_current(token))
         named = frozenset(claims.secrets or ())
         return self.with_grants(
             msgspec.structs.replace(login, expires_ms=expires_ms, by_jwt=True, secrets=named)

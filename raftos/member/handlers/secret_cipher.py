@@ -48,9 +48,13 @@ class SecretCipher:
 
     def keys(self, db: sqlite3.Connection) -> dict[str, bytes]:
         """The store keys that can be unwrapped, by id."""
+        return self.unwrap(wrapped_keys(db))
+
+    def unwrap(self, keys: Mapping[str, Mapping[str, bytes]]) -> dict[str, bytes]:
+        """Those of the keys, given by id and fingerprint, that can be unwrapped."""
         return {
             key_id: _decrypt(self._wrapping_keys[fingerprint], wrapped[fingerprint], [])
-            for key_id, wrapped in wrapped_keys(db).items()
+            for key_id, wrapped in keys.items()
             for fingerprint in wrapped.keys() & self._wrapping_keys.keys()
         }
 

@@ -11,10 +11,11 @@ from contextlib import suppress
 import msgspec
 
 from raftos.errors import Conflict, InvalidInput, NotReady, RaftosError
-from raftos.levels import SECRETS_SINCE
+from raftos.levels import SECRET_ROTATION_SINCE, SECRETS_SINCE
 from raftos.member.handlers.secret_cipher import KEY_BYTES, LOCKED, SecretCipher, decrypt, encrypt, id_of
 from raftos.member.member import Member
 from raftos.member.requests.feature_gate import not_enabled
+from raftos.member.rotation.output_keys import exposed_output_keys, missing_output_keys
 from raftos.rpc import secrets as rpc
 from raftos.rpc.base import MEMBER, Identity
 from raftos.state.command import REQUEST_ID_BYTES, Command, parse_request_id
@@ -66,6 +67,8 @@ class SecretService:
             raise Conflict("the old cluster secret would open the new store key; finish its rotation first")
         await self._catch_up(deadline)
         if not request.resume:
+            [secret] = self._member.credentials.secrets
+            await self._commit(self._member.read_now(lambda db: exposed_output_keys(db, secret)), deadline)
             await self._add_key(deadline)
         await self._commit([*self._member.read_now(self._reencrypted), DropKeys()], deadline)
         remaining = self._member.read_now(lambda db: outdated(db, 1))
@@ -74,14 +77,15 @@ class SecretService:
     async def unlock(
         self, request: rpc.UnlockSecrets, _who: Identity, deadline: float
     ) -> rpc.SecretsUnlocked:
-        former = SecretCipher(_from_hex("cluster secret", request.cluster_secrets, CLUSTER_SECRET_BYTES))
+        former = _from_hex("cluster secret", request.cluster_secrets, CLUSTER_SECRET_BYTES)
         keys = {id_of(key): key for key in _from_hex("store key", request.store_keys, KEY_BYTES)}
         await self._catch_up(deadline)
-        keys |= self._member.read_now(former.keys)
+        keys |= self._member.read_now(SecretCipher(former).keys)
         locked = self._member.read_now(self._cipher.locked)
         if not keys.keys() >= {*locked}:
             raise Conflict("this does not unlock the secrets; use the cluster secret of the snapshot's time")
         await self._commit([WrapKey(each, self._cipher.wrap(keys[each])) for each in locked], deadline)
+        await self._wrap_output_keys(former, deadline)
         return rpc.SecretsUnlocked(changed=bool(locked))
 
     async def export_keys(self, _request: rpc.ExportKeys, _who: Identity, deadline: float) -> rpc.StoreKeys:
@@ -90,9 +94,15 @@ class SecretService:
         return rpc.StoreKeys(keys, self._member.read_now(self._cipher.locked))
 
     async def wrap_for_both_secrets(self, deadline: float) -> None:
-        """While the cluster secret is rotated, let either one open the store keys."""
+        """During a rotation, let either cluster secret open the store keys, and the first all output."""
         if self._member.machine.level >= SECRETS_SINCE:
             await self._commit(self._member.read_now(self._cipher.missing_wraps), deadline)
+        await self._wrap_output_keys(self._member.credentials.secrets[1:], deadline)
+
+    async def _wrap_output_keys(self, former: Sequence[bytes], deadline: float) -> None:
+        if self._member.machine.level >= SECRET_ROTATION_SINCE:
+            secrets = [self._member.credentials.secrets[0], *former]
+            await self._commit(self._member.read_now(lambda db: missing_output_keys(db, secrets)), deadline)
 
     async def _catch_up(self, deadline: float) -> None:
         member = self._member

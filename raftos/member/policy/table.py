@@ -47,7 +47,7 @@ _TABLE: dict[str, Request] = {
     "cluster.repair": admin(audited=False),
     "cluster.join": member(lasting=True),
     "agents.enroll": agent(lasting=True),
-    "agents.sync agents.return tasks.store_output": agent(audited=False),
+    "agents.sync agents.return agents.renew_tokens tasks.store_output": agent(audited=False),
     # Keys and locks
     "kv.get": viewer(needs("read", "kv", "key")),
     "kv.put kv.increment kv.delete kv.touch": user(needs("write", "kv", "key"), simple=True),

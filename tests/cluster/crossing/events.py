@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from raftos.levels import LEVEL
 from tests.cluster.crossing.compute_work import Training
+from tests.cluster.crossing.secret_rotation import rotated_secret
 from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT
 
@@ -113,6 +114,7 @@ EVENTS = (
     Event(partition),
     Event(minute_without_quorum, loses_quorum=True),
     Event(rolling_restart),
+    Event(rotated_secret),
     Event(drain),
     Event(preemption),
     Event(replaced_member),

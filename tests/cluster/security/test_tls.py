@@ -96,7 +96,7 @@ def test_secret_rotation_does_not_interrupt_clients(
             restart_with_secrets(cluster, new)
             writers.progress(WRITES)
         writers.check()
-        monkeypatch.setattr(trust, "_successors", {})  # Simulate a new process, which has no cached CAs.
+        monkeypatch.setattr(trust, "_trusted", {})  # Simulate a new process, which has no cached CAs.
         assert cluster.cli("exec", "--context", "ann", "worker", "--", "echo", "here").output == "here\n"
     with cluster.environment():
         known = contexts.load().contexts

@@ -11,6 +11,7 @@ from raftos.agent.heartbeats import Heartbeats
 
 PARTS = (
     "attempts",
+    "on_secrets",
     "supervisor",
     "instances",
     "sessions",

@@ -7,7 +7,7 @@ import json
 import os
 import pwd
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -107,6 +107,7 @@ class Api:
         names: list[str] | None = None,
         young: bool = False,
         keeps_files: bool = False,
+        secrets: Sequence[bytes] = (SECRET,),
     ) -> None:
         """With `young`, the cluster is newly bootstrapped and has enabled no feature level."""
         self.keeps_files = keeps_files
@@ -124,7 +125,7 @@ class Api:
                 consensus,
                 machine,
                 version="1",
-                secrets=[SECRET],
+                secrets=secrets,
                 ensure_replicas=self._ensure_replicas,
             )
         self.member = self.members[names[0]]

@@ -380,6 +380,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "members.announce", "members.register", "members.mark", "members.forget", "cluster.enable",
         "kv.expire", "kv.move_values", "chat.trim", "chat.index", "chat.sweep",
         "secrets.store", "secrets.reencrypt", "secrets.wrap_key", "secrets.add_key", "secrets.drop_keys",
+        "secrets.wrap_output_key", "secrets.drop_output_key",
         "ledger.expire", "ledger.store_contract", "ledger.record_call", "usage.meter", "usage.charge",
         "triggers.advance", "triggers.checkpoint", "triggers.review", "sessions.expire",
         "agents.lead", "agents.register", "agents.mark", "agents.expire",

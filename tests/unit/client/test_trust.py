@@ -25,6 +25,11 @@ OWN = Certificates([SECRET])
 TOKEN = administrator(SECRET, pin_of(OWN.authorities_pem))
 
 
+@pytest.fixture(autouse=True)
+def _new_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftos.client.http.trust._trusted", {})
+
+
 class Host:
     """A TLS server that responds to every request with the cluster's public CA certificate."""
 

@@ -162,8 +162,12 @@ class GrpcGateway:
         if self._service.is_open and b"origin" in call.headers:
             raise Denied("web pages may not use this listener")
         if not token and not self._service.is_open:
-            for _, name in (call.connection.certificate or {}).get("subjectAltName", ()):
+            certificate = call.connection.certificate or {}
+            for _, name in certificate.get("subjectAltName", ()):
                 if name.startswith(CERTIFICATE_URI):
+                    if self._member.credentials.is_rotating:
+                        [[(_, issuer)]] = certificate["issuer"]
+                        self._member.credentials.note_certificate(name.removeprefix(CERTIFICATE_URI), issuer)
                     return await self._member.authorizer.identify_by_id(
                         name.removeprefix(CERTIFICATE_URI), deadline
                     )

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 
 from raftos.errors import NotFound
-from raftos.levels import SECRETS_SINCE
+from raftos.levels import SECRET_ROTATION_SINCE, SECRETS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.secrets.types import (
@@ -16,6 +16,7 @@ from raftos.state.domains.secrets.types import (
     MAX_SECRETS,
     AddKey,
     DropKeys,
+    DropOutputKey,
     KeysChanged,
     List,
     Reencrypt,
@@ -26,9 +27,10 @@ from raftos.state.domains.secrets.types import (
     SecretWritten,
     Store,
     WrapKey,
+    WrapOutputKey,
 )
 from raftos.state.limits import shown
-from raftos.state.tally import ROW_BYTES, STATE_BYTES, Tally
+from raftos.state.tally import ROW_BYTES, STATE_BYTES, Tally, enabled_level
 
 _METADATA = "SELECT version, updated_ms, length(ciphertext) FROM secrets WHERE name = ?"
 _ROTATED = Rejected("conflict", "the store key was rotated during this request; repeat it")
@@ -51,6 +53,15 @@ def wrapped_keys(db: sqlite3.Connection) -> dict[str, dict[str, bytes]]:
         (current_key(db),),
     ):
         found.setdefault(key_id, {})[fingerprint] = wrapped
+    return found
+
+
+def wrapped_output_keys(db: sqlite3.Connection) -> dict[str, dict[str, bytes]]:
+    """The former keys of task output, by their id and the fingerprint of the key that wraps them."""
+    found: dict[str, dict[str, bytes]] = {}
+    if enabled_level(db) >= SECRET_ROTATION_SINCE:
+        for key_id, fingerprint, wrapped in db.execute("SELECT id, fingerprint, wrapped FROM output_keys"):
+            found.setdefault(key_id, {})[fingerprint] = wrapped
     return found
 
 
@@ -164,6 +175,17 @@ def apply_drop_keys(db: sqlite3.Connection, _command: DropKeys, _context: Contex
     return Ok(KeysChanged())
 
 
+def apply_wrap_output_key(db: sqlite3.Connection, command: WrapOutputKey, _context: Context) -> Result:
+    rows = [(command.key_id, *item) for item in command.wrapped.items()]
+    db.executemany("INSERT OR IGNORE INTO output_keys VALUES (?, ?, ?)", rows)
+    return Ok(KeysChanged())
+
+
+def apply_drop_output_key(db: sqlite3.Connection, command: DropOutputKey, _context: Context) -> Result:
+    db.execute("DELETE FROM output_keys WHERE id = ?", (command.key_id,))
+    return Ok(KeysChanged())
+
+
 # Invariants
 
 
@@ -187,6 +209,8 @@ DOMAIN = Domain(
         WrapKey: apply_wrap_key,
         AddKey: apply_add_key,
         DropKeys: apply_drop_keys,
+        WrapOutputKey: apply_wrap_output_key,
+        DropOutputKey: apply_drop_output_key,
     },
     queries={List: list_secrets},
     answers=ANSWERS,

@@ -11,7 +11,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import SECRETS_SINCE
+from raftos.levels import SECRET_ROTATION_SINCE, SECRETS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
@@ -95,6 +95,21 @@ class DropKeys(Command, frozen=True, tag="secrets.drop_keys"):
     internal: ClassVar[bool] = True
 
 
+class WrapOutputKey(WrapKey, frozen=True, tag="secrets.wrap_output_key"):
+    """Store a key of task output, wrapped under another one."""
+
+    since: ClassVar[int] = SECRET_ROTATION_SINCE
+
+
+class DropOutputKey(Command, frozen=True, tag="secrets.drop_output_key"):
+    """Delete the wrapped copies of a key of task output."""
+
+    since: ClassVar[int] = SECRET_ROTATION_SINCE
+    internal: ClassVar[bool] = True
+
+    key_id: KeyId
+
+
 # Queries
 
 
@@ -152,5 +167,7 @@ ANSWERS: Answers = {
     WrapKey: KeysChanged,
     AddKey: KeysChanged,
     DropKeys: KeysChanged,
+    WrapOutputKey: KeysChanged,
+    DropOutputKey: KeysChanged,
     List: Secrets,
 }

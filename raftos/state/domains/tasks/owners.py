@@ -15,7 +15,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Credential, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import found
-from raftos.state.domains.tasks.lifecycle import Ended, by_submission, cancel_submission, decode_kept
+from raftos.state.domains.tasks.lifecycle import Ended, Kept, by_submission, cancel_submission, decode_kept
 from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING, Spec
 from raftos.state.domains.tasks.types import Done
 
@@ -38,6 +38,11 @@ WHERE principal = ? AND principal > 0 AND ended_ms IS NULL LIMIT 100
 _RUNNING = f"""
 SELECT token, kept FROM tasks JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE tasks.id = ? AND state IN ({RUNNING}, {STOPPING})
+"""
+_ALL_RUNNING = f"""
+SELECT tasks.id, attempt, token, node, kept
+FROM tasks CROSS JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
+WHERE state IN ({RUNNING}, {STOPPING}) AND node = ifnull(?, node)
 """
 _IS_RUNNING = f"SELECT 1 FROM tasks WHERE id = ? AND token = ? AND state IN ({RUNNING}, {STOPPING})"
 
@@ -151,3 +156,21 @@ def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) 
 def is_running(db: sqlite3.Connection, attempt: tuple[int, int]) -> bool:
     """Whether the attempt, given as task and fencing token, has not ended."""
     return db.execute(_IS_RUNNING, attempt).fetchone() is not None
+
+
+class RunningAttempt(NamedTuple):
+    task: int
+    attempt: int
+    fencing_token: int
+    node: str
+    kept: Kept
+
+
+def attempts_with_credentials(db: sqlite3.Connection, node: str | None = None) -> list[RunningAttempt]:
+    """The running attempts that have a token, on one node or on all."""
+    attempts = []
+    for task, attempt, fencing_token, name, stored in db.execute(_ALL_RUNNING, (node,)):
+        kept = decode_kept(stored)
+        if kept.origin and (kept.spec.access or kept.spec.has_launcher_token):
+            attempts.append(RunningAttempt(task, attempt, fencing_token, name, kept))
+    return attempts

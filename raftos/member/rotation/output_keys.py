@@ -1,0 +1,48 @@
+"""The keys of stored task output.
+
+Output is encrypted under a key that is derived from the current cluster secret. A rotation stores the former
+key wrapped under the new one, so the newest secret opens the whole chain, and a former one no later output.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+
+from raftos.member.handlers.secret_cipher import SecretCipher, id_of
+from raftos.security.keys import derive
+from raftos.state.domains.secrets import DropOutputKey, WrapOutputKey
+from raftos.state.domains.secrets.domain import wrapped_output_keys
+
+
+def output_key(secret: bytes) -> bytes:
+    return derive(secret, "raftos task output", 32)
+
+
+def readable_output_keys(db: sqlite3.Connection, secrets: Sequence[bytes]) -> list[bytes]:
+    """The keys of these secrets, and then those of former ones."""
+    stored = wrapped_output_keys(db)
+    found = []
+    pending = [output_key(each) for each in secrets]
+    while pending:
+        if (key := pending.pop(0)) not in found:
+            found.append(key)
+            pending += SecretCipher([key]).unwrap(stored).values()
+    return found
+
+
+def missing_output_keys(db: sqlite3.Connection, secrets: Sequence[bytes]) -> list[WrapOutputKey]:
+    """The commands with which the first secret opens the output of the others."""
+    readable = readable_output_keys(db, secrets[:1])
+    cipher = SecretCipher(readable[:1])
+    others = map(output_key, secrets[1:])
+    return [WrapOutputKey(id_of(key), cipher.wrap(key)) for key in others if key not in readable]
+
+
+def exposed_output_keys(db: sqlite3.Connection, secret: bytes) -> list[DropOutputKey]:
+    """The commands with which no other secret opens this one's output.
+
+    A member cannot tell round 1 from round 2, so it has also wrapped the new key under the old one.
+    """
+    key_id = id_of(output_key(secret))
+    return [DropOutputKey(key_id)] if key_id in wrapped_output_keys(db) else []

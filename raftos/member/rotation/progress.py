@@ -1,0 +1,147 @@
+"""Asks all members how far a rotation is, and ends the logins that came from the old secret."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import time
+from contextlib import suppress
+
+import msgspec
+
+from raftos.consensus.base import Role
+from raftos.errors import UNDECODABLE, NotFound, RaftosError
+from raftos.levels import SECRET_ROTATION_SINCE
+from raftos.member.health.alarms import OLD_SECRET, SECRET_ROTATION
+from raftos.member.member import Member
+from raftos.member.rotation.dependents import QUIET_MS, dependents
+from raftos.member.rotation.output_keys import missing_output_keys
+from raftos.member.rotation.usage import Usage, merged
+from raftos.rpc.base import Identity
+from raftos.rpc.cluster import Alarm
+from raftos.security import keys
+from raftos.state.domains.access import RevokeToken
+
+ASK = b"rotation"
+ASK_TIMEOUT_S = 0.5
+MAX_NAMED = 50
+IN_PROGRESS = Alarm(
+    SECRET_ROTATION,
+    "the cluster secret is being rotated; between rounds 2 and 3, use each saved context once, and replace "
+    "S3 keys, etcd client certificates, JWTs, join tokens and the tokens that are stored outside a context",
+)
+_LOGINS = """
+SELECT id, hash, source IS NOT NULL FROM tokens
+WHERE source = ? OR user IS NOT NULL AND source IS NULL AND expires_ms IS NULL
+"""
+
+
+class _Report(msgspec.Struct, frozen=True):
+    secret_ids: tuple[str, ...]
+    watched_ms: int
+    usage: Usage
+
+
+class RotationProgress:
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._credentials = member.credentials
+        self._started_s = time.monotonic()
+
+    def serve_peers(self) -> None:
+        self._member.peer_handlers[ASK] = self._receive
+
+    async def warnings(self, who: Identity) -> list[Alarm]:
+        """What still needs the old secret. Only an admin gets the names."""
+        if not self._credentials.is_rotating:
+            return []
+        reports = await self._poll()
+        try:
+            found = self._unfinished_members(reports) or self._dependents(reports)
+        except RaftosError as error:
+            found = [Alarm(OLD_SECRET, f"cannot check what needs the old secret: {error.message}")]
+        found.sort(key=lambda each: each.alarm != OLD_SECRET)
+        count = MAX_NAMED if who.role == "admin" else 0
+        if hidden := found[count:]:
+            text = f"{len(hidden)} more warnings about the old secret; an admin sees the first {MAX_NAMED}"
+            found[count:] = [Alarm(hidden[0].alarm, text)]
+        return [IN_PROGRESS, *found]
+
+    async def end_old_logins(self, deadline: float) -> None:
+        """On the leader, revoke them once no member creates any more. Raises Unavailable."""
+        member = self._member
+        if member.consensus.status().role != Role.LEADER:
+            return
+        logins = member.read_now(self._old_logins)
+        if logins and not self._unfinished_members(await self._poll()):
+            for token_id in logins:
+                with suppress(NotFound):
+                    await member.submit_own(RevokeToken(token_id), deadline)
+
+    def _old_logins(self, db: sqlite3.Connection) -> list[str]:
+        """The administrator's dashboard logins, and the logins of etcd clients, which log in again."""
+        new, old = self._credentials.secrets
+        prefix = keys.bound_prefix(new)
+        return [
+            token_id
+            for token_id, digest, is_administrator in db.execute(_LOGINS, (keys.ADMINISTRATOR,))
+            if not token_id.startswith(prefix)
+            and (is_administrator or digest == keys.hashed(keys.shared_login(old, "", token_id)))
+        ]
+
+    def _unfinished_members(self, reports: dict[str, _Report]) -> list[Alarm]:
+        records = self._member.roster.records()
+        found = []
+        for member_id in self._member.monitor.member_ids():
+            name = records[member_id].name if member_id in records else member_id
+            if (report := reports.get(member_id)) is None:
+                found.append(Alarm(OLD_SECRET, "it does not respond, or needs an upgrade", name))
+            elif report.secret_ids[0] != self._credentials.secret_ids[0]:
+                text = f"it uses another secret than {self._member.config.name}; finish round 2"
+                found.append(Alarm(OLD_SECRET, text, name))
+        return found
+
+    def _dependents(self, reports: dict[str, _Report]) -> list[Alarm]:
+        member = self._member
+        if any(len(each.secret_ids) == 1 for each in reports.values()):
+            return [Alarm(OLD_SECRET, "only some members have two secrets; finish this round")]
+        if member.machine.level < SECRET_ROTATION_SINCE:
+            text = f"stored task output needs feature level {SECRET_ROTATION_SINCE}; finish the upgrade"
+            return [Alarm(OLD_SECRET, text)]
+        seen = merged(each.usage for each in reports.values())
+        now_ms = member.consensus.cluster_time_ms()
+        found = member.read_now(lambda db: dependents(db, seen, now_ms, self._credentials.pin))
+        if member.read_now(self._has_work_left):
+            found.append(Alarm(OLD_SECRET, "the members are still moving keys and logins to the new secret"))
+        if any(each.watched_ms < QUIET_MS for each in reports.values()):
+            found.append(
+                Alarm(OLD_SECRET, "a member has just started, and still watches for old credentials")
+            )
+        return found
+
+    def _has_work_left(self, db: sqlite3.Connection) -> bool:
+        return bool(
+            self._member.secret_cipher.missing_wraps(db)
+            or missing_output_keys(db, self._credentials.secrets)
+            or self._old_logins(db)
+        )
+
+    async def _poll(self) -> dict[str, _Report]:
+        """The reports of the members that respond, by id."""
+        member = self._member
+        reports = {member.config.member_id: self._report()}
+
+        async def ask(member_id: str) -> None:
+            with suppress(RaftosError, TimeoutError, *UNDECODABLE):
+                response = await member.consensus.ask(member_id, ASK, ASK_TIMEOUT_S)
+                reports[member_id] = msgspec.msgpack.decode(response, type=_Report)
+
+        await asyncio.gather(*(ask(each) for each in member.monitor.member_ids() if each not in reports))
+        return reports
+
+    def _report(self) -> _Report:
+        watched_ms = int((time.monotonic() - self._started_s) * 1000)
+        return _Report(self._credentials.secret_ids, watched_ms, self._credentials.uses.usage)
+
+    async def _receive(self, _peer_id: str, _content: bytes) -> bytes:
+        return msgspec.msgpack.encode(self._report())

@@ -1,0 +1,166 @@
+"""What follows a rotation of the cluster secret, what the status names, and what ends with the old secret."""
+
+import time
+from contextlib import asynccontextmanager
+
+import pytest
+
+from raftos.errors import Denied, NodeDown
+from raftos.levels import LEVEL
+from raftos.member.handlers.secrets import SecretService
+from raftos.member.rotation import dependents, progress
+from raftos.member.rotation.output_keys import output_key, readable_output_keys
+from raftos.member.rotation.task_tokens import TaskTokenService
+from raftos.rpc.agents import Attempt, HeldTokens, RenewTokens
+from raftos.rpc.base import HOLDER, Identity
+from raftos.rpc.machines import Piece, ReadLogs, StoreOutput
+from raftos.security import keys
+from raftos.state.domains import access, agents, tasks
+from tests.unit.api.harness import SECRET as NEW
+from tests.unit.api.harness import Api
+from tests.unit.api.restricted import client_of, s3_request
+
+OLD = b"o" * 32
+OLDER = b"p" * 32
+
+
+def deadline():
+    return time.monotonic() + 60
+
+
+@pytest.fixture(autouse=True)
+def _short_observation(monkeypatch):
+    monkeypatch.setattr(progress, "QUIET_MS", 0)
+    monkeypatch.setattr(dependents, "QUIET_MS", 0)
+
+
+@asynccontextmanager
+async def after_round_2(folder):
+    async with Api(folder, keeps_files=True, secrets=[NEW, OLD]) as api, client_of(api) as admin:
+        await api.hold_files()
+        assert "still moving keys" in await named(admin)
+        await SecretService(api.member).wrap_for_both_secrets(deadline())
+        assert not await named(admin)
+        yield api, admin
+
+
+async def named(client, warning="OLD_SECRET"):
+    return " ".join(each.message for each in (await client.status()).warnings if each.alarm == warning)
+
+
+async def running_task(api, admin, level=LEVEL):
+    task = (await admin.tasks.submit(["true"], access="user")).id
+    await api.member.submit_own(agents.Register(1, "w", "worker", level=level), deadline())
+    assignment = tasks.Assignment("worker", (tasks.task_of(task),), start=True)
+    await api.member.submit_own(tasks.Assign(1, (assignment,)), deadline())
+    return task
+
+
+async def renew(api, task, digest, who=HOLDER):
+    request = RenewTokens("w", (HeldTokens(Attempt(task, 1), digest),), api.member.credentials.secret_ids)
+    return (await TaskTokenService(api.member).renew(request, who, deadline())).attempts
+
+
+async def test_task_is_named_until_it_uses_its_renewed_token(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        task = await running_task(api, admin)
+        assert "not renewed" in await named(admin)
+        with pytest.raises(Denied):
+            await renew(api, task, "old", Identity("another", "agent"))
+        [renewed] = await renew(api, task, "old", Identity("w", "agent"))
+        assert f"the task {task} has not used" in await named(admin)
+        assert api.member.credentials.identify(renewed.tokens["RAFTOS_TOKEN"])
+        assert not await named(admin)
+
+
+async def test_task_from_before_its_nodes_upgrade_is_named(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        task = await running_task(api, admin)
+        assert not await renew(api, task, "")
+        assert f"the task {task} started before" in await named(admin)
+
+
+async def test_older_agent_and_its_task_are_named_only_to_admins(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        task = await running_task(api, admin, level=8)
+        assert f"worker is too old to renew the credential of the task {task}" in await named(admin)
+        assert "restart it" in await named(admin, "SECRET_ROTATION")
+        async with client_of(api, (await admin.access.create_token("user")).token) as user:
+            assert (await named(user)).startswith("2 more warnings")
+
+
+@pytest.mark.parametrize("remedy", ["replace", "revoke"])
+async def test_old_s3_keys_are_named_until_their_remedy(tmp_path, monkeypatch, remedy):
+    async with after_round_2(tmp_path) as (api, admin):
+        bot = await admin.access.create_token("user")
+        old_keys = keys.access_key(bot.id), keys.s3_secret(OLD, bot.id)
+        with monkeypatch.context() as patch:
+            patch.setattr(api.member.credentials, "s3_keys", lambda _: old_keys)
+            assert (await s3_request(api, bot.token, "GET", "/")).status == 200
+        assert f"S3 keys of the token {bot.id}" in await named(admin)
+        if remedy == "replace":
+            await s3_request(api, bot.token, "GET", "/")
+        else:
+            await admin.access.revoke_token(bot.id)
+        assert not await named(admin)
+
+
+async def test_logins_that_an_older_version_derived_are_revoked(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        etcd = keys.shared_login(OLD, keys.PLAIN, "aaaaaaaa")
+        browser = keys.mint(keys.PLAIN)
+        ordinary = keys.mint(keys.PLAIN)
+        for command in (
+            access.PutUser("ann", "user"),
+            access.CreateToken(etcd.id, keys.hashed(etcd), "ann", user="ann"),
+            access.CreateToken(ordinary.id, keys.hashed(ordinary), "ann", user="ann"),
+            access.DeriveToken(browser.id, keys.hashed(browser), keys.ADMINISTRATOR, 60_000),
+        ):
+            await api.member.submit_own(command, deadline())
+        assert await named(admin)
+        await progress.RotationProgress(api.member).end_old_logins(deadline())
+        identify = api.member.credentials.identify
+        assert [each for each in (etcd, browser, ordinary) if identify(str(each))] == [ordinary]
+        assert not await named(admin)
+
+
+async def test_dashboard_login_ends_with_its_secret_without_a_revocation(tmp_path):
+    async with Api(tmp_path) as api, client_of(api) as admin:
+        token = (await api.post("/v1/login/enter", {"code": await admin.access.code()})).json["token"]
+        assert api.member._credentials([OLD, NEW]).identify(token)
+        assert not api.member._credentials([OLD]).identify(token)
+
+
+async def test_newest_secret_opens_all_output_and_a_former_one_no_later_output(tmp_path):
+    async with Api(tmp_path) as api, client_of(api) as admin:
+        for old, new in ((OLDER, OLD), (OLD, NEW)):
+            for secrets in ((old, new), (new, old), (new,)):
+                api.member.credentials.secrets = secrets
+                await SecretService(api.member).wrap_for_both_secrets(deadline())
+            await admin.secrets.rotate()
+
+        def opened_by(secret):
+            return api.member.read_now(lambda db: readable_output_keys(db, [secret]))
+
+        assert opened_by(NEW) == [output_key(each) for each in (NEW, OLD, OLDER)]
+        assert opened_by(OLD) == [output_key(each) for each in (OLD, OLDER)]
+
+
+async def test_restored_output_is_locked_until_its_secret_is_given(tmp_path):
+    async with Api(tmp_path, keeps_files=True) as api, client_of(api) as admin:
+        await api.hold_files()
+        task = await running_task(api, admin)
+        output = api.files.task_output
+        written = Piece(1, "stdout", b"hello")
+        api.member.credentials.secrets = (OLD,)
+        await output.store(StoreOutput(task, 1, 0, [written], is_last=True), HOLDER, deadline())
+        api.member.credentials.secrets = (NEW,)
+
+        async def from_node():
+            raise NodeDown("it is gone")
+
+        request = ReadLogs(id=task, attempt=1)
+        locked = Piece(0, "gap", missing_bytes=5, is_locked=True)
+        assert (await output.read(request, from_node)).pieces == [locked]
+        await admin.secrets.unlock(OLD.hex())
+        assert (await output.read(request, from_node)).pieces == [written]
