@@ -52,6 +52,7 @@ never falls.
 |       |         | a mount's save drops the checksums and times of S3 clients                        |
 |       |         | members hash their rows without converting them to hexadecimal                    |
 |       |         | restoring a folder as of a time, old versions outlast the deletion of their file  |
+|       |         | archived tasks, a retry with other resources                                      |
 |       |         | `force` of `tasks.cancel`                                                         |
 |       |         | stored task output outlasts a rotation of the cluster secret                      |
 
@@ -383,6 +384,12 @@ BACKUP_DAMAGE_SINCE = 9
 
 FORCED_CANCEL_SINCE = 9
 """A cancellation can kill tasks without waiting for their stop timeout."""
+
+ARCHIVE_SINCE = 9
+"""Jobs, failed tasks and tasks with kept logs stay for a week, although their keys expire after a day."""
+
+RETRY_CHANGES_SINCE = 9
+"""A retry can change the CPUs, memory and time limit."""
 
 RAW_DIGEST_SINCE = 9
 """The digest of the rows covers texts and blobs as they are stored."""

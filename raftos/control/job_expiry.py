@@ -4,8 +4,9 @@ A file expires KEEP_MS after it was written, unless a job holds it. A job holds 
 when it was submitted, back to KEEP_MS before its start, and a flow's step also holds that time's outputs.
 A client refreshes the files that it reuses, so those include all that the job needs, and nothing later.
 
-The cluster stores a job for only a day after its end, so an empty `held-` folder continues the hold of a long
-job. Ages are measured in cluster time, so a wrong wall clock can only delay an expiry.
+A job holds files for a day after its end, or while it can be retried. An empty `held-` folder continues the
+hold of a long job.
+Ages are measured in cluster time, so a wrong wall clock can only delay an expiry.
 """
 
 from __future__ import annotations
@@ -31,10 +32,11 @@ from raftos.state.domains.files.queries import list_entries
 from raftos.state.domains.services import queries as service_queries
 from raftos.state.domains.tasks import queries as task_queries
 from raftos.state.domains.tasks.lifecycle import decode_kept
+from raftos.state.domains.tasks.naming import not_archived
 from raftos.state.domains.triggers import queries as trigger_queries
 
 DAY_MS = 86_400_000
-KEEP_MS = 7 * DAY_MS
+KEEP_MS = tasks.ARCHIVE_MS
 SUBMIT_MS = 3_600_000
 """A flow may stage the list of a reused step this long after it has submitted another step."""
 INTERVAL_S = 3_600.0
@@ -45,7 +47,7 @@ _FLOW = re.compile("flow[/-]([0-9a-f]{16})")
 """Starts the key of a step and the name of a driver, and gives the start of the manifest's name."""
 _JOBS = f"""
 SELECT id, {wall_of("created_ms")}, {wall_of("ended_ms")}, kept, key FROM submissions
-WHERE instr(kept, CAST('/staged/' AS BLOB))
+WHERE instr(kept, CAST('/staged/' AS BLOB)) AND ({{}} OR failed + cancelled > 0)
 """  # noqa: S608 - constants only
 
 Read = Callable[[Query], Awaitable[Any]]
@@ -113,7 +115,7 @@ async def plan(query: Read, read: ReadAtOnce, now_ms: int) -> AsyncIterator[list
 def _stored_jobs(db: sqlite3.Connection) -> dict[str, list[_Job]]:
     """The stored submissions that use staged files, by user folder."""
     jobs = defaultdict(list)
-    for number, created_ms, ended_ms, blob, key in db.execute(_JOBS):
+    for number, created_ms, ended_ms, blob, key in db.execute(_JOBS.format(not_archived(db))):
         kept = decode_kept(blob)
         flow = _FLOW.match(key or "") or _FLOW.match(kept.name)
         # An entry for a step with reused tasks ends with the hash of their list.

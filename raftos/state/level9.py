@@ -9,4 +9,6 @@ ACTIONS = (
     """CREATE TABLE output_keys (
         id TEXT NOT NULL, fingerprint TEXT NOT NULL, wrapped BLOB NOT NULL, PRIMARY KEY (id, fingerprint)
     ) STRICT, WITHOUT ROWID""",
+    "ALTER TABLE submissions ADD COLUMN archived INTEGER",
+    "CREATE INDEX submissions_archived ON submissions (ended_ms) WHERE archived",
 )

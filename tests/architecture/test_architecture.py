@@ -41,14 +41,14 @@ LONGEST_FILE_LINES = 600
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
     "blocks", "spec", "instance", "settings", "list_types", "attribute_types", "bucket_types", "chunk_types",
-    "default_types", "restore_types",
+    "default_types", "event_types", "restore_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "rows", "principals", "records", "tree", "names", "policies", "limits", "users",
     "chunk_sizes", "contents", "history", "charges", "subfolders", "gaps", "retention", "empty_folders",
     "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
-    "apply_multipart", "apply_restores", "retry", "preemption",
+    "apply_multipart", "apply_restores", "retry", "preemption", "expiry",
     "apply_bundles", "apply_placement", "queries", "assign_new", "walk", "summaries", "buckets", "domain",
 )  # fmt: skip
 

@@ -34,6 +34,7 @@ from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, PRIVATE_TMP, PRIVATE_UIDS
 from raftos.state.domains.cluster import BackupStatus
 from raftos.state.domains.tasks import SubmissionRow
+from raftos.state.domains.tasks.spec import KEEP_MS
 from raftos_cli.common.follow import local_time
 from raftos_cli.common.sizes import counted, listed
 from raftos_cli.doctor.finding import Finding
@@ -209,9 +210,14 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
         for row in await tasks.submissions(state="failed", kind=kind, limit=4 * MAX_WORK, stale=True)
         if "which it waited for" not in (row.reason or "") and not re.fullmatch("flow-[0-9a-f]{16}", row.name)
     ]
-    latest = _distinct(sorted(failed, key=lambda row: -row.since_ms))
+    latest = _distinct(sorted(filter(_is_recent, failed), key=lambda row: -row.since_ms))
     for row in [row for row in latest if not await _is_solved(tasks, row)][:MAX_WORK]:
         yield Finding("note", f"{row.kind} {row.name}", _failure(row), f"see `raftos logs {row.id}`")
+
+
+def _is_recent(row: SubmissionRow) -> bool:
+    """A failure is stored for longer than the success that may have followed it."""
+    return row.state in ACTIVE or time.time() * 1000 - row.since_ms < KEEP_MS
 
 
 async def _is_solved(tasks: AsyncTasks, failed: SubmissionRow) -> bool:
@@ -230,7 +236,7 @@ async def _flows(core: Core) -> AsyncIterator[Finding]:
     tasks, runs = AsyncTasks(core), []
     steps = await tasks.submissions(kind="step", limit=PAGE, stale=True)
     failures = await tasks.submissions(kind="step", state="failed", limit=PAGE, stale=True)
-    if not (rows := {row.id: row for row in (*steps, *failures)}):
+    if not (rows := {row.id: row for row in (*steps, *failures) if _is_recent(row)}):
         return
     failed_ids = {row.id for row in failures}
     async for item in AsyncKv(core).list(".flows/", stale=True):

@@ -27,6 +27,7 @@ class Work(NamedTuple):
     owner: str
     runs: list[str]
     """The ids of its submissions or flow runs, the latest first. A service has none."""
+    is_archived: bool = False
 
     def __str__(self) -> str:
         owner = f" of {self.owner}" if self.owner else ""
@@ -50,6 +51,10 @@ def resolve(client: Client, text: str, *, stale: bool = False) -> Work:
     for each in kinds:
         with suppress(NotEnabled, Denied):
             found += _named(client, each, name, stale=stale)
+    if not found:  # Only now, so that last week's work makes no name ambiguous.
+        with suppress(NotEnabled, Denied, InvalidInput):  # Members before 0.8.0 have no archive.
+            for known in (each for each in SUBMISSION_KINDS if each in kinds):
+                found += _submitted(client, known, name, stale=stale, with_archived=True)
     if not found:
         raise missing
     if len(found) > 1:
@@ -89,7 +94,9 @@ def resolve_all(client: Client, text: str) -> list[str]:
     work = _resolve_runs(client, text, is_change=False)
     for kind in SUBMISSION_KINDS:
         if kind == work.kind:
-            rows = client.tasks.submissions(kind=kind, name=work.name, limit=MAX_MATCHES)
+            rows = client.tasks.submissions(
+                kind=kind, name=work.name, limit=MAX_MATCHES, with_archived=work.is_archived
+            )
             if len(rows) == MAX_MATCHES:
                 raise InvalidInput(f"{text!r} matches {MAX_MATCHES} or more submissions; give their ids")
             return [row.id for row in reversed(rows) if row.owner == work.owner]
@@ -158,6 +165,12 @@ def _named(client: Client, kind: str, name: str, *, stale: bool) -> Iterator[Wor
             yield Work(kind, name, "", runs)
     else:
         [known] = [each for each in SUBMISSION_KINDS if each == kind]
-        rows = client.tasks.submissions(kind=known, name=name, limit=MAX_RUNS, stale=stale)
-        for owner in dict.fromkeys(row.owner for row in rows):
-            yield Work(kind, name, owner, [row.id for row in rows if row.owner == owner])
+        yield from _submitted(client, known, name, stale=stale, with_archived=False)
+
+
+def _submitted(client: Client, kind: Kind, name: str, *, stale: bool, with_archived: bool) -> Iterator[Work]:
+    rows = client.tasks.submissions(
+        kind=kind, name=name, limit=MAX_RUNS, stale=stale, with_archived=with_archived
+    )
+    for owner in dict.fromkeys(row.owner for row in rows):
+        yield Work(kind, name, owner, [row.id for row in rows if row.owner == owner], with_archived)

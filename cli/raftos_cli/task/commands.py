@@ -14,6 +14,7 @@ from raftos.errors import Denied, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation, stale_option
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.task.display import description, print_tasks, state_text
+from raftos_cli.task.options import retry_options
 from raftos_cli.task.submit import submit, task_id
 
 if TYPE_CHECKING:
@@ -220,14 +221,31 @@ def _cancelled_line(id: str, done: Cancelled) -> str:
     return f"{id}: {done.cancelled} cancelled{stopping}" + (" and more to follow" if done.more else "")
 
 
-@task.command("retry", examples="raftos task retry 812")
+@task.command(
+    "retry",
+    examples="""
+        raftos task retry 812
+        raftos task retry 812 --memory 8GiB
+    """,
+)
 @task_argument
+@retry_options
 @pass_invocation
-def retry(run: Invocation, id: str) -> None:
-    """Retry failed or cancelled tasks. Exits 4 if there are none."""
+def retry(
+    run: Invocation,
+    id: str,
+    cpu: int | None = None,
+    memory: int | None = None,
+    time_limit: float | None = None,
+) -> None:
+    """Retry failed or cancelled tasks. Exits 4 if there are none.
+
+    A job resumes from its checkpoint. The options change a whole array, which must have ended.
+    """
+    needs = {name: amount for name, amount in (("cpu", cpu), ("memory", memory)) if amount is not None}
     with run.client() as client:
         id = task_id(client, id, is_change=True)
-        done = client.tasks.retry(id)
+        done = client.tasks.retry(id, needs=needs, time_limit_s=time_limit)
     run.output.data(done, lambda: f"{id}: {done.count} to run again")
 
 

@@ -92,6 +92,18 @@ def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
     return click.option("--task-options", cls=DeferredOptions, build=build)
 
 
+def retry_options(command: Callback) -> Callback:
+    """A decorator that adds the flags that a retry can change."""
+
+    def build() -> list[click.Parameter]:
+        from raftos.client.options.table import OPTIONS
+
+        chosen = (each for each in OPTIONS if each.name in {"cpu", "memory", "time-limit"})
+        return [_flag(each._replace(help=each.help.partition("  [default")[0])) for each in chosen]
+
+    return click.option("--task-options", cls=DeferredOptions, build=build)(command)
+
+
 def task_arguments(kind: Kind, options: dict[str, Any]) -> dict[str, Any]:
     """The SDK's keyword arguments for the task options that were given."""
     from raftos.client.options.table import options_of, to_arguments

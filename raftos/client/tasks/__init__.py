@@ -21,25 +21,22 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from raftos.client.arguments import Duration, Needs, Word, normalized, within
+from raftos.client.arguments import Duration, Needs, Word, milliseconds, normalized, within
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark
 from raftos.client.options.spec import AccessOption, build_spec, finished
 from raftos.client.outages import current_wait, outlasting, outlasts_outages
+from raftos.client.tasks.arrays import Part, check_array, split_array
 from raftos.client.tasks.output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
 from raftos.client.tasks.template import Quote, compile_command
-from raftos.errors import Conflict, InvalidInput, LimitReached, NotEnabled, NotFound, RaftosError
+from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound, RaftosError
 from raftos.rpc.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
 from raftos.state.domains.tasks.spec import (
-    MAX_ARRAY,
-    MAX_COUNT,
-    MAX_ITEMS_BYTES,
     OnDisconnect,
     Spec,
     StopTarget,
-    check_argument_size,
     without_hints,
 )
 from raftos.state.domains.tasks.types import (
@@ -150,14 +147,14 @@ class AsyncTasks:
     ) -> Submitted:
         if count is None and items is None and (together or 1) > 1:
             count = together
-        _check_array(count, items, together)
+        check_array(count, items, together)
         if items is not None:
             argv = compile_command(
                 argv, items, **{name: given[name] for name in ("quote", "placeholders", "replace")}
             )
         base = Spec(tuple(argv), large_output=given["large_output"], keep_logs=given["keep_logs"])
         spec = finished(build_spec("task", base, given))
-        parts = _parts(count, items, together or 1)
+        parts = split_array(count, items, together or 1)
         queueing = given["key"], given["priority"], given["parallel"]
         command = Submit(spec, *parts[0], len(parts) > 1, *queueing, together, tuple(given["after"]))
         if (name := given["name"]) is not None:
@@ -173,7 +170,7 @@ class AsyncTasks:
                 raise
         return await self._core.command(msgspec.structs.replace(command, spec=plain), Submitted)
 
-    async def _send(self, command: Submit, parts: Sequence[_Part]) -> Submitted:
+    async def _send(self, command: Submit, parts: Sequence[Part]) -> Submitted:
         done = await self._create(command)
         if len(parts) == 1:
             return done
@@ -195,7 +192,7 @@ class AsyncTasks:
                 f"{error.message}; array {done.id} was only partly submitted: {remedy}"
             ) from error
 
-    async def _extend(self, done: Submitted, parts: Sequence[_Part], total: int) -> Submitted:
+    async def _extend(self, done: Submitted, parts: Sequence[Part], total: int) -> Submitted:
         """Send the remaining parts of a large array, skipping those that the cluster already has."""
         place = 0
         for count, items in parts:
@@ -288,9 +285,15 @@ class AsyncTasks:
         name: str | None = None,
         limit: int = 100,
         stale: bool = False,
+        with_archived: bool = False,
     ) -> Sequence[SubmissionRow]:
-        """List the latest `limit` submissions, at most 1,000. An array is one item."""
-        query = ListSubmissions(state, limit=limit, kind=kind or UNSET, name=name or UNSET)
+        """List the latest `limit` submissions, at most 1,000. An array is one item.
+
+        `name` matches work that ended over a day ago only `with_archived`.
+        """
+        query = ListSubmissions(
+            state, limit=limit, kind=kind or UNSET, name=name or UNSET, with_archived=with_archived or UNSET
+        )
         items: builtins.list[SubmissionRow] = []
         while True:
             page = await self._core.query(query, SubmissionPage, stale=stale)
@@ -449,9 +452,24 @@ class AsyncTasks:
         cancelled = sum(each.cancelled for each in parts)
         return Cancelled(task, cancelled, sum(each.stopping for each in parts), more=False)
 
-    async def retry(self, task: str) -> Retried:
-        """Retry failed or cancelled tasks. Raises NotFound, Conflict (there are none)."""
-        done = await self._core.command(Retry(task), Retried)
+    async def retry(
+        self,
+        task: str,
+        *,
+        cpu: float | str | None = None,
+        memory: int | str | None = None,
+        needs: Needs | None = None,
+        time_limit_s: Duration | None = None,
+    ) -> Retried:
+        """Retry failed or cancelled tasks. A job resumes from its checkpoint.
+
+        The CPUs, memory and time limit, given as for `submit`, change for the whole submission, which must
+        have ended. Raises NotFound, Conflict (nothing to retry), LimitReached, NotEnabled (below level 9).
+        """
+        changes: dict[str, Any] = {"needs": needs} if needs else {}
+        if time_limit_s is not None:
+            changes["time_limit_ms"] = milliseconds("time_limit_s", time_limit_s)
+        done = await self._core.command(Retry(task, **changes), Retried)
         count = done.count
         # Each command retries a limited number of tasks. Conflict means that none were left to retry.
         with suppress(Conflict):
@@ -549,53 +567,6 @@ class BlockingTasks(Blocking):
     logs = blocking_pages(AsyncTasks.output)
     attend = blocking_pages(AsyncTasks.attend)
     collect = blocking_pages(AsyncTasks.collect)
-
-
-_Part = tuple[int | None, tuple[str, ...]]
-"""The task count or the items of one request, when a large task array is submitted in several requests."""
-
-
-def _check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
-    if items is not None and not items:
-        raise InvalidInput("there are no items, so no task was submitted")
-    total = count if items is None else len(items)
-    if together and (total or 1) % together:
-        raise InvalidInput(f"the count must be a multiple of the group size, {together}")
-    if (total or 1) > MAX_ARRAY:
-        raise LimitReached(f"an array has at most {MAX_ARRAY} tasks; submit several arrays")
-    for number, item in enumerate(items or (), 1):
-        try:
-            check_argument_size(item)
-            item.encode()
-        except UnicodeError:
-            raise InvalidInput(f"item {number} is not valid UTF-8; nothing was submitted") from None
-        except InvalidInput as error:
-            raise type(error)(f"item {number}: {error.message}; nothing was submitted") from error
-
-
-def _parts(count: int | None, items: Sequence[str] | None, together: int = 1) -> list[_Part]:
-    """Split a task array into parts that each fit one request.
-
-    A group of `together` tasks, which must start together, is never split.
-    """
-    max_count = max(MAX_COUNT - MAX_COUNT % together, together)
-    if items is None:
-        if count is None:
-            return [(None, ())]
-        sizes = [max_count] * (count // max_count) + [count % max_count]
-        return [(size, ()) for size in sizes if size] or [(count, ())]
-    parts: list[_Part] = []
-    part: list[str] = []
-    size_bytes = 0
-    for at in range(0, len(items), together):
-        group = items[at : at + together]
-        group_bytes = sum(len(item.encode(errors="surrogatepass")) for item in group)
-        if part and (len(part) == max_count or size_bytes + group_bytes > MAX_ITEMS_BYTES):
-            parts.append((None, tuple(part)))
-            part, size_bytes = [], 0
-        part += group
-        size_bytes += group_bytes
-    return [*parts, (None, tuple(part))]
 
 
 def _number(name: str) -> int:

@@ -10,8 +10,8 @@ A task credential counts as the owner only of the work that its own task created
 created with a JWT. For compatibility, a JWT may also change tasks that use no feature above level 3, unless
 its secrets are scoped.
 
-The owner and the spec of a submission never change and ids are not reused, so a decision still holds when the
-command is applied. An unknown id is refused here: it could belong to another user by then.
+Only a submission's resources and time limit can change, and ids are not reused, so a decision still holds
+when the command is applied. An unknown id is refused here: it could belong to another user by then.
 """
 
 from __future__ import annotations

@@ -386,7 +386,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "agents.lead", "agents.register", "agents.mark", "agents.expire",
         "tasks.assign_new", "tasks.preempt",
         "tasks.assign", "tasks.recall", "tasks.start", "tasks.finish", "tasks.lose", "tasks.explain",
-        "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",
+        "tasks.archive", "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",
             "access.set_password",
         "audit.note", "audit.trim", "access.revoke_agent",
         "files.enroll", "files.withdraw", "files.place", "files.expire", "files.replicate",

@@ -83,7 +83,7 @@ class Ann:
         return (await self.api.get(f"/v1/files/stat?path=/.jobs/ann{path}")).status == 200
 
     async def left_after(self, days):
-        """Each day has a round of expiry, and then loses the tasks that ended a day before."""
+        """Each day has a round of expiry, and then loses the tasks that have expired."""
         member = self.api.member
         for _ in range(days):
             self.ahead_ms += DAY_MS
@@ -111,7 +111,8 @@ async def test_copy_of_output_expires_with_its_task(tmp_path, monkeypatch):
         await ann.write(f"logs/{job}/{job}-1/{1:015}", "logs/notes/a")
         assert await ann.left_after(9) == ann.paths
         await ann.end(job)
-        assert await ann.left_after(3) == {"logs/notes/a"}
+        assert await ann.left_after(6) == ann.paths
+        assert await ann.left_after(2) == {"logs/notes/a"}
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from raftos.state.domains import access, agents, audit, kv, sessions, tasks, tri
 from raftos.state.domains.agents import domain as agent_domain
 from raftos.state.domains.sessions import queries as session_queries
 from raftos.state.domains.table import DOMAINS
-from raftos.state.domains.tasks import queries
+from raftos.state.domains.tasks import expiry
 from tests.unit.api.harness import run
 from tests.unit.scheduler.planned import TRUE
 from tests.unit.scheduler.test_loop import fake_agents, submitted, until
@@ -65,12 +65,12 @@ def add_trigger(cluster, number):
 
 @pytest.mark.parametrize("add", [add_dependency, add_settled_dependency, add_audit_entries, add_trigger])
 def test_planners_read_no_more_with_twice_as_many(cluster, monkeypatch, add):
-    monkeypatch.setattr(queries, "KEEP_TASKS", 0)
+    monkeypatch.setattr(expiry, "KEEP_TASKS", 0)
     planner, steps = TriggerPlanner(1), []
 
     def plan(db):
         planner.plan(db, cluster.now_ms, (), 0)
-        return [each.due(db, cluster.now_ms + queries.LEAST_MS + 1) for each in DOMAINS if each.due]
+        return [each.due(db, cluster.now_ms + expiry.LEAST_MS + 1) for each in DOMAINS if each.due]
 
     for numbers in (range(5), range(5, 10)):
         for number in numbers:

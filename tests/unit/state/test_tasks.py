@@ -27,7 +27,7 @@ from raftos.state.domains.tasks import (
     Start,
     Starting,
     Submit,
-    queries,
+    expiry,
     task_of,
 )
 from tests.unit.enabling import enabled
@@ -226,7 +226,7 @@ def test_fresh_result_is_retained_even_above_the_task_limit(
     cluster: Feeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client that waited for the task is about to fetch the result."""
-    monkeypatch.setattr(queries, "KEEP_TASKS", 100)
+    monkeypatch.setattr(expiry, "KEEP_TASKS", 100)
     cluster.ok(Submit(TRUE, count=200))
     name = cluster.ok(Submit(TRUE))["id"]
     run(cluster, name, exit_code=0, result=b"[1]")

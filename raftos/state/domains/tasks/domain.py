@@ -32,6 +32,7 @@ from raftos.state.domains.tasks.defaults import (
     apply_set_defaults,
     get_defaults,
 )
+from raftos.state.domains.tasks.expiry import Archive, apply_archive
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
@@ -221,6 +222,7 @@ DOMAIN = Domain(
         Explain: apply_explain,
         Settle: apply_settle,
         Trim: apply_trim,
+        Archive: apply_archive,
         CancelRevoked: apply_cancel_revoked,
         RestartGroup: apply_restart_group,
         SetDefaults: apply_set_defaults,
@@ -237,7 +239,7 @@ DOMAIN = Domain(
     answers={
         **ANSWERS,
         **SUMMARY_ANSWERS,
-        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt), Done),
+        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Archive), Done),
     },
     events=(
         TasksSubmitted,

@@ -66,6 +66,9 @@ class ListSubmissions(Query, frozen=True, tag="tasks.submissions"):
     kind: KindFilter = msgspec.UNSET
     name: NameFilter = msgspec.UNSET
     owner: OwnerFilter = msgspec.UNSET
+    with_archived: Annotated[
+        bool | msgspec.UnsetType, described("Let `name` also match work that ended over a day ago.")
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
         _check_filters(self)

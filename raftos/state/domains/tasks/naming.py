@@ -12,7 +12,7 @@ from collections.abc import Generator
 from contextlib import closing
 from typing import NamedTuple
 
-from raftos.levels import NAMES_SINCE, OWN_NAMES_SINCE
+from raftos.levels import ARCHIVE_SINCE, NAMES_SINCE, OWN_NAMES_SINCE
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
 from raftos.state.domains.tasks.spec import (
@@ -83,6 +83,16 @@ def given_key(stored: str | None) -> str | None:
     return stored and stored.partition("\n")[0]
 
 
+def released_key(stored: str | None, submission: int) -> str | None:
+    """A form that no submission can match. The key stays visible, because it identifies a flow's step."""
+    return stored and f"{given_key(stored)}\n\n{submission}"
+
+
+def not_archived(db: sqlite3.Connection) -> str:
+    """An SQL condition that omits archived submissions."""
+    return "archived IS NULL" if enabled_level(db) >= ARCHIVE_SINCE else "TRUE"
+
+
 def identity_of(kept: Kept, key: str | None) -> Identity:
     argv = kept.spec.argv
     if kept.service:
@@ -137,6 +147,8 @@ def search(
     (low, high), node = STATE_RANGES[query.state], getattr(query, "node", None)
     values = {**wanted, "first": first, "last": last, "low": low, "high": high, "node": node}
     conditions = f"{owned_by(principal)} AND {_HAS_TASK if query.state or node else 'TRUE'}"
+    if isinstance(query, ListSubmissions) and query.name and not query.with_archived:
+        conditions += f" AND {not_archived(db)}"
     for source in _sources(query.state, list(wanted)) if enabled_level(db) >= NAMES_SINCE else [_ANY]:
         statement = (
             f"SELECT id, key, kept FROM submissions {source} AND {conditions} "

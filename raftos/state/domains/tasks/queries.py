@@ -16,10 +16,9 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Command
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import Origin
-from raftos.state.domains.tasks import groups, owners
+from raftos.state.domains.tasks import expiry, groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
-    KEPT,
     RETRY_REQUESTED,
     Kept,
     decode_kept,
@@ -40,12 +39,8 @@ from raftos.state.domains.tasks.spec import (
     CANCELLED,
     COMMIT_VARIABLE,
     FAILED,
-    KEEP_MS,
-    KEEP_TASKS,
-    LEAST_MS,
     MAX_ARRAY,
     MAX_BULK,
-    MAX_KEPT,
     NUMBER_BITS,
     PENDING,
     RUNNING,
@@ -66,7 +61,6 @@ from raftos.state.domains.tasks.types import (
     Task,
     TaskAttempt,
     TaskDetail,
-    Trim,
     Usage,
 )
 from raftos.state.tally import enabled_level
@@ -299,16 +293,9 @@ SELECT id, open FROM submissions WHERE ending IN (1, 2) UNION
 SELECT waits_for, 0 FROM {} CROSS JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL
 ORDER BY 2, 1 LIMIT ?
 """
-_OLD = "SELECT id, ended_ms FROM submissions WHERE ended_ms <= ? ORDER BY ended_ms LIMIT ?"
-_OLDEST = """
-SELECT id, ended_ms, count FROM submissions WHERE ended_ms <= ? AND key IS NULL ORDER BY ended_ms LIMIT ?
-"""
-_TALLY = "SELECT value FROM tallies WHERE name = ?"
 SETTLED_AT_ONCE = 100
 ENDED_AT_ONCE = 10 * MAX_BULK
 """Bounds the events of one round, which the scheduler and watchers process on the event loop."""
-TRIMMED_AT_ONCE = 4_000
-TRIMMED_TOGETHER = 400
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
@@ -320,13 +307,7 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     settle: list[Command] = [*_settlements(db)]
     if enabled_level(db) >= PRINCIPALS_SINCE:
         settle += owners.due(db) + groups.due(db)
-    old = db.execute(_OLD, (now_ms - KEEP_MS, TRIMMED_AT_ONCE)).fetchall()
-    kept = db.execute(_TALLY, (KEPT,)).fetchone()[0]
-    if not old and kept > KEEP_TASKS:
-        least_ms = LEAST_MS if kept < MAX_KEPT // 2 else LEAST_MS // 10
-        old = list(_oldest(db, now_ms - least_ms, kept - KEEP_TASKS))
-    parts = [old[at : at + TRIMMED_TOGETHER] for at in range(0, len(old), TRIMMED_TOGETHER)]
-    return [*settle, *(Trim(tuple(part)) for part in parts)]
+    return settle + expiry.due(db, now_ms)
 
 
 def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
@@ -336,14 +317,6 @@ def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
     for number, open_tasks in db.execute(_TO_SETTLE.format(table), (SETTLED_AT_ONCE,)).fetchall():
         if (left := left - min(open_tasks, MAX_BULK)) >= 0:
             yield Settle(number)
-
-
-def _oldest(db: sqlite3.Connection, until_ms: int, excess: int) -> Iterator[tuple[int, int]]:
-    for number, ended_ms, count in db.execute(_OLDEST, (until_ms, TRIMMED_AT_ONCE)):
-        if excess <= 0:
-            return
-        excess -= count
-        yield number, ended_ms
 
 
 # Unfinished submissions and tasks, which a newly elected leader loads into its scheduler

@@ -10,9 +10,10 @@ import sqlite3
 from typing import Any
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
-from raftos.levels import WHOLE_RETRY_SINCE
-from raftos.state.command import Ok, Rejected, Result
+from raftos.levels import ARCHIVE_SINCE, WHOLE_RETRY_SINCE
+from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.tasks.groups import restart
@@ -70,7 +71,8 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     blob, ending, ended_ms = row
     if ending in {CANCELLING, DOOMED}:
         return Rejected("conflict", f"{command.id} is still being cancelled; try again in a moment")
-    kept = decode_kept(blob)
+    stored = decode_kept(blob)
+    kept = _with_changes(stored, command)
     if kept.service is not None:
         return Rejected(
             "conflict", f"{command.id} belongs to the service {kept.service.name}, which replaces it"
@@ -87,6 +89,16 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         )
     if rejected := check_limits(db, kept, len(rows), context):
         return rejected
+    if kept != stored:
+        if ended_ms is None:  # Its tasks share one spec, by which running ones are placed and metered.
+            return Rejected(
+                "conflict",
+                f"{submission} has unfinished tasks, so its resources and time limit cannot change; "
+                "wait for it or cancel it, and then retry",
+            )
+        changed = encode_compact(kept)
+        db.execute("UPDATE submissions SET kept = ? WHERE id = ?", (changed, submission))
+        context.counts[STATE_BYTES] += len(changed) - len(blob)
     waits = _renew_dependencies(db, submission, kept, context, is_live=not ending and ended_ms is None)
     size, more = kept.together or 1, len(rows) == MAX_BULK
     if size == 1 or context.level < WHOLE_RETRY_SINCE:
@@ -99,6 +111,12 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     for group in groups:
         restart(db, *group, context)
     return Ok(Retried(command.id, len(groups) * size, more or len(groups) < len(heads)))
+
+
+def _with_changes(kept: Kept, command: Retry) -> Kept:
+    needs = kept.spec.needs | (command.needs or {})
+    time_limit_ms = command.time_limit_ms or kept.spec.time_limit_ms
+    return replace(kept, spec=replace(kept.spec, needs=needs, time_limit_ms=time_limit_ms))
 
 
 def _renew_dependencies(
@@ -126,6 +144,8 @@ def _reopen(
     db.executemany(_RETRY, [(context.time_ms, not_before_ms, task) for task, *_ in rows])
     failed = sum(state == FAILED for _, state, *_ in rows)
     db.execute(_REOPEN, (len(rows), failed, len(rows) - failed, waits, submission))
+    if context.level >= ARCHIVE_SINCE:
+        db.execute("UPDATE submissions SET archived = NULL WHERE id = ?", (submission,))
     tasks = [name_of(task) for task, *_ in rows]
     context.emit(
         TasksReturned(str(submission), tasks, not_before_ms, "retried", demand_of(kept), waits > 0 or UNSET)

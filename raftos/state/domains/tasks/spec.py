@@ -80,6 +80,8 @@ KEEP_MS = 24 * 3_600_000
 """How long a finished task submission is retained, in milliseconds. Its idempotency key deduplicates new
 submissions for the same time.
 """
+ARCHIVE_MS = 7 * KEEP_MS
+"""How long jobs and their outputs, failed tasks and kept logs are retained instead."""
 KEEP_TASKS = 100_000
 """Above this many stored tasks, the oldest finished submissions without an idempotency key are deleted
 early.

@@ -21,13 +21,27 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import FORCED_CANCEL_SINCE, NAMES_SINCE, TASK_OUTPUT_SINCE, TASKS_SINCE
-from raftos.state.command import Answers, Command, Event, Query, described
+from raftos.levels import (
+    FORCED_CANCEL_SINCE,
+    NAMES_SINCE,
+    RETRY_CHANGES_SINCE,
+    TASK_OUTPUT_SINCE,
+    TASKS_SINCE,
+)
+from raftos.state.command import Answers, Command, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import OriginField
 from raftos.state.domains.tasks.default_types import GetDefaults as GetDefaults
 from raftos.state.domains.tasks.default_types import SetDefaults as SetDefaults
 from raftos.state.domains.tasks.default_types import TaskDefaults as TaskDefaults
+from raftos.state.domains.tasks.event_types import Demand as Demand
+from raftos.state.domains.tasks.event_types import TasksAssigned as TasksAssigned
+from raftos.state.domains.tasks.event_types import TasksEnded as TasksEnded
+from raftos.state.domains.tasks.event_types import TasksReleased as TasksReleased
+from raftos.state.domains.tasks.event_types import TasksReturned as TasksReturned
+from raftos.state.domains.tasks.event_types import TasksStarted as TasksStarted
+from raftos.state.domains.tasks.event_types import TasksStopping as TasksStopping
+from raftos.state.domains.tasks.event_types import TasksSubmitted as TasksSubmitted
 from raftos.state.domains.tasks.list_types import Kind as Kind
 from raftos.state.domains.tasks.list_types import List as List
 from raftos.state.domains.tasks.list_types import ListSubmissions as ListSubmissions
@@ -42,6 +56,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_COUNT,
     MAX_PRIORITY,
     MAX_TEXT_BYTES,
+    MAX_TIME_MS,
     Id,
     Spec,
     check_id,
@@ -54,7 +69,7 @@ from raftos.state.limits import check_count, check_name, check_number
 MAX_NAME_BYTES = 64
 
 
-def _check_id(request: Cancel | Retry | Show) -> None:
+def _check_id(request: Cancel | Show) -> None:
     check_id(request.id)
 
 
@@ -204,14 +219,30 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
 
     One command retries a limited number of tasks. While the response has `more` set, send the command again
     with a new request id. Rejected with `not_found` if the submission or task does not exist, and with
-    `conflict` if there is no failed or cancelled task to retry.
+    `conflict` if there is no failed or cancelled task to retry. New `needs` or a new time limit apply to the
+    whole submission, which must have ended.
     """
 
     since: ClassVar[int] = TASKS_SINCE
 
     id: Id
+    needs: Annotated[
+        dict[str, int] | msgspec.UnsetType,
+        described("New amounts of `cpu`, in thousandths of a core, and of `memory`, in bytes."),
+        since(RETRY_CHANGES_SINCE),
+    ] = msgspec.UNSET
+    time_limit_ms: Annotated[
+        int | msgspec.UnsetType, described("A new time limit.", minimum=1), since(RETRY_CHANGES_SINCE)
+    ] = msgspec.UNSET
 
-    validate = _check_id
+    def validate(self) -> None:
+        check_id(self.id)
+        for name, amount in (self.needs or {}).items():
+            if name not in {"cpu", "memory"}:
+                raise InvalidInput("a retry can change only the needs `cpu` and `memory`")
+            check_number(name, amount, 0)
+        if self.time_limit_ms is not msgspec.UNSET:
+            check_number("time_limit_ms", self.time_limit_ms, 1, MAX_TIME_MS)
 
 
 # Internal commands. Scheduling commands carry the proposing leader's term, and are rejected once a later
@@ -474,93 +505,6 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     kind: Kind = "task"
     name: str = ""
     preemptible: bool = False
-
-
-# Events. One event can cover many tasks. Watchers filter by an event's first field: the node name for
-# assignments, starts and stops, and the submission id for all other events.
-
-
-class Demand(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """What a submission's tasks require of a node; the scheduler uses this to choose nodes."""
-
-    priority: int = 50
-    needs: dict[str, int] = {}
-    where: dict[str, str] = {}
-    parallel: int | None = None
-    together: int | None = None
-    lost_after_ms: int | None = None
-    ports: bool = False
-    level: int = TASKS_SINCE
-    """The lowest feature level (protocol version) that a node must support to run these tasks."""
-    secrets: bool = False
-    session: bool = False
-    pauses: bool = False
-    preemptible: bool = False
-
-
-class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):
-    """Tasks were added to a submission."""
-
-    id: Annotated[str, described("The submission.")]
-    first: Annotated[int, described("The number of the first task.")]
-    count: Annotated[int, described("How many tasks were added.")]
-    waits: Annotated[bool, described("Whether it waits for dependencies, until `tasks.released`.")]
-    demand: Annotated[Demand, described("What the tasks require of a node.")]
-
-
-class TasksReleased(Event, frozen=True, tag="tasks.released"):
-    """All dependencies of a submission have succeeded."""
-
-    id: Annotated[str, described("The submission.")]
-
-
-class TasksAssigned(Event, frozen=True, tag="tasks.assigned"):
-    """Tasks were assigned to a node."""
-
-    node: Annotated[str, described("The node's name.")]
-    tasks: Annotated[list[str], described("The tasks' ids.")]
-    attempts: Annotated[list[int], described("The attempt number of each task.")]
-    started: Annotated[bool, described("Whether the node may run them immediately.")]
-
-
-class TasksStarted(Event, frozen=True, tag="tasks.started"):
-    """A node may start these tasks."""
-
-    node: Annotated[str, described("The node's name.")]
-    tasks: Annotated[list[str], described("The tasks' ids.")]
-
-
-class TasksStopping(Event, frozen=True, tag="tasks.stopping"):
-    """A node must stop these tasks. They are cancelled, unless `reason` says what has preempted them."""
-
-    node: Annotated[str, described("The node's name.")]
-    tasks: Annotated[list[str], described("The tasks' ids.")]
-    reason: Annotated[str | msgspec.UnsetType, described("What has preempted them.")] = msgspec.UNSET
-    force: Annotated[bool | msgspec.UnsetType, described("They get no stop timeout.")] = msgspec.UNSET
-
-
-class TasksReturned(Event, frozen=True, tag="tasks.returned"):
-    """Tasks are pending again: their node was lost, they failed and are retried, or they were unassigned."""
-
-    id: Annotated[str, described("The submission.")]
-    tasks: Annotated[list[str], described("The tasks' ids.")]
-    not_before_ms: Annotated[int, described("The earliest next assignment, in cluster time.")]
-    why: Annotated[
-        Literal["lost", "failed", "not_started", "recalled", "retried", "preempted"], described("The cause.")
-    ]
-    demand: Annotated[Demand | None, described("What the tasks require; set only for a user's retry.")] = None
-    waits: Annotated[bool | msgspec.UnsetType, described("Set if a retry waits for a dependency.")] = (
-        msgspec.UNSET
-    )
-
-
-class TasksEnded(Event, frozen=True, tag="tasks.ended"):
-    """Tasks finished."""
-
-    id: Annotated[str, described("The submission.")]
-    tasks: Annotated[list[str], described("The tasks' ids.")]
-    state: Annotated[Literal["succeeded", "failed", "cancelled"], described("Their final state.")]
-    open: Annotated[int, described("The submission's unfinished tasks.")]
 
 
 ANSWERS: Answers = {
