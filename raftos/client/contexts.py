@@ -167,6 +167,19 @@ def learn(target: Target, change: Callable[[Context], Context]) -> None:
         _change(learnt, waits=False)
 
 
+def saved_trust(target: Target) -> tuple[str, str]:
+    """The CAs and the pin that the context or token file now has for the target's token; empty if none."""
+    own = keys.read(target.token)
+    try:
+        context = load().contexts.get(target.context) if target.context else None
+        saved = keys.read(context.token if context else environment_token())
+    except InvalidInput:
+        return "", ""
+    if own is None or saved is None or saved.secret != own.secret:
+        return "", ""
+    return (context.authority, "") if context else ("", saved.pin)
+
+
 def resolve(
     endpoints: Sequence[str] | None = None, context: str | None = None, token: str | None = None
 ) -> Target:

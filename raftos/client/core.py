@@ -21,7 +21,7 @@ import msgspec
 
 from raftos.client import at_fork
 from raftos.client.arguments import WrongType
-from raftos.client.contexts import Context, Target, learn
+from raftos.client.contexts import Context, Target, learn, saved_trust
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.bulk import Reply
 from raftos.client.http.connection import Answer, Broken
@@ -86,7 +86,10 @@ class Core:
         credential = read(target.token)
         self.is_delegated = credential is None or task_in(credential) is not None
         self.trust = Trust(
-            target.authority, credential.pin if credential else "", own_task_token(target.token)
+            target.authority,
+            credential.pin if credential else "",
+            own_task_token(target.token),
+            partial(saved_trust, target),
         )
         self.timeout_s = float(timeout_s)
         self.attempt_timeout_s = attempt_timeout_s

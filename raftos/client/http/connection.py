@@ -389,15 +389,24 @@ def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
     dialled.add_done_callback(abort)
 
 
-async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
+async def _open_verified(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
     loop = asyncio.get_running_loop()
+    if address.trust is None:
+        return await loop.create_connection(protocol, address.host, address.port)
+    context = await address.trust.context(address.host, address.port)
+    try:
+        return await loop.create_connection(protocol, address.host, address.port, ssl=context)
+    except ssl.SSLCertVerificationError:
+        if (newer := await address.trust.recover(address.host, address.port, context)) is None:
+            raise
+    return await loop.create_connection(protocol, address.host, address.port, ssl=newer)
+
+
+async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
     try:
         async with asyncio.timeout(MAX_HANDSHAKE_S):
             await wait_until_resolved(address.host)
-            context = await address.trust.context(address.host, address.port) if address.trust else None
-            transport, connection = await loop.create_connection(
-                protocol, address.host, address.port, ssl=context
-            )
+            transport, connection = await _open_verified(address, protocol)
     except TimeoutError as error:
         raise Unreachable(f"{address.url} accepted no connection within {MAX_HANDSHAKE_S:g} s") from error
     except ssl.SSLCertVerificationError as error:

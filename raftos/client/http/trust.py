@@ -45,17 +45,28 @@ _trusted: dict[frozenset[str], _Authorities] = {}
 class Trust:
     """A client's view of the trusted CAs. It starts from `authority` (PEM), or else the fingerprint `pin`.
 
-    In a task, it starts again from the fingerprint in a renewed `task_token`.
+    In a task, it starts again from the fingerprint in a renewed `task_token`. `read_saved` returns the
+    authority and the pin with which the client would start now, and may block.
     """
 
-    def __init__(self, authority: str = "", pin: str = "", task_token: TaskToken | None = None) -> None:
+    def __init__(
+        self,
+        authority: str = "",
+        pin: str = "",
+        task_token: TaskToken | None = None,
+        read_saved: Callable[[], tuple[str, str]] = lambda: ("", ""),
+    ) -> None:
         self.on_change: Callable[[], None] = lambda: None
         """Called at the next connection after the trusted CA certificates have changed."""
-        self._pins = keys.pins_of(authority) if authority else frozenset([pin or keys.PLAIN])
         self._task_token = task_token
+        self._read_saved = read_saved
+        self._start_from(authority, pin)
+        self._reported = self.authority
+
+    def _start_from(self, authority: str, pin: str) -> None:
+        self._pins = keys.pins_of(authority) if authority else frozenset([pin or keys.PLAIN])
         if authority and self._pins not in _trusted:
             self._trust(authority)
-        self._reported = self.authority
 
     @property
     def authority(self) -> str:
@@ -72,6 +83,22 @@ class Trust:
             _trusted.setdefault(pins, await _fetch_pinned(host, port, pins))
         self._pins = pins
         return _trusted[pins].context
+
+    async def recover(self, host: str, port: int, failed: ssl.SSLContext) -> ssl.SSLContext | None:
+        """After a failed verification, return a context with the saved CAs, if they include a new one.
+
+        The process may have been idle throughout a rotation. Raises as `context`.
+        """
+        if (current := _trusted[self._pins].context) is not failed:
+            return current
+        tried = self._pins | keys.pins_of(self.authority)
+        authority, pin = await asyncio.to_thread(self._read_saved)
+        if {*keys.pins_of(authority), pin} <= {*tried, "", keys.PLAIN}:
+            return None
+        if not authority:
+            authority = (await _fetch_pinned(host, port, frozenset([pin]))).pem
+        self._start_from(authority, pin)
+        return _trusted[self._pins].context
 
     async def refresh(self, host: str, port: int, shown: Any) -> None:
         """Refresh the trusted CAs after a verified handshake in which the member presented `shown`.

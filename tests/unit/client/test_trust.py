@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from raftos.client import AsyncClient
+from raftos.client import AsyncClient, contexts
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.client.http.connection import CONNECT_TIMEOUT_S
@@ -154,3 +154,24 @@ async def test_close_does_not_wait_for_an_unresponsive_host():
             writer.transport.abort()
         await closing
     assert is_closed
+
+
+@pytest.mark.parametrize("source", ["context", "file"])
+@pytest.mark.parametrize("is_same_token", [True, False])
+async def test_client_that_missed_a_rotation_reads_the_saved_ca(tmp_path, monkeypatch, source, is_same_token):
+    old = Certificates([b"o" * 32]).authorities_pem
+    token = str(TOKEN if is_same_token else administrator(b"x" * 32, TOKEN.pin))
+    async with hosting(OWN) as host:
+        endpoints = (host.endpoint,)
+        if source == "context":
+            contexts.put("context", contexts.Context(endpoints, token, "cluster", OWN.authorities_pem))
+        else:
+            (tmp_path / "token").write_text(token)
+            monkeypatch.setenv("RAFTOS_TOKEN_FILE", str(tmp_path / "token"))
+        name = "context" if source == "context" else ""
+        target = Target(endpoints, str(administrator(SECRET, pin_of(old))), authority=old, context=name)
+        core = Core(target, timeout_s=5, attempt_timeout_s=5)
+        with nullcontext() if is_same_token else pytest.raises(Denied):
+            await core.request(Request("GET", "/livez"), bytes)
+        await core.close()
+        assert (TOKEN.secret.encode() in host.received) is is_same_token
