@@ -111,7 +111,8 @@ def test_secret_is_rotated_under_a_running_job(cluster: Kubernetes) -> None:
     check_works(cluster)
     old_token = follow(cluster, None, "raftos token show").strip()
     cluster.run("kubectl exec -i raftos-0 -- tee /tmp/job.sh", stdin=WAITING_JOB)
-    job = follow(cluster, None, "raftos run /tmp/job.sh --cpu 0.1 --detach --keep-logs -o name").strip()
+    submit = "raftos run /tmp/job.sh --cpu 0.1 --detach --keep-logs -o name"
+    job = cluster.run(f"kubectl exec raftos-0 -- {submit}").strip()
     cluster.wait(f"{ALIAS}\nraftos task logs {job} | grep begun")
     follow(cluster, "old=$(kubectl get secret raftos")
     assert follow(cluster, None, f"raftos task logs {job}") == "begun\n"
