@@ -52,7 +52,7 @@ never falls.
 |       |         | a mount's save drops the checksums and times of S3 clients                        |
 |       |         | members hash their rows without converting them to hexadecimal                    |
 |       |         | restoring a folder as of a time, old versions outlast the deletion of their file  |
-|       |         | archived tasks, a retry with other resources                                      |
+|       |         | archived tasks, a retry with other resources, `exclude_nodes` of tasks            |
 |       |         | `force` of `tasks.cancel`                                                         |
 |       |         | stored task output outlasts a rotation of the cluster secret                      |
 
@@ -390,6 +390,9 @@ ARCHIVE_SINCE = 9
 
 RETRY_CHANGES_SINCE = 9
 """A retry can change the CPUs, memory and time limit."""
+
+EXCLUDED_NODES_SINCE = 9
+"""A task can name nodes on which it must not run."""
 
 RAW_DIGEST_SINCE = 9
 """The digest of the rows covers texts and blobs as they are stored."""

@@ -40,6 +40,7 @@ _NUMERIC = {*_SPLIT, "after", "tasks"}
 _LISTS = {
     *_NUMERIC,
     "exclude",
+    "exclude_nodes",
     "extras",
     "groups",
     "inputs",

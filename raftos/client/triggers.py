@@ -66,6 +66,7 @@ class TriggerOptions(TaskOptions, total=False):
     retries: int
     losses: int
     preemptible: bool
+    exclude_nodes: Sequence[str]
 
 
 def _definition(

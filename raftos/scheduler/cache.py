@@ -19,12 +19,20 @@ from typing import Any
 
 import msgspec
 
-from raftos.common.histogram import Histogram
+from raftos.scheduler.failures import Failures
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room
 from raftos.scheduler.fleet import Fleet
 from raftos.scheduler.index import ReadyIndex
-from raftos.scheduler.nodes import Claim, FirstSlots, Hold, Node, Ranked, Reservation, TaskLocation
-from raftos.scheduler.queues import Queue
+from raftos.scheduler.nodes import (
+    FirstSlots,
+    Hold,
+    Node,
+    PreemptionState,
+    Ranked,
+    Reservation,
+    TaskLocation,
+)
+from raftos.scheduler.queues import Queue, TaskStats
 from raftos.scheduler.search import Search
 from raftos.scheduler.shares import Owner, Shares, add_needs
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
@@ -46,7 +54,6 @@ from raftos.state.domains.tasks.lifecycle import PARKED_MS
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
 
-WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
 FAILED_STARTS = 3
 NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
@@ -56,29 +63,6 @@ AHEAD_MS = 300
 """How much work is queued on a node in advance. A task is short if two fit into this time."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
-
-
-class TaskStats:
-    def __init__(self) -> None:
-        self.waiting_tasks = self.sessions = 0
-        self.ended: Counter[str] = Counter()
-        """Tasks that ended under this leader, by state."""
-        self.waits = Histogram(WAIT_BUCKETS_S)
-
-
-class PreemptionState:
-    """The tasks that can be preempted, those that are, and whom their room is kept for."""
-
-    def __init__(self) -> None:
-        self.candidates: dict[int, int] = {}
-        """When each assigned task that can be preempted was assigned."""
-        self.borrowers: set[int] = set()
-        """Those that were placed on capacity that is reserved for a task that is not preemptible."""
-        self.victims: dict[int, str] = {}
-        """Those that are being stopped, each with the reason."""
-        self.displacers: set[int] = set()
-        """The submissions for which tasks were preempted, and that may lack their claims."""
-        self.claims: list[Claim] = []
 
 
 class SchedulerCache:
@@ -126,6 +110,7 @@ class SchedulerCache:
         self.preemption = PreemptionState()
         self.avoid: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
+        self.failures = Failures()
         self.resting: list[tuple[int, int]] = []
         """A heap of (earliest start time, task id) for delayed tasks. An entry is ignored if its task is no
         longer delayed, that is, not in the set `asleep`.
@@ -173,6 +158,10 @@ class SchedulerCache:
         for task in tasks:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
+                if task.node and task.not_before_ms:  # Only a failure causes a backoff.
+                    self.failures.note_failure(
+                        self.queues[task.id >> NUMBER_BITS], task.id, task.node, now_ms
+                    )
             else:
                 self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state), task.since_ms)
                 self.places[task.id].is_killed = task.reason == KILLED
@@ -317,6 +306,8 @@ class SchedulerCache:
             if place is not None:
                 if why not in {"recalled", "preempted"} or place.node_fault:
                     self.avoid[task] = place.node
+                if why == "failed":
+                    self.failures.note_failure(self.queues[number], task, place.node, now_ms)
                 self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
             # One log entry can requeue a task and then cancel it, because a task that must run together with
             # it failed. The `ended` event is delivered first, so do not queue such a task again.
@@ -333,8 +324,13 @@ class SchedulerCache:
             place = self._unplace(task)
             if place is None:
                 self._leave_queue(task)
-            elif event["state"] == "succeeded":
+                continue
+            own = self.queues[task >> NUMBER_BITS]
+            if event["state"] == "succeeded":
                 self._note_start(place.node, now_ms, failed=False)
+                own.succeeded_on[place.node] = None
+            if self.failures or event["state"] == "failed":
+                self.failures.note_end(own, task, place.node, event["state"], now_ms)
         if queue := self.queues.get(first >> NUMBER_BITS):
             self._sync(queue)
         if event["state"] != "succeeded":
@@ -390,7 +386,7 @@ class SchedulerCache:
     def _track_reason(self, queue: Queue) -> None:
         self.explained.discard(queue.number)
         self.unexplained.discard(queue.number)
-        if queue.explained != queue.blocked and not queue.waits:
+        if queue.explained != queue.unready_reason and not queue.waits:
             (self.explained if queue.placeable() > 0 else self.unexplained).add(queue.number)
 
     def _note_service(self, queue: Queue) -> None:
@@ -410,7 +406,11 @@ class SchedulerCache:
         self._sync(queue)
 
     def release_due(self, now_ms: int) -> None:
-        """Requeue the delayed tasks whose earliest start time has passed."""
+        """Requeue the delayed tasks whose earliest start time has passed, and review avoided nodes."""
+        for queue in self.failures.review(self.fleet, self.places, now_ms):
+            self.changes += 1
+            self.ready.remove(queue.number)
+            self._sync(queue)
         while self.resting and self.resting[0][0] <= now_ms:
             _, task = heapq.heappop(self.resting)
             if task in self.asleep:
@@ -501,6 +501,7 @@ class SchedulerCache:
             numbers.discard(number)
         self.ready.remove(number)
         self.reserving.pop(number, None)
+        self.failures.pop(number, None)
         if (queue := self.queues.pop(number, None)) is not None:
             self.shares[queue.principal].submissions -= 1
             self.stats.sessions -= queue.demand.session

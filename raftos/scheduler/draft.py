@@ -1,8 +1,9 @@
 """The tentative assignments of one round, and the choice of a node for a task.
 
 A task reserves its resources until it ends. Among the nodes where it fits, it goes to the one whose scarcest
-resource is least used, then to the least loaded. A requeued task avoids its previous node if it fits on
-another. A task with secrets or credentials goes to a node with private uids if one has room. The tasks of a
+resource is least used, then to the least loaded. A requeued task avoids its previous nodes if it fits on
+another, and may wait for one (`failures.py`).
+A task with secrets or credentials goes to a node with private uids if one has room. The tasks of a
 group (`together`) are placed atomically.
 """
 
@@ -10,7 +11,7 @@ from __future__ import annotations
 
 import heapq
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from functools import cached_property
 from itertools import chain, groupby, islice
 
@@ -26,7 +27,9 @@ from raftos.state.domains.tasks import NUMBER_BITS, Assignment, Demand
 from raftos.state.domains.tasks.assign_new import NewTask
 
 WAITS = ""
-"""Returned instead of a node name when the task fits only on the node of its last failed attempt."""
+"""Returned instead of a node name when the task fits only on nodes that it avoids."""
+MAX_SKIPPED = 32
+"""How many such tasks of a submission one turn passes over."""
 
 
 class Draft:
@@ -144,16 +147,25 @@ class Draft:
 
         Assigning a batch to one node needs fewer messages to agents than spreading tasks one by one.
         """
-        cache, tasks = self.cache, list(islice(self.waiting(queue), goal - self.count))
-        while tasks:
-            if not (name := self._node_for(queue, tasks[0], aside, is_private=is_private)):
+        cache = self.cache
+        has_failures = queue.number in cache.failures
+        skips = MAX_SKIPPED if has_failures else 0
+        tasks = list(islice(self.waiting(queue), goal - self.count + skips))
+        while tasks and self.count < goal:
+            name = self._node_for(queue, tasks[0], aside, is_private=is_private)
+            if name == WAITS and skips:
+                skips -= 1
+                del tasks[0]
+                continue
+            if not name:
                 return name is None
             given = tasks[:1]
             if len(tasks) > 1:
                 share = (self.pending + len(cache.places)) // len(self.rooms) - len(cache.nodes[name].tasks)
-                batch = tasks[: max(1, min(share, self.rooms[name].count(queue)))]
-                # Tasks that should avoid the node of their last failed attempt are placed one by one.
-                given = batch if cache.avoid.keys().isdisjoint(batch) else given
+                batch = tasks[: max(1, min(share, self.rooms[name].count(queue), goal - self.count))]
+                # Tasks that should avoid the nodes of their earlier attempts are placed one by one.
+                has_retry = has_failures and any(map(cache.failures.nodes_of, batch))
+                given = batch if cache.avoid.keys().isdisjoint(batch) and not has_retry else given
             self.assign(name, queue, given)
             del tasks[: len(given)]
         return False
@@ -179,8 +191,14 @@ class Draft:
 
         Unsuitable nodes are moved to `aside`, since no other task of the submission fits there either.
         """
-        avoided = self.cache.avoid.get(task)
-        avoided_entry: Ranked | None = None
+        cache = self.cache
+        last = cache.avoid.get(task)
+        failed: Container[str] = ()
+        closed: Container[str] = ()
+        if cache.failures:
+            failed = cache.failures.nodes_of(task)
+            closed = cache.failures.closed_to(task, cache.fleet, self.now_ms)
+        avoided: list[Ranked] = []
         found = None
         while self._ranking and found is None:
             entry = heapq.heappop(self._ranking)
@@ -190,20 +208,25 @@ class Draft:
             self.visits += 1
             if not room.count(queue) or (is_private and room.labels.get(PRIVATE_UIDS) != "yes"):
                 aside.append(entry)
-            elif name == avoided:
-                avoided_entry = entry
+            elif name == last or name in failed or name in closed:
+                avoided.append(entry)
             else:
                 found = name
-        if avoided_entry is not None:
-            # If no other node is free, reuse the node of the task's last failed attempt, unless that node is
-            # failing to start tasks and another node could run this one later.
-            can_start = not self.cache.nodes[avoided_entry.name].failed_starts
-            others = (node for node in self.cache.fleet.nodes if node.name != avoided)
-            if found is None and (can_start or not any(can_take(node, queue.demand) for node in others)):
-                return avoided_entry.name
-            heapq.heappush(self._ranking, avoided_entry)
-            return found or WAITS
+        if avoided and found is None:
+            usable = (
+                each.name for each in avoided if each.name not in closed and self._may_reuse(each.name, queue)
+            )
+            found = min(usable, key=lambda name: name == last, default=WAITS)
+        for entry in avoided:
+            heapq.heappush(self._ranking, entry)
         return found
+
+    def _may_reuse(self, name: str, queue: Queue) -> bool:
+        """Not if the node is failing to start tasks, and another could run this one later."""
+        others = (node for node in self.cache.fleet.nodes if node.name != name and not node.failed_starts)
+        return not (
+            self.cache.nodes[name].failed_starts and any(can_take(node, queue.demand) for node in others)
+        )
 
     # Accounting
 

@@ -34,6 +34,8 @@ class Room(msgspec.Struct, frozen=True, gc=False):
         count = min(self.slots, count_fitting(self.free, demand))
         if count <= 0 or self.level < demand.level or not demand.where.items() <= self.labels.items():
             return 0
+        if demand.exclude_nodes and self.labels.get("node") in demand.exclude_nodes:
+            return 0
         if queue.limit_ms <= self.limit_ms or (demand.preemptible and self.level >= PREEMPTION_SINCE):
             return count
         return 0 if self.spare is None else min(count, count_fitting(self.spare, demand))

@@ -26,6 +26,10 @@ class Fleet:
         return [node for node in self._all.values() if node.alive and not node.draining]
 
     @cached_property
+    def names(self) -> set[str]:
+        return {node.name for node in self.nodes}
+
+    @cached_property
     def departed(self) -> list[Node]:
         """Those that are down, and belong to a member."""
         down = (node for node in self._all.values() if node.is_known and not node.alive)
@@ -67,7 +71,9 @@ class Fleet:
         labelled = ([node for node in size if has_labels(node, demand)] for size in self._sizes)
         if not (matching := list(filter(None, labelled))):
             labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
-            return f"a node with {labels}; no schedulable node matches"
+            excluded = ", ".join(demand.exclude_nodes)
+            wanted = filter(None, (labels and f"with {labels}", excluded and f"other than {excluded}"))
+            return f"a node {' '.join(wanted)}; no schedulable node matches"
         together = demand.together or 1
         fitting = [(size, count) for size in matching if (count := count_fitting(size[0].capacity, demand))]
         outdated = [node.name for size, _ in fitting if size[0].level < demand.level for node in size]

@@ -45,10 +45,10 @@ from raftos.state.domains.tasks import (
     STOPPING,
     Ending,
     Starting,
+    agent_spec,
     name_of,
     rank_of,
     task_of,
-    without_hints,
 )
 from raftos.state.domains.tasks.queries import Work
 
@@ -431,7 +431,7 @@ class HeartbeatTracker:
                 # This task needs the ports of the first task in its group, which are not picked yet.
                 continue
             left_bytes -= _size_of(work)
-            spec = without_hints(work.spec, level)
+            spec = agent_spec(work.spec, level)
             if level >= PAUSE_SINCE and self._pauses(task):
                 spec = msgspec.structs.replace(spec, on_disconnect="pause")
             yield Assigned(

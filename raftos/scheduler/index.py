@@ -63,12 +63,14 @@ class Page:
         self._group_needs: defaultdict[str, Column] = defaultdict(Column)
         self._traits: dict[object, int] = {}
         """The rows that need a node with each resource, or each pair of label and value."""
+        self._excluding: dict[str, int] = {}
+        """The rows that must not run on each node."""
         self._timed = self._preemptible = self._written = 0
         self._first = (0, 0)
 
     @property
     def has_space(self) -> bool:
-        return len(self.entries) < PAGE_ROWS and len(self._traits) < PAGE_TRAITS
+        return len(self.entries) < PAGE_ROWS and len(self._traits) + len(self._excluding) < PAGE_TRAITS
 
     def add(self, queue: Queue, size: int) -> Entry:
         if self._written.bit_count() >= min(PAGE_ROWS, 2 * len(self.entries) + MIN_RECLAIMED):
@@ -98,6 +100,8 @@ class Page:
         self._trait_count.set(row, len(needs) + len(demand.where))
         for trait in chain(needs, demand.where.items()):
             self._traits[trait] = self._traits.get(trait, 0) | row
+        for name in demand.exclude_nodes:
+            self._excluding[name] = self._excluding.get(name, 0) | row
         return entry
 
     def remove(self, entry: Entry) -> None:
@@ -123,6 +127,7 @@ class Page:
         self._preemptible &= rows
         fixed = self.order, self.since_ms, self.shape, self.companions, self._level, self._limit_ms
         self._traits = {trait: kept for trait, each in self._traits.items() if (kept := each & rows)}
+        self._excluding = {name: kept for name, each in self._excluding.items() if (kept := each & rows)}
         for name in self._needs.keys() - self._traits.keys():
             del self._needs[name]
         for column in (
@@ -142,8 +147,14 @@ class Page:
             self._first = rows, self.order.lowest(rows)
         return self.entries[self._first[1]]
 
+    def highest(self, rows: int) -> Entry:
+        """The oldest of the highest priority among these rows, which must not be empty."""
+        gap = self.entries[self.priority_gap.lowest(rows)].queue.priority_gap
+        return self.entries[self.order.lowest(self.priority_gap.at_most(rows, gap))]
+
     def matching(self, rows: int, room: Room) -> int:
         """The rows whose labels, feature level and kinds of resource the node has."""
+        rows ^= rows & self._excluding.get(room.labels.get("node", ""), 0)
         missing = Column(self._trait_count)
         for needing in filter(None, map(self._traits.get, chain(room.free, room.labels.items()))):
             missing.decrement(needing)

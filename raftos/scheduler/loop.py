@@ -51,6 +51,7 @@ from raftos.state.command import Command
 from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.agents import departed
 from raftos.state.domains.agents.domain import found
+from raftos.state.domains.tasks.owners import may_launch
 from raftos.state.domains.tasks.queries import (
     Work,
     is_ending,
@@ -68,7 +69,6 @@ LIVENESS_S = 0.05
 """The minimum interval between checks for unresponsive nodes, because each check visits every node."""
 PERIOD_S = 1.0
 """How often tasks are placed without a change, because ageing and backoffs depend on time."""
-PREEMPT_S = 1.0
 EXPLAIN_STEPS_PER_S = 4_000
 """A longer pass of explanations is followed by a longer pause."""
 REASONS_PER_ENTRY = 100
@@ -109,7 +109,7 @@ class SchedulerTerm:
         self._jobs = Jobs()
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
-        self._periodic_s = self._ticked_s = self._explain_at_s = self._expire_at_s = self._preempt_at_s = 0.0
+        self._periodic_s = self._ticked_s = self._explain_at_s = self._expire_at_s = self._preempted_s = 0.0
         self._is_placement_due = True
         self._explained: object = None
         """What the last explanation depended on, if it was final."""
@@ -232,6 +232,9 @@ class SchedulerTerm:
     def _owner_of(self, submission: int) -> shares.Owner:
         return self._member.read_now(partial(shares.owner_of, submission=submission))
 
+    def _may_launch(self, submission: int) -> bool:
+        return self._member.read_now(partial(may_launch, submission=submission))
+
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
         works = self._member.read_now(lambda db: work_of(db, numbers))
         filled = {task: with_environment(self._member, task, work) for task, work in works.items()}
@@ -253,10 +256,13 @@ class SchedulerTerm:
             commands += self._forget_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         is_done = all(gate.update(cache) for gate in self._gates)
-        if is_done and not is_paused and self.may_place and now_s >= self._preempt_at_s:
-            self._preempt_at_s = now_s + PREEMPT_S
+        preempt_at_s = self._preempted_s + preemption.interval_s(
+            cache, is_placement_due=self._is_placement_due
+        )
+        if is_done and not is_paused and self.may_place and now_s >= preempt_at_s:
+            self._preempted_s = now_s
             commands += preemption.plan(
-                cache, self._term, now_ms, chain.from_iterable(cache.placing.values())
+                cache, self._term, now_ms, chain.from_iterable(cache.placing.values()), self._may_launch
             )
         is_done = is_done and (cache.ready.refresh() if is_paused else self._place(now_ms))
         if recalled := stealing.plan(cache, now_ms):
@@ -379,7 +385,8 @@ class SchedulerTerm:
         copies = (tracker.holders.warnings(node.agent) for node in contested if node.agent)
         loads = tracker.reported_loads(with_members=False).items()
         jobs = (job_warnings(name, load.failing_jobs) for name, load in loads)
-        return Machines(tracker.loads(), failing, alarms, forecasts, tuple(chain(*copies, *jobs)))
+        warnings = tuple(chain(*copies, *jobs, self._cache.failures.warnings()))
+        return Machines(tracker.loads(), failing, alarms, forecasts, warnings)
 
     def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
         if self._agents is None or self._fast_path is None:

@@ -61,6 +61,21 @@ class Claim(NamedTuple):
     nodes: tuple[str, ...]
 
 
+class PreemptionState:
+    """The tasks that can be preempted, those that are, and whom their room is kept for."""
+
+    def __init__(self) -> None:
+        self.candidates: dict[int, int] = {}
+        """When each assigned task that can be preempted was assigned."""
+        self.borrowers: set[int] = set()
+        """Those that were placed on capacity that is reserved for a task that is not preemptible."""
+        self.victims: dict[int, str] = {}
+        """Those that are being stopped, each with the reason."""
+        self.displacers: set[int] = set()
+        """The submissions for which tasks were preempted, and that may lack their claims."""
+        self.claims: list[Claim] = []
+
+
 class Slot(NamedTuple):
     """The room for a node's `number`-th task of a group."""
 
@@ -132,7 +147,7 @@ class Node(msgspec.Struct):
 
 
 def has_labels(node: Node, demand: Demand) -> bool:
-    return demand.where.items() <= node.labels.items()
+    return demand.where.items() <= node.labels.items() and node.name not in demand.exclude_nodes
 
 
 def can_take(node: Node, demand: Demand) -> bool:

@@ -9,6 +9,8 @@ order.
 So after a few seconds, nodes are reserved for it, and take only tasks that can backfill (`reservations.py`).
 Shares change while those nodes empty, so the submission keeps its turn in `cache.reserving`.
 
+**Preemptible tasks** leave their turn to any submission that fits and could displace them.
+
 **Service instances.** When an instance ends, its resources are held for its successor, which is placed first.
 Replacements on other nodes come next, and keep what becomes free there until they fit. So do the tasks for
 which others were preempted (`preemption.py`).
@@ -26,6 +28,7 @@ from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.draft import Draft
 from raftos.scheduler.index import Entry, Page
 from raftos.scheduler.nodes import Claim
+from raftos.scheduler.preemption import Standings
 from raftos.scheduler.prefetch import prefetch
 from raftos.scheduler.search import Budget, OutOfBudget, Search
 from raftos.scheduler.shares import add_needs
@@ -184,6 +187,9 @@ class _Round:
             first = next((each for each in kept if self._turns.reaches_bar(each.queue)), None)
             if (entry := first or entry) is None:
                 return True
+            if entry.queue.demand.preemptible and (displacer := self._displacer_of(entry)):
+                entry = displacer
+                first = next((each for each in kept if each is displacer), None)
             queue, before = entry.queue, draft.count
             size = len(queue.next_group(draft.taken(queue))) if queue.demand.together else 1
             if before + size > self._most:
@@ -249,6 +255,35 @@ class _Round:
                 if rows >> entry.row & 1 and search.confirm(entry, self._budget):
                     return entry
         return None
+
+    def _displacer_of(self, entry: Entry) -> Entry | None:
+        """The submission that fits and has the best standing, if that is better than this one's."""
+        if len(self._cache.ready.entries) == 1:
+            return None
+        best = entry
+        for page in self._cache.ready.pages():
+            rival = self._highest_fitting(page, best.queue.priority_gap)
+            if (
+                rival
+                and rival is not best
+                and self._standings.of(rival.queue) < self._standings.of(best.queue)
+            ):
+                best = rival
+        return None if best is entry else best
+
+    def _highest_fitting(self, page: Page, max_gap: int) -> Entry | None:
+        draft = self._draft
+        draft.visits += 1
+        rows = page.priority_gap.at_most(draft.open_rows(page) & ~self._passed[page], max_gap)
+        rows = draft.allowed(page, rows)
+        while rows := rows & self._free.candidates(page):
+            if self._free.confirm(entry := page.highest(rows), self._budget):
+                return entry
+        return None
+
+    @cached_property
+    def _standings(self) -> Standings:
+        return Standings(self._draft)
 
     # Taking turns
 

@@ -34,6 +34,10 @@ PREEMPT_AFTER_MS = 1_000
 """On a busy cluster, capacity often becomes free this soon."""
 MAX_FAILURES, MAX_STEPS = 20, 10_000
 """A pass ends after this many submissions for which it finds no room, or this much work for the others."""
+REFUSED_STEPS = 50
+MIN_INTERVAL_S = 0.02
+MAX_INTERVAL_S = 1.0
+VISITED_PER_S = 1_000
 
 
 class Standing(NamedTuple):
@@ -43,6 +47,31 @@ class Standing(NamedTuple):
     share: float
     """What its owner holds, apart from this and later preemptible tasks."""
     order: int
+
+
+class Standings:
+    """The standings of waiting submissions during a round of placement."""
+
+    def __init__(self, draft: Draft) -> None:
+        self._draft = draft
+        self._running: defaultdict[str, list[tuple[Queue, int]]] = defaultdict(list)
+        """Each owner's preemptible submissions, with the number of their running tasks."""
+        for number, count in Counter(
+            task >> NUMBER_BITS for task in draft.cache.preemption.candidates
+        ).items():
+            queue = draft.cache.queues[number]
+            self._running[queue.principal].append((queue, count))
+        self._later: dict[int, dict[str, int]] = {}
+
+    def of(self, queue: Queue) -> Standing:
+        if (later := self._later.get(queue.number)) is None:
+            later = self._later[queue.number] = {}
+            self._draft.visits += len(self._running[queue.principal]) // 4
+            for other, count in self._running[queue.principal]:
+                if _key(other) > _key(queue):
+                    add_needs(later, other.demand, count)
+        held = {name: each - later.get(name, 0) for name, each in self._draft.held[queue.principal].items()}
+        return Standing(queue.priority_gap, self._draft.cache.fleet.share(held), queue.order)
 
 
 class Victim(NamedTuple):
@@ -58,15 +87,34 @@ class Victim(NamedTuple):
 MayStop = Callable[[Victim], bool]
 
 
+def interval_s(cache: SchedulerCache, *, is_placement_due: bool) -> float:
+    """The time between passes.
+
+    Capacity that has become free may complete the room for a large task. So a pass precedes the placement,
+    if it is cheap: otherwise a preemptible task would take that capacity, and be the next victim.
+    """
+    if not is_placement_due or len(cache.ready.shapes) < 2:
+        return MAX_INTERVAL_S
+    size = len(cache.preemption.candidates) + len(cache.active)
+    return min(MAX_INTERVAL_S, MIN_INTERVAL_S + size / VISITED_PER_S)
+
+
 def plan(
-    cache: SchedulerCache, term: int, now_ms: int, in_flight: Iterable[Assignment] = ()
+    cache: SchedulerCache,
+    term: int,
+    now_ms: int,
+    in_flight: Iterable[Assignment] = (),
+    may_launch: Callable[[int], bool] = lambda _: True,
 ) -> list[Preempt]:
-    """Return the commands that stop victims, and update `cache.preemption.claims`."""
+    """Return the commands that stop victims, and update `cache.preemption.claims`.
+
+    `may_launch` says whether the owner of a submission still has the rights and the budget for it.
+    """
     if not (cache.preemption.candidates or cache.preemption.claims or cache.preemption.displacers):
         return []
     return [
         Preempt(term, by, tuple((task, cache.places[task].attempt) for task in tasks[at : at + MAX_BULK]))
-        for by, tasks in _Pass(Draft(cache, now_ms, in_flight)).run().items()
+        for by, tasks in _Pass(Draft(cache, now_ms, in_flight)).run(may_launch).items()
         for at in range(0, len(tasks), MAX_BULK)
     ]
 
@@ -91,7 +139,7 @@ class _Pass:
         self._steps = 0
         self._result: defaultdict[str, list[int]] = defaultdict(list)
 
-    def run(self) -> dict[str, list[int]]:
+    def run(self, may_launch: Callable[[int], bool]) -> dict[str, list[int]]:
         """Return the tasks to stop, by the name of what displaces them."""
         cache = self._cache
         for task in cache.preemption.victims:
@@ -105,7 +153,10 @@ class _Pass:
             self._serve_holds()
             failures = 0
             for queue in self._candidates():
-                failures += not self._serve(queue)
+                if may_launch(queue.number):
+                    failures += not self._serve(queue)
+                else:
+                    self._steps += REFUSED_STEPS
                 if failures == MAX_FAILURES or self._steps >= MAX_STEPS:
                     break
         return self._result
@@ -139,6 +190,8 @@ class _Pass:
         """Account for a claim, unless its tasks no longer wait or its room will not become free."""
         queue = self._cache.queues.get(claim.submission)
         if queue is None or self._unclaimed(queue) < len(claim.nodes):
+            return False
+        if any(name in queue.demand.exclude_nodes for name in claim.nodes):
             return False
         slots = Counter(claim.nodes).items()
         if any(count_fitting(self._free.get(name, {}), queue.demand) < count for name, count in slots):
@@ -224,8 +277,7 @@ class _Pass:
         """One that gets no room stands for all of its size."""
         rows = page.since_ms.at_most(self._draft.open_rows(page), self._draft.now_ms - PREEMPT_AFTER_MS)
         while rows:
-            gap = page.entries[page.priority_gap.lowest(rows)].queue.priority_gap
-            entry = page.entries[page.order.lowest(page.priority_gap.at_most(rows, gap))]
+            entry = page.highest(rows)
             if not (is_instance := entry.queue.number << NUMBER_BITS in self._cache.instances):
                 yield entry.queue
             is_served = is_instance or self._unclaimed(entry.queue) < entry.size
@@ -247,7 +299,9 @@ class _Pass:
         """
         demand, claims, has_room = queue.demand, [], True
         size = len(queue.next_group(self._draft.taken(queue))) if demand.together else 1
-        nodes = [name for name in self._free if self._is_open(name, queue)] if self._unclaimed(queue) else []
+        closed = self._cache.failures.closed_to_next(queue, self._cache.fleet, self._draft.now_ms)
+        names = self._free if self._unclaimed(queue) else ()
+        nodes = [name for name in names if name not in closed and self._is_open(name, queue)]
         while has_room and 0 < size <= self._unclaimed(queue) and self._steps < MAX_STEPS:
             may_stop, steps = self._rights(queue), self._steps
             victims = self._fit_limits(queue, size, may_stop) + self._make_room(demand, nodes, size, may_stop)

@@ -43,7 +43,12 @@ def prefetch(draft: Draft, most: int, budget: Budget) -> None:
         for page in cache.ready.pages() if slots else ():
             rivals = draft.allowed(page, draft.open_rows(page) & ~short[page])
             if page.principal == queue.principal:
-                rivals = page.order.at_most(rivals, queue.order)
+                higher = (
+                    page.priority_gap.at_most(rivals, queue.priority_gap - 1)
+                    if queue.demand.preemptible
+                    else 0
+                )
+                rivals = page.order.at_most(rivals, queue.order) | higher
             for name in list(slots) if rivals else ():
                 if cache.fleet.possible.fits_any(page, rivals, name, budget):
                     del slots[name]
@@ -72,6 +77,8 @@ def _slots(draft: Draft, queue: Queue, nodes: list[str]) -> dict[str, int]:
     cache, slots = draft.cache, {}
     times = min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms or 0, 1)))
     closed = {name for name, each in draft.reserved.items() if each.submission != queue.number}
+    if queue.number in cache.failures:
+        closed |= {name for name in nodes if cache.failures.is_in_doubt(queue, name)}
     for name in nodes:
         room = draft.rooms[name]
         if name not in closed and can_take(node := cache.nodes[name], queue.demand):
@@ -84,10 +91,11 @@ def _slots(draft: Draft, queue: Queue, nodes: list[str]) -> dict[str, int]:
 def _spread(draft: Draft, queue: Queue, slots: dict[str, int], count: int) -> None:
     nodes = sorted((draft.cache.nodes[name].used(draft.rooms[name].free), name) for name in slots)
     given: defaultdict[str, list[int]] = defaultdict(list)
+    failures = draft.cache.failures
     for task in islice(draft.waiting(queue), count):
         if not nodes:
             break
-        if task not in draft.cache.avoid:
+        if task not in draft.cache.avoid and not (failures and failures.nodes_of(task)):
             used, name = heapq.heappop(nodes)
             given[name].append(task)
             if len(given[name]) < slots[name]:

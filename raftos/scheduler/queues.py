@@ -1,18 +1,29 @@
-"""The pending tasks of one submission in the scheduler cache."""
+"""The pending tasks of one submission in the scheduler cache, and the totals of all."""
 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Container, Iterator
 from itertools import chain
 
 import msgspec
 
+from raftos.common.histogram import Histogram
 from raftos.state.domains.tasks import MAX_PRIORITY, NUMBER_BITS, Demand, rank_of
 
 AGEING_MS = 60_000
 ID_BITS = 63 - NUMBER_BITS
 SHAPE_BITS = 48
+WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
+
+
+class TaskStats:
+    def __init__(self) -> None:
+        self.waiting_tasks = self.sessions = 0
+        self.ended: Counter[str] = Counter()
+        """Tasks that ended under this leader, by state."""
+        self.waits = Histogram(WAIT_BUCKETS_S)
 
 
 class Queue(msgspec.Struct, gc=False):
@@ -42,6 +53,15 @@ class Queue(msgspec.Struct, gc=False):
     """The estimated task duration, biased upwards; None until a task has ended."""
     blocked: str = ""
     """Why the submission's secrets cannot be delivered now; empty if they can."""
+    succeeded_on: dict[str, None] = {}
+    """Node names. Unlike a set, this costs the garbage collector nothing."""
+    avoidance: str = ""
+    """Names the nodes that it avoids after failures, as the end of its reason."""
+
+    @property
+    def unready_reason(self) -> str:
+        """Its reason while it has no task to place."""
+        return self.blocked or (self.avoidance and f"free capacity{self.avoidance}")
 
     @property
     def order(self) -> int:
@@ -57,7 +77,7 @@ class Queue(msgspec.Struct, gc=False):
         """A hash of what decides where its tasks fit: resources, labels, group size and feature level."""
         demand = self.demand
         parts = frozenset(demand.needs.items()), frozenset(demand.where.items()), demand.together or 1
-        return hash((*parts, demand.level)) % (1 << SHAPE_BITS)
+        return hash((*parts, demand.level, *demand.exclude_nodes)) % (1 << SHAPE_BITS)
 
     def urgency(self, now_ms: int) -> int:
         return self.demand.priority + max(0, now_ms - self.since_ms) // AGEING_MS

@@ -91,7 +91,7 @@ class Explanation:
         """Submissions that have left the queue, or wait for their secrets. They get up to half of a pass."""
         cache = self._cache
         queues = [cache.queues[number] for number in islice(cache.unexplained, MAX_EXPLAINED // 2)]
-        return ((queue, queue.blocked) for queue in queues)
+        return ((queue, queue.unready_reason) for queue in queues)
 
     def _in_turns(self) -> Reasons:
         """Alternate between both kinds of reason, so that neither uses up every pass."""
@@ -153,9 +153,11 @@ class Explanation:
                 if position <= EXACT_POSITIONS
                 else f"about {round(position, 1 - len(str(position)))}"
             )
-            reason = f"free capacity; its position in the queue is {shown}"
+            reason = f"free capacity; its position in the queue is {shown}{queue.avoidance}"
             if reservation := self._in_the_way(entry, reserved) or own.get(queue.number):
                 reason += self._describe(reservation, queue)
+            if not queue.avoidance and cache.failures.closed_to_next(queue, self._fleet, self._now_ms):
+                reason += "; its retry prefers a node on which it has not failed"
             # An instance with a reason stays on its node, but one that only waits for capacity should move.
             yield queue, "" if queue.number << NUMBER_BITS in cache.instances else reason
 

@@ -98,7 +98,7 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
                 return _follow(invocation, client, id, rule, output_dir, may_retry=True)
             job = _submit(invocation, client, script[0] or None, words, arguments, guard)
             guard.watch(job.id, CONTINUES.format(job.id))
-            warn_of_unknown_node(invocation, client, options["node"])
+            warn_of_unknown_node(invocation, client, options["node"], options["exclude_node"])
             if options["detach"]:
                 invocation.output.data(job, lambda: job.id)
                 return 0

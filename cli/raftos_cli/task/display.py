@@ -120,6 +120,7 @@ def description(
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
         "preemptible": "yes" if found.preemptible else "no",
         "checkpoint": checkpoint and _checkpoint_text(checkpoint),
+        "not on": " ".join(found.exclude_nodes or ()) or None,
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,
         "environment": " ".join(found.env) or None,
         "image": found.image or None,

@@ -71,7 +71,7 @@ def submit(
             guard.watch(
                 submitted.id, f"{submitted.id} keeps running; `raftos task cancel {submitted.id}` stops it"
             )
-            warn_of_unknown_node(run, client, options["node"])
+            warn_of_unknown_node(run, client, options["node"], options["exclude_node"])
             if options["key"] is not None and _differs(client, submitted.id, words, arguments):
                 run.output.warn(
                     f"the key {options['key']!r} belongs to task {submitted.id}, which has a different "
@@ -101,8 +101,15 @@ def task_id(
     )
 
 
-def warn_of_unknown_node(run: Invocation, client: Client, node: str | None) -> None:
+def warn_of_unknown_node(
+    run: Invocation, client: Client, node: str | None, excluded: Sequence[str] = ()
+) -> None:
+    from raftos.client.options.spec import node_names
+
     with suppress(RaftosError):  # The task is submitted, so this must not fail.
+        known = {each.name for each in client.machines.list()} if excluded else set()
+        for name in sorted({*node_names(excluded)} - known):
+            run.output.warn(f"--exclude-node names {name!r}, but no such node runs tasks")
         if node is not None and node not in (names := [each.name for each in client.machines.list()]):
             close = "".join(f" Did you mean {name!r}?" for name in get_close_matches(node, names, 1, 0.5))
             run.output.warn(f"no node {node!r} runs tasks, so the task waits until one joins.{close}")

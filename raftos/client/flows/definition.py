@@ -44,7 +44,7 @@ _NUMERIC_KEYS: dict[str, tuple[str, Any, str]] = {
 _SHARED_KEYS = ("project", "exclude", "package", "extra", "group")
 """Keys at the top of the file, which are the default of every step."""
 _PLACEMENT = frozenset({
-    "needs", "priority", "parallel", "retries", "losses", "preemptible",
+    "needs", "priority", "parallel", "retries", "losses", "preemptible", "exclude_nodes",
     "time_limit_s", "lost_after_s", "output_limit_bytes",
 })  # fmt: skip
 """Arguments that can change without affecting what a successful task returned."""

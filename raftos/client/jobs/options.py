@@ -49,6 +49,7 @@ class JobOptions(TypedDict, total=False):
     name: str | None
     on_disconnect: OnDisconnect | None
     preemptible: bool | None
+    exclude_nodes: Sequence[str]
 
 
 class RunOptions(JobOptions, total=False):

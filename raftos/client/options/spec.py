@@ -26,8 +26,13 @@ def _stop_signal(value: object) -> str:
         raise InvalidInput(str(error)) from None
 
 
+def node_names(lists: Sequence[str]) -> tuple[str, ...]:
+    return tuple(name.strip() for each in lists for name in each.split(","))
+
+
 _CONVERSIONS: Mapping[str, Callable[[Any], Any]] = {
     "cwd": absolute_cwd,
+    "exclude_nodes": node_names,
     "ports": tuple,
     "secrets": secret_variables,
     "secret_files": secret_paths,

@@ -61,6 +61,8 @@ OPTIONS = (
            "NAME=N", "Custom resource to reserve.", "pairs"),
     Option("label", str, "where", "where", _ALL, "K=V", "Only on nodes with this label.", "pairs"),
     Option("node", str, "where.node", "where", _ALL, "NODE", "Only on this node."),
+    Option("exclude-node", str, "exclude_nodes", "exclude_nodes", _FINITE,
+           "NODE", "Not on these nodes, as A,B or repeated.", "list"),
     Option("key", str, "key", None, _TASK,
            "K", "Idempotency key: resubmitting with it returns the same task."),
     Option("port", str, "ports", "ports", (*_BATCH, "session"),

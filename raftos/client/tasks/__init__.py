@@ -111,6 +111,7 @@ class AsyncTasks:
         on_disconnect: OnDisconnect | None = None,
         keep_logs: bool = False,
         preemptible: bool | None = None,
+        exclude_nodes: Sequence[str] = (),
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -124,6 +125,7 @@ class AsyncTasks:
         to `all` its processes or the `main` one (`stop_target`), and with SIGKILL after `stop_timeout_s`.
         `on_disconnect="pause"` freezes an attempt whose lease ends, so that it can continue after an outage.
         A `preemptible` task may use any idle capacity, and is queued again when other work goes first.
+        It never runs on `exclude_nodes`, which needs feature level 9.
         `name` replaces the program's name in lists; it needs feature level 5.
         With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 

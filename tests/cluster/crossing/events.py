@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from raftos.levels import LEVEL
+from tests.cluster.crossing.broken_node import broken_node
 from tests.cluster.crossing.compute_work import Training
 from tests.cluster.crossing.secret_rotation import rotated_secret
 from tests.cluster.harness.daemons import wait_until
@@ -116,6 +117,7 @@ EVENTS = (
     Event(rolling_restart),
     Event(rotated_secret),
     Event(drain),
+    Event(broken_node),
     Event(preemption),
     Event(replaced_member),
 )

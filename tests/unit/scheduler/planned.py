@@ -13,6 +13,7 @@ from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks import Ending, Spec, Submit, name_of, task_of
+from raftos.state.domains.tasks.owners import may_launch
 from raftos.state.domains.tasks.queries import is_ending, work_of
 from raftos.state.events import EventBatch
 from tests.unit.enabling import enabled
@@ -85,7 +86,9 @@ class Cluster(Feeder):
         """Run one pass of preemption, and return the tasks that it stops."""
         self.cache.ready.refresh()
         self.read(partial(self.cache.shares.read_policies, changes=self.machine.tallies[access.CHANGES]))
-        commands = preemption.plan(self.cache, 1, self.now_ms)
+        commands = preemption.plan(
+            self.cache, 1, self.now_ms, (), lambda number: self.read(partial(may_launch, submission=number))
+        )
         return sorted(name_of(task) for command in commands for task in self.ok(command)["tasks"])
 
     def end(self, node: str, name: str, attempt: int = 1, **ending: Any) -> None:

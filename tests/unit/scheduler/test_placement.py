@@ -270,7 +270,7 @@ def test_task_that_no_longer_fits_its_node_is_recalled(cluster: Cluster) -> None
     assert stealing.plan(cluster.cache, cluster.now_ms) == [(task_of(name), 1)]
 
 
-def test_a_retry_does_not_wait_for_another_node(cluster: Cluster) -> None:
+def test_a_retry_waits_only_a_minute_for_another_node(cluster: Cluster) -> None:
     """The other node may be busy for hours, while this one would sit idle."""
     cluster.node("n1")
     name = cluster.submit(Spec(("false",), retries=1))
@@ -281,7 +281,9 @@ def test_a_retry_does_not_wait_for_another_node(cluster: Cluster) -> None:
     cluster.end("n1", name, exit_code=1)
     cluster.now_ms += placement.RESERVE_AFTER_MS
     other = cluster.submit()
-    assert cluster.round() == {"n1": [name, other]}
+    assert cluster.round() == {"n1": [other]}
+    cluster.now_ms += 60_000
+    assert cluster.round() == {"n1": [name]}
 
 
 def test_node_that_failed_to_start_a_task_stays_available_to_others(cluster: Cluster) -> None:

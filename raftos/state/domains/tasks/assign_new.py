@@ -46,7 +46,12 @@ def new_task(kept: Kept) -> NewTask | None:
     if any((kept.array, kept.after, kept.service, kept.session, spec.ports, spec.is_sensitive)):
         return None
     demand, principal = demand_of(kept), kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL
-    return NewTask(principal, Demand(needs=demand.needs, where=demand.where, level=demand.level))
+    return NewTask(
+        principal,
+        Demand(
+            needs=demand.needs, where=demand.where, level=demand.level, exclude_nodes=demand.exclude_nodes
+        ),
+    )
 
 
 def apply_assign_new(db: sqlite3.Connection, command: AssignNew, context: Context) -> Result:

@@ -30,6 +30,7 @@ class Demand(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     session: bool = False
     pauses: bool = False
     preemptible: bool = False
+    exclude_nodes: tuple[str, ...] = ()
 
 
 class TasksSubmitted(Event, frozen=True, tag="tasks.submitted"):

@@ -145,6 +145,7 @@ def demand_of(kept: Kept) -> Demand:
         session=kept.session is not None,
         pauses=kept.pauses,
         preemptible=kept.preemptible,
+        exclude_nodes=spec.exclude_nodes,
     )
 
 

@@ -102,6 +102,11 @@ def has_work_that_ends_with_token(db: sqlite3.Connection, principal: int) -> boo
     return any(_ends_with_token(stored) for (stored,) in db.execute(_UNFINISHED, (principal,)).fetchall())
 
 
+def may_launch(db: sqlite3.Connection, submission: int) -> bool:
+    """Whether its tasks would pass the check at launch, on any node that matches them."""
+    return _permission_of(db, submission) == _Permission()
+
+
 def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
     if (row := db.execute(_NOT_OF_CLUSTER, (submission,)).fetchone()) is None:
         return _Permission()

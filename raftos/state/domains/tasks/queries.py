@@ -233,6 +233,7 @@ def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:
         "commit": kept.spec.env.get(COMMIT_VARIABLE, msgspec.UNSET),
         "needs": demand_of(kept).needs,
         "where": kept.spec.where,
+        "exclude_nodes": kept.spec.exclude_nodes or msgspec.UNSET,
         "priority": kept.priority,
         "preemptible": kept.preemptible,
         "after": list(kept.after),

@@ -20,6 +20,7 @@ from raftos.common.limits import MAX_RESULT_BYTES as MAX_RESULT_BYTES
 from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import (
     CONTAINERS_SINCE,
+    EXCLUDED_NODES_SINCE,
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
     PAUSE_SINCE,
@@ -254,6 +255,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         ),
         since(PREEMPTION_SINCE),
     ] = None
+    exclude_nodes: Annotated[
+        tuple[str, ...],
+        described("The names of nodes on which it must not run.", maxItems=MAX_NAMES),
+        since(EXCLUDED_NODES_SINCE),
+    ] = ()
 
     @property
     def has_launcher_token(self) -> bool:
@@ -297,9 +303,16 @@ def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
     return spec
 
 
+def agent_spec(spec: Spec, level: int = TASKS_SINCE) -> Spec:
+    """Return the spec for a node of feature level `level`. Only the scheduler needs `exclude_nodes`."""
+    if spec.exclude_nodes:
+        spec = msgspec.structs.replace(spec, exclude_nodes=())
+    return without_hints(spec, level)
+
+
 def agent_level(spec: Spec) -> int:
     """Return the lowest feature level (protocol version) that a node must support to run `spec`."""
-    return max(TASKS_SINCE, required_level(without_hints(spec)))
+    return max(TASKS_SINCE, required_level(agent_spec(spec)))
 
 
 def check_spec(spec: Spec) -> None:
@@ -328,6 +341,8 @@ def check_spec(spec: Spec) -> None:
     _check_argument("folder", spec.cwd or "")
     _check_demands(spec)
     _check_secrets(spec)
+    if spec.exclude_nodes:
+        _check_excluded(spec)
     if spec.secret_files:
         _check_secret_files(spec)
     check_number("stop_timeout_ms", spec.stop_timeout_ms, 1, MAX_STOP_TIMEOUT_MS)
@@ -411,6 +426,14 @@ def check_mount_path(what: str, path: str, *, is_absolute: bool) -> None:
             f"the path {shown(path)} must not contain `:`, `,` or an empty, `.` or `..` component, "
             "or start with `.raftos`"
         )
+
+
+def _check_excluded(spec: Spec) -> None:
+    check_count("excluded nodes", len(spec.exclude_nodes), 0, MAX_NAMES)
+    for name in spec.exclude_nodes:
+        check_name("name of a node", name, MAX_TEXT_BYTES)
+        if name == spec.where.get("node"):
+            raise InvalidInput(f"the node {shown(name)} is both required and excluded; omit one option")
 
 
 def _check_demands(spec: Spec) -> None:

@@ -491,6 +491,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     env: list[str] = []
     needs: dict[str, int]
     where: dict[str, str] = {}
+    exclude_nodes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     priority: int
     key: str | None = None
     after: list[str] = []

@@ -1,0 +1,65 @@
+"""No task starts only to be preempted, and none displaces others unless it can start."""
+
+import pytest
+
+from raftos.state.domains import ledger, usage
+from raftos.state.domains.access import Origin
+from raftos.state.domains.tasks import Show
+from tests.unit.scheduler import test_preemption
+from tests.unit.scheduler.task_mix import MINUTE_MS
+from tests.unit.scheduler.test_preemption import end, firm, soft, start, started, stopped
+
+team = test_preemption.team
+
+
+@pytest.mark.parametrize(("user", "count"), [("ann", 80), ("bob", 80), ("ann", 1)])
+def test_old_background_array_is_preempted_once_for_each_core(team, cluster, user, count):
+    team.node(cores=8)
+    background = start(team, soft(), count=999, priority=10)
+    cluster.now_ms += 45 * MINUTE_MS
+    names = [team.submit(user, count=count) for _ in range(80 // count)]
+    running = []
+    preemptions = 0
+    for _ in range(80):
+        victims = stopped(cluster)
+        preemptions += len(victims)
+        end(cluster, *victims)
+        running += started(cluster)
+        running = [each for each in running if not each.startswith(f"{background}.")]
+        end(cluster, running.pop(0), exit_code=0)
+        running += started(cluster)
+    assert {cluster.ask(Show(name)).state for name in names} == {"succeeded"}
+    assert preemptions == 8
+    assert cluster.ask(Show(background)).states["running"] == 8
+
+
+def test_odd_core_does_not_go_to_the_owner_who_would_lose_it(team, cluster):
+    team.node(cores=3)
+    older = start(team, soft(), count=99)
+    team.submit("bob", soft(), count=99)
+    end(cluster, *stopped(cluster))
+    started(cluster)
+    end(cluster, f"{older}.1", exit_code=0)
+    assert started(cluster)
+    assert not stopped(cluster)
+
+
+def test_background_uses_what_urgent_work_cannot(team, cluster):
+    team.node()
+    start(team, firm(3))
+    team.submit("bob", firm(2))
+    background = team.submit("ann", soft(), priority=10)
+    assert started(cluster) == [background]
+
+
+def test_task_without_a_budget_displaces_nothing(team, cluster):
+    team.node()
+    victim = start(team, soft(4), priority=10)
+    team.submit("bob")
+    for name in ("revenue", "empty"):
+        cluster.ok(ledger.OpenAccount(name, origin=Origin("cluster")))
+    cluster.ok(usage.SetPrices("revenue", cpu=1))
+    cluster.ok(usage.SetBudget("user:bob", "empty"))
+    assert not stopped(cluster)
+    team.submit("cy")
+    assert stopped(cluster) == [victim]
