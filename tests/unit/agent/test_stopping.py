@@ -74,3 +74,19 @@ def test_replaced_instance_stops_cleanly_before_its_successor_gets_the_volume():
     attempts.on_ended("1-1", Ended("1", 1))
     attempts.start_ready(11.5)
     assert executor.done[-1][:2] == ("start", "2-1")
+
+
+@pytest.mark.parametrize(
+    ("store_s", "end"), [(0.5, "its own time"), (600, "its lease"), (600, "a forced stop")]
+)
+async def test_launcher_outlives_the_stop_timeout_only_until(tmp_path, store_s, end):
+    script = "trap '' TERM; echo ready; sleep 600; echo storing; exec sleep 600"
+    async with supervised(tmp_path) as harness:
+        run = harness.start("sh", "-c", script, store_s=store_s, lease_s=3 if end == "its lease" else 600)
+        await harness.wait("it is ready", (tmp_path / "output" / run).exists)
+        harness.client.stop(run, 0.1)
+        await harness.wait("only its child is killed", lambda: b"storing" in harness.printed(run))
+        if end == "a forced stop":
+            harness.client.stop(run, 0)
+        ended = await harness.end(run)
+        assert (ended.reason, ended.exit_code) == ("stopped", 137)
