@@ -6,6 +6,7 @@ container that was given only some of the host's GPUs.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -16,6 +17,7 @@ import structlog
 from raftos.agent import programs
 
 TIMEOUT_S = 15.0
+VISIBLE = "CUDA_VISIBLE_DEVICES"
 _DEVICE = re.compile(r"nvidia([0-9]+)")
 
 _log = structlog.get_logger(__name__)
@@ -25,9 +27,38 @@ def detect_gpus(devices: Path = Path("/dev")) -> tuple[str, ...]:
     """One name per GPU: its UUID, or its index where that is unambiguous, as some programs expect numbers."""
     uuids = _query_uuids()  # This comes first, because nvidia-smi creates missing device files if it may.
     minors = sorted(int(found[1]) for file in devices.iterdir() if (found := _DEVICE.fullmatch(file.name)))
-    if uuids and minors != list(range(len(uuids))):
-        return uuids
-    return tuple(map(str, range(len(minors))))
+    needs_uuids = uuids and minors != list(range(len(uuids)))
+    names = uuids if needs_uuids else tuple(map(str, range(len(minors))))
+    return _visible(names, uuids, os.environ[VISIBLE]) if names and VISIBLE in os.environ else names
+
+
+def _visible(names: tuple[str, ...], uuids: tuple[str, ...], listed: str) -> tuple[str, ...]:
+    """The GPUs that the daemon's own variable lists. As in CUDA, an invalid entry ends the list."""
+    if listed == "all":  # A common mix-up with NVIDIA_VISIBLE_DEVICES, which must not hide the GPUs.
+        return names
+    by_index = {str(index): name for index, name in enumerate(names)}
+    found = []
+    for entry in filter(None, map(str.strip, listed.split(","))):
+        is_uuid = entry.startswith("GPU-") and (not uuids or any(each.startswith(entry) for each in uuids))
+        if not (entry in by_index or is_uuid or entry.startswith("MIG-")):
+            _log.warning(f"{VISIBLE} names an unknown GPU; ignoring the rest of the list", gpu=entry)
+            break
+        found.append(by_index.get(entry, entry))
+    return tuple(dict.fromkeys(found))
+
+
+def check_declared(gpus: tuple[str, ...], declared: int) -> None:
+    if declared > len(gpus):
+        _log.warning(
+            "the setting `resources` has more GPUs than were found, so some tasks get none of their own",
+            declared=declared,
+            found=len(gpus),
+        )
+
+
+def inherited_variables(gpus: tuple[str, ...]) -> dict[str, str]:
+    """A node without GPUs to hand out passes its own list on, so that hidden GPUs stay hidden."""
+    return {VISIBLE: os.environ[VISIBLE]} if not gpus and VISIBLE in os.environ else {}
 
 
 def _query_uuids() -> tuple[str, ...]:

@@ -24,7 +24,7 @@ from raftos.client.arguments import WrongType
 from raftos.client.contexts import Context, Target, learn, saved_trust
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.bulk import Reply
-from raftos.client.http.connection import Answer, Broken
+from raftos.client.http.connection import Answer, Broken, Silent
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
 from raftos.client.http.task_token import own_task_token
@@ -143,7 +143,8 @@ class Core:
     ) -> Value:
         """Send one unbatched HTTP request with failover, and decode the response. Raises RaftosError."""
         self._enter()
-        attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=request.method != "GET")
+        may_write = request.method != "GET" and not request.is_read
+        attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=may_write)
         is_long = (attempt_timeout_s or 0) > LONG_ATTEMPT_S
 
         def send(endpoint: Endpoint, timeout_s: float) -> Awaitable[Answer]:
@@ -218,7 +219,10 @@ class Core:
                 self._pool.record_outcome(endpoint, error)
                 if not error.retryable or (is_final and is_final(error, failures)):
                     raise
-                attempts.record_failure(error)
+                # An attempt that the deadline has cut short says less than the error before it.
+                is_cut_short = isinstance(error, Silent) and attempts.deadline - sent_at < timeout_s
+                if not (is_cut_short and attempts.maybe_applied):
+                    attempts.record_failure(error)
             else:
                 self._pool.record_outcome(endpoint, None)
                 return response
@@ -241,7 +245,7 @@ class Core:
                 attempt_timeout_s=patience_s,
             )
         encoded, has_id = msgspec.msgpack.encode(wanted), bool(getattr(wanted, "request_id", None))
-        request = Request("POST", verb.route, encoded, MSGPACK, verb.slow_after_s, has_id)
+        request = Request("POST", verb.route, encoded, MSGPACK, verb.slow_after_s, has_id, verb.is_read)
         return await self.request(
             request,
             lambda body: msgspec.msgpack.decode(body, type=answer),

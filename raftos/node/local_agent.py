@@ -23,7 +23,7 @@ from raftos.agent import capacity
 from raftos.agent.accounts import UID_RANGE, Accounts, can_switch_to
 from raftos.agent.agent import Agent
 from raftos.agent.containers import ContainerEngine
-from raftos.agent.gpus import detect_gpus
+from raftos.agent.gpus import check_declared, detect_gpus, inherited_variables
 from raftos.agent.heartbeats import RETRY_S
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
@@ -135,6 +135,8 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
     if takes_tasks:
         _check_delegation(containers=config.containers)
     gpus = detect_gpus()
+    resources = capacity.capacity(({"gpu": len(gpus)} if gpus else {}) | config.resources)
+    check_declared(gpus, resources.get("gpu", 0))
     volumes = (data / "agent" if user is None else task_directories(config).homes).absolute() / "volumes"
     return Settings(
         id=config.member_id,
@@ -143,14 +145,14 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
             config.name,
             endpoint,
             version("raftos-cluster"),
-            capacity.capacity(({"gpu": len(gpus)} if gpus else {}) | config.resources),
+            resources,
             _labels(config, isolated=user is not None),
         ),
         gpus=gpus,
         user=user,
         work=work,
         volumes=volumes,
-        task_env=config.task_env,
+        task_env=inherited_variables(gpus) | config.task_env,
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,
         private_tmp=config.task_private_tmp,

@@ -118,6 +118,8 @@ class Verb(Generic[Wanted, Given]):
     """The member's timeout for a request without one, if that is longer than `request_timeout_ms`."""
     slow_after_s: float | None = None
     """After this time without a response, later requests avoid the member, but this one keeps waiting."""
+    is_read: bool = False
+    """It changes nothing, although it is a POST."""
 
     @property
     def route(self) -> str:

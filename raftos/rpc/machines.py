@@ -83,7 +83,12 @@ class Logs(Output, frozen=True, kw_only=True):
 
 
 LOGS = Verb(
-    name="tasks.logs", request=ReadLogs, answer=Logs, raises=(NotFound, Unavailable), patience_s=PATIENCE_S
+    name="tasks.logs",
+    request=ReadLogs,
+    answer=Logs,
+    raises=(NotFound, Unavailable),
+    patience_s=PATIENCE_S,
+    is_read=True,
 )
 
 

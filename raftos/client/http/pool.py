@@ -110,6 +110,7 @@ class Request(msgspec.Struct, frozen=True):
     slow_after_s: float | None = None
     has_id: bool = False
     """Whether the body has a request id, with which members deduplicate it."""
+    is_read: bool = False
 
 
 class ClusterClock:

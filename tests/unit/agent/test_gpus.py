@@ -1,6 +1,7 @@
 """GPU detection, with a script in place of nvidia-smi."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftos.agent import gpus
 from tests.unit.agent.test_gpu_sampler import install_nvidia_smi
@@ -23,8 +24,31 @@ TWO = "echo 'WARNING: infoROM'; echo GPU-a-1; echo GPU-b-2"
 def test_gpus_have_names_that_cuda_accepts(tmp_path, monkeypatch, minors, script, expected):
     install_nvidia_smi(tmp_path, monkeypatch, script)
     monkeypatch.setenv("DEVICES", str(tmp_path))
+    monkeypatch.delenv(gpus.VISIBLE, raising=False)
     if "sleep" in script:
         monkeypatch.setattr(gpus, "TIMEOUT_S", 0.1)
     for name in ("ctl", "-uvm", *minors.split()):
         (tmp_path / f"nvidia{name}").touch()
     assert gpus.detect_gpus(tmp_path) == expected
+
+
+@pytest.mark.parametrize(
+    ("listed", "expected"),
+    [
+        ("1", "GPU-b-2"),
+        ("1, 0,1", "GPU-b-2 GPU-a-1"),
+        ("GPU-b", "GPU-b"),
+        ("0,7,1", "GPU-a-1"),
+        ("-1", ""),
+        ("", ""),
+    ],
+)
+def test_daemon_offers_only_its_visible_gpus(tmp_path, monkeypatch, listed, expected):
+    install_nvidia_smi(tmp_path, monkeypatch, TWO)
+    monkeypatch.setenv(gpus.VISIBLE, listed)
+    found = gpus.detect_gpus(tmp_path)
+    assert list(found) == expected.split()
+    assert gpus.inherited_variables(found) == ({} if found else {gpus.VISIBLE: listed})
+    with capture_logs() as logs:
+        gpus.check_declared(found, 2)
+    assert bool(logs) == (len(found) < 2)

@@ -1,12 +1,17 @@
 """No task starts only to be preempted, and none displaces others unless it can start."""
 
+import asyncio
+
 import pytest
 
+from raftos.rpc.agents import Ended
 from raftos.state.domains import ledger, usage
 from raftos.state.domains.access import Origin
-from raftos.state.domains.tasks import Show
+from raftos.state.domains.tasks import Show, Submit
+from tests.unit.api.harness import run
 from tests.unit.scheduler import test_preemption
 from tests.unit.scheduler.task_mix import MINUTE_MS
+from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted, until
 from tests.unit.scheduler.test_preemption import end, firm, soft, start, started, stopped
 
 team = test_preemption.team
@@ -63,3 +68,19 @@ def test_task_without_a_budget_displaces_nothing(team, cluster):
     assert not stopped(cluster)
     team.submit("cy")
     assert stopped(cluster) == [victim]
+
+
+@pytest.mark.parametrize("wait_s", [1.3, 1.7])
+def test_last_core_that_a_large_task_lacks_is_not_lent(tmp_path, wait_s):
+    async def scenario(api):
+        async with fake_agents(api, "a1", act=keep_running) as [agent]:
+            blocker = (await submitted(api, Submit(firm())))["id"]
+            await submitted(api, Submit(soft(), count=9, priority=10))
+            await until(lambda: len(agent.ran) == 2)
+            large = (await submitted(api, Submit(firm(2))))["id"]
+            await asyncio.sleep(wait_s)
+            agent.ended[blocker, 1] = Ended(blocker, 1, 0)
+            await until(lambda: (large, 1) in agent.ran)
+            assert len(agent.ran) == 3
+
+    run(tmp_path, scenario)
