@@ -55,6 +55,7 @@ never falls.
 |       |         | archived tasks, a retry with other resources, `exclude_nodes` of tasks            |
 |       |         | `force` of `tasks.cancel`                                                         |
 |       |         | stored task output outlasts a rotation of the cluster secret                      |
+|       |         | token rotation, the creators of tokens, the results and names of former tokens    |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -381,6 +382,15 @@ VERSION_RETENTION_SINCE = 9
 
 BACKUP_DAMAGE_SINCE = 9
 """The cluster records damage in its backup target."""
+
+TOKEN_ROTATION_SINCE = 9
+"""A token can get a new secret."""
+
+TOKEN_CREATORS_SINCE = 9
+"""A token records who created it."""
+
+FORMER_TOKENS_SINCE = 9
+"""The tasks of an expired token can store their results, and a new user inherits no former token's data."""
 
 FORCED_CANCEL_SINCE = 9
 """A cancellation can kill tasks without waiting for their stop timeout."""

@@ -29,8 +29,8 @@ def prepare(client: Client, directory: Path) -> None:
         raise InvalidInput(f"cannot create {directory}: {error.strerror}") from error
 
 
-def write(run: Invocation, client: Client, token: NewToken, directory: Path) -> None:
-    """Get a certificate for a new token, and store it. On failure, revoke the token. Raises RaftosError."""
+def write(run: Invocation, client: Client, token: NewToken, directory: Path, *, is_new: bool) -> None:
+    """Get a certificate for a token, and store it. On failure, revoke a new token. Raises RaftosError."""
     from raftos.client import Client, contexts
     from raftos.common.durable import write_file
     from raftos.security.certificates import new_key, public_key_of
@@ -45,7 +45,8 @@ def write(run: Invocation, client: Client, token: NewToken, directory: Path) -> 
             for name in FILES:
                 with suppress(OSError):
                     (directory / name).unlink()
-            own.access.logout()
+            if is_new:
+                own.access.logout()
             if isinstance(error, OSError):
                 raise InvalidInput(f"cannot write to {directory}: {error.strerror}") from error
             raise

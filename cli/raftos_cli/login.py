@@ -22,6 +22,7 @@ from raftos_cli.common.connect import (
     token_option,
 )
 from raftos_cli.common.current_context import announcing_context
+from raftos_cli.removal import Removal, revoke_created_option
 from raftos_cli.token import until
 
 if TYPE_CHECKING:
@@ -154,24 +155,30 @@ async def _token(access: Target, user: str, password: str) -> str:
 
 
 @click.command("logout", cls=Command, examples="raftos logout")
+@revoke_created_option
 @pass_invocation
-def logout(run: Invocation) -> None:
+def logout(run: Invocation, *, revoke_created: bool = False) -> None:
     """Revoke the current context's token and remove the context.
 
     The administrator token is derived from the cluster secret and cannot be revoked.
     """
-    from raftos.client import contexts
+    from raftos.client import Client, contexts
 
     name = run.context or contexts.current(contexts.load())
     if name is None:
         raise NotFound("not logged in: there is no current context")
-    with run.client() as client:
+    # The environment may hold another token. Its endpoints still apply if it does not, as for a tunnel.
+    target = contexts.resolve(run.endpoints, run.context)
+    endpoints = target.endpoints if target.context == name else run.endpoints
+    with Client(list(endpoints) or None, context=name, timeout_s=run.timeout_s) as client:
         me = client.access.whoami()
-        client.access.logout()
+        with Removal(run, client, revoke_created=revoke_created) as ending:
+            client.access.logout()
     with announcing_context(run):
         contexts.remove(name)
     run.output.data({"context": name}, lambda: None)
     run.output.say(f"{me.name} is logged out of {me.cluster!r}, and the context {name!r} is removed.")
+    ending.report()
 
 
 @click.command("whoami", cls=Command, examples="raftos whoami --grants")

@@ -38,7 +38,7 @@ from raftos.config import (
 from raftos.config.env import read_overrides
 from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, StartupError, Unauthorized, Unavailable
 from raftos.host.address import adopt, follow_host
-from raftos.host.home import Home, Role
+from raftos.host.home import JOIN_TOKEN_ID, Home, Role
 from raftos.host.relocation import relocate
 from raftos.host.retained import CONFIG_RESTORED, REQUEST_FILE, SEAT, VOLUMES, restore_config
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
@@ -49,8 +49,6 @@ from raftos_cli.seed_options import peer_seeds_of, restore_of, seeds_options, st
 if TYPE_CHECKING:
     from raftos.client.contexts import Target
 
-JOIN_TOKEN_ID = "join-token-id"  # noqa: S105 - a file name
-"""The file in an agent's directory with the id of the last join token that it was started with."""
 CREDENTIAL_CHECK_S = 2.0
 
 

@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from raftos.errors import NotFound
-from raftos_cli import client_certificate
+from raftos_cli import client_certificate, removal
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.follow import local_time
 from raftos_cli.common.output import Column, print_table
@@ -18,6 +18,7 @@ from raftos_cli.policy import OPERATOR_NOTE
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.client.access import NewToken
     from raftos.state.domains.access import Role, UserRole
 
 JOIN_TOKEN_TTL_S = 3600.0
@@ -28,6 +29,13 @@ ROLES = ("viewer", "user", "operator", "admin", "member", "agent")
 
 personal_option = click.option(
     "--personal", is_flag=True, help="One of your own tokens, which act for you. This needs no admin."
+)
+s3_option = click.option("--s3", is_flag=True, help="Print an S3 access key pair instead.")
+certificate_option = click.option(
+    "--certificate",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Write an etcd client certificate to DIR instead.",
 )
 
 token = Group(
@@ -92,13 +100,8 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
 @click.option(
     "--uses", type=WholeNumber(1, 100), metavar="N", help="Maximum number of nodes that can join with it."
 )
-@click.option("--s3", is_flag=True, help="Print an S3 access key pair instead.")
-@click.option(
-    "--certificate",
-    type=click.Path(file_okay=False, path_type=Path),
-    metavar="DIR",
-    help="Write an etcd client certificate to DIR instead.",
-)
+@s3_option
+@certificate_option
 @personal_option
 @pass_invocation
 def create(
@@ -132,6 +135,8 @@ def create(
     with run.client() as client:
         if certificate:
             client_certificate.prepare(client, certificate)
+        may_inherit = not personal and role in {"viewer", "user", "operator"}
+        namesake = removal.dependents(client, user=name) if name and may_inherit else None
         if personal:
             made = client.access.create_personal_token(cast("UserRole", role), name=name or role, ttl_s=ttl)
         else:
@@ -139,9 +144,18 @@ def create(
                 cast("Role", role), name=name, ttl_s=ttl, uses=uses, policies=policies or None
             )
         if certificate:
-            client_certificate.write(run, client, made, certificate)
+            client_certificate.write(run, client, made, certificate, is_new=True)
     if policies and role == "operator":
         run.output.warn(OPERATOR_NOTE)
+    if namesake and namesake.left_by_tokens:
+        run.output.warn(
+            f"An earlier token named {name} left {removal.listed(namesake.left_by_tokens)}. This token can "
+            "access what its `{user}` grants cover; if it should not, revoke it and choose another name."
+        )
+    _print_secret(run, made, certificate, s3=s3)
+
+
+def _print_secret(run: Invocation, made: NewToken, certificate: Path | None, *, s3: bool) -> None:
     if certificate:
         run.output.data({"id": made.id, "directory": str(certificate)}, lambda: made.id)
         run.output.remark(
@@ -161,6 +175,56 @@ def create(
         return
     run.output.data(made, lambda: made.token)
     run.output.remark(f"It has the role {made.role}{until(made.expires_ms)}; it is not shown again.")
+
+
+@token.command(
+    "rotate",
+    examples="""
+        raftos token rotate 4kq2zd7a --overlap 1h
+        raftos token rotate 4kq2zd7a --overlap 0 --ttl 90d
+        raftos token rotate 4kq2zd7a --overlap 1d --s3
+    """,
+)
+@click.argument("id", type=Text())
+@click.option(
+    "--overlap",
+    type=Duration(or_none=True),
+    required=True,
+    metavar="TIME",
+    help="How long the old secret stays valid; may be 0.",
+)
+@click.option("--ttl", type=Duration(), metavar="TIME", help="Lifetime from now.  [default: as before]")
+@s3_option
+@certificate_option
+@personal_option
+@pass_invocation
+def rotate(
+    run: Invocation,
+    id: str,
+    overlap: float,
+    ttl: float | None,
+    certificate: Path | None,
+    *,
+    s3: bool,
+    personal: bool,
+) -> None:
+    """Give the token ID a new secret, and print it.
+
+    The token keeps its id, policies, tasks, services and volumes. JWTs, S3 keys, certificates and browser
+    sessions end with the secret that they came from. If the output is lost, repeat the command.
+    """
+    if certificate and s3:
+        raise click.UsageError("Give either --certificate or --s3.")
+    with run.client() as client:
+        known = client.access.tokens() if (certificate or s3) and not personal else ()
+        if any(each.id == id and each.role in {"member", "agent"} for each in known):
+            raise click.UsageError("A node's token has neither S3 keys nor a certificate.")
+        if certificate:
+            client_certificate.prepare(client, certificate)
+        made = client.access.rotate_token(id, overlap_s=overlap, ttl_s=ttl, personal=personal)
+        if certificate:
+            client_certificate.write(run, client, made, certificate, is_new=False)
+    _print_secret(run, made, certificate, s3=s3)
 
 
 @token.command("ls", examples="raftos token ls")
@@ -197,13 +261,28 @@ def ls(run: Invocation, *, personal: bool = False) -> None:
 @token.command("revoke", examples="raftos token revoke 4kq2zd7a")
 @click.argument("id", type=Text())
 @personal_option
+@removal.revoke_created_option
 @pass_invocation
-def revoke(run: Invocation, id: str, *, personal: bool = False) -> None:
-    """Revoke the token ID; `raftos token ls` shows the ids."""
-    with run.client() as client:
-        revoked = client.access.revoke_personal_token(id) if personal else client.access.revoke_token(id)
+def revoke(run: Invocation, id: str, *, personal: bool = False, revoke_created: bool = False) -> None:
+    """Revoke the token ID; `raftos token ls` shows the ids.
+
+    This cancels the tasks of a program's token, and suspends its services and triggers. To keep them, use
+    `raftos token rotate`. --revoke-created also works for a token that is already revoked.
+    """
+    with (
+        run.client() as client,
+        removal.Removal(run, client, token=id, revoke_created=revoke_created) as ending,
+    ):
+        try:
+            revoked = client.access.revoke_personal_token(id) if personal else client.access.revoke_token(id)
+        except NotFound:
+            if not ending.revoked:
+                raise
+            run.output.data({"id": id}, lambda: None)
+            return
     run.output.data(revoked, lambda: None)
     run.output.say(f"The token {revoked.id} of {revoked.name} is revoked.")
+    ending.report()
 
 
 @token.command(

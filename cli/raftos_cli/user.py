@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from raftos.errors import NotEnabled, NotFound
+from raftos_cli import removal
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, read_line, yes_option
 from raftos_cli.common.output import Column, print_table
@@ -77,7 +78,7 @@ def put(
     password = None if keep else _password()
     with run.client() as client:
         if purge:
-            _confirm_purge(run, [each for each in _belongings(client, name).items if each.is_left], yes=yes)
+            _confirm_purge(run, _left_under(client, name), yes=yes)
         detached = _other_policies(client, name, policies) if policies else []
         done = client.access.put_user(
             name, cast("UserRole", role), password=password, policies=policies or None, logout=logout
@@ -105,7 +106,7 @@ def put(
         )
     if left := [each for each in found.items if each.is_left and not each.is_shared]:
         run.output.warn(
-            f"A removed user of this name left {', '.join(map(str, left))}. {name} has no access to these "
+            f"A removed user or token of this name left {removal.listed(left)}. {name} has no access "
             f"until you repeat this command with --keep and --inherit{'' if purge else ' or --purge'}."
         )
 
@@ -134,6 +135,13 @@ def _belongings(client: Client, name: str) -> Belongings:
         return client.access.belongings(name)
     except (NotFound, NotEnabled):
         return Belongings([], 0, is_removed=False)
+
+
+def _left_under(client: Client, name: str) -> list[Belonging]:
+    """What removed users and former tokens of this name left."""
+    found = removal.dependents(client, user=name)
+    of_tokens = found.left_by_tokens if found else []
+    return [each for each in _belongings(client, name).items if each.is_left] + of_tokens
 
 
 def _counted(item: Belonging) -> str:
@@ -193,31 +201,40 @@ def ls(run: Invocation) -> None:
 )
 @click.argument("name", type=Text())
 @click.option("--transfer-to", "heir", type=Text(), metavar="USER", help="Give what remains to this user.")
-@click.option("--purge", is_flag=True, help="Delete what remains, after listing it and asking.")
+@click.option("--purge", is_flag=True, help="Kill its tasks and delete what remains, after asking.")
+@removal.revoke_created_option
 @yes_option
 @pass_invocation
 def rm(
-    run: Invocation, name: str, *, heir: str | None = None, purge: bool = False, yes: bool = False
+    run: Invocation,
+    name: str,
+    *,
+    heir: str | None = None,
+    purge: bool = False,
+    yes: bool = False,
+    revoke_created: bool = False,
 ) -> None:
     """Remove the user NAME, and list what remains.
 
-    Its logins are revoked and its tasks cancelled. Its data, services, triggers, volumes and accounts stay.
-    Both options also work for a user that is already removed.
+    Its logins are revoked and its tasks cancelled. Its data, services, triggers, volumes and accounts stay,
+    and so do the tokens that it created. The options also work for a user that is already removed.
     """
     if heir is not None and (purge or heir == name):
         raise click.UsageError("--transfer-to needs another user, and cannot be combined with --purge.")
     with run.client() as client:
-        found = client.access.belongings(name) if purge or heir else None
+        found = client.access.belongings(name) if purge or heir or revoke_created else None
         if heir is not None:
             _check_heir(client, heir)
         if found and purge:
             _confirm_purge(run, found.items, yes=yes)
-        gone = None if found and found.is_removed else client.access.remove_user(name)
+        with removal.Removal(run, client, user=name, revoke_created=revoke_created, kill=purge) as ending:
+            gone = None if found and found.is_removed else client.access.remove_user(name)
         if heir is not None:
             client.access.transfer_removed(name, heir)
         remaining = client.access.purge_removed(name) if purge else _belongings(client, name)
     run.output.data(gone or {"name": name}, lambda: None)
     run.output.say(f"{name} is removed, and logged out everywhere.")
+    ending.report()
     if found and heir is not None:
         _describe(run, f"{heir} now has:", [each for each in found.items if not each.is_shared])
         _describe(

@@ -17,7 +17,7 @@ from typing import Protocol
 import msgspec
 import structlog
 
-from raftos.api.auth import Gate, token_of
+from raftos.api.auth import Gate
 from raftos.api.cookies import BrowserLogins
 from raftos.api.fast_path import FastPath
 from raftos.api.http.connection import NODE_ROUTES, Request
@@ -36,7 +36,7 @@ from raftos.api.routes.health import Readyz, livez
 from raftos.api.routes.metrics import Metrics
 from raftos.api.routes.snapshots import SnapshotService
 from raftos.api.routes.watch import Streams
-from raftos.errors import Denied, Fault, InvalidInput, LimitReached, NotFound, RaftosError, Unauthorized
+from raftos.errors import Denied, Fault, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.member.auth.access import AccessService
 from raftos.member.handlers.compaction import CompactionService
@@ -54,7 +54,7 @@ from raftos.rpc.agents import RETURN, SYNC
 from raftos.rpc.base import Identity, Served
 from raftos.rpc.history import HISTORY
 from raftos.security.keys import pin_of
-from raftos.security.throttle import AuthThrottle
+from raftos.security.throttle import AuthThrottle, TooManyGuesses
 from raftos.state.command import RENEWALS
 
 KEYS = "/.well-known/jwks.json"
@@ -218,7 +218,8 @@ class App:
             if MEMBERS in request.headers and request.who.role:
                 response.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
         except RaftosError as error:
-            response = self._record_rejection(request, error) or self._error_response(error)
+            self._record_rejection(request, error)
+            response = self._error_response(error)
             if isinstance(error, MethodNotAllowed):
                 response.headers = f"Allow: {', '.join(self.routes[pattern])}\r\n"
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
@@ -235,24 +236,11 @@ class App:
         """End all event streams, which would otherwise stay open forever."""
         self.streams.close()
 
-    def _record_rejection(self, request: Request, error: RaftosError) -> Response | None:
-        """Record a rejected request. Return a 429 response if its address has failed to log in too often."""
+    def _record_rejection(self, request: Request, error: RaftosError) -> None:
         if isinstance(error, Denied):
             self.refusals.note("permission", request.remote, error.message)
-        elif isinstance(error, Unauthorized):
+        elif isinstance(error, Unauthorized | TooManyGuesses):
             self.refusals.note("credential", request.remote, error.message)
-            # Throttle only requests that could be guessing a credential: a token, a signature or a password.
-            is_signed = request.headers.get(b"authorization", b"").startswith(b"AWS4-")
-            guesses = bool(token_of(request)) or is_signed or request.path in ENTRANCES
-            if guesses and (wait_s := self.refusals.wait_s(request.remote)) > 0:
-                response = error_response(
-                    LimitReached(
-                        f"too many failed authentication attempts from this address; wait {wait_s} s"
-                    )
-                )
-                response.headers = f"Retry-After: {wait_s}\r\n"
-                return response
-        return None
 
     async def _route(self, request: Request, pattern: str) -> Handler:
         if request.path not in PROBES:

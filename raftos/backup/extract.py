@@ -9,7 +9,6 @@ import hashlib
 import logging
 import os
 import stat
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,6 +17,7 @@ from raftos.backup.catalog import Catalog
 from raftos.backup.reader import OpenBackup
 from raftos.backup.results import BackupPath, DamagedBackup, Extracted, Progress
 from raftos.common.durable import make_folder, sync_folder
+from raftos.common.part_files import new_part
 from raftos.common.textinput import WARNINGS
 from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.files.attribute_types import Attributes
@@ -148,10 +148,10 @@ def _check(root: Path, name: str, kind: str, reserve: NameCheck, *, overwrite: b
 def _write(source: OpenBackup, stored: str, local: Path, tick: Callable[[], None], *, as_link: bool) -> None:
     """Replace `local` once the whole file is verified and durable."""
     opened, chunks = source.catalog.open(stored)
-    descriptor, name = tempfile.mkstemp(".part", ".raftos-", local.parent)
-    part, digest = Path(name), hashlib.sha256()
+    part = new_part(local)
+    digest = hashlib.sha256()
     try:
-        with os.fdopen(descriptor, "wb") as file:
+        with open(part, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             for chunk in chunks:
                 tick()
                 digest.update(content := source.chunks.read(chunk))
@@ -159,7 +159,7 @@ def _write(source: OpenBackup, stored: str, local: Path, tick: Callable[[], None
             if file.tell() != opened.size_bytes or opened.sha256 not in {"", digest.hexdigest()}:
                 raise DamagedBackup("its size or checksum is wrong")
             file.flush()
-            os.fsync(descriptor)
+            os.fsync(file.fileno())
         if as_link:
             _convert_to_link(part)
         _set_attributes(part, Attributes.from_headers(opened.headers))

@@ -10,12 +10,12 @@ from contextlib import suppress
 
 import msgspec
 
-from raftos.client.arguments import Duration, normalized, seconds
+from raftos.client.arguments import Duration, milliseconds, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.common.redaction import Confidential
 from raftos.common.textinput import warn
-from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound
 from raftos.rpc import users as rpc
 from raftos.rpc.access import (
     CERTIFICATE,
@@ -37,7 +37,7 @@ from raftos.rpc.access import (
     S3Keys,
     WhoAmI,
 )
-from raftos.rpc.users import Belongings, OwnGrants
+from raftos.rpc.users import Belongings, Dependents, OwnGrants
 from raftos.security import keys
 from raftos.state.domains import audit
 from raftos.state.domains.access import (
@@ -62,6 +62,8 @@ from raftos.state.domains.access import (
     RevokePersonalToken,
     RevokeToken,
     Role,
+    RotatePersonalToken,
+    RotateToken,
     SecretScope,
     SetDefaultPolicy,
     SetLimits,
@@ -77,6 +79,8 @@ from raftos.state.domains.access import (
 from raftos.state.domains.access.grants import Mode
 from raftos.state.domains.access.policy_types import heir_policy
 from raftos.state.domains.audit import Entries, Entry
+
+ADVISED_PASSWORD_LENGTH = 8
 
 
 class NewToken(Confidential, frozen=True):
@@ -98,6 +102,8 @@ def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
 def _hashed(password: str) -> str:
     if not password:
         raise InvalidInput("the password must not be empty")
+    if len(password) < ADVISED_PASSWORD_LENGTH:
+        warn(f"this password is easy to guess; use at least {ADVISED_PASSWORD_LENGTH} characters")
     from raftos.security import passwords  # Imported lazily: the password-hashing library is slow to load.
 
     return passwords.hashed(password)
@@ -161,6 +167,34 @@ class AsyncAccess:
         stored = await self._core.command(command, Token)
         return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
 
+    async def rotate_token(
+        self,
+        id: str,  # noqa: A002 - matches the API's field name
+        *,
+        overlap_s: Duration,
+        ttl_s: Duration | None = None,
+        personal: bool = False,
+    ) -> NewToken:
+        """Give a token a new secret. It keeps its id, its policies and all that it owns.
+
+        Earlier secrets, and what was derived from them, end within `overlap_s`, which may be 0. The token
+        lasts `ttl_s` from now; by default, its previous lifetime. `personal` is for your own personal tokens.
+        After a failure, call it again. Raises NotFound, Denied, Conflict, LimitReached.
+        """
+        overlap_ms = milliseconds("overlap_s", overlap_s) if seconds("overlap_s", overlap_s) else 0
+        ttl_ms = None if ttl_s is None else milliseconds("ttl_s", ttl_s)
+        minted = await self._mint()
+        kind = RotatePersonalToken if personal else RotateToken
+        stored = await self._core.command(kind(id, minted.id, keys.hashed(minted), overlap_ms, ttl_ms), Token)
+        return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
+
+    async def dependents(self, *, user: str = "", token: str = "") -> Dependents:
+        """List the work, data and tokens that depend on this client's token.
+
+        An admin can name a user or a token's id instead, even a removed one. Raises Denied.
+        """
+        return await self._core.ask(rpc.DEPENDENTS, rpc.GetDependents(user, token))
+
     async def personal_tokens(self) -> Sequence[Token]:
         """List the logged-in user's personal tokens and logins. Raises Denied."""
         return (await self._core.ask(rpc.OWN_TOKENS, rpc.ListOwnTokens())).items
@@ -214,13 +248,15 @@ class AsyncAccess:
         return await self._core.ask(rpc.BELONGINGS, rpc.GetBelongings(name))
 
     async def purge_removed(self, name: str) -> Belongings:
-        """Permanently delete what removed users of this name left, and return what remains.
+        """Kill the tasks of removed users of this name, delete what they left, and return what remains.
 
         Ledger accounts, and data under grants that overlap another user's, stay. Raises NotFound, Denied.
         """
         from raftos.client import belongings
 
         found = await self.belongings(name)
+        with suppress(NotEnabled):
+            await belongings.kill(self._core, (await self.dependents(user=name)).left_tasks)
         await belongings.purge(self._core, [each for each in found.items if each.is_left])
         if not found.is_removed:
             await self._core.command(ReleaseName(name), User)
@@ -400,6 +436,8 @@ class BlockingAccess(Blocking):
     purge_removed = blocking(AsyncAccess.purge_removed)
     transfer_removed = blocking(AsyncAccess.transfer_removed)
     set_secret_scope = blocking(AsyncAccess.set_secret_scope)
+    rotate_token = blocking(AsyncAccess.rotate_token)
+    dependents = blocking(AsyncAccess.dependents)
     revoke_token = blocking(AsyncAccess.revoke_token)
     tokens = blocking(AsyncAccess.tokens)
     put_user = blocking(AsyncAccess.put_user)

@@ -13,6 +13,7 @@ from raftos.client.kv import AsyncKv
 from raftos.client.ledger import AsyncLedger
 from raftos.client.secrets import AsyncSecrets
 from raftos.client.services import AsyncServices
+from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
 from raftos.client.volumes import AsyncVolumes
 from raftos.errors import Conflict, NotFound
@@ -30,6 +31,12 @@ def is_purgeable(item: Belonging) -> bool:
     return not item.is_shared and item.kind not in (
         {"ledger", "service", "trigger"} if item.is_prefix else {"ledger"}
     )
+
+
+async def kill(core: Core, tasks: Sequence[str]) -> None:
+    for task in tasks:
+        with suppress(Conflict, NotFound):
+            await AsyncTasks(core).cancel(task, force=True)
 
 
 async def purge(core: Core, items: Sequence[Belonging]) -> None:

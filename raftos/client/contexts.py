@@ -33,11 +33,12 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftos.client import secret_auth
+from raftos.client.token_file import read_when_written
 from raftos.common.durable import write_json
 from raftos.common.home import home
 from raftos.common.portable import lock_file, unlock_file
 from raftos.common.redaction import Confidential, redacted
-from raftos.common.textinput import MAX_SECRET_BYTES, read_text
+from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput
 from raftos.security import keys
 
@@ -80,7 +81,7 @@ class Target(Confidential, frozen=True):
 
     `cluster` is the cluster's name if the endpoints come from a context, else empty. Without `authority`,
     members are verified against the pin in the token. `context` names the context that the token comes from,
-    if any, and `members` is copied from that context.
+    if any, and `members` is copied from that context. `token_file` is read when the token is rejected.
     """
 
     endpoints: tuple[str, ...]
@@ -89,6 +90,7 @@ class Target(Confidential, frozen=True):
     authority: str = ""
     context: str = ""
     members: tuple[str, ...] = ()
+    token_file: str = ""
 
 
 def contexts_file() -> Path:
@@ -196,6 +198,7 @@ def resolve(
     name = context or current(known)
     chosen = named or _find(known, name)
     addresses = endpoints or (None if named else _listed_endpoints())
+    file = environment_token_file() if token is None and not named else ""
     if token is None:
         token = named.token if named else environment_token() or (chosen.token if chosen else "")
     _check_token(token)
@@ -208,10 +211,12 @@ def resolve(
         saved = (*filter(None, [chosen]), *known.contexts.values())
         authority = next((each.authority for each in saved if wanted & set(_normalize(each.endpoints))), "")
     if addresses:
-        return Target(_normalize(addresses), token, authority=authority, context=origin)
+        return Target(_normalize(addresses), token, authority=authority, context=origin, token_file=file)
     if chosen is None:
         raise InvalidInput(NO_CLUSTER)
-    return Target(_normalize(chosen.endpoints), token, chosen.cluster, authority, origin, chosen.members)
+    return Target(
+        _normalize(chosen.endpoints), token, chosen.cluster, authority, origin, chosen.members, file
+    )
 
 
 def _target_from_secret(endpoints: Sequence[str] | None) -> Target | None:
@@ -241,6 +246,15 @@ def _listed_endpoints() -> list[str]:
     return [endpoint.strip() for endpoint in listed if endpoint.strip()] or secret_auth.endpoints()
 
 
+def environment_token_file() -> str:
+    """Return the path in `RAFTOS_TOKEN_FILE`; empty if it does not apply, or cannot be read twice."""
+    name = os.environ.get("RAFTOS_TOKEN_FILE", "")
+    if not name or os.environ.get("RAFTOS_TOKEN", "").strip():
+        return ""
+    is_stream = os.path.exists(name) and not os.path.isfile(name)  # noqa: PTH110, PTH113 - they never raise
+    return "" if is_stream else str(Path(name).absolute())
+
+
 def environment_token() -> str:
     """Return the token from `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`; empty if neither is set."""
     if token := os.environ.get("RAFTOS_TOKEN", "").strip():
@@ -249,7 +263,7 @@ def environment_token() -> str:
     if not file:
         return ""
     try:
-        token = read_text(file, MAX_SECRET_BYTES).strip()
+        token = read_when_written(file)
     except (OSError, InvalidInput) as error:
         raise InvalidInput(f"cannot read the token in {file} (RAFTOS_TOKEN_FILE): {error}") from error
     if not token:

@@ -30,6 +30,7 @@ from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool,
 from raftos.client.http.task_token import own_task_token
 from raftos.client.http.trust import Trust
 from raftos.client.outages import current_wait
+from raftos.client.token_file import TokenFile
 from raftos.errors import InvalidInput, RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read, task_in
@@ -73,8 +74,15 @@ class Core:
         timeout_s: float,
         attempt_timeout_s: float,
         on_members: Callable[[], None] | None = None,
+        on_rejected: Callable[[], None] | None = None,
     ) -> None:
-        """`on_members` is called when the members may have changed. New ones are in the pool by then."""
+        """`on_members` is called when the members may have changed. New ones are in the pool by then.
+
+        `on_rejected` is called before the target's token file is read again.
+        """
+        self._token_file = (
+            TokenFile(target.token_file, target.token, on_rejected) if target.token_file else None
+        )
         self._notify_members = on_members
         self._create_copy = partial(Core, target, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s)
         self._is_deadline = timeout_s is not DEFAULT_TIMEOUT_S
@@ -263,7 +271,7 @@ class Core:
 
     def pool_for(self, endpoint: str) -> Pool:
         """Connections to one member, with this client's credentials. The caller closes them."""
-        return Pool([endpoint], self._target.token, self.trust)
+        return Pool([endpoint], self._target.token, self.trust, token_file=self._token_file)
 
     def closes(self, follower: Closable) -> None:
         """Register a stream to be closed when this client closes."""
@@ -315,7 +323,9 @@ class Core:
         # Endpoints that were given explicitly are not updated from the membership.
         follows = self._notify_members or (self._target.context and self._target.cluster)
         on_members = self._on_members if follows else None
-        self._pool = Pool(self._target.endpoints, self._target.token, self.trust, on_members)
+        self._pool = Pool(
+            self._target.endpoints, self._target.token, self.trust, on_members, self._token_file
+        )
         self._default_batcher = self._batcher(self._attempt_timeout_at)
         self._stale_batcher = self._batcher(self._attempt_timeout_at)
         # A renewal does not queue, and must fail over before its lock expires.

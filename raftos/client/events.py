@@ -36,7 +36,7 @@ from raftos.client.http.pool import Attempts, error_from
 from raftos.client.http.sse import Message, MessageParser
 from raftos.client.http.streaming import Stream
 from raftos.client.outages import Wait, current_wait
-from raftos.errors import ErrorBody, InvalidInput, LimitReached, RaftosError
+from raftos.errors import ErrorBody, InvalidInput, LimitReached, RaftosError, Unauthorized
 
 SILENCE_S = 5.0
 """The idle timeout of a stream. A healthy member sends something at least every 2 s."""
@@ -222,6 +222,8 @@ class EventSource(Generic[Value]):
         self._decoder = EventDecoder(self._endpoint.address.url)
 
     async def _read(self, stream: Stream) -> list[Event | Bookmark]:
+        if isinstance(self._decoder.end, Unauthorized):
+            raise self._core.open_pool().retryable_rejection(self._decoder.end)
         if self._decoder.end is not None:
             raise self._decoder.end
         piece = await stream.read(min(SILENCE_S, self._remaining_s()))

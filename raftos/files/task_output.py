@@ -34,6 +34,7 @@ from raftos.state.domains.agents.domain import found
 from raftos.state.domains.files import queries as file_queries
 from raftos.state.domains.files.tree import find, rules_of
 from raftos.state.domains.tasks import queries, spec
+from raftos.state.domains.tasks.owners import grants_for_results
 
 if TYPE_CHECKING:
     from raftos.backup.cipher import Cipher
@@ -67,7 +68,8 @@ class TaskOutput:
             raise Denied("only the node that ran an attempt can store its output")
         folder = layout.logs_folder(kept.owner, task.id, request.attempt)
         if kept.origin:
-            member.credentials.grants_of(kept.origin.principal).require("write", "files", folder)
+            grants = member.read_now(partial(grants_for_results, origin=kept.origin))
+            grants.require("write", "files", folder)
         parts = member.read_now(partial(_parts, folder, 0))
         start = parts[-1].end if parts else 0
         pieces = _from(start, request.start, request.pieces)

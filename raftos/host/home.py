@@ -63,6 +63,8 @@ if TYPE_CHECKING:
     from raftos.client.contexts import Context, Target
     from raftos.client.core import Core
 
+JOIN_TOKEN_ID = "join-token-id"  # noqa: S105 - a file name
+"""The file in an agent's directory with the id of the last join token that it was given."""
 CONFIG = "member.json"
 PLAN = "joining.json"
 

@@ -48,6 +48,7 @@ from raftos.member.writes import WritePath
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import APPLY_LAG_ENTRIES, Alarm, StateHash, Status
+from raftos.security.throttle import PasswordThrottle
 from raftos.state.command import Command, Query, tag_of
 from raftos.state.domains import access, agents, members, secrets
 from raftos.state.domains.access.domain import find
@@ -95,6 +96,7 @@ class Member:
         self.witness = Witness(consensus, machine, self.content_check, self.distrust)
         self.disk_guard = disk_guard.DiskGuard(consensus, machine)
         self.admission = AdmissionControl(consensus)
+        self.password_throttle = PasswordThrottle()
         self.reads = reads = StateReads(consensus, machine, self.trust, self.admission)
         self.read_now, self.read_at_once = reads.read_now, reads.read_at_once
         self.roster = Roster(config, consensus, reads, avoids)

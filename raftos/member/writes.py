@@ -158,6 +158,8 @@ class WritePath:
         """Record a finished request in the audit log if it is audited. Access denials are only counted."""
         if who is MEMBER or name not in roles.AUDITED or isinstance(error, Unauthorized | Denied):
             return
+        if error and not who.role:  # Anyone can cause these. `AccessService` records wrong passwords.
+            return
         # Skip a request forwarded by another member, which has already written its audit entry.
         if getattr(request, "relayed", False) and who.is_holder:
             return

@@ -31,6 +31,7 @@ from raftos.common.durable import write_file
 from raftos.config import AgentConfig, save
 from raftos.config.env import apply_overrides
 from raftos.errors import NotReady, RaftosError
+from raftos.node.agent_credential import AgentCredential
 from raftos.node.directory import lock_directory
 from raftos.node.local_agent import HEARTBEAT_TIMEOUT_S, load_of, settings_of
 from raftos.rpc.cluster import STATUS, ShowStatus
@@ -52,16 +53,22 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     # Shuffle the endpoints, so that agents spread over the members.
     endpoints = tuple(random.sample(config.endpoints, len(config.endpoints)))
-    access = Target(endpoints, config.token, authority=config.authority)
     changed = asyncio.Event()
+    credential = AgentCredential(config, file.parent, changed)
+    access = Target(endpoints, config.token, authority=config.authority, token_file=credential.file)
     core = Core(
-        access, timeout_s=HEARTBEAT_TIMEOUT_S, attempt_timeout_s=HEARTBEAT_TIMEOUT_S, on_members=changed.set
+        access,
+        timeout_s=HEARTBEAT_TIMEOUT_S,
+        attempt_timeout_s=HEARTBEAT_TIMEOUT_S,
+        on_members=changed.set,
+        on_rejected=credential.on_rejected,
     )
     data, probe = Path(config.data_dir), LoadSampler()
     lock = lock_directory(data, f"another agent uses {data}; stop it first, or choose another directory")
+    credential.publish(config.token)
     effective = apply_overrides(config)
     settings = settings_of(effective, data, "", access)
-    saved = SavedAccess(core, config, file)
+    saved = SavedAccess(core, config, file, credential)
     agent = Agent(
         settings, core, data / "agent", lambda: load_of(probe), rotation_steps=[saved.renew_authority]
     )
@@ -129,10 +136,11 @@ async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
 
 
 class SavedAccess:
-    """Saves the members' endpoints and the cluster's CAs, for the next start and for the lease renewer."""
+    """Saves the endpoints, the CAs and the credential, for the next start and for the lease renewer."""
 
-    def __init__(self, core: Core, config: AgentConfig, file: Path) -> None:
+    def __init__(self, core: Core, config: AgentConfig, file: Path, credential: AgentCredential) -> None:
         self._core = core
+        self._credential = credential
         self._config = config
         self._file = file
         self._folder = Path(config.data_dir, "agent")
@@ -147,6 +155,7 @@ class SavedAccess:
         while True:
             changed.clear()
             with suppress(RaftosError):
+                await self._replace_credential()
                 status = await self._core.ask(STATUS, ShowStatus())
                 members = {node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint}
                 # The endpoint that has responded stays as the last choice: the advertised ones may not work.
@@ -164,6 +173,14 @@ class SavedAccess:
             with suppress(TimeoutError):
                 async with asyncio.timeout(REFRESH_MEMBERS_S):
                     await changed.wait()
+
+    async def _replace_credential(self) -> None:
+        if token := await self._credential.replacement(self._config):
+            async with self._saving:
+                self._config = msgspec.structs.replace(self._config, token=token)
+                await asyncio.to_thread(save, self._file, self._config)
+            await asyncio.to_thread(self._credential.publish, token)
+            _log.info("this agent has replaced its credential")
 
     async def renew_authority(self) -> None:
         """Download the CAs now, and save them. Raises RaftosError, OSError."""

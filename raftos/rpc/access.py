@@ -170,4 +170,4 @@ WHOAMI = Verb(name="whoami", request=WhoAmI, answer=Myself, method="GET")
 
 VERBS = (LOGIN, CODE, ENTER, JWT, S3_KEYS, CERTIFICATE, LOGOUT, WHOAMI)
 ENTRANCES = frozenset({LOGIN.route, ENTER.route})
-"""The login routes. They need no token, so failed attempts on them are throttled as guesses."""
+"""The login routes. They need no token."""

@@ -11,9 +11,10 @@ from raftos.errors import Denied, NoQuorum, NotEnabled, NotFound, OutcomeUnknown
 from raftos.rpc.access import MAX_PASSWORD_LENGTH, PASSWORD_CHECK_S
 from raftos.rpc.base import Verb
 from raftos.state.command import described
-from raftos.state.domains.access import Name, Revoked, Tokens
+from raftos.state.domains.access import Name, Revoked, Token, Tokens
 
 MAX_COUNTED = 100_000
+MAX_DEPENDENT_TASKS = 10_000
 
 
 class GetGrants(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -92,6 +93,32 @@ class Belongings(msgspec.Struct, frozen=True):
     is_removed: bool
 
 
+class GetDependents(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """List what depends on the caller's token. An admin can name another token or a user."""
+
+    user: Annotated[str, described("A user's name.")] = ""
+    token: Annotated[str, described("A token's id.")] = ""
+
+
+class Dependents(msgspec.Struct, frozen=True):
+    """What depends on the principal of a user or token."""
+
+    principal: str
+    is_owner: Annotated[bool, described("Whether the principal ends with it, unlike with a login.")]
+    is_caller: Annotated[bool, described("Whether the caller acts for this principal.")]
+    is_admin: bool = False
+    tasks: Annotated[list[str], described(f"Up to {MAX_DEPENDENT_TASKS} unfinished submissions.")] = []
+    left_tasks: Annotated[list[str], described("The running submissions of removed users of this name.")] = []
+    items: list[Belonging] = []
+    logins: Annotated[int, described("The user's logins and personal tokens.")] = 0
+    created: Annotated[list[Token], described("For admins: the tokens that it or those tokens created.")] = []
+    has_created_caller: Annotated[bool, described("Whether the caller's token is one of them.")] = False
+    unattributed: Annotated[int, described("For admins: how many tokens have no recorded creator.")] = 0
+    left_by_tokens: Annotated[
+        list[Belonging], described("The data of former tokens with this user name.")
+    ] = []
+
+
 GRANTS = Verb(name="login.grants", request=GetGrants, answer=OwnGrants, method="GET")
 OWN_TOKENS = Verb(
     name="login.tokens", request=ListOwnTokens, answer=Tokens, method="GET", raises=(Denied, NoQuorum)
@@ -110,9 +137,16 @@ BELONGINGS = Verb(
     method="GET",
     raises=(NotFound, NotEnabled, NoQuorum),
 )
+DEPENDENTS = Verb(
+    name="login.dependents",
+    request=GetDependents,
+    answer=Dependents,
+    method="GET",
+    raises=(Denied, NotEnabled, NoQuorum),
+)
 DRAFT_TOKEN = Verb(name="login.draft_token", request=DraftToken, answer=TokenDraft)
 HASH_PASSWORD = Verb(
     name="access.hash_password", request=HashPassword, answer=PasswordHash, patience_s=PASSWORD_CHECK_S
 )
 
-VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DRAFT_TOKEN, HASH_PASSWORD)
+VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DEPENDENTS, DRAFT_TOKEN, HASH_PASSWORD)

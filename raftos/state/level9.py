@@ -11,4 +11,13 @@ ACTIONS = (
     ) STRICT, WITHOUT ROWID""",
     "ALTER TABLE submissions ADD COLUMN archived INTEGER",
     "CREATE INDEX submissions_archived ON submissions (ended_ms) WHERE archived",
+    "ALTER TABLE tokens ADD COLUMN secret TEXT",
+    "ALTER TABLE tokens ADD COLUMN creators TEXT",
+    """CREATE TABLE expired_tokens (
+        number INTEGER PRIMARY KEY, id TEXT NOT NULL, name TEXT NOT NULL, role TEXT NOT NULL,
+        expires_ms INTEGER NOT NULL, grant_name TEXT, policies TEXT NOT NULL, creators TEXT NOT NULL
+    ) STRICT""",
+    """CREATE TABLE former_token_names (
+        name TEXT PRIMARY KEY, policies TEXT NOT NULL, revision INTEGER NOT NULL
+    ) STRICT, WITHOUT ROWID""",
 )

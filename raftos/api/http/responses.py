@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Protocol
 import msgspec
 
 from raftos.errors import InvalidInput, Overloaded, RaftosError, RateLimited
+from raftos.security.throttle import TooManyGuesses
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -92,7 +93,9 @@ def error_response(error: RaftosError, *, leader: str | None = None) -> Response
 
 
 def retry_header(error: RaftosError) -> str:
-    return f"Retry-After: {error.retry_after_s}\r\n" if isinstance(error, RateLimited | Overloaded) else ""
+    if isinstance(error, RateLimited | Overloaded | TooManyGuesses):
+        return f"Retry-After: {error.retry_after_s}\r\n"
+    return ""
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:

@@ -28,8 +28,8 @@ STATUS_DESCRIPTIONS = {
     415: "The body's content type is not supported.",
     416: "The requested range is beyond the end of the file.",
     429: (
-        "A limit was reached, or this address failed to authenticate too often; in that case `Retry-After` "
-        "gives the delay. Valid credentials are never throttled."
+        "A limit was reached, or this address sent too many wrong passwords; in that case `Retry-After` "
+        "gives the delay. Tokens are not affected."
     ),
     500: "A bug in raftos, rolled back and reported.",
     503: "The cluster or this member is unavailable: retry here or at another member.",

@@ -31,12 +31,19 @@ from raftos.member.health import alarms
 from raftos.member.member import Member
 from raftos.rpc.base import HOLDER
 from raftos.security.throttle import AuthThrottle
+from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.tally import UNLIMITED
 
 BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 SLICE_SAMPLES = 500
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
+
+
+def _may_read(grants: Grants, labels: dict[str, str]) -> bool:
+    if "service_name" in labels:
+        return grants.allows("read", "service", labels["service_name"])
+    return "trigger" not in labels or grants.allows("read", "trigger", labels["trigger"])
 
 
 class Metrics(Collector):
@@ -54,10 +61,13 @@ class Metrics(Collector):
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
 
-    async def __call__(self, _request: Request) -> Response:
+    async def __call__(self, request: Request) -> Response:
         parts = []
+        grants = request.who.grants
         for family in self._registry.collect():
             samples = family.samples
+            if grants.restricted:
+                samples = [each for each in samples if _may_read(grants, each.labels)]
             for at in range(0, len(samples) or 1, SLICE_SAMPLES):  # Formatting takes most of the time.
                 family.samples = samples[at : at + SLICE_SAMPLES]
                 text = generate_latest(SimpleNamespace(collect=[family].copy))

@@ -120,6 +120,8 @@ class Streams:
         self._lost_at: float | None = None
         self._ticker: Jobs | None = None
         self._credentials_changed = False
+        self._refreshed: dict[Identity, Identity] = {}
+        """The watchers' identities as of the last change of credentials, which may expire earlier."""
         """Whether users or tokens have changed since the watchers were last authorized."""
         self.slow_disconnects = 0
         """Number of slow watchers disconnected since startup."""
@@ -386,30 +388,34 @@ class Streams:
     def _check_access(self) -> None:
         """End the streams of logins that have expired, were revoked, or are no longer allowed to watch."""
         has_changed, self._credentials_changed = self._credentials_changed, False
+        if has_changed:
+            self._refreshed.clear()
         rejected: dict[Identity, RaftosError] = {}
         for identity in self._identities:
             try:
                 if has_changed:
-                    self._reauthorize(identity)
+                    self._refreshed[identity] = self._reauthorize(identity)
                 else:
-                    self._member.allow(identity, "events")
+                    self._member.allow(self._refreshed.get(identity, identity), "events")
             except RaftosError as error:
                 rejected[identity] = error
         for watcher in self._watchers if rejected else ():
             if watcher.identity in rejected:
                 watcher.end(rejected[watcher.identity])
 
-    def _reauthorize(self, identity: Identity) -> None:
-        """Check that a watcher's permissions are unchanged.
+    def _reauthorize(self, identity: Identity) -> Identity:
+        """Check that a watcher's permissions are unchanged, and return its current identity.
 
         Raises Denied if it lost a permission, and NotReady if it gained one, so that the client resumes the
         watch with its new permissions.
         """
-        grants = self._member.still_allow(identity, "events").grants
+        current = self._member.still_allow(identity, "events")
+        grants = current.grants
         if not grants.reads_all_of(identity.grants):
             raise Denied("a grant of this login was removed; watch again to use the remaining grants")
         if not identity.grants.reads_all_of(grants):
             raise NotReady("this login has new grants; resume from the last id")
+        return current
 
     def _bookmark(self) -> bytes:
         member = self._member

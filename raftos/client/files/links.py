@@ -13,6 +13,7 @@ from raftos.client.core import Core
 from raftos.client.files.download import Download
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Uploaded, bytes_source, upload
+from raftos.common.part_files import new_part
 from raftos.errors import InvalidInput
 from raftos.state.domains.files import LINK_HEADER, MAX_TARGET_BYTES, Attributes
 from raftos.state.domains.files import is_link as is_link
@@ -55,7 +56,7 @@ async def read_link(core: Core, path: str, version: int, *, stale: bool = False)
 
 def create_link(link: Path, target: bytes, mtime_ns: int | None) -> None:
     """Create or atomically replace a local link. Raises OSError."""
-    part = link.with_name(f".raftos-{os.urandom(8).hex()}.part")
+    part = new_part(link)
     os.symlink(os.fsdecode(target), part)  # noqa: PTH211
     try:
         set_link_time(part, mtime_ns)

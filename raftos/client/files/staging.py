@@ -12,6 +12,7 @@ from typing import BinaryIO
 
 from raftos.client.files.attributes import restore
 from raftos.common.durable import sync_paths
+from raftos.common.part_files import new_part
 from raftos.errors import InvalidInput
 from raftos.state.domains.files import Attributes
 
@@ -32,9 +33,7 @@ class Staging:
                 yield device
             return
         target = Path(os.path.realpath(target))  # Replace a symlink's target, not the link.
-        # A random name: the target's name plus a suffix may be too long, and PIDs collide between containers
-        # that share a directory.
-        part = target.with_name(f".raftos-{os.urandom(8).hex()}.part")
+        part = new_part(target)
         # If a mode is to be restored, only the owner can read the temporary file until that mode is set.
         is_private = attributes is not None and attributes.mode is not None
         try:

@@ -21,6 +21,7 @@ from raftos.client.files.attributes import attributes_of
 from raftos.client.files.excludes import Excludes
 from raftos.client.files.hash_cache import signature_of
 from raftos.client.files.links import is_link, target_of
+from raftos.common.part_files import PART_NAME
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.domains.files import Attributes, FoundFiles, Walk, check_path
 
@@ -106,6 +107,7 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
     """List a directory. Blocks; raises InvalidInput, and OSError if the directory itself is unreadable.
 
     With `links`, a symbolic link is an entry. Otherwise, with `follow`, a link to a file counts as that file.
+    `follow` is for uploads, so it also excludes the temporary files of downloads.
     """
     if not root.is_dir():
         raise InvalidInput(f"{root} is not a directory; `put` and `get` copy single files")
@@ -116,7 +118,7 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
         status = entry.stat(follow_symlinks=False)
         is_folder = stat.S_ISDIR(status.st_mode) and getattr(status, "st_reparse_tag", 0) != JUNCTION_TAG
         is_followed = follow and entry.is_symlink() and os.path.isfile(entry)  # noqa: PTH113 - never raises
-        if excludes.match(name, is_folder=is_folder):
+        if excludes.match(name, is_folder=is_folder) or (follow and PART_NAME.fullmatch(entry.name)):
             tree.protect(name)
         elif links and entry.is_symlink():
             target, attributes = target_of(Path(entry)), Attributes(None, attributes_of(status).mtime_ns)

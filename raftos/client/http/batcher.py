@@ -43,6 +43,7 @@ from raftos.errors import (
     Overloaded,
     RaftosError,
     TooLarge,
+    Unauthorized,
 )
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
@@ -364,7 +365,7 @@ class Batcher:
             self._loop.call_soon(self._settle, batch[half:], outcomes[half:])
         else:
             retryable_error = self._settle(batch, outcomes)
-        self._pool.record_outcome(endpoint, retryable_error)
+        self._pool.record_outcome(endpoint, answer if isinstance(answer, Unauthorized) else retryable_error)
         endpoint.record_latency(sent_at, retryable_error)
         if retryable_error is None:
             self._progress_at, self._window = time.monotonic(), self._window + WINDOW_STEP
@@ -391,6 +392,8 @@ class Batcher:
 
     def _handle_error(self, call: Call, error: RaftosError) -> None:
         """Fail the call with `error`, or record the error if the call can be retried."""
+        if isinstance(error, Unauthorized) and call.rejection is None:  # It may have expired within a batch.
+            error = self._pool.retryable_rejection(error)
         if doubt := call.doubt_after(error):
             call.fail(doubt)
         elif isinstance(error, Expired) and not call.has_expired:

@@ -54,7 +54,7 @@ class Broken(OutcomeUnknown):
 
 
 class Foreign(Unreachable):
-    """The host belongs to another cluster. The caller gets `rejection` if no member is reached."""
+    """The host does not accept this client, as if in another cluster. The final error is `rejection`."""
 
     rejection: RaftosError
 

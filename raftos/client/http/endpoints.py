@@ -124,6 +124,9 @@ class Endpoints:
         now = self._clock()
         return any(endpoint.aside_until <= now for endpoint in self._known)
 
+    def has_responded(self) -> bool:
+        return any(endpoint.answered_at for endpoint in self._known)
+
     def mark_responsive(self, endpoint: Endpoint) -> None:
         endpoint.answered_at = self._clock()
         endpoint.aside_until = 0.0

@@ -35,6 +35,7 @@ from raftos.client.http.streaming import Stream, open_stream
 from raftos.client.http.task_token import own_task_token
 from raftos.client.http.trust import Trust
 from raftos.client.http.watchdog import abort_if_hung
+from raftos.client.token_file import TokenFile
 from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import (
     Compacted,
@@ -51,6 +52,7 @@ from raftos.errors import (
     Overloaded,
     RaftosError,
     RateLimited,
+    Unauthorized,
     Unreachable,
     error_for,
 )
@@ -82,7 +84,8 @@ _UNKNOWN_REQUEST = {
 }
 """By error code, the messages with which older members reject an unknown route, command or query."""
 _UNKNOWN_TOKEN = ("send a token of this cluster", "too many failed authentication attempts")
-"""The starts of the errors for an unknown token. The second replaces the first after a burst."""
+"""The starts of the errors for an unknown token. Before 0.8.0, the second followed a burst."""
+_LOGINS = (b"POST /v1/login ", b"POST /v1/login/enter ")
 MEMBERS_VALID_S = 5.0
 """The other members may all get new addresses while the one in use keeps responding."""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
@@ -224,7 +227,10 @@ class Pool:
         token: str,
         trust: Trust,
         on_members: Callable[[str, list[str]], None] | None = None,
+        token_file: TokenFile | None = None,
     ) -> None:
+        self._token_file = token_file
+        self._has_streamed = False
         self.clock = ClusterClock()
         self._identity = _identity_of(token)
         self._has_token = bool(token)
@@ -277,7 +283,7 @@ class Pool:
         finally:
             if timer:
                 timer.cancel()
-        if isinstance(outcome := self._process_response(answer, endpoint), RaftosError):
+        if isinstance(outcome := self._process_response(answer, endpoint, head), RaftosError):
             raise _retryable_if_stopping(outcome, request.path)
         return outcome
 
@@ -285,7 +291,7 @@ class Pool:
         """Read cluster time from one member, even one that is not ready. Raises RaftosError."""
         head = self._head(endpoint.address, Request("GET", "/readyz"), timeout_s)
         answer = await self._connections.exchange(endpoint.address, head, timeout_s)
-        self._process_response(answer, endpoint)
+        self._process_response(answer, endpoint, head)
         if answer.status == 200:
             self.clock.valid_until_s = time.monotonic() + CLOCK_VALID_S
 
@@ -302,12 +308,12 @@ class Pool:
         """
 
         def end(outcome: Answer | RaftosError) -> None:
-            ended(self._process_response(outcome, endpoint) if isinstance(outcome, Answer) else outcome)
+            ended(self._process_response(outcome, endpoint, head) if isinstance(outcome, Answer) else outcome)
 
         head = self._head(endpoint.address, request, timeout_s)
         return self._connections.begin(endpoint.address, head + request.body, timeout_s, end)
 
-    def _process_response(self, answer: Answer, endpoint: Endpoint) -> Answer | RaftosError:
+    def _process_response(self, answer: Answer, endpoint: Endpoint, head: bytes) -> Answer | RaftosError:
         if answer.time_ms is not None:
             self.clock.observe(answer.time_ms, answer.ahead_ms)
         if answer.members and self._on_members:
@@ -315,14 +321,30 @@ class Pool:
             if answer.members != self._members:
                 self._members = answer.members
                 self._on_members(endpoint.address.url, answer.members.split())
-        return answer if answer.status == 200 else self._error(answer, endpoint)
+        return answer if answer.status == 200 else self._error(answer, endpoint, head)
 
-    def _error(self, answer: Answer, endpoint: Endpoint) -> RaftosError:
+    def _error(self, answer: Answer, endpoint: Endpoint, head: bytes) -> RaftosError:
         """Without TLS, only an unknown token shows that a host may belong to another cluster."""
         error, address = _parse_error(answer, endpoint), endpoint.address
+        is_rejected = isinstance(error, Unauthorized) or error.message.startswith(_UNKNOWN_TOKEN)
+        if is_rejected and self._token_file and not head.startswith(_LOGINS):
+            file = self._token_file
+            has_worked = self._has_streamed or self._endpoints.has_responded()
+            may_retry = file.token.encode() not in head or file.reread(has_worked=has_worked)
+            self._identity = _identity_of(file.token)
+            if may_retry:
+                return self.retryable_rejection(error)
         if self._has_token and not address.trust and error.message.startswith(_UNKNOWN_TOKEN):
             self.clock.valid_until_s = 0.0
             return self._endpoints.mark_foreign(address, error)
+        return error
+
+    def retryable_rejection(self, rejection: RaftosError) -> RaftosError:
+        """With a token file, return an error that is retried, and becomes `rejection` at the deadline."""
+        if self._token_file is None:
+            return rejection
+        error = Foreign(f"waiting for a valid token in the token file: {rejection.message}")
+        error.rejection = rejection
         return error
 
     def rotate(self) -> Endpoint:
@@ -334,9 +356,10 @@ class Pool:
         head = self._head(endpoint.address, Request("GET", path), timeout_s, _STREAM_HEADERS)
         status, stream = await open_stream(self._dialling, endpoint.address, head, timeout_s)
         if status == 200:
+            self._has_streamed = True
             return stream
         try:
-            raise self._error(await stream.whole(timeout_s), endpoint)
+            raise self._error(await stream.whole(timeout_s), endpoint, head)
         finally:
             await stream.close()
 
@@ -367,7 +390,7 @@ class Pool:
         ).encode("ascii")
         async with self._bulk.exchange(address, head, body, patience_s, watch) as reply:
             if reply.status not in {200, 206}:
-                raise _retryable_if_stopping(self._error(await reply.answer(), endpoint), path)
+                raise _retryable_if_stopping(self._error(await reply.answer(), endpoint, head), path)
             yield reply
 
     def record_outcome(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:

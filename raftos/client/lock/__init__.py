@@ -52,7 +52,7 @@ from raftos.client.kv import AsyncKv, Item
 from raftos.client.lock.acquire import RENEWALS as RENEWALS
 from raftos.client.lock.acquire import Claim, Holder, Lease, holder_of, lease_end_s, now_s, renewal_due_s
 from raftos.client.lock.leases import Leases
-from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.state.domains.kv import LOCKED, MAX_LOCK_TTL_MS
 from raftos.state.limits import check_name
 
@@ -60,6 +60,7 @@ TTL_S = 15.0
 SHORTEST_TTL_S, LONGEST_TTL_S = 1.0, MAX_LOCK_TTL_MS / 1000
 MAX_NAME_BYTES = 500
 MAX_OWNER_BYTES = 200
+REJECTED_RETRY_S = 2.0
 RETRY_S = 0.1
 FAREWELL_S = 1.0
 """How long closing the client waits to release locks that requests with an unknown outcome may have
@@ -214,6 +215,8 @@ class AsyncLock:
                 await self._tenures.leases.renew(self.name, self.token, ttl_s=self._ttl_s)
             except (NotFound, Conflict):
                 raise
+            except (Unauthorized, Denied):
+                pause_s = REJECTED_RETRY_S  # The token or the grant may still be replaced.
             except RaftosError:
                 # Retry soon: errors other than NotFound and Conflict may clear before the lease expires.
                 pause_s = RETRY_S

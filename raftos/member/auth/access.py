@@ -8,6 +8,7 @@ turns there, so an attacker at one address cannot delay logins from others.
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -60,9 +61,20 @@ from raftos.rpc.users import (
 )
 from raftos.security import keys, passwords
 from raftos.state.command import Command, created_ms, new_request_id
-from raftos.state.domains.access import CreateToken, DeriveToken, Revoked, RevokeToken, SetPassword, Use
+from raftos.state.domains.access import (
+    CreateToken,
+    DeriveToken,
+    Origin,
+    Revoked,
+    RevokeToken,
+    SetPassword,
+    Use,
+    creators,
+    rotation,
+)
 from raftos.state.domains.access.domain import credentials_of, password_of, tokens_of
-from raftos.state.domains.agents.domain import name_if_alive
+from raftos.state.domains.access.principals import role_of
+from raftos.state.domains.agents.domain import is_registered, name_if_alive
 from raftos.state.domains.secrets import check_secret
 from raftos.state.limits import check_count
 
@@ -136,9 +148,17 @@ class AccessService:
 
     async def _is_password(self, user: str, password: str, address: str, deadline: float) -> bool:
         loop = asyncio.get_running_loop()
+        throttle = self._member.password_throttle
+        throttle.admit(address, user)
         async with self._member.admission.logins.request(address, None, 1, deadline):
+            throttle.admit(address, user)  # The checks that were ahead in the queue may have failed.
             password_hash = self._member.read_now(lambda db: password_of(db, user))
             is_valid = await loop.run_in_executor(self._thread, passwords.verify, password, password_hash)
+            if not is_valid:
+                throttle.record_failure(address, user)
+        # An unknown name may be a password that was typed into the wrong field.
+        if not is_valid and self._member.read_now(lambda db: role_of(db, Origin(f"user:{user}"))):
+            self._member.writes.on_done(user, address, LOGIN.name, user, Unauthorized("wrong password"))
         return is_valid and password_hash == self._member.read_now(lambda db: password_of(db, user))
 
     async def change_password(self, request: ChangePassword, who: Identity, deadline: float) -> Revoked:
@@ -241,37 +261,50 @@ class AccessService:
         if request.id in self._member.roster.all_records():
             raise Denied("this id belongs to a member, which needs no credential to run tasks")
         await self._member.consensus.read_barrier(deadline)
-        self._reject_live_duplicate(request)
-        earlier = self._member.read_now(lambda db: credentials_of(db, request.id))
+        read = self._member.read_now
+        own = self._credential_shown(request, who)
+        shown = read(lambda db: rotation.token_of(db, own.token)) if own else ""
+        secret = read(lambda db: rotation.secret_in(db, rotation.row_of(db, who.token)))
+        if own is None:
+            self._reject_live_duplicate(request)
+        elif secret and who.name == request.id:  # It was sent with the agent's own, rotated credential.
+            if not secret.is_current:
+                raise Denied("this credential was replaced; use its new secret, or a join token")
+            if own is not who and own.token == who.token:
+                return Enrolled(request.token, self._member.config.cluster)
+        replaced = read(lambda db: _replaced_credentials(db, request.id, shown))
+        enrollment = shown and read(lambda db: creators.enrollment_of(db, shown))
         if who.token:
             await self._member.submit_own(Use(who.token, request.id), deadline)
-        # The credential in use stays: it renews the leases of running tasks, and this response may be lost.
-        current = self._member.credentials.identify(request.token)
-        for token_id in set(earlier) - {who.token, current.token if current else ""}:
+        for token_id in replaced - {who.token}:
             with suppress(NotFound):
                 await self._member.submit_own(RevokeToken(token_id), deadline)
         token = keys.mint(self._pin)
-        command = CreateToken(token.id, keys.hashed(token), request.id, "agent", uses=1)
+        command = CreateToken(
+            token.id, keys.hashed(token), request.id, "agent", uses=1, creator=enrollment or msgspec.UNSET
+        )
         await self._member.submit_own(command, deadline)
         await self._member.submit_own(Use(token.id, request.id), deadline)
         return Enrolled(str(token), self._member.config.cluster)
 
+    def _credential_shown(self, request: Enroll, who: Identity) -> Identity | None:
+        """The agent's own credential, if the request has it or was sent with it."""
+        candidates = filter(None, (self._member.credentials.identify(request.token), who))
+        return next((each for each in candidates if (each.role, each.name) == ("agent", request.id)), None)
+
     def _reject_live_duplicate(self, request: Enroll) -> None:
-        name = self._member.read_now(lambda db: name_if_alive(db, request.id))
-        if name is None:
-            return
-        own = self._member.credentials.identify(request.token)
-        if own is None or (own.role, own.name) != ("agent", request.id):
+        if name := self._member.read_now(lambda db: name_if_alive(db, request.id)):
             raise Conflict(
                 f"the node {name} has this id and is alive; try again once `raftos node ls` shows it as "
                 "down, or, if this directory was copied from that node, remove member.json here"
             )
 
     async def log_out(self, _: LogOut, who: Identity, deadline: float) -> LoggedOut:
-        """Revoke the caller's token. Raises Denied, Unavailable."""
+        """Revoke the caller's token, or only its secret if that was replaced. Raises Denied, Unavailable."""
         _require_login(who)
         if who.token:
-            await self._member.submit_own(RevokeToken(who.token), deadline)
+            row_id = self._member.read_now(lambda db: rotation.row_of(db, who.token))
+            await self._member.submit_own(RevokeToken(row_id), deadline)
         return LoggedOut(who.name)
 
     async def who_am_i(self, _: WhoAmI, who: Identity, _deadline: float) -> Myself:
@@ -291,6 +324,19 @@ class AccessService:
         async with self._member.admission.logins.request(who.address, None, 1, deadline):
             loop = asyncio.get_running_loop()
             return PasswordHash(await loop.run_in_executor(self._thread, passwords.hashed, request.password))
+
+
+def _replaced_credentials(db: sqlite3.Connection, agent_id: str, shown: str) -> set[str]:
+    """The credentials that an enrollment ends. `shown` is the one that the caller has, if any.
+
+    That one stays: it renews the leases of running tasks, and the response may be lost. A registered agent
+    also keeps those that the caller never had, so that a join token cannot revoke them.
+    """
+    others = set(credentials_of(db, agent_id)) - {shown}
+    if not is_registered(db, agent_id):
+        return others
+    enrollment = creators.enrollment_of(db, shown)
+    return {each for each in others if shown and creators.enrollment_of(db, each) == enrollment}
 
 
 def user_of(who: Identity) -> str:

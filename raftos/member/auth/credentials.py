@@ -144,7 +144,11 @@ class Credentials:
             return self.with_grants(who) if who.principal == ANONYMOUS or who.by_jwt else who
         if (found := self.find(who.token)) is None:
             return None
-        return self.with_grants(msgspec.structs.replace(who, role=found.role, is_limited=found.is_limited))
+        # A rotation shortens the life of a secret.
+        expires_ms = min(filter(None, (who.expires_ms, found.expires_ms)), default=None)
+        return self.with_grants(
+            msgspec.structs.replace(who, role=found.role, is_limited=found.is_limited, expires_ms=expires_ms)
+        )
 
     def with_grants(self, who: Identity) -> Identity:
         """Return `who` with the permissions that access policies currently grant it. Raises NotReady."""
@@ -187,6 +191,8 @@ class Credentials:
         who = self.with_grants(
             msgspec.structs.replace(owner, attempt=(task, found.fencing_token), secrets=named)
         )
+        if found.grants:
+            return _as_launcher(msgspec.structs.replace(who, grants=found.grants), found.spec, task)
         return _as_launcher(who, found.spec, task) if launcher else who
 
     def _verify_task_credential(self, credential: keys.Credential) -> Identity | None:

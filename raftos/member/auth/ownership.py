@@ -23,11 +23,11 @@ import msgspec
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, NotFound, RaftosError
-from raftos.levels import PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import PRINCIPALS_SINCE, TOKEN_CREATORS_SINCE, TOKEN_NAMES_SINCE
 from raftos.member.requests.proposer import Write
 from raftos.rpc.base import Identity
 from raftos.state.command import Command
-from raftos.state.domains.access import USER_ROLES, Origin, principals
+from raftos.state.domains.access import USER_ROLES, CreateToken, Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, agent_level, name_of, task_of
 from raftos.state.domains.tasks.lifecycle import Kept
@@ -53,6 +53,13 @@ def with_origin(command: Command, who: Identity, level: int) -> Command:
     if level < PRINCIPALS_SINCE or not hasattr(command, "origin"):
         return command
     return msgspec.structs.replace(command, origin=origin_of(who) if who.principal else msgspec.UNSET)
+
+
+def sign_token(who: Identity, command: CreateToken, level: int) -> CreateToken:
+    """Record the caller as the creator of a token."""
+    if level < TOKEN_CREATORS_SINCE or not who.principal:
+        return command
+    return msgspec.structs.replace(command, creator=who.principal)
 
 
 def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:

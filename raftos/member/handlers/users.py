@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
 from functools import partial
 
-from raftos.errors import NotFound
-from raftos.levels import POLICIES_SINCE, TEAMS_SINCE
+from raftos.errors import Denied, InvalidInput, NotFound
+from raftos.levels import POLICIES_SINCE, TEAMS_SINCE, TOKEN_CREATORS_SINCE
 from raftos.member.auth.access import user_of
+from raftos.member.handlers import dependents
 from raftos.member.member import Member
 from raftos.member.requests.feature_gate import not_enabled
 from raftos.rpc import users as rpc
 from raftos.rpc.base import Identity
-from raftos.state.domains.access import POLICY_ROLES, ListUsers, Origin, Tokens, names, policies, principals
+from raftos.state.domains.access import POLICY_ROLES, ListUsers, Tokens, names, policies, principals
 from raftos.state.domains.access.domain import list_users, tokens_of
 from raftos.state.domains.access.grants import as_grant
 from raftos.state.domains.access.users import missing
-from raftos.state.domains.ledger.records import owned_by
-from raftos.state.domains.services import records as services
-from raftos.state.domains.triggers import records as triggers
-from raftos.state.domains.volumes import ListVolumes
-from raftos.state.domains.volumes.domain import list_volumes
 from raftos.state.tally import enabled_level
 
 
@@ -32,6 +27,7 @@ class UserService:
             rpc.GRANTS.by(self.grants),
             rpc.OWN_TOKENS.by(self.tokens),
             rpc.BELONGINGS.by(self.belongings),
+            rpc.DEPENDENTS.by(self.dependents),
         )
 
     async def grants(self, _request: rpc.GetGrants, who: Identity, _deadline: float) -> rpc.OwnGrants:
@@ -48,6 +44,18 @@ class UserService:
         if (level := member.machine.level) < TEAMS_SINCE:
             raise not_enabled(rpc.BELONGINGS.name, TEAMS_SINCE, level, member.roster)
         _, found = await member.reads.read_at_once(partial(_belongings, request.name))
+        return found
+
+    async def dependents(self, request: rpc.GetDependents, who: Identity, deadline: float) -> rpc.Dependents:
+        member = self._member
+        if request.user and request.token:
+            raise InvalidInput("name either a user or a token")
+        if who.role != "admin" and (request.user or request.token or who.is_delegated):
+            raise Denied("only an admin can list what depends on another user or token")
+        await member.consensus.read_barrier(deadline)
+        if (level := member.machine.level) < TOKEN_CREATORS_SINCE:
+            raise not_enabled(rpc.DEPENDENTS.name, TOKEN_CREATORS_SINCE, level, member.roster)
+        _, found = await member.reads.read_at_once(partial(dependents.dependents_of, request, who))
         return found
 
 
@@ -78,7 +86,7 @@ def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
     number = principals.number_of(db, principal)
     items = [
         rpc.Belonging(kind, owned, is_left=origin.number != number)
-        for kind, owned, origin in _owned(db, principal)
+        for kind, owned, origin in dependents.owned(db, principal)
         if origin.principal == principal
     ]
     others = [prefix for user in users - {name} for prefix in policies.name_prefixes(db, user, attached)]
@@ -90,13 +98,3 @@ def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
             is_left = name not in users or is_withheld
             items.append(rpc.Belonging(kind, pattern, count, True, is_left, names.overlaps(prefix, others)))
     return rpc.Belongings(items, len(tokens_of(db, name)), name not in users)
-
-
-def _owned(db: sqlite3.Connection, principal: str) -> Iterator[tuple[str, str, Origin]]:
-    yield from (("trigger", each.name, each.origin) for each in triggers.load_all(db))
-    yield from (("service", each.name, each.origin) for each in services.load_all(db))
-    for volume in list_volumes(db, ListVolumes()).items:
-        if volume.state != "removing":
-            yield "volume", volume.name, Origin(volume.principal, number=volume.principal_number)
-    for account, number in owned_by(db, principal):
-        yield "ledger", account, Origin(principal, number=number)

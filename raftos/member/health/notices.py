@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from raftos.levels import NOTICES_SINCE, OWN_PURGE_SINCE, SERVICES_SINCE
+from raftos.levels import NOTICES_SINCE, OWN_PURGE_SINCE, SERVICES_SINCE, TOKEN_ROTATION_SINCE
 from raftos.member.health.alarms import BACKUP_DAMAGED, LOW_PERCENT, QUOTA_LOW, TOKEN_EXPIRING
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Alarm
@@ -54,7 +54,8 @@ ORDER BY expires_ms
 """
 """The tokens that own something or can still admit a node. A user's work outlasts the user's tokens."""
 _SUCCESSOR = """
-SELECT 1 FROM tokens WHERE name = ? AND role = ? AND uses IS NULL AND ifnull(expires_ms > ?, 1)
+SELECT 1 FROM tokens
+WHERE name = ? AND role = ? AND uses IS NULL AND source IS NULL AND ifnull(expires_ms > ?, 1)
 """
 
 
@@ -125,10 +126,12 @@ def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> I
             effect = f"lets no further host join as {'an agent' if role == 'agent' else 'a member'}"
             remedy = f"give new hosts one from `raftos token create --role {role} --ttl TIME`, and revoke it"
         elif number is not None and has_work_that_ends_with_token(db, number):
-            effect = "stops its unfinished jobs, and its tasks that use secrets or credentials"
+            effect = "stops its queued jobs, and its tasks that use secrets or credentials"
             remedy = "submit them with a new token from `raftos token create`"
         else:
             continue
+        if level >= TOKEN_ROTATION_SINCE:
+            remedy = f"run `raftos token rotate {token_id} --overlap TIME`, and hand out its new secret"
         date = datetime.fromtimestamp(min(expires_ms + ahead_ms, LAST_DATE_MS) // 1000, UTC)
         text = f"the token {token_id} of {name!r} expires on {date:%Y-%m-%d %H:%M} UTC, which {effect}"
         yield Alarm(TOKEN_EXPIRING, f"{text}; {remedy}")

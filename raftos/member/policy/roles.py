@@ -47,6 +47,11 @@ def rule_for(who: Identity, name: str) -> Rule:
 def missing(name: str, role: Role) -> str:
     """Return the error message for a role that lacks the permission `name`."""
     needed = NEEDED.get(name, "admin")
-    is_about_tokens = name in {"access.create_token", "access.tokens", "access.revoke_token"}
+    is_about_tokens = name in {
+        "access.create_token",
+        "access.tokens",
+        "access.revoke_token",
+        "access.rotate_token",
+    }
     remedy = "add --personal for your own tokens" if is_about_tokens else "ask an admin for another one"
     return f"{name} requires the role {needed}, and this token has the role {role}; {remedy}"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from raftos.member.auth.ownership import check_id_range
+from raftos.member.auth.ownership import check_id_range, sign_token
 from raftos.member.policy import agents, chat, etcd, files, kv, ledger, secrets, services, tasks, triggers
 from raftos.member.policy.rules import PUBLIC, Request, Rule, needs
 
@@ -20,13 +20,15 @@ _WRITE_ROOM = needs("write", "chat", "room")
 _TABLE: dict[str, Request] = {
     # Logins and access
     "whoami logout login.code login.jwt login.s3 events login.grants login.tokens": viewer(PUBLIC),
-    "login.certificate login.draft_token": viewer(PUBLIC),
+    "login.certificate login.draft_token login.dependents": viewer(PUBLIC),
     "batch": viewer(PUBLIC, agents=True),
     "login.password": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),
     "access.create_personal_token": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),
     "access.revoke_personal_token": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),
+    "access.rotate_personal_token": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),
     "audit.list": operator(audited=False),
-    "access.put_user access.remove_user access.create_token access.revoke_token": admin(lasting=True),
+    "access.put_user access.remove_user access.rotate_token access.revoke_token": admin(lasting=True),
+    "access.create_token": admin(lasting=True, sign=sign_token),
     "access.set_policy access.update_policy access.remove_policy": admin(lasting=True),
     "access.attach_policy access.detach_policy": admin(lasting=True),
     "access.default_policy access.set_limits access.release_name": admin(lasting=True),

@@ -8,6 +8,12 @@ from raftos.levels import LEVEL
 from tests.cluster.crossing.broken_node import broken_node
 from tests.cluster.crossing.compute_work import Training
 from tests.cluster.crossing.secret_rotation import rotated_secret
+from tests.cluster.crossing.token_events import (
+    expired_token,
+    removed_admin,
+    rotated_token,
+    use_personal_token,
+)
 from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT
 
@@ -18,6 +24,8 @@ CHECK_MEMBERS = "status --check-members"
 class Event:
     happen: Callable
     loses_quorum: bool = False
+    prepare: Callable | None = None
+    """It is called like `happen`, before the work starts."""
 
     @property
     def name(self):
@@ -116,6 +124,9 @@ EVENTS = (
     Event(minute_without_quorum, loses_quorum=True),
     Event(rolling_restart),
     Event(rotated_secret),
+    Event(rotated_token, prepare=use_personal_token),
+    Event(expired_token),
+    Event(removed_admin),
     Event(drain),
     Event(broken_node),
     Event(preemption),

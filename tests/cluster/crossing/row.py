@@ -29,6 +29,8 @@ class Row(ExitStack):
         folder = Path(self.enter_context(tempfile.TemporaryDirectory(dir="/tmp")))
         folder.chmod(0o755)  # Tasks cannot enter pytest's directories.
         self.callback(self._keep_output, folder)
+        if self._event.prepare:
+            self._event.prepare(self._site, self)
         self.client = self.enter_context(self._site.client("ann"))
         for kind in (*COMPUTE_WORK, *CLIENT_WORK):
             self.work[kind] = self.enter_context(kind(self._site, self._event, self.client, folder))

@@ -9,6 +9,7 @@ import shlex
 import shutil
 import subprocess
 from contextlib import suppress
+from unittest.mock import patch
 
 import psutil
 from msgspec.structs import replace
@@ -55,8 +56,15 @@ class Site:
     def agents(self):
         return [each.name for each in self.dev.record.agents]
 
+    def token_file(self, who):
+        """While it exists, it replaces the context of a person or program. An agent always has one set."""
+        return self.folder / f"{who}.token"
+
     def environment(self, who):
         clean = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTOS_", "AWS_"))}
+        if self.token_file(who).exists():
+            clean["RAFTOS_TOKEN_FILE"] = str(self.token_file(who))
+            clean["RAFTOS_ENDPOINTS"] = ",".join(self.dev.endpoints)
         return clean | {"RAFTOS_HOME": str(self.folder / who), "PATH": f"{CURRENT.bin}:{os.defpath}"}
 
     def run(self, who, line, stdin="", *, check=True):
@@ -71,6 +79,9 @@ class Site:
         return self.run("admin", line, stdin).stdout.strip()
 
     def client(self, who, **options):
+        if self.token_file(who).exists():
+            with patch.dict(os.environ, RAFTOS_TOKEN_FILE=str(self.token_file(who))):
+                return Client(self.dev.endpoints, **options)
         return Client(self.dev.endpoints, token=self.run(who, "token show").stdout.strip(), **options)
 
     def set_up(self):
@@ -110,7 +121,10 @@ class Site:
         else:
             dev = self.dev
             dev.stop([each for each in dev.machines if each.name == name], keep_tasks=True)
-            self.installation.run("python", "-c", SPAWN, dev.directory, name, home=self.folder / "admin")
+            variables = {"RAFTOS_TOKEN_FILE": str(self.token_file(name))}
+            self.installation.run(
+                "python", "-c", SPAWN, dev.directory, name, home=self.folder / "admin", variables=variables
+            )
 
     def wait_for(self, line, limit_s=120):
         """Repeat an admin's command until it succeeds, as the manual's `until` loops do."""

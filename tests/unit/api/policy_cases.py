@@ -90,6 +90,7 @@ CASES = [
     *map(filtered, ["cluster.seed", "members.list", "members.removed", "agents.list"]),
     filtered("login.grants"),
     absent("access.revoke_personal_token", id="x"),
+    absent("access.rotate_personal_token", id="x", secret_id="y", hash="0" * 64, overlap_ms=0),
     filtered("members.get", name="n1"),
     filtered("agents.get", name="worker"),
     # Keys and locks

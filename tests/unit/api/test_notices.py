@@ -54,7 +54,7 @@ def test_owner_of_services_and_triggers_is_announced_to_those_who_may_read_them(
         assert await warned(api, "TOKEN_EXPIRING") == []
         advance(days=0.2)
         [message] = await warned(api, "TOKEN_EXPIRING")
-        assert all(word in message for word in (deploy.id, "service web", "trigger daily", "chown"))
+        assert all(word in message for word in (deploy.id, "service web", "trigger daily", "token rotate"))
         [message] = await warned(api, "TOKEN_EXPIRING", web)
         assert ("service web" in message, "daily" in message) == (True, False)
         assert await warned(api, "TOKEN_EXPIRING", other) == await warned(api, "TOKEN_EXPIRING", agent) == []

@@ -36,6 +36,7 @@ LOGIN_VERBS = [
     "login.jwt",
     "login.s3",
     "login.tokens",
+    "login.dependents",
     "login.password",
     "access.create_personal_token",
 ]

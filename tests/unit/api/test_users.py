@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from prometheus_client.core import GaugeMetricFamily
 
 from raftos.agent.accounts import Accounts
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
@@ -376,3 +377,21 @@ def test_delegated_work_has_its_own_account():
         for delegation in ((), ("user", "jwt"))
     ]
     assert len({(each.user, each.uid, each.home) for each in chosen}) == len(chosen)
+
+
+def test_metrics_name_only_readable_services_and_triggers(tmp_path):
+    def metrics():
+        for label in ("service_name", "trigger"):
+            family = GaugeMetricFamily(f"raftos_{label}", "", labels=[label])
+            family.add_metric(["ann--web"], 1)
+            family.add_metric(["bob--web"], 1)
+            yield family
+
+    async def scenario(api, admin):
+        api.member.agent_relay.metrics = metrics
+        await admin.access.put_user("ann", "user", policies=["personal"])
+        text = (await api.get("/metrics", authorization=f"Bearer {await login_token(api, 'ann')}")).body
+        assert (text.count(b"ann--web"), text.count(b"bob--web")) == (2, 0)
+        assert (await api.get("/metrics")).body.count(b"--web") == 4
+
+    run(tmp_path, scenario)

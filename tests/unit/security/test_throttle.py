@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import structlog
 
-from raftos.security.throttle import ALLOWED, AuthThrottle
+from raftos.security.throttle import AuthThrottle, PasswordThrottle, TooManyGuesses
 
 
-def test_failed_attempts_are_throttled_per_address_and_decay() -> None:
+def test_guesses_are_limited_for_each_address_and_user() -> None:
+    def checked(address: str, users: list[str]) -> int:
+        count = 0
+        for user in users:
+            with suppress(TooManyGuesses):
+                throttle.admit(address, user)
+                throttle.record_failure(address, user)
+                count += 1
+        return count
+
     now = [0.0]
-    refusals = AuthThrottle(lambda: now[0])
-    assert [refusals.wait_s("a") for _ in range(ALLOWED + 2)] == [*[0] * ALLOWED, 1, 2]
-    assert refusals.wait_s("b") == 0
-    now[0] += 3
-    assert refusals.wait_s("a") == 0
-    for _ in range(1_000):
-        refusals.wait_s("a")
-    now[0] += 60
-    assert refusals.wait_s("a") == 0
+    throttle = PasswordThrottle(lambda: now[0])
+    assert checked("a", ["ann"] * 500) == checked("b", ["ann"] * 500) == checked("a", ["bob"] * 500) == 10
+    assert checked("c", [str(number) for number in range(500)]) == 100
+    now[0] += 30
+    assert checked("a", ["ann"] * 500) == 3
 
 
 def test_identical_rejections_are_logged_once_a_minute() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -20,7 +20,18 @@ from raftos.levels import (
 from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.access import limits, policies, policy_types, principals, user_types, users
+from raftos.state.domains.access import (
+    creators,
+    former_tokens,
+    limits,
+    policies,
+    policy_types,
+    principals,
+    rotation,
+    rotation_types,
+    user_types,
+    users,
+)
 from raftos.state.domains.access.types import (
     ANSWERS,
     CHANGES,
@@ -83,7 +94,8 @@ CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms
 """The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the nodes that joined
 with the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
 itself. From `TEAMS_SINCE` on, `label` marks a personal token and those derived from it. From `NOTICES_SINCE`
-on, `ttl_ms` is the lifetime that it was created with.
+on, `ttl_ms` is the lifetime that it was created with. `rotation.py` explains `secret`, and `creators.py`
+the column `creators`.
 """
 
 
@@ -107,13 +119,13 @@ _DELETE = "DELETE FROM tokens WHERE id = ?1 OR source = ?1"
 _OLDEST_LOGINS = """
 SELECT id FROM tokens WHERE user = ? AND source IS NULL {} ORDER BY created DESC, id LIMIT -1 OFFSET ?
 """
-_OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? ORDER BY created DESC, id LIMIT -1 OFFSET ?"
+_OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? AND {} ORDER BY created DESC, id LIMIT -1 OFFSET ?"
 _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id LIMIT ?"
 AGENT_CREDENTIAL = "role = 'agent' AND uses = 1 AND used_by = name"
 """An SQL condition that tells the credential of an enrolled agent from a join token."""
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
 _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
-_EXPIRED = "DELETE FROM tokens WHERE id = ? AND expires_ms <= ?"
+_IS_EXPIRED = "SELECT 1 FROM tokens WHERE id = ? AND expires_ms <= ?"
 
 
 def _dated(token: Token, ahead_ms: int) -> Token:
@@ -126,8 +138,12 @@ def _result(token: Token, context: Context) -> Result:
 
 
 def _listed(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
+    return _all_dated(db, _read_tokens(db, statement.format(rotation.without_secrets(db)), parameters))
+
+
+def _all_dated(db: sqlite3.Connection, tokens: list[Token]) -> list[Token]:
     [(ahead_ms,)] = db.execute("SELECT ahead_ms FROM clock ORDER BY from_ms DESC LIMIT 1")
-    return [_dated(token, ahead_ms) for token in _read_tokens(db, statement, parameters)]
+    return [_dated(token, ahead_ms) for token in tokens]
 
 
 def _invalidate_credentials(context: Context) -> None:
@@ -182,6 +198,7 @@ def apply_create_token(
     db.execute(_INSERT, (*row, expires_ms, command.uses, None))
     if context.level >= NOTICES_SINCE:
         db.execute("UPDATE tokens SET ttl_ms = ? WHERE id = ?", (command.ttl_ms, command.id))
+    creators.record(db, command)
     context.counts[TOKENS] += 1
     if command.policies is not msgspec.UNSET:
         policies.set_attached(db, f"token:{command.id}", command.policies, context)
@@ -223,6 +240,13 @@ def apply_revoke_personal(
     return apply_revoke_token(db, RevokeToken(command.id), context)
 
 
+def apply_rotate(db: sqlite3.Connection, command: rotation_types.RotateToken, context: Context) -> Result:
+    token_id = rotation.token_of(db, command.id)
+    if rejected := rotation.rotate(db, token_id, command, context):
+        return rejected
+    return _result(_read_tokens(db, _LISTED_ONE, (token_id,))[0], context)
+
+
 def _evict_oldest(db: sqlite3.Connection, oldest: str, parameters: tuple[str, int], context: Context) -> None:
     """Delete the tokens that the SQL query `oldest` selects, to make room for a new one."""
     for (token_id,) in db.execute(oldest, parameters).fetchall():
@@ -231,6 +255,7 @@ def _evict_oldest(db: sqlite3.Connection, oldest: str, parameters: tuple[str, in
 
 def _delete(db: sqlite3.Connection, token_id: str, context: Context) -> None:
     """Delete a token and all tokens derived from it."""
+    former_tokens.remember_name(db, token_id, context)
     principals.retire(db, f"token:{token_id}", context, cancel_tasks=True)
     context.counts[TOKENS] -= db.execute(_DELETE, (token_id,)).rowcount
     policies.delete_attached(db, f"token:{token_id}", context)
@@ -247,7 +272,7 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
                 id=shown(command.id),
             ),
         )
-    found = db.execute(_SOURCE, (command.source,)).fetchone()
+    found = db.execute(_SOURCE, (rotation.row_of(db, command.source),)).fetchone()
     if command.source == CLUSTER_LOGIN and context.level >= PRINCIPALS_SINCE:
         found = (CLUSTER_LOGIN, "admin", None, None, None)
     name, role, user, until_ms, source = found or (None, None, None, None, None)
@@ -266,7 +291,7 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
             ),
         )
     limit = MAX_LOGINS if source == CLUSTER_LOGIN else MAX_DERIVED
-    _evict_oldest(db, _OLDEST_DERIVED, (source, limit - 1), context)
+    _evict_oldest(db, _OLDEST_DERIVED.format(rotation.without_secrets(db)), (source, limit - 1), context)
     expires_ms = context.time_ms + command.ttl_ms
     expires_ms = expires_ms if until_ms is None else min(expires_ms, until_ms)
     row = (command.id, command.hash, name, role, user, context.revision, expires_ms, None, source)
@@ -278,7 +303,13 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
 
 
 def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Context) -> Result:
-    found = _read_tokens(db, _LISTED_ONE, (command.id,))
+    secret = rotation.secret_in(db, command.id)
+    found = _read_tokens(db, _LISTED_ONE, (secret.token if secret and secret.is_current else command.id,))
+    if secret and not secret.is_current:
+        rotation.revoke_replaced(db, command.id, secret.token, context)
+        return _result(found[0], context)
+    if not found and (expired := former_tokens.revoke_expired(db, command.id, context)):
+        return _result(expired, context)
     if not found and (invitation := INVITATION.fullmatch(command.id)):
         until_s = int.from_bytes(base64.b32decode(invitation[1].upper()), "big")
         row = (
@@ -298,7 +329,7 @@ def apply_revoke_token(db: sqlite3.Connection, command: RevokeToken, context: Co
         return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
     if not found:
         return Rejected("not_found", f"there is no token {shown(command.id)}; `raftos token ls` lists them")
-    _delete(db, command.id, context)
+    _delete(db, found[0].id, context)
     return _result(found[0], context)
 
 
@@ -310,6 +341,7 @@ def apply_revoke_agent(db: sqlite3.Connection, command: RevokeAgent, context: Co
 
 
 def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
+    command = Use(rotation.token_of(db, command.id), command.by)
     known = db.execute(_KNOWN, (command.id,)).fetchone()
     expires_ms, uses, used_by = known or (None, None, "")
     if known is None or (expires_ms is not None and expires_ms <= context.time_ms):
@@ -327,11 +359,16 @@ def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
     expired = 0
     for token_id in command.ids:
-        if db.execute(_EXPIRED, (token_id, context.time_ms)).rowcount:
+        if db.execute(_IS_EXPIRED, (token_id, context.time_ms)).fetchone():
+            former_tokens.remember_name(db, token_id, context)
+            former_tokens.keep_rights(db, token_id, context)
+            rotation.delete_secrets(db, token_id, context)
+            db.execute("DELETE FROM tokens WHERE id = ?", (token_id,))
             expired += 1
             policies.delete_attached(db, f"token:{token_id}", context)
             principals.expire(db, f"token:{token_id}", context)
     principals.delete_expired(db, context)
+    former_tokens.delete_finished(db, context)
     context.counts[TOKENS] -= expired
     if expired:
         _invalidate_credentials(context)
@@ -345,7 +382,7 @@ SELECT tokens.id, tokens.name, ifnull(users.role, tokens.role), expires_ms, uses
 FROM tokens LEFT JOIN users ON users.name = tokens.user
 """
 _LISTED_ONE = _LISTED + " WHERE tokens.id = ?"
-_NEWEST = _LISTED + " ORDER BY created DESC, tokens.id LIMIT ?"
+_NEWEST = _LISTED + " WHERE {} ORDER BY created DESC, tokens.id LIMIT ?"
 _CREDENTIAL = """
 SELECT hash, tokens.name, ifnull(users.role, tokens.role), expires_ms,
     iif(source = 'admin', 'cluster', ifnull('user:' || tokens.user, 'token:' || ifnull(source, tokens.id)))
@@ -353,7 +390,7 @@ FROM tokens LEFT JOIN users ON users.name = tokens.user WHERE tokens.id = ?
 """
 _PASSWORD = "SELECT password FROM users WHERE name = ?"  # noqa: S105 - an SQL statement, not a password
 _USERS = "SELECT name, role, password IS NOT NULL FROM users ORDER BY name"
-_DUE = "SELECT id FROM tokens WHERE expires_ms <= ? ORDER BY expires_ms, id LIMIT ?"
+_DUE = "SELECT id FROM tokens WHERE expires_ms <= ? ORDER BY expires_ms, source, id LIMIT ?"
 
 
 def _read_tokens(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
@@ -371,6 +408,11 @@ def _read_tokens(db: sqlite3.Connection, statement: str, parameters: tuple[str |
 
 def find(db: sqlite3.Connection, token_id: str) -> Credential | None:
     """Return the stored credential of a token, for authenticating a client; None if there is none."""
+    return credential_in(db, rotation.row_of(db, token_id))
+
+
+def credential_in(db: sqlite3.Connection, token_id: str) -> Credential | None:
+    """Return the credential in one row. That of a rotated token itself matches no secret."""
     row = db.execute(_CREDENTIAL, (token_id,)).fetchone()
     if row is None or (personal := _personal(db, token_id)) is None:
         return Credential(*row) if row else None
@@ -381,7 +423,16 @@ def find(db: sqlite3.Connection, token_id: str) -> Credential | None:
 
 def tokens_of(db: sqlite3.Connection, user: str) -> list[Token]:
     """A user's logins and personal tokens, the newest first."""
-    return _listed(db, _LISTED + " WHERE tokens.user = ? ORDER BY created DESC, tokens.id", (user,))
+    return _listed(db, _LISTED + " WHERE tokens.user = ? AND {} ORDER BY created DESC, tokens.id", (user,))
+
+
+def tokens_by_id(db: sqlite3.Connection, ids: Iterable[str]) -> list[Token]:
+    """These tokens, including expired ones that still have tasks."""
+    found = []
+    for token_id in ids:
+        expired = former_tokens.find_expired(db, token_id)
+        found += [expired[1]] if expired else _read_tokens(db, _LISTED_ONE, (token_id,))
+    return _all_dated(db, found)
 
 
 def credentials_of(db: sqlite3.Connection, agent_id: str) -> list[str]:
@@ -408,6 +459,7 @@ def list_users(db: sqlite3.Connection, _query: ListUsers) -> Users:
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     """Return the command that deletes expired tokens, which authentication already rejects."""
+    # A token comes before its secrets, which know its creators.
     expired = tuple(token_id for (token_id,) in db.execute(_DUE, (now_ms, MAX_EXPIRING)))
     return [Expire(expired)] if expired else []
 
@@ -450,6 +502,8 @@ DOMAIN = Domain(
         user_types.RevokePersonalToken: apply_revoke_personal,
         user_types.SetSecretScope: policies.apply_set_secret_scope,
         CreateToken: apply_create_token,
+        rotation_types.RotateToken: apply_rotate,
+        rotation_types.RotatePersonalToken: apply_rotate,
         DeriveToken: apply_derive_token,
         RevokeToken: apply_revoke_token,
         RevokeAgent: apply_revoke_agent,
@@ -469,7 +523,7 @@ DOMAIN = Domain(
         policy_types.ListPolicies: limits.list_policies,
         policy_types.CheckAccess: policies.check_access,
     },
-    answers={**ANSWERS, **user_types.USER_ANSWERS},
+    answers={**ANSWERS, **user_types.USER_ANSWERS, **rotation_types.ROTATION_ANSWERS},
     tallies={
         TOKENS: Tally(MAX_TOKENS, ACCESS_SINCE),
         USERS: Tally(MAX_USERS, ACCESS_SINCE),

@@ -85,7 +85,7 @@ class _StoredPolicy(AccessPolicy, frozen=True):
 _decode = msgspec.msgpack.Decoder(_StoredPolicy).decode
 
 
-class _Subject(NamedTuple):
+class Subject(NamedTuple):
     role: str
     name: str | None
     """The value of `{user}`."""
@@ -94,14 +94,19 @@ class _Subject(NamedTuple):
 
 def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
     """A principal's current grants, at any feature level. A removed principal has none."""
-    subject = _subject(db, principal)
+    subject = subject_of(db, principal)
     if subject is None:
         return NO_GRANTS
+    return grants_with(db, subject, effective(db, principal) if enabled_level(db) >= POLICIES_SINCE else [])
+
+
+def grants_with(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Grants:
+    """The grants of a role and name under these policies."""
     if subject.role == "admin":
         return ADMIN_GRANTS
     if subject.role not in POLICY_ROLES or enabled_level(db) < POLICIES_SINCE:
         return DEFAULT_GRANTS
-    return _compile(db, subject, effective(db, principal))
+    return _compile(db, subject, names)
 
 
 def uses_name(db: sqlite3.Connection, principal: str) -> bool:
@@ -126,7 +131,7 @@ def name_prefixes(
 
 def owns_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
     """Whether a `{user}` write grant of its policies, or of `personal`, gives a principal this file path."""
-    if (subject := _subject(db, principal)) is None or subject.name is None:
+    if (subject := subject_of(db, principal)) is None or subject.name is None:
         return False
     named = name_prefixes(db, subject.name, [PERSONAL, *effective(db, principal)], writable=True)
     own = (each for each in named if not user_names.overlaps(each, subject.withheld))
@@ -145,7 +150,7 @@ def _variable(name: str | None) -> str | None:
     return None if "/" in (name or "") else name
 
 
-def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Grants:
+def _compile(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Grants:
     policies = [policy for name in names if (policy := _policy(db, name, subject.name or ""))]
     user = _variable(subject.name)
 
@@ -164,16 +169,16 @@ def _compile(db: sqlite3.Connection, subject: _Subject, names: list[str]) -> Gra
     )
 
 
-def _subject(db: sqlite3.Connection, principal: str) -> _Subject | None:
+def subject_of(db: sqlite3.Connection, principal: str) -> Subject | None:
     if principal in {CLUSTER_PRINCIPAL, ANONYMOUS}:
-        return _Subject("user" if principal == ANONYMOUS else "admin", None)
+        return Subject("user" if principal == ANONYMOUS else "admin", None)
     kind, _, key = principal.partition(":")
     if (row := db.execute(_USER if kind == "user" else _TOKEN, (key,)).fetchone()) is None:
         return None
     role, name = row
     if name is None or (earlier := user_names.removed(db, name)) is None:
-        return _Subject(role, name)
-    return _Subject(role, name, earlier.withheld) if kind == "user" else _Subject(role, None)
+        return Subject(role, name)
+    return Subject(role, name, earlier.withheld) if kind == "user" else Subject(role, None)
 
 
 def _stored(db: sqlite3.Connection, name: str) -> _StoredPolicy | None:
@@ -290,7 +295,7 @@ def apply_remove(db: sqlite3.Connection, command: RemovePolicy, context: Context
 def apply_attach(db: sqlite3.Connection, command: AttachPolicy, context: Context) -> Result:
     if _policy(db, command.name) is None:
         return _no_policy(command.name)
-    if (subject := _subject(db, command.principal)) is None:
+    if (subject := subject_of(db, command.principal)) is None:
         return _no_principal(command.principal)
     if subject.role not in POLICY_ROLES:
         return Rejected("conflict", f"policies do not affect the role {subject.role} of {command.principal}")
@@ -302,7 +307,7 @@ def apply_attach(db: sqlite3.Connection, command: AttachPolicy, context: Context
 
 
 def apply_detach(db: sqlite3.Connection, command: DetachPolicy, context: Context) -> Result:
-    if (subject := _subject(db, command.principal)) is None:
+    if (subject := subject_of(db, command.principal)) is None:
         return _no_principal(command.principal)
     names = _attached(db, command.principal) or []
     if command.name not in names:
@@ -344,7 +349,7 @@ def list_policies(db: sqlite3.Connection, _query: ListPolicies) -> AccessPolicie
 
 
 def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
-    if (subject := _subject(db, query.principal)) is None:
+    if (subject := subject_of(db, query.principal)) is None:
         raise NotFound(_no_principal(query.principal).message)
     kind, name = parse_resource(query.resource)
     if subject.role == "admin" or (subject.role == "operator" and kind != "secret"):
@@ -367,5 +372,5 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
     if stored != counted:
         yield f"{POLICIES} is {counted}, and there are {stored}"
     for principal, names in db.execute(_ATTACHMENTS):
-        if _subject(db, principal) is None or reject_unknown(db, names.split()):
+        if subject_of(db, principal) is None or reject_unknown(db, names.split()):
             yield f"the attachment of {principal} names a missing principal or policy"

@@ -7,7 +7,8 @@ the same name. The tables exist from `PRINCIPALS_SINCE` on.
 A command that stores work checks `role_of(origin)` first, and then stores `bind(origin)`.
 
 From `TOKEN_NAMES_SINCE` on, a token that expires with unfinished tasks keeps its row under the name
-`expired:NUMBER`. The row lets its queued tasks launch, and grants nothing else.
+`expired:NUMBER`. The row lets its queued tasks launch, and running ones store their results
+(`former_tokens.py`). It grants nothing else.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TEAMS_SINCE
+from raftos.levels import ACCESS_SINCE, POLICIES_SINCE, PRINCIPALS_SINCE, TEAMS_SINCE, TOKEN_CREATORS_SINCE
 from raftos.state import features
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.compat.messages import reworded
@@ -63,6 +63,8 @@ base32.
 """
 CLUSTER_PRINCIPAL = "cluster"
 """The principal of a client that uses the cluster secret. Other principals are `user:NAME` and `token:ID`."""
+ROTATED = "rotated"
+"""Replaces the hash of a token whose secrets have their own rows (`rotation.py`)."""
 _HASH = re.compile("[0-9a-f]{64}")
 
 Role = Literal["viewer", "user", "operator", "admin", "member", "agent"]
@@ -187,6 +189,11 @@ class CreateToken(Command, frozen=True, tag="access.create_token"):
         tuple[PolicyName, ...] | msgspec.UnsetType,
         described("The policies to attach, instead of the default policy.", maxItems=MAX_ATTACHED),
         features.since(POLICIES_SINCE),
+    ] = msgspec.UNSET
+    creator: Annotated[
+        str | msgspec.UnsetType,
+        described("The caller. The member sets it and ignores any given value."),
+        features.since(TOKEN_CREATORS_SINCE),
     ] = msgspec.UNSET
 
     def validate(self) -> None:

@@ -10,7 +10,7 @@ from raftos.levels import POLICIES_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
-from raftos.state.domains.access import names, policies, principals
+from raftos.state.domains.access import former_tokens, names, policies, principals
 from raftos.state.domains.access.types import (
     CHANGES,
     POLICY_ROLES,
@@ -97,6 +97,7 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
         policies.set_attached(db, f"user:{name}", command.policies, context)
     if known is None:
         context.counts[USERS] += 1
+        former_tokens.pass_name_to_user(db, name, context)
         if earlier := names.removed(db, name):
             prefixes = policies.name_prefixes(db, name, policies.all_names(db))
             names.save(db, name, earlier._replace(withheld=_withheld(db, name, prefixes)))

@@ -269,6 +269,10 @@ def get(db: sqlite3.Connection, query: Get) -> Agent:
     return agent
 
 
+def is_registered(db: sqlite3.Connection, agent_id: str) -> bool:
+    return db.execute("SELECT 1 FROM agents WHERE id = ?", (agent_id,)).fetchone() is not None
+
+
 def name_if_alive(db: sqlite3.Connection, agent_id: str) -> str | None:
     """Return the name of the agent with this id, or None unless it is alive."""
     row = db.execute(_ALIVE, (agent_id,)).fetchone()

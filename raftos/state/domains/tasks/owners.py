@@ -12,7 +12,8 @@ from typing import Annotated, ClassVar, NamedTuple
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
-from raftos.state.domains.access import Credential, principals
+from raftos.state.domains.access import Credential, Origin, former_tokens, policies, principals
+from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.lifecycle import Ended, Kept, by_submission, cancel_submission, decode_kept
@@ -43,6 +44,10 @@ _ALL_RUNNING = f"""
 SELECT tasks.id, attempt, token, node, kept
 FROM tasks CROSS JOIN submissions ON submissions.id = tasks.id >> {NUMBER_BITS}
 WHERE state IN ({RUNNING}, {STOPPING}) AND node = ifnull(?, node)
+"""
+_WITHOUT_OWNER = f"""
+SELECT id, kept FROM submissions WHERE principal > 0 AND principal NOT IN (SELECT number FROM principals)
+AND id IN (SELECT id >> {NUMBER_BITS} FROM tasks WHERE state IN ({RUNNING}, {STOPPING}))
 """
 _IS_RUNNING = f"SELECT 1 FROM tasks WHERE id = ? AND token = ? AND state IN ({RUNNING}, {STOPPING})"
 
@@ -138,10 +143,27 @@ def due(db: sqlite3.Connection) -> list[Command]:
     return [CancelRevoked(number) for (number,) in rows]
 
 
+def unfinished(db: sqlite3.Connection, principal: int, limit: int) -> list[str]:
+    """The ids of the submissions that a revocation would cancel."""
+    return [str(submission) for submission, _ in db.execute(_OPEN, (principal, limit))]
+
+
+def running_without_owner(db: sqlite3.Connection) -> list[tuple[str, Kept]]:
+    """The submissions of revoked principals that still have running tasks, with their ids."""
+    return [(str(submission), decode_kept(blob)) for submission, blob in db.execute(_WITHOUT_OWNER)]
+
+
+def grants_for_results(db: sqlite3.Connection, origin: Origin) -> Grants:
+    """The grants that decide where a task may store its output. They outlast its owner's expiry."""
+    return former_tokens.grants_of(db, origin) or policies.grants_of(db, origin.principal)
+
+
 class TaskCredential(NamedTuple):
     fencing_token: int
     rights: Credential
     spec: Spec
+    grants: Grants | None = None
+    """The grants of an owner that has expired. The credential then has only a launcher's rights."""
 
 
 def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) -> TaskCredential | None:
@@ -151,11 +173,19 @@ def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) 
         return None
     fencing_token, blob = row
     kept = decode_kept(blob)
-    access = ("user" if kept.spec.has_launcher_token else None) if launcher else kept.spec.access
-    if kept.origin is None or access is None or not (role := principals.role_of(db, kept.origin)):
+    spec = kept.spec
+    if kept.origin is None:
+        return None
+    # Without a token of its own, the launcher uses the program's.
+    stores_results = launcher if spec.has_launcher_token else spec.has_manifest and spec.access == "user"
+    if stores_results and (grants := former_tokens.grants_of(db, kept.origin)):
+        rights = Credential("", kept.owner, "user", None, kept.origin.principal)
+        return TaskCredential(fencing_token, rights, spec, grants)
+    access = ("user" if spec.has_launcher_token else None) if launcher else spec.access
+    if access is None or not (role := principals.role_of(db, kept.origin)):
         return None
     rights = Credential("", kept.owner, principals.lower_role(role, access), None, kept.origin.principal)
-    return TaskCredential(fencing_token, rights, kept.spec)
+    return TaskCredential(fencing_token, rights, spec)
 
 
 def is_running(db: sqlite3.Connection, attempt: tuple[int, int]) -> bool:

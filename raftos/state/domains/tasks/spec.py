@@ -264,7 +264,12 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     @property
     def has_launcher_token(self) -> bool:
         """A service without a script keeps `launcher_token` too, so that adding one grants no access."""
-        return self.launcher_token and len(self.argv) > 1 and bool(_MANIFEST.fullmatch(self.argv[1]))
+        return self.launcher_token and self.has_manifest
+
+    @property
+    def has_manifest(self) -> bool:
+        """Whether its first argument is the manifest of a job."""
+        return len(self.argv) > 1 and bool(_MANIFEST.fullmatch(self.argv[1]))
 
     @property
     def is_sensitive(self) -> bool:

@@ -1,0 +1,132 @@
+"""What `token revoke`, `logout` and `user rm` share: they say what stops and what remains."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Self
+
+import click
+
+from raftos.errors import Conflict, Denied, NotEnabled, NotFound
+
+if TYPE_CHECKING:
+    from raftos.client import Client
+    from raftos.rpc.users import Dependents
+    from raftos_cli.common.base import Invocation
+
+MAX_NAMED_TASKS = 10
+
+revoke_created_option = click.option(
+    "--revoke-created", is_flag=True, help="Also revoke the tokens that it created, and theirs."
+)
+
+
+def dependents(client: Client, *, user: str = "", token: str = "") -> Dependents | None:
+    """None if the cluster is too old to list them, or the caller may not."""
+    with suppress(NotEnabled, Denied):
+        return client.access.dependents(user=user, token=token)
+    return None
+
+
+def listed(items: Iterable[object]) -> str:
+    return ", ".join(map(str, items))
+
+
+class Removal:
+    """A context manager around the removal of a user, a token or, without either, the caller's token.
+
+    With `revoke_created`, it revokes the tokens that come from it, and with `kill` it kills their tasks.
+    """
+
+    def __init__(
+        self,
+        run: Invocation,
+        client: Client,
+        *,
+        user: str = "",
+        token: str = "",
+        revoke_created: bool,
+        kill: bool = False,
+    ) -> None:
+        self._output = run.output
+        self._client = client
+        self._subject = {"user": user, "token": token}
+        self._revokes_created = revoke_created
+        self._kills = kill
+        self._found = dependents(client, user=user, token=token)
+        self.revoked: list[str] = []
+
+    def __enter__(self) -> Self:
+        if self._revokes_created:
+            self._client.access.users()  # Only an admin learns of the created tokens, so fail for others.
+            self._revoke_created()
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        if self._revokes_created and failure is None and self._found and not self._found.is_caller:
+            self._revoke_created()  # It could create more until its removal.
+
+    def _revoke_created(self) -> None:
+        access = self._client.access
+        while (found := access.dependents(**self._subject)).created:
+            if found.has_created_caller:
+                raise Conflict(f"{found.principal} created the token that you are using; use another login")
+            for token in found.created:
+                its = access.dependents(token=token.id)
+                with suppress(NotFound):
+                    access.revoke_token(token.id)
+                self.revoked.append(token.id)
+                for task in its.tasks if self._kills and its.is_owner else ():
+                    with suppress(Conflict, NotFound):
+                        self._client.tasks.cancel(task, force=True)
+                self._output.say(f"The token {token.id} of {token.name} is revoked.")
+                if its.is_owner:
+                    self._report_tasks(its)
+                    self._report_items(its)
+
+    def report(self) -> None:
+        if (found := self._found) is None:
+            return
+        if found.is_owner:
+            self._report_tasks(found)
+            if not self._subject["user"]:  # `user rm` lists them after its options have dealt with them.
+                self._report_items(found)
+        elif found.tasks or found.items:
+            self._output.say(f"The tasks, services and triggers of {found.principal} continue.")
+        if not found.is_owner and found.logins > 1:
+            self._output.say(f"Other logins and personal tokens of {found.principal} stay valid.")
+        if found.created and not self._revokes_created:
+            tokens = listed(f"{each.id} ({each.name}, {each.role})" for each in found.created)
+            text = f"These tokens that {found.principal} created stay valid: {tokens}."
+            if found.is_owner:
+                self._output.warn(
+                    f"{text} Rotate those that you need, and repeat this with --revoke-created."
+                )
+            else:
+                self._output.say(text)
+        if found.is_owner and found.is_admin:
+            self._output.say(
+                "An admin can learn the cluster secret, and set passwords: consider replacing them."
+            )
+            if found.unattributed:
+                self._output.warn(
+                    f"Tokens with no recorded creator: {found.unattributed}. Review `raftos token ls`."
+                )
+
+    def _report_tasks(self, found: Dependents) -> None:
+        if found.tasks:
+            more = " and more" if len(found.tasks) > MAX_NAMED_TASKS else ""
+            hint = "" if self._kills else " `raftos task cancel --force` skips their stop timeout."
+            self._output.warn(f"This cancels the tasks {listed(found.tasks[:MAX_NAMED_TASKS])}{more}.{hint}")
+
+    def _report_items(self, found: Dependents) -> None:
+        suspended = [
+            each for each in found.items if each.kind in {"service", "trigger"} and not each.is_prefix
+        ]
+        if suspended:
+            self._output.warn(
+                f"This suspends {listed(suspended)}. Running instances continue, but none starts."
+            )
+        if remaining := [each for each in found.items if each not in suspended]:
+            self._output.say(f"These remain: {listed(remaining)}.")

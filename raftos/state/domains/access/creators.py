@@ -1,0 +1,64 @@
+"""Who has seen a token's secret, so that a removal can name and revoke those tokens.
+
+The column `creators` holds the principal that created the secret, after the creators of that principal if it
+is a token: `user:eve token:a` if Eve's token `a` created it. So revoking `a` does not hide the chain.
+An agent's credential has `agent:ID` instead, with the first of the credentials that it was exchanged for.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from raftos.levels import TOKEN_CREATORS_SINCE
+from raftos.state.domains.access.types import ROTATED, CreateToken
+from raftos.state.tally import enabled_level
+
+KEPT_AT_EACH_END = 16
+"""A longer chain loses its middle."""
+
+_OF_TOKEN = "SELECT creators FROM tokens WHERE (id = ?1 OR source = ?1) AND hash != ?2 ORDER BY id"  # noqa: S105
+_CREATED = """
+SELECT ifnull(source, id) FROM tokens WHERE instr(' ' || creators || ' ', ?1) AND hash != ?2
+UNION SELECT id FROM expired_tokens WHERE instr(' ' || creators || ' ', ?1)
+"""
+_UNATTRIBUTED = """
+SELECT id FROM tokens
+WHERE creators IS NULL AND user IS NULL AND source IS NULL AND hash NOT IN ('', ?) AND used_by != name
+"""
+
+
+def of_token(db: sqlite3.Connection, token_id: str) -> list[str]:
+    """The creators of all valid secrets of a token."""
+    chains = [chain for (chain,) in db.execute(_OF_TOKEN, (token_id, ROTATED)) if chain]
+    return list(dict.fromkeys(" ".join(chains).split()))
+
+
+def chain_of(db: sqlite3.Connection, principal: str) -> str:
+    """The value of `creators` for a secret that this principal creates."""
+    kind, _, token_id = principal.partition(":")
+    chain = [*(of_token(db, token_id) if kind == "token" else ()), principal]
+    del chain[KEPT_AT_EACH_END:-KEPT_AT_EACH_END]
+    return " ".join(chain)
+
+
+def record(db: sqlite3.Connection, command: CreateToken) -> None:
+    if command.creator:
+        db.execute("UPDATE tokens SET creators = ? WHERE id = ?", (chain_of(db, command.creator), command.id))
+
+
+def created_by(db: sqlite3.Connection, principal: str) -> list[str]:
+    """The ids of the tokens that come from a principal, including expired ones that still have tasks."""
+    return [token_id for (token_id,) in db.execute(_CREATED, (f" {principal} ", ROTATED))]
+
+
+def unattributed(db: sqlite3.Connection) -> list[str]:
+    """The ids of the tokens from before creators were recorded, without logins and agents' credentials."""
+    return [token_id for (token_id,) in db.execute(_UNATTRIBUTED, (ROTATED,))]
+
+
+def enrollment_of(db: sqlite3.Connection, credential: str) -> str:
+    """Equal for an agent's credentials that were exchanged for one another. Empty if that is not recorded."""
+    if enabled_level(db) < TOKEN_CREATORS_SINCE:
+        return ""
+    row = db.execute("SELECT creators FROM tokens WHERE id = ?", (credential,)).fetchone()
+    return str(row[0]) if row and row[0] else f"agent:{credential}"

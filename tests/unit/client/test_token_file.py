@@ -1,0 +1,74 @@
+"""A running client reads its token file again when its token is rejected."""
+
+import asyncio
+
+import pytest
+
+from raftos.client import contexts, token_file
+from raftos.errors import Unauthorized
+from tests.unit.api.restricted import client_of, run
+
+
+@pytest.fixture
+def file(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("RAFTOS_TOKEN_FILE", str(tmp_path / "token"))
+    return tmp_path / "token"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overlap_s", [0, 0.2])
+def test_calls_and_watches_continue_while_the_file_is_rewritten(tmp_path, file, overlap_s):
+    async def scenario(api, admin):
+        async def count():
+            done = 0
+            while not finished.is_set():
+                await client.kv.increment("count")
+                await client.access.whoami()
+                await client.files.put("/large", bytes(200_000))
+                done += 1
+            return done
+
+        made = await admin.access.create_token("user")
+        file.write_text(made.token)
+        finished = asyncio.Event()
+        async with (
+            client_of(api, None) as client,
+            client_of(api, None) as idle,
+            idle.kv.watch("end") as watch,
+        ):
+            await client.access.whoami()
+            work = asyncio.gather(anext(watch), count(), count())
+            new = (await admin.access.rotate_token(made.id, overlap_s=overlap_s)).token
+            for content in (made.token, "", new[:-5], f"\ufeff{new}\r\n"):
+                file.write_text(content)
+                await asyncio.sleep(0.3)
+            finished.set()
+            await admin.kv.put("end", "1")
+            _, *counts = await asyncio.wait_for(work, 30)
+            assert int((await client.kv.get("count")).value) == sum(counts)
+
+    run(tmp_path, scenario)
+
+
+def test_revoked_token_is_reported(tmp_path, file, monkeypatch):
+    monkeypatch.setattr(token_file, "REPLACEMENT_WAIT_S", 0.1)
+
+    async def scenario(api, admin):
+        made = await admin.access.create_token("user")
+        file.write_text(made.token)
+        async with client_of(api, None) as client, client.kv.watch("a") as watch:
+            await admin.access.revoke_token(made.id)
+            for call in (lambda: anext(watch), lambda: client.kv.put("a", "1"), client.access.whoami):
+                with pytest.raises(Unauthorized):
+                    await asyncio.wait_for(call(), 20)
+
+    run(tmp_path, scenario)
+
+
+def test_new_client_waits_for_a_token_that_is_being_written(file, monkeypatch):
+    token = f"raftos_plain_a_{'b' * 32}"
+    contents = [token, token[:20]]
+    file.touch()
+    monkeypatch.setattr(token_file.time, "sleep", lambda _: file.write_text(contents.pop()))
+    assert contexts.environment_token() == token
