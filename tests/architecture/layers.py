@@ -169,7 +169,7 @@ ADD_ON_EXCEPTIONS = {
     ("member/auth/access.py", "secrets"): "a JWT names the secrets that its tasks may read",
     ("member/auth/credentials.py", "jobs"): "a job's token is limited to the job's directories",
     **{
-        ("member/handlers/users.py", add_on): "removing a user lists everything that the user owns"
+        ("member/handlers/dependents.py", add_on): "removing a user lists everything that the user owns"
         for add_on in ("ledger", "services", "triggers", "volumes")
     },
     **{
