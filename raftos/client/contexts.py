@@ -33,7 +33,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftos.client import secret_auth
-from raftos.client.token_file import read_when_written
+from raftos.client.http.token_file import read_when_written
 from raftos.common.durable import write_json
 from raftos.common.home import home
 from raftos.common.portable import lock_file, unlock_file

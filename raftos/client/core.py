@@ -28,9 +28,9 @@ from raftos.client.http.connection import Answer, Broken, Silent
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, SHORTEST_TIMEOUT_S, Attempts, Pool, Request
 from raftos.client.http.task_token import own_task_token
+from raftos.client.http.token_file import TokenFile
 from raftos.client.http.trust import Trust
 from raftos.client.outages import current_wait
-from raftos.client.token_file import TokenFile
 from raftos.errors import InvalidInput, RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read, task_in

@@ -14,7 +14,7 @@ import structlog
 
 from raftos.client.contexts import Target, environment_token_file
 from raftos.client.core import Core
-from raftos.client.token_file import read_token
+from raftos.client.http.token_file import read_token
 from raftos.common.durable import write_file
 from raftos.config import AgentConfig
 from raftos.errors import Denied, Unauthorized

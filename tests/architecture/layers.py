@@ -6,7 +6,7 @@ FOUNDATION = {
     "common.cold_record", "common.cron", "common.documents", "config", "config.env", "common.durable",
     "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
-    "common.mounts",
+    "common.mounts", "common.part_files",
 }  # fmt: skip
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
@@ -48,7 +48,7 @@ MAY_IMPORT = {
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
     "client.http.task_token": {"launcher.layout", "security.keys"},
     "client.http": {
-        "client.http.task_token",
+        "client.http.task_token", "common.textinput",
         "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
         "state.command", "levels", "errors",
     },
@@ -63,7 +63,9 @@ MAY_IMPORT = {
         "common.histogram", "levels", "config", "errors",
     },
     "api.openapi": {"api.routes", "api.http", "member", "state", "rpc", "errors"},
-    "api.http": {"config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors"},
+    "api.http": {
+        "security.throttle", "config", "common.fair_queue", "common.body_reader", "rpc", "state", "errors",
+    },
     "files": {
         "common.timers", "common.body_reader", "chunks", "client", "member", "state", "rpc", "security.keys",
         "common.durable", "levels", "errors", "backup.cipher", "launcher.layout",
@@ -92,6 +94,7 @@ MAY_IMPORT = {
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
         "levels", "config", "errors", "common.system", "member.health.maintenance", "security.certificates",
+        "security.throttle",
     },
     "member.health.monitor": {
         "member.health.maintenance", "member.health.alarms", "member.health.reports", "consensus", "state",
@@ -125,7 +128,7 @@ MAY_IMPORT = {
     "security.jwt": {"security.keys"},
     "security.keys": set(),
     "security.passwords": set(),
-    "security.throttle": set(),
+    "security.throttle": {"errors"},
     "security.tls": set(),
     "security": set(),
     "ledger": {"state.domains", *FOUNDATION},
@@ -145,6 +148,7 @@ MAY_IMPORT = {
     "aliases": set(),
     "levels": set(),
     "common.durable": set(),
+    "common.part_files": set(),
     "errors": set(),
     "common.histogram": set(),
     "common.fair_queue": {"common.histogram", "errors"},

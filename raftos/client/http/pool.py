@@ -33,9 +33,9 @@ from raftos.client.http.connection import (
 from raftos.client.http.endpoints import BROKEN_S, GONE_S, UNAVAILABLE_S, Endpoint, Endpoints
 from raftos.client.http.streaming import Stream, open_stream
 from raftos.client.http.task_token import own_task_token
+from raftos.client.http.token_file import TokenFile
 from raftos.client.http.trust import Trust
 from raftos.client.http.watchdog import abort_if_hung
-from raftos.client.token_file import TokenFile
 from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import (
     Compacted,

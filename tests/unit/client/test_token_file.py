@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from raftos.client import contexts, token_file
+from raftos.client import contexts
+from raftos.client.http import token_file
 from raftos.errors import Unauthorized
 from tests.unit.api.restricted import client_of, run
 
