@@ -261,8 +261,10 @@ class _Round:
         if len(self._cache.ready.entries) == 1:
             return None
         best = entry
+        # One that can only reserve nodes keeps its turn among equal priorities.
+        max_gap = entry.queue.priority_gap - (0 if self._fits(entry) else 1)
         for page in self._cache.ready.pages():
-            rival = self._highest_fitting(page, best.queue.priority_gap)
+            rival = self._highest_fitting(page, max_gap)
             if (
                 rival
                 and rival is not best
@@ -310,10 +312,11 @@ class _Round:
 
     def _place(self, entry: Entry, count: int) -> bool:
         """Return whether capacity ran out."""
-        may_fit = self._free.candidates(entry.page) >> entry.row & 1 and self._free.confirm(
-            entry, self._budget
-        )
-        return not may_fit or self._draft.place(entry.queue, count)
+        return not self._fits(entry) or self._draft.place(entry.queue, count)
+
+    def _fits(self, entry: Entry) -> bool:
+        is_candidate = bool(self._free.candidates(entry.page) >> entry.row & 1)
+        return is_candidate and self._free.confirm(entry, self._budget)
 
     def _turn_size(self, entry: Entry) -> int:
         """How many tasks to place in a turn: one, unless there are no rivals or much capacity is free."""
