@@ -221,12 +221,15 @@ def _prepare_agent(
 
     With `waits`, an agent that has joined this cluster keeps its credential if the cluster is unavailable.
     """
+    from raftos.host.rotated_credential import adopt_credential
+
     address = split_address(with_port(host, API_PORT))[0] if host else None
     if address is not None and not is_host(address):
         raise InvalidInput(f"--advertise {host!r} is not a host name or IP address")
     with home.exclusively():
         if home.agent() is None and home.config_file.exists():
             raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
+        adopt_credential(home, CREDENTIAL_CHECK_S)
         known = _redirected(home, through, name) or _enrolled(run, home, through, name, waits=waits)
         if address not in {None, known.task_address}:
             save(home.config_file, msgspec.structs.replace(known, task_address=address))

@@ -39,6 +39,7 @@ from raftos.api.routes.watch import Streams
 from raftos.errors import Denied, Fault, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
 from raftos.member.auth.access import AccessService
+from raftos.member.auth.enrollment import EnrollmentService
 from raftos.member.handlers.compaction import CompactionService
 from raftos.member.handlers.contracts import ContractService
 from raftos.member.handlers.definitions import DefinitionService
@@ -50,7 +51,7 @@ from raftos.member.handlers.workload_signer import WorkloadSigner
 from raftos.member.member import Member
 from raftos.member.rotation.task_tokens import TaskTokenService
 from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
-from raftos.rpc.agents import RETURN, SYNC
+from raftos.rpc.agents import RETURN
 from raftos.rpc.base import Identity, Served
 from raftos.rpc.history import HISTORY
 from raftos.security.keys import pin_of
@@ -105,6 +106,7 @@ def build_routes(
     """Build the route table: path -> method -> handler. A trailing `{...}` in a path matches any suffix."""
     served = (
         *AccessService(member, pin_of(authority)).served,
+        *EnrollmentService(member, pin_of(authority)).served,
         *UserService(member).served,
         *ClusterService(member).served,
         *MembershipService(member).served,
@@ -122,7 +124,6 @@ def build_routes(
         *more,
         HISTORY.by(member.load_history.show),
         *(files.served if files else ()),
-        SYNC.by(member.agent_relay.sync),
         RETURN.by(member.agent_caller.accept_result),
     )
     finishers = {LOGIN.name: logins.begin, ENTER.name: logins.begin, LOGOUT.name: logins.end}

@@ -8,15 +8,13 @@ turns there, so an attacker at one address cannot delay logins from others.
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 
 import msgspec
 
-from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError, Unauthorized
+from raftos.errors import Conflict, Denied, InvalidInput, RaftosError, Unauthorized
 from raftos.levels import PRINCIPALS_SINCE, TEAMS_SINCE
 from raftos.member.member import Member
 from raftos.member.requests.feature_gate import not_enabled
@@ -47,7 +45,6 @@ from raftos.rpc.access import (
     S3Keys,
     WhoAmI,
 )
-from raftos.rpc.agents import ENROLL, Enroll, Enrolled
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.users import (
     DRAFT_TOKEN,
@@ -68,13 +65,10 @@ from raftos.state.domains.access import (
     Revoked,
     RevokeToken,
     SetPassword,
-    Use,
-    creators,
     rotation,
 )
-from raftos.state.domains.access.domain import credentials_of, password_of, tokens_of
+from raftos.state.domains.access.domain import password_of, tokens_of
 from raftos.state.domains.access.principals import role_of
-from raftos.state.domains.agents.domain import is_registered, name_if_alive
 from raftos.state.domains.secrets import check_secret
 from raftos.state.limits import check_count
 
@@ -101,7 +95,6 @@ class AccessService:
             DRAFT_TOKEN.by(self.draft_token),
             HASH_PASSWORD.by(self.hash_password),
             WHOAMI.by(self.who_am_i),
-            ENROLL.by(self.enroll),
         )
 
     async def log_in(self, request: LogIn, who: Identity, deadline: float) -> LoggedIn:
@@ -252,53 +245,6 @@ class AccessService:
         access_key, secret_key = self._member.credentials.s3_keys(who.token or keys.ADMINISTRATOR)
         return S3Keys(access_key, secret_key, self._member.endpoint)
 
-    async def enroll(self, request: Enroll, who: Identity, deadline: float) -> Enrolled:
-        """Issue a credential for one agent. This consumes one use of a join token that has a use limit.
-
-        The new credential replaces the agent's earlier ones, and cannot enroll another agent. Raises Denied,
-        and Conflict if the agent would take over the id, and thus the tasks, of a live node.
-        """
-        if request.id in self._member.roster.all_records():
-            raise Denied("this id belongs to a member, which needs no credential to run tasks")
-        await self._member.consensus.read_barrier(deadline)
-        read = self._member.read_now
-        own = self._credential_shown(request, who)
-        shown = read(lambda db: rotation.token_of(db, own.token)) if own else ""
-        secret = read(lambda db: rotation.secret_in(db, rotation.row_of(db, who.token)))
-        if own is None:
-            self._reject_live_duplicate(request)
-        elif secret and who.name == request.id:  # It was sent with the agent's own, rotated credential.
-            if not secret.is_current:
-                raise Denied("this credential was replaced; use its new secret, or a join token")
-            if own is not who and own.token == who.token:
-                return Enrolled(request.token, self._member.config.cluster)
-        replaced = read(lambda db: _replaced_credentials(db, request.id, shown))
-        enrollment = shown and read(lambda db: creators.enrollment_of(db, shown))
-        if who.token:
-            await self._member.submit_own(Use(who.token, request.id), deadline)
-        for token_id in replaced - {who.token}:
-            with suppress(NotFound):
-                await self._member.submit_own(RevokeToken(token_id), deadline)
-        token = keys.mint(self._pin)
-        command = CreateToken(
-            token.id, keys.hashed(token), request.id, "agent", uses=1, creator=enrollment or msgspec.UNSET
-        )
-        await self._member.submit_own(command, deadline)
-        await self._member.submit_own(Use(token.id, request.id), deadline)
-        return Enrolled(str(token), self._member.config.cluster)
-
-    def _credential_shown(self, request: Enroll, who: Identity) -> Identity | None:
-        """The agent's own credential, if the request has it or was sent with it."""
-        candidates = filter(None, (self._member.credentials.identify(request.token), who))
-        return next((each for each in candidates if (each.role, each.name) == ("agent", request.id)), None)
-
-    def _reject_live_duplicate(self, request: Enroll) -> None:
-        if name := self._member.read_now(lambda db: name_if_alive(db, request.id)):
-            raise Conflict(
-                f"the node {name} has this id and is alive; try again once `raftos node ls` shows it as "
-                "down, or, if this directory was copied from that node, remove member.json here"
-            )
-
     async def log_out(self, _: LogOut, who: Identity, deadline: float) -> LoggedOut:
         """Revoke the caller's token, or only its secret if that was replaced. Raises Denied, Unavailable."""
         _require_login(who)
@@ -324,19 +270,6 @@ class AccessService:
         async with self._member.admission.logins.request(who.address, None, 1, deadline):
             loop = asyncio.get_running_loop()
             return PasswordHash(await loop.run_in_executor(self._thread, passwords.hashed, request.password))
-
-
-def _replaced_credentials(db: sqlite3.Connection, agent_id: str, shown: str) -> set[str]:
-    """The credentials that an enrollment ends. `shown` is the one that the caller has, if any.
-
-    That one stays: it renews the leases of running tasks, and the response may be lost. A registered agent
-    also keeps those that the caller never had, so that a join token cannot revoke them.
-    """
-    others = set(credentials_of(db, agent_id)) - {shown}
-    if not is_registered(db, agent_id):
-        return others
-    enrollment = creators.enrollment_of(db, shown)
-    return {each for each in others if shown and creators.enrollment_of(db, each) == enrollment}
 
 
 def user_of(who: Identity) -> str:

@@ -16,6 +16,7 @@ from raftos.member.health.alarms import BACKUP_DAMAGED, LOW_PERCENT, QUOTA_LOW, 
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Alarm
 from raftos.state.clock import LAST_DATE_MS
+from raftos.state.domains.agents.domain import with_id
 from raftos.state.domains.cluster import ShowBackup, backups
 from raftos.state.domains.files import tree
 from raftos.state.domains.services import records as services
@@ -57,6 +58,13 @@ _SUCCESSOR = """
 SELECT 1 FROM tokens
 WHERE name = ? AND role = ? AND uses IS NULL AND source IS NULL AND ifnull(expires_ms > ?, 1)
 """
+_ROTATED_AGENTS = """
+SELECT name, source FROM tokens INDEXED BY tokens_by_source
+WHERE source IS NOT NULL AND secret = 'current' AND role = 'agent'
+"""
+_NEWER_CREDENTIAL = """
+SELECT 1 FROM tokens WHERE name = ? AND role = 'agent' AND created > (SELECT created FROM tokens WHERE id = ?)
+"""
 
 
 def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
@@ -67,6 +75,8 @@ def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
         found += _folder_quotas(db, who, level)
     if level >= SERVICES_SINCE:
         found += _tokens(db, who, now_ms, level)
+    if level >= TOKEN_ROTATION_SINCE and not who.grants.restricted:
+        found += _outdated_agents(db)
     if backups.show(db, ShowBackup()).damaged:
         remedy = "`raftos backup create` repairs what it can, and `raftos backup verify` names the rest"
         found.append(Alarm(BACKUP_DAMAGED, f"a backup target is damaged; {remedy}"))
@@ -135,6 +145,21 @@ def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> I
         date = datetime.fromtimestamp(min(expires_ms + ahead_ms, LAST_DATE_MS) // 1000, UTC)
         text = f"the token {token_id} of {name!r} expires on {date:%Y-%m-%d %H:%M} UTC, which {effect}"
         yield Alarm(TOKEN_EXPIRING, f"{text}; {remedy}")
+
+
+def _outdated_agents(db: sqlite3.Connection) -> Iterator[Alarm]:
+    """The agents that cannot follow the rotation of their credential."""
+    for agent_id, token_id in db.execute(_ROTATED_AGENTS).fetchall():
+        node = with_id(db, agent_id)
+        if node is None or node.supported_level >= TOKEN_ROTATION_SINCE:
+            continue
+        if not db.execute(_NEWER_CREDENTIAL, (agent_id, token_id)).fetchone():
+            yield Alarm(
+                TOKEN_EXPIRING,
+                f"the token {token_id} of the agent {node.name} was rotated, and a version before 0.8.0 "
+                "cannot reread it; restart the agent with the new secret, either upgraded, or with --join "
+                "once the overlap has ended",
+            )
 
 
 def _lasting_work(db: sqlite3.Connection, who: Identity) -> dict[int | None, list[str]]:

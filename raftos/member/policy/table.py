@@ -19,9 +19,9 @@ _WRITE_ROOM = needs("write", "chat", "room")
 
 _TABLE: dict[str, Request] = {
     # Logins and access
-    "whoami logout login.code login.jwt login.s3 events login.grants login.tokens": viewer(PUBLIC),
+    "logout login.code login.jwt login.s3 events login.grants login.tokens": viewer(PUBLIC),
     "login.certificate login.draft_token login.dependents": viewer(PUBLIC),
-    "batch": viewer(PUBLIC, agents=True),
+    "batch whoami": viewer(PUBLIC, agents=True),
     "login.password": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),
     "access.create_personal_token": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),
     "access.revoke_personal_token": viewer(PUBLIC, audited=True, lasting=True, needs_password=True),

@@ -1,16 +1,22 @@
 """A token gets a new secret, and everything that came from the old one ends with the overlap."""
 
 import asyncio
+import os
+import sys
+from pathlib import Path
 
 import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
+from raftos.host.home import Home
+from raftos.rpc.agents import Told
 from raftos.security import keys
 from raftos.state.domains import agents
 from raftos.state.domains.access import MAX_DERIVED, MAX_REPLACED, TOKENS
 from raftos.state.domains.access.domain import due
 from tests.unit.api.harness import advancing
 from tests.unit.api.restricted import client_of, run, s3_request
+from tests.unit.api.test_notices import warned
 from tests.unit.api.test_roles import agreed
 from tests.unit.api.test_users import user
 
@@ -187,5 +193,74 @@ def test_join_token_cannot_revoke_an_agents_credential(tmp_path):
         for _ in range(2):
             others.append(await enroll(api, joining, token=others[-1]))
         assert [await works(api, each) for each in (own, *others)] == [True, False, True, True]
+
+    run(tmp_path, scenario)
+
+
+async def introduce(api, token):
+    """Send an agent's first heartbeat, and return the HTTP status."""
+
+    async def lead(syncs, _via):
+        return [Told() for _ in syncs]
+
+    api.member.agent_relay.led_by(lead, api.member.agent_relay.machines)
+    sync = {"agent": "a", "about": {"name": "worker"}}
+    return (await api.post("/v1/agents/sync", sync, authorization=f"Bearer {token}")).status
+
+
+@pytest.mark.parametrize("enrolls_again", [False, True])
+def test_returning_agent_ends_later_claims_to_its_id(tmp_path, enrolls_again):
+    async def scenario(api, admin):
+        joining = (await admin.access.create_token("agent")).token
+        await enroll(api, joining)
+        await agreed(api, agents.Register(1, "a", "worker"))
+        await agreed(api, agents.Mark(1, "worker", "down"))
+        own = [await enroll(api, joining)]  # As after a rotation of the cluster secret.
+        own.append(await enroll(api, joining, token=own[0]))
+        others = [await enroll(api, joining)]
+        others.append(await enroll(api, joining, token=others[0]))
+        assert [await introduce(api, each) for each in others] == [200, 200]
+        if enrolls_again:
+            own = [await enroll(api, joining, token=own[1]), own[1]]
+        else:
+            assert await introduce(api, own[0]) == 200
+        assert [await introduce(api, each) for each in (*others, *own)] == [401, 401, 200, 200]
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("level", "is_named"), [(8, True), (9, False)])
+def test_old_agent_is_named_until_it_has_its_rotated_credential(tmp_path, level, is_named):
+    async def scenario(api, admin):
+        own = await enroll(api, (await admin.access.create_token("agent")).token)
+        await agreed(api, agents.Register(1, "a", "worker", level=level))
+        assert await warned(api, "TOKEN_EXPIRING") == []
+        new = await admin.access.rotate_token(keys.read(own).id, overlap_s=0)
+        assert ["worker" in each for each in await warned(api, "TOKEN_EXPIRING")] == [True] * is_named
+        assert await enroll(api, new.token, token=own)
+        assert await warned(api, "TOKEN_EXPIRING") == []
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("joins", [False, True])
+def test_agent_that_restarts_during_the_overlap_takes_its_new_secret(tmp_path, joins):
+    home = Home(tmp_path / "agent")
+
+    async def scenario(api, admin):
+        async def start(token):
+            where = ("--join" if joins else "--endpoint", f"http://127.0.0.1:{api.port}")
+            process = await asyncio.create_subprocess_exec(
+                Path(sys.executable).with_name("raftos"),
+                *("start", "--agent", "--prepare", "--data-dir", home.folder, *where),
+                env={**os.environ, "RAFTOS_TOKEN": token.token},
+            )
+            assert await process.wait() == 0
+            return home.agent().token
+
+        own = await start(await admin.access.create_token("agent"))
+        assert await start(await admin.access.create_token("agent")) == own
+        new = await admin.access.rotate_token(keys.read(own).id, overlap_s="1h")
+        assert await start(new) == new.token
 
     run(tmp_path, scenario)

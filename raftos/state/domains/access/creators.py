@@ -3,6 +3,7 @@
 The column `creators` holds the principal that created the secret, after the creators of that principal if it
 is a token: `user:eve token:a` if Eve's token `a` created it. So revoking `a` does not hide the chain.
 An agent's credential has `agent:ID` instead, with the first of the credentials that it was exchanged for.
+It has `claim:ID` if that first one was issued for a registered agent to a caller without its credential.
 """
 
 from __future__ import annotations
@@ -24,6 +25,11 @@ UNION SELECT id FROM expired_tokens WHERE instr(' ' || creators || ' ', ?1)
 _UNATTRIBUTED = """
 SELECT id FROM tokens
 WHERE creators IS NULL AND user IS NULL AND source IS NULL AND hash NOT IN ('', ?) AND used_by != name
+"""
+_LATER_CLAIMS = """
+SELECT other.id FROM tokens AS own JOIN tokens AS other ON other.created > own.created
+WHERE own.id = ? AND own.used_by = own.name AND other.name = own.name
+    AND other.source IS NULL AND other.creators GLOB 'claim:*' AND other.creators IS NOT own.creators
 """
 
 
@@ -62,3 +68,15 @@ def enrollment_of(db: sqlite3.Connection, credential: str) -> str:
         return ""
     row = db.execute("SELECT creators FROM tokens WHERE id = ?", (credential,)).fetchone()
     return str(row[0]) if row and row[0] else f"agent:{credential}"
+
+
+def new_claim(db: sqlite3.Connection, credential: str) -> str:
+    """The enrollment of a credential that claims a registered agent's id. Empty if that is not recorded."""
+    return f"claim:{credential}" if enabled_level(db) >= TOKEN_CREATORS_SINCE else ""
+
+
+def later_claims(db: sqlite3.Connection, credential: str) -> set[str]:
+    """The credentials with which others have claimed an agent's id since it got this one."""
+    if enabled_level(db) < TOKEN_CREATORS_SINCE:
+        return set()
+    return {token_id for (token_id,) in db.execute(_LATER_CLAIMS, (credential,))}
