@@ -90,6 +90,20 @@ def files_being_written(pids: Iterable[int], directory: Path) -> set[str]:
     return found
 
 
+def logs_of(process: Descendant, directory: Path) -> set[str]:
+    """The open files that are taken for logs: its stderr, those of `tee`, and those that a fork inherited."""
+    root = directory.resolve()
+    found = set()
+    with suppress(OSError, ValueError):
+        program = Path(f"/proc/{process.pid}/exe").readlink()
+        if program.name == "tee":
+            found = files_being_written([process.pid], root)
+        elif program == Path(f"/proc/{process.parent}/exe").readlink():
+            found = files_being_written([process.parent], root)
+        found.add(str(Path(f"/proc/{process.pid}/fd/2").readlink().relative_to(root)))
+    return found
+
+
 def _fields(file: Path) -> dict[str, str]:
     parts = (line.partition(":") for line in file.read_text(errors="replace").splitlines())
     return {name: value for name, _, value in parts}

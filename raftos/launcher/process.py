@@ -97,7 +97,7 @@ class _Program:
                 if not (pid or had_signals):
                     return True
                 if pid and (is_main or self.is_stopped):
-                    self._writers.note_exit(code, is_main=is_main)
+                    self._writers.note_exit(pid, code, is_main=is_main)
         return False
 
     def _handle_signals(self) -> bool:
