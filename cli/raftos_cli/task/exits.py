@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Self
 import click
 
 from raftos.common.portable import available_signals
-from raftos.errors import Conflict, RaftosError
+from raftos.errors import Conflict, OutcomeUnknown, RaftosError
 from raftos_cli.common.base import Invocation
 
 if TYPE_CHECKING:
@@ -72,10 +72,12 @@ class ExitGuard:
         elif number == signal.SIGINT and time.monotonic() > self._received_s + REPEAT_S:
             raise KeyboardInterrupt
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _type: object, error: object, _traceback: object) -> None:
         try:
             if self._received and self._id:
                 self._leave(self._id)
+            elif self._received and isinstance(error, OutcomeUnknown):  # The signal would hide this error.
+                self._warn("the work may have been submitted, and is not cancelled; see `raftos task ls`")
         finally:
             for number, handler in self._handlers.items():
                 signal.signal(number, handler)
