@@ -151,8 +151,8 @@ class Core:
     ) -> Value:
         """Send one unbatched HTTP request with failover, and decode the response. Raises RaftosError."""
         self._enter()
-        may_write = request.method != "GET" and not request.is_read
-        attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=may_write)
+        deadline = time.monotonic() + self.timeout_s
+        attempts = Attempts(deadline=deadline, may_write=request.method != "GET", is_read=request.is_read)
         is_long = (attempt_timeout_s or 0) > LONG_ATTEMPT_S
 
         def send(endpoint: Endpoint, timeout_s: float) -> Awaitable[Answer]:

@@ -158,6 +158,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
 
     deadline: float
     may_write: bool
+    is_read: bool = False
+    """A read that is sent as a POST has the error classes of a write, which programs catch."""
     reached: bool = False
     maybe_applied: bool = False
     last_trouble: str = ""
@@ -195,6 +197,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         """Return the error for a request that ran out of time. `when` is a phrase such as "within 10 s"."""
         if self.may_write and (self.maybe_applied or in_flight):
             detail = _quoted(self.last_doubt)
+            if self.is_read:
+                return OutcomeUnknown(f"the cluster did not serve the request {when}{detail}")
             return OutcomeUnknown(
                 f"no member confirmed the request {when}{detail}; an attempt may have been applied, so read "
                 "before writing again"

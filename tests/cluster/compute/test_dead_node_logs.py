@@ -4,6 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from raftos.errors import OutcomeUnknown
 from tests.cluster.compute.test_kept_logs import Spot
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.daemons import running_cluster, wait_until
@@ -19,6 +20,8 @@ def test_error_names_the_node_before_and_after_it_is_marked_down(tmp_path):
         task = spot.run("echo begun; sleep 600", lost_after_s=600)
         wait_until("it runs", lambda: list(spot.client.tasks.logs(task)))
         spot.kill()
+        with cluster.client(timeout_s=1) as client, pytest.raises(OutcomeUnknown):
+            list(client.tasks.logs(task))
         for timeout in ("3s", "10s"):
             done = cluster.cli("logs", task, "--timeout", timeout)
             assert done.exit_code == 5
