@@ -147,7 +147,7 @@ def rotate(run: Invocation) -> None:
 )
 @pass_invocation
 def unlock(run: Invocation, file: str) -> None:
-    """Unlock the secrets and the stored task output of a restored snapshot or backup."""
+    """Unlock the secrets and stored task output after a restore."""
     text = read_text(sys.stdin.buffer if file == "-" else file, MAX_SECRET_BYTES)
     with run.client() as client:
         changed = client.secrets.unlock(text)

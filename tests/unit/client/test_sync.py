@@ -45,6 +45,7 @@ ASYNC_ONLY = {
     "execute",
     "export_pages",
     "history_pages",
+    "deleted_pages",
     "map_pages",
     "output",
     "pages",

@@ -1,6 +1,7 @@
 """A repair, a migration and a start may take many times their timeouts, as long as they advance."""
 
 import asyncio
+import operator
 import time
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -63,7 +64,9 @@ async def test_client_waits_while_a_migration_advances(advances):
         )
 
     with nullcontext() if advances else pytest.raises(Unavailable):
-        await members.AsyncMembers(SimpleNamespace(ask=ask, open_pool=list)).enable_level()
+        await members.AsyncMembers(
+            SimpleNamespace(ask=ask, open_pool=list, repeatable=operator.call)
+        ).enable_level()
     assert (time.monotonic() >= end_s) == advances
 
 
