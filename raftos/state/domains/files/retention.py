@@ -48,7 +48,9 @@ from raftos.state.domains.files.tree import (
 )
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-FILE, FOLDER, EMPTY_FOLDER = 0, 1, 2
+FILE = 0
+FOLDER = 1
+EMPTY_FOLDER = 2
 IS_PURGED = 1
 """Marks a queued folder deletion as a purge: the files' data is deleted immediately, without the usual grace
 period for reads in progress.
