@@ -163,8 +163,10 @@ class WritePath:
         # Skip a request forwarded by another member, which has already written its audit entry.
         if getattr(request, "relayed", False) and who.is_holder:
             return
-        subject_of = REQUESTS.get(name, UNDECLARED).subject or _default_subject
-        if (subject := subject_of(request)) is not None:
+        subject_of = REQUESTS.get(name, UNDECLARED).subject
+        if subject_of and isinstance(error, InvalidInput):  # A malformed deletion has no target.
+            return
+        if (subject := (subject_of or _default_subject)(request)) is not None:
             self.on_done(who.name or subject, who.address, name, subject, error)
 
     async def query_own(self, query: Query, deadline: float) -> object:

@@ -19,6 +19,7 @@ from raftos.member.requests import queries
 from raftos.rpc.access import LogIn
 from raftos.rpc.base import HOLDER, MEMBER
 from raftos.security import keys, passwords
+from raftos.security.throttle import TooManyGuesses
 from raftos.state import dedup
 from raftos.state.command import encode_request, new_request_id
 from raftos.state.domains import access, kv
@@ -319,7 +320,8 @@ def test_addresses_take_turns_and_a_waiting_login_meets_the_new_password(tmp_pat
             logins = asyncio.gather(*calls, return_exceptions=True)
             await asyncio.sleep(0.1)
             await api.member.submit_own(access.PutUser("ann", password=new_hash, role="user"), until)
-        assert {type(each) for each in await logins} == {Unauthorized}
+        *flood, other = map(type, await logins)
+        assert (set(flood), other) == ({Unauthorized, TooManyGuesses}, Unauthorized)
         assert ("b", new_hash) in checked[:2]
 
     run(tmp_path, scenario)
