@@ -200,7 +200,7 @@ def test_cli_reports_waiting_on_stderr_until_lease_expires(shared: Cluster) -> N
         (["acquire", "a", "--ttl", "0.5"], 2, "lasts 1 s to 31 days"),
         (["acquire", "a", "--wait", "-1"], 2, "is not a duration"),
         (["acquire", "a", "--"], 2, "No command"),
-        (["acquire", "a", "true"], 2, "unexpected extra argument"),
+        (["acquire", "a", "true"], 2, "Put -- before the command"),
         (["renew", "a"], 2, "--token"),
         (["renew", "a", "--token", "0"], 2, "whole number"),
         (["show", "nobody's"], 3, "is not held"),

@@ -20,6 +20,7 @@ ARGUMENTS = {
     "raftos fs get": ["/docs/a.txt"],
     "raftos chat history": ["room"],
     "raftos chat search": ["word"],
+    "raftos task show": ["true"],
 }
 
 
@@ -32,6 +33,7 @@ def alone(tmp_path_factory):
         with cluster.client() as client:
             client.kv.put("a", "1")
             client.chat.create("room")
+            client.tasks.submit(["true"])
             for content in (b"old", b"a"):
                 client.files.put("/docs/a.txt", content)
             client.files.put("/docs/sub/large", LARGE)
@@ -59,7 +61,7 @@ def test_advised_stale_read_works(alone, project, command):
     assert cluster.cli(*words, "--stale").exit_code == 0
 
 
-@pytest.mark.parametrize("command", ["task ls", "fs stat /docs", "service ls", "fs mkdir /x"])
+@pytest.mark.parametrize("command", ["trigger ls", "fs stat /docs", "service ls", "fs mkdir /x"])
 def test_other_commands_do_not_advise_it(alone, command):
     failed = alone[0].cli(*command.split(), *SHORT)
     assert (failed.exit_code, "stale" in failed.stderr) == (5, False)
