@@ -23,6 +23,7 @@ MAY_IMPORT = {
     "mount": {"client", "rpc", "errors", *VOCABULARY},
     "fsspec": {"client", "state.domains", "errors"},
     "testing": {"dev", "client", "errors"},
+    "dev.daemon": {"__main__", "dev", "agent.supervisor", "agent.teardown", "errors"},
     "dev": {
         "host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION,
         "state.db_files",
