@@ -18,13 +18,13 @@ from msgspec.structs import replace
 
 from bench.harness.figures import parse_when_idle
 from bench.harness.raftos_cluster import Raftos
-from bench.harness.simulated_nodes import until
 from raftos import AsyncClient
 from raftos.client.contexts import resolve
 from raftos.rpc.agents import Assigned, Ended, Sync
 from raftos.state.domains.tasks import CORE, Usage
 from raftos_cli.bench.fake_agents import Actor, Key
 from raftos_cli.bench.tasks import ACTING, acting, report
+from tests.waiting import until
 
 LABELS = {**ACTING, "isolated": "yes"}
 PRINCIPALS = 100

@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from pathlib import Path
 from typing import TypeVar
 
@@ -29,9 +29,10 @@ from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from bench.security.policies import Operation, throughput
 from raftos import AsyncClient
-from raftos.agent.ports import pick_ports
 from raftos_cli.gateway.configuration import CONFIG_FILE
 from raftos_cli.gateway.haproxy import STATS_LINK
+from tests.ports import free_port
+from tests.waiting import until
 
 WEB = [sys.executable, "-S", str(Path(__file__).parents[2] / "docs/examples/web_service.py")]
 STREAMS = [sys.executable, "-S", str(Path(__file__).parents[1] / "harness/stream_service.py")]
@@ -50,12 +51,6 @@ Result = TypeVar("Result")
 TINY = {"cpu": 1}
 
 
-async def until(condition: Callable[[], Awaitable[object]]) -> None:
-    async with asyncio.timeout(120):
-        while not await condition():  # noqa: ASYNC110 - the condition is in another process
-            await asyncio.sleep(0.01)
-
-
 async def start_time(client: AsyncClient, folder: Path) -> Row:
     """From the request until every process has run its first command."""
     marks = folder / "started"
@@ -67,7 +62,7 @@ async def start_time(client: AsyncClient, folder: Path) -> Row:
     async def timed(request: Awaitable[Result]) -> tuple[Result, float]:
         marks.write_bytes(b"")
         began_s, result = time.perf_counter(), await request
-        await until(have_started)
+        await until(have_started, limit_s=120)
         return result, time.perf_counter() - began_s
 
     for _ in range(2):  # The first round starts the supervisors.
@@ -140,10 +135,10 @@ async def through_gateway(client: AsyncClient, session: aiohttp.ClientSession, l
     async def is_updated() -> bool:
         return (await client.services.show("web")).updated > 0
 
-    await until(get)
+    await until(get, limit_s=120)
     sender = asyncio.create_task(send())
     await client.services.update("web", env={"GREETING": "new"})
-    await until(is_updated)
+    await until(is_updated, limit_s=120)
     healthy_s = time.perf_counter()
     await client.services.wait("web")
     if not (instance_pid := await get()):
@@ -242,7 +237,9 @@ async def updates_and_scaling(
             await services.wait("api", version=change.version)
         before_scaling = len(workers)
         await services.wait("api", version=(await services.scale("api", size)).version)
-        await until(lambda: asyncio.to_thread(has_servers, link.with_name(CONFIG_FILE), size + 2))
+        await until(
+            lambda: asyncio.to_thread(has_servers, link.with_name(CONFIG_FILE), size + 2), limit_s=120
+        )
         shop.is_done = True
     for name in ("shop", "api"):
         await services.remove(name)
@@ -287,7 +284,8 @@ def main() -> None:
     )
     parser.add_argument("--updates", type=int, default=10)
     parser.add_argument("--scale-to", type=int, default=20)
-    arguments, port = parse_when_idle(parser), pick_ports(["http"])["http"]
+    arguments = parse_when_idle(parser)
+    port = free_port()
     gateway = [str(Path(sys.executable).with_name("raftos")), "gateway", "run", f"--listen=127.0.0.1:{port}"]
     with tempfile.TemporaryDirectory() as folder:
         os.environ["RAFTOS_HOME"] = f"{folder}/home"

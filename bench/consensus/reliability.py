@@ -23,10 +23,11 @@ import msgspec
 
 from bench.compare import DATA_DIR, Folders, say
 from bench.harness.figures import HEAD, Row, line, machine, median, parse_when_idle, percentile
-from bench.harness.members import Members, started, wait
+from bench.harness.members import WAIT_S, Members, started
 from bench.harness.raftos_cluster import Raftos
 from bench.harness.timeline import Strain
 from raftos.dev.cluster import Member
+from tests.waiting import wait_until
 
 FULL_LOAD = 256
 CATCH_UP_LOAD = 64
@@ -155,7 +156,9 @@ def catch_up(folders: Folders, plan: Plan) -> Iterator[Row]:
             time.sleep(plan.around_seconds + 1)
             began_s = time.time()
             cluster.spawn(follower)
-            wait("the follower has caught up", lambda: cluster.is_caught_up(follower, leader), 0.1)
+            wait_until(
+                "the follower has caught up", lambda: cluster.is_caught_up(follower, leader), WAIT_S, 0.1
+            )
             caught_up_s = time.time()
             fetch = cluster.fetch(follower, began_s)
             time.sleep(plan.around_seconds + 1)
@@ -205,9 +208,10 @@ def lone_writes(cluster: Members, log_bytes: int) -> int:
     leader = cluster.leader_first()[0]
     what = ("--value-bytes", str(LONE_VALUE_BYTES))
     with cluster.running("write_load", "lone", *what, to=[leader]) as client:
-        wait(
+        wait_until(
             "the journal is as long as it becomes",
             lambda: cluster.folder_bytes(leader, "journal") >= 0.9 * log_bytes,
+            WAIT_S,
             0.1,
         )
         say(f"lone writes: {client.finish().load}")
@@ -230,7 +234,7 @@ def restart_row(cluster: Members, what: str) -> Row:
     cluster.wait_ready(first)
     ready_s = time.perf_counter() - began
     leader = cluster.leader_first()[0]
-    wait("it has caught up", lambda: cluster.is_caught_up(first, leader))
+    wait_until("it has caught up", lambda: cluster.is_caught_up(first, leader), WAIT_S)
     caught_up_s = time.perf_counter() - began
     say(f"restart with {what}: the others {others_s:.2f} s, then {ready_s:.2f} s, {caught_up_s:.2f} s")
     return Row(f"restart after kill -9, {what}, until ready", ready_s, "s", wanted=5, at_most=True,

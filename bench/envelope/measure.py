@@ -14,8 +14,9 @@ from urllib.request import Request, urlopen
 import psutil
 
 from bench.envelope.kinds import Kind
-from bench.envelope.stage import TIMEOUT_S, Stage, until
+from bench.envelope.stage import TIMEOUT_S, Stage
 from bench.harness.figures import footprint, percentile
+from tests.waiting import until
 
 SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 8.0
 BUSY_PERCENT, BUSY_BYTES, MAX_BUSY_S = 25, 8 << 20, 300
@@ -88,7 +89,7 @@ class Meter:
             return all(node.applied_index for node in nodes if node.role != "agent")
 
         await asyncio.to_thread(self._stage.cluster.cli, "dev", "restart", str(number))
-        await until(has_returned)
+        await until(has_returned, TIMEOUT_S, poll_s=0.1)
 
     async def measure(self, kinds: Sequence[Kind]) -> Figures:
         stage, cluster = self._stage, self._stage.cluster

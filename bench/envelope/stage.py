@@ -7,7 +7,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +26,7 @@ from raftos.levels import LEVEL
 from raftos.rpc.agents import About
 from raftos_cli.bench.fake_agents import Actor
 from raftos_cli.bench.tasks import SLOW_HEARTBEAT, connected
+from tests.waiting import until
 
 OWNERS = 8
 TIMEOUT_S, LOCK_TTL_S = 120, 5
@@ -67,7 +68,7 @@ class Stage:
         async def is_running() -> bool:
             return (await self.admin.tasks.show(task.id)).state == "running"
 
-        await until(is_running)
+        await until(is_running, TIMEOUT_S, poll_s=0.1)
 
     async def register(self, name: str, capacity: dict[str, int], labels: dict[str, str]) -> Actor:
         """Add a simulated node, which goes offline unless `keep_alive` follows."""
@@ -99,12 +100,6 @@ class Stage:
 
 class RegistrationRejected(Exception):
     """The response to a heartbeat has only the text of the error."""
-
-
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(TIMEOUT_S):
-        while not await condition():  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.1)
 
 
 def copy_logs(folder: Path, target: Path) -> None:

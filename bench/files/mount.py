@@ -28,20 +28,13 @@ from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos.client import Client
 from tests.compat.releases import build
+from tests.waiting import wait_until
 
 ROUNDS = 3
 FILES, SMALL_FILES, COMMITS = 5_000, 400, 40
 CACHES_EXPIRE_S = 2.5
 RAFTOS = str(Path(sys.executable).with_name("raftos"))
 GIT = ("git", "-c", "user.name=bench", "-c", "user.email=bench@example.com", "-c", "core.fileMode=false")
-
-
-def wait(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 300
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError("the mount or the replicas are not ready")
-        time.sleep(0.2)
 
 
 def run(*command: str | Path) -> None:
@@ -60,7 +53,7 @@ def mounted(directory: Path, *command: str, **variables: str) -> Iterator[int]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     with subprocess.Popen([*command, directory], env=environment | variables) as process:
         try:
-            wait(directory.is_mount)
+            wait_until("the mount is ready", directory.is_mount, 300, poll_s=0.2)
             yield process.pid
         finally:
             process.terminate()
@@ -88,7 +81,7 @@ def transfers(client: Client, folder: Path, size_bytes: int) -> Iterator[Row]:
             local, file = make_random_file(folder / "local", size_bytes), folder / name / name
             for verb, command in (("write", ("cp", local, file)), ("read", ("cat", file))):
                 rates.setdefault((verb, name), []).append(size_bytes / 1e6 / seconds(partial(run, *command)))
-                wait(lambda: client.files.fsck().clean)
+                wait_until("the files are replicated", lambda: client.files.fsck().clean, 300, poll_s=0.2)
     for verb in ("write", "read"):
         yield Row(f"sequential {verb}", median(rates[verb, "ours"]), "MB/s", median(rates[verb, "peer"]), 1.0)
 
@@ -145,7 +138,7 @@ def sqlite_commits(folder: Path) -> Row:
 
 def appended(client: Client, folder: Path) -> Row:
     def stored_mib() -> float:
-        wait(lambda: client.files.fsck().clean)
+        wait_until("the files are replicated", lambda: client.files.fsck().clean, 300, poll_s=0.2)
         files = (each for each in folder.glob("home/**/files/**/*") if "-wal" not in each.name)
         return sum(each.stat().st_size for each in files if each.is_file()) / 3 / 2**20
 

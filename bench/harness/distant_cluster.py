@@ -8,9 +8,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from bench.harness.members import Line, parse_line, wait
+from bench.harness.members import WAIT_S, Line, parse_line
 from bench.harness.network import FAR, NEAR, Network, kill, spawn
 from bench.harness.raftos_cluster import Node, Raftos
+from tests.waiting import wait_until
 
 MEMBERS = 3
 
@@ -82,7 +83,7 @@ class DistantRaftos(Raftos):
             lines = map(parse_line, (self.folder / f"n{number}.log").read_text().splitlines())
             return [line for line in lines if line and line.event == event]
 
-        wait(f"n{number} logs {event!r}", lambda: bool(found()), 0.2)
+        wait_until(f"n{number} logs {event!r}", lambda: bool(found()), WAIT_S, 0.2)
         return found()[0]
 
     def close(self) -> None:

@@ -16,7 +16,8 @@ from typing import Any
 import msgspec
 
 from bench.harness.figures import Load
-from bench.harness.network import FAR, NEAR, PEERS, Network, free_ports, kill, spawn
+from bench.harness.network import FAR, NEAR, PEERS, Network, kill, spawn
+from tests.ports import free_port
 
 START_TIMEOUT_S = 30.0
 
@@ -40,7 +41,8 @@ class Etcd:
         self._folder = folder
         folder.mkdir(parents=True)
         self._generator = folder.parent / "etcd_load"
-        ports, host = (network.ports(2 * members), NEAR) if network else (free_ports(2 * members), FAR)
+        host = NEAR if network else FAR
+        ports = network.ports(2 * members) if network else [free_port() for _ in range(2 * members)]
         self.endpoints = [f"http://{host}:{port}" for port in ports[:members]]
         self._listeners = [f"http://{host}:{port}" for port in ports[members:]]
         self._peers = [f"http://{FAR}:{port}" for port in ports[members:]]

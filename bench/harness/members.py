@@ -26,10 +26,10 @@ from raftos.common.durable import write_json
 from raftos.consensus.snapshots import Header, read_header
 from raftos.dev.cluster import DevCluster, Member
 from raftos.dev.startup import Leader, Status, bring_up, is_ready, probe
+from tests.waiting import wait_until
 
 START_S = 60.0
 WAIT_S = 900.0
-POLL_S = 0.02
 
 
 class Tuned(DevCluster):
@@ -127,7 +127,7 @@ class Members:
 
     def wait_ready(self, *members: Member) -> None:
         for member in members:
-            wait(f"{member.name} is ready", lambda member=member: self._ready_or_dead(member))  # type: ignore[misc]
+            wait_until(f"{member.name} is ready", lambda member=member: self._ready_or_dead(member), WAIT_S)  # type: ignore[misc]
 
     def _ready_or_dead(self, member: Member) -> bool:
         if self.dev.process(member) is None:
@@ -144,7 +144,7 @@ class Members:
             seen[:] = sorted(views, key=lambda view: view.term)
             return bool(seen)
 
-        wait("a member leads", is_led)
+        wait_until("a member leads", is_led, WAIT_S)
         return seen[-1]
 
     def leader_first(self) -> list[Member]:
@@ -275,15 +275,6 @@ def started(folder: Path, **settings: Any) -> Iterator[Members]:
         yield members
     finally:
         members.close()
-
-
-def wait(what: str, condition: Callable[[], bool], poll_s: float = POLL_S) -> None:
-    """Poll until the condition holds. Raises TimeoutError after WAIT_S."""
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {WAIT_S:g} s: {what}")
-        time.sleep(poll_s)
 
 
 def parse_line(text: str) -> Line | None:

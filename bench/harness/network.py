@@ -8,24 +8,16 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from tests.ports import free_port
+
 PEERS = Path(__file__).parents[1] / "peers"
 NEAR, FAR = "127.0.0.2", "127.0.0.1"
 """Members listen on NEAR, and the proxy on the same ports of FAR, which raftos accepts as a Host header."""
-
-
-def free_ports(count: int) -> list[int]:
-    """Return `count` distinct ports that were free during the call."""
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
 
 
 class Network:
@@ -40,7 +32,7 @@ class Network:
         """Return free ports, and forward them from FAR to NEAR with the delay."""
         if not self._program.exists():
             subprocess.run([PEERS / "build.sh", self._program, "delay"], check=True)
-        ports = free_ports(count)
+        ports = [free_port() for _ in range(count)]
         command = [str(self._program), f"{self._round_trip_ms / 2}ms", *map(str, ports)]
         proxy = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self._proxies.append(proxy)

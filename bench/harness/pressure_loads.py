@@ -18,11 +18,12 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from bench.harness.bystanders import Writes, light_writer
-from bench.harness.members import wait
+from bench.harness.members import WAIT_S
 from bench.harness.network import PEERS
 from bench.harness.raftos_cluster import Raftos
 from raftos import Client
 from raftos.errors import OutcomeUnknown, RaftosError
+from tests.waiting import wait_until
 
 FLOOD = Path(__file__).with_name("flood.py")
 OVERTIME_S = 600.0
@@ -244,7 +245,7 @@ def _watched_keys(stage: Stage, count: int, lease: int = 0) -> Iterator[None]:
             stage.outcomes["ok"] += events.read().count(b"D")  # Of DELETE; no key or value has one.
             return stage.outcomes["ok"] >= count
 
-        wait("the watcher receives every deletion", is_complete)
+        wait_until("the watcher receives every deletion", is_complete, WAIT_S)
 
 
 def etcd_delete(stage: Stage, keys: int) -> None:

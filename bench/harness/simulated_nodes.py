@@ -28,6 +28,7 @@ from raftos import AsyncClient
 from raftos.client.contexts import resolve
 from raftos_cli.bench.fake_agents import Actor
 from raftos_cli.bench.tasks import ACTING, acting
+from tests.waiting import until
 
 RATE = 300
 MACHINES = 10
@@ -136,12 +137,6 @@ async def idle(client: AsyncClient, pid: int, seconds: float) -> Idle:
     await asyncio.sleep(seconds)
     percent = process.cpu_percent()
     return Idle(percent, (await client.status()).commit_index - before.commit_index)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(LIMIT_S):
-        while not condition():  # noqa: ASYNC110 - no single event covers all the nodes
-            await asyncio.sleep(0.005)
 
 
 async def run(arguments: argparse.Namespace) -> object:

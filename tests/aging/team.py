@@ -21,7 +21,7 @@ from raftos.client import Client, contexts
 from raftos.errors import NotFound
 from raftos.host.home import Home
 from tests.aging import sizes
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 DAY_S, RAFTOS = 86_400, str(Path(sys.executable).with_name("raftos"))
 USERS, PASSWORD = ("ann", "ben"), "correct horse battery"

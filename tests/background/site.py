@@ -9,10 +9,10 @@ from contextlib import suppress
 
 from raftos import Client
 from raftos.host.home import Home
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
 from tests.deploy.containers import ROOT, SETTINGS, STORE
 from tests.deploy.tools import output, program
+from tests.waiting import wait_until
 
 MEMBERS = {"db1": "10.77.0.1", "db2": "10.77.0.2", "db3": "10.77.0.3"}
 ENDPOINTS = [f"https://{address}:4001" for address in MEMBERS.values()]

@@ -16,8 +16,8 @@ from raftos.state import db_files
 from tests.aging.team import DAY_S, age_files, script_with_library
 from tests.background.probes import WORK
 from tests.background.site import AGENT, ENDPOINTS, MEMBERS, Site
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.tools import output
+from tests.waiting import wait_until
 
 IMAGE = "localhost/busybox:test"
 LARGE = os.urandom(3 << 20)

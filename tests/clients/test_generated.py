@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness.cutter import cutters
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.shim import HOUR_S, shimmed_cluster
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]

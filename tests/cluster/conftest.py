@@ -14,9 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.cluster.harness.disks import may_mount
 from tests.cluster.harness.shim import cluster_after_outage
+from tests.waiting import wait_until
 
 CALM_S = 1.5
 """Longer than a round of the leader's planners."""

@@ -6,7 +6,7 @@ import pytest
 from raftos.dev.cluster import DevCluster
 from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos.testing import Cluster
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 
 def client_of(cluster, name, **options):

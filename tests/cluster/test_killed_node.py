@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.cluster.harness.contents import wait_clean
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(180)
 

@@ -18,8 +18,9 @@ from raftos.state.command import Command
 from raftos.state.domain import Domain, limits_of
 from raftos.state.domains import kv
 from raftos.state.domains.table import DOMAINS
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ from raftos import AsyncClient, Client
 from raftos.levels import LEVEL
 from raftos.state.db_files import current_file
 from raftos.state.digest import digest_of
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 

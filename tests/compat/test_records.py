@@ -14,9 +14,10 @@ from raftos.state.command import tag_of
 from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Machine
 from raftos.state.tally import enabled_level
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.compat import logs, stored_data, surface
 from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, RELEASED, SECOND
+from tests.waiting import wait_until
 
 each_release = pytest.mark.parametrize("commit", RECORDED)
 

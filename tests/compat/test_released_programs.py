@@ -13,9 +13,9 @@ from raftos import Client
 from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
 from raftos.levels import LEVEL
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, FIRST, RELEASED, SECOND, build
 from tests.compat.stored_data import Api
+from tests.waiting import wait_until
 from tools import console
 from tools.markdown import blocks
 

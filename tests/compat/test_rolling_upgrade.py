@@ -11,8 +11,8 @@ import pytest
 from raftos import Client
 from raftos.errors import NotEnabled
 from raftos.levels import LEVEL
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, SECOND, build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
 

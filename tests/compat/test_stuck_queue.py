@@ -10,8 +10,8 @@ from raftos import AsyncClient, Client
 from raftos.errors import LimitReached, Unavailable
 from raftos.levels import LEVEL
 from raftos.state.domains.access import PolicyLimits
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 QUEUED = 4_000

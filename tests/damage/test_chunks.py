@@ -11,10 +11,11 @@ from raftos.chunks.content import Damaged, Missing, name_of, verified
 from raftos.chunks.small_file import SmallFile, create, row_of
 from raftos.errors import RaftosError, Unavailable
 from tests.cluster.harness.contents import folder_of, wait_clean
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.damage.mutations import CASES, damage
 from tests.unit.chunks.test_disk import keep, make_released_layout, random_bytes, read
 from tests.unit.chunks.test_small import maintain, opened
+from tests.waiting import wait_until
 
 SMALL = [random_bytes(40 + 13 * seed**2, seed) for seed in range(60)] + [
     b"text %d " % n * 90 * n for n in range(1, 21)

@@ -13,9 +13,9 @@ from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.kubernetes import Kubernetes
 from tests.network.namespaces import inside
+from tests.waiting import wait_until
 
 PATH = "/api/v1/namespaces/recorded/configmaps"
 KEPT = 100

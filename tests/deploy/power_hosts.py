@@ -12,10 +12,10 @@ from contextlib import ExitStack, contextmanager
 
 import psutil
 
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.recipe import on_terminal
 from tests.deploy.tools import output, program
 from tests.network.namespaces import Switch
+from tests.waiting import wait_until
 
 BOOT = """
 mount -o loop "$OWN/image" "$OWN/disk"

@@ -31,6 +31,7 @@ from raftos.security import tls
 from raftos.security.certificates import Authority
 from raftos.security.keys import administrator, pin_of
 from tests.deploy.manifests import Object, base, container, environment, named
+from tests.waiting import wait_until
 
 PACE = 0.1
 TICK_S = 0.02
@@ -45,15 +46,6 @@ UNSHARE = ("unshare", "-m") if os.geteuid() == 0 else ("unshare", "-Urm")
 _UNVERIFIED_TLS = tls.unverified()
 """A TLS context that verifies no certificate, like a kubelet's probes."""
 _NAMES = 'mount --bind "$0" /etc/hosts'
-
-
-def wait_until(what: str, condition: Callable[[], object], limit_s: float = LIMIT_S) -> float:
-    """Wait until `condition` holds and return the elapsed seconds. Fails with `what` after `limit_s`."""
-    began_s = time.monotonic()
-    while not condition():
-        assert time.monotonic() - began_s < limit_s, f"not within {limit_s:g} s: {what}"
-        time.sleep(TICK_S)
-    return time.monotonic() - began_s
 
 
 class Pod:
@@ -347,11 +339,11 @@ class StatefulSet:
     def note(self, pod: Pod) -> None:
         self.cluster_ids.add(pod.cluster_id)
 
-    def wait_ready(self, *numbers: int, limit_s: float = LIMIT_S) -> float:
-        """Wait until the given pods, or all, are ready, and return the elapsed seconds."""
+    def wait_ready(self, *numbers: int, limit_s: float = LIMIT_S) -> None:
+        """Wait until the given pods, or all, are ready."""
         selected = numbers or tuple(self.pods)
         try:
-            return wait_until("ready", lambda: all(self.pods[each].is_ready for each in selected), limit_s)
+            wait_until("ready", lambda: all(self.pods[each].is_ready for each in selected), limit_s)
         except AssertionError:
             reasons = {
                 self.pods[each].name: self.pods[each].reason or self.pods[each].last_words
@@ -359,10 +351,10 @@ class StatefulSet:
             }
             raise AssertionError(f"not ready within {limit_s} s: {reasons}") from None
 
-    def write(self, key: str, value: str, limit_s: float = LIMIT_S) -> float:
-        """Write a key through any pod, retrying, and return the seconds until it was acknowledged."""
+    def write(self, key: str, value: str, limit_s: float = LIMIT_S) -> None:
+        """Write a key through any pod, retrying until it is acknowledged."""
         body = {"key": key, "value": value}
-        return wait_until(
+        wait_until(
             f"{key} is written",
             lambda: any(pod.ask("POST", "/v1/kv/put", body)[0] == 200 for pod in list(self.pods.values())),
             limit_s,

@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import raftos
+from tests.waiting import wait_until
 
 PASSED = "all steps passed"
 AGENT = "raftos-agent"
@@ -49,14 +50,12 @@ def run(*command):
 
 
 def wait_for(what, condition):
-    print(f"{time.monotonic():.0f} s: waiting for {what}")
-    deadline = time.monotonic() + 240
-    while time.monotonic() < deadline:
+    def check():
         with suppress(OSError):
-            if found := condition():
-                return found
-        time.sleep(0.5)
-    raise TimeoutError(what)
+            return condition()
+
+    print(f"{time.monotonic():.0f} s: waiting for {what}")
+    return wait_until(what, check, limit_s=240, poll_s=0.5)
 
 
 def show(name, unit=AGENT):

@@ -10,7 +10,8 @@ import pytest
 
 from raftos.config import AgentConfig, load_agent
 from tests.cluster.harness.agents import isolated_agent, needs_root
-from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+from tests.cluster.harness.daemons import Cluster, running_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 

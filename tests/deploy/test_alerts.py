@@ -7,7 +7,7 @@ import re
 import subprocess
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -15,13 +15,15 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from raftos.host.ports import LOOPBACK, hold_port
+from raftos.host.ports import LOOPBACK
 from raftos.member.health import alarms
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.growing import Growing
 from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
+from tests.ports import free_port
 from tests.unit.agent.test_gpu_sampler import install_nvidia_smi
+from tests.waiting import wait_until
 
 FOLDER = DEPLOY / "prometheus"
 ROOT = DEPLOY.parent
@@ -170,8 +172,7 @@ def prometheus(folder: Path, targets: list[str]) -> Iterator[str]:
     settings["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
     (folder / "prometheus.yml").write_text(yaml.safe_dump(settings))
     (folder / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (FOLDER / "alerts.yml").read_text()))
-    with ExitStack() as held:
-        address = f"{LOOPBACK}:{hold_port(held, 0, None)}"
+    address = f"{LOOPBACK}:{free_port()}"
     command = (
         program("prometheus", "prometheus"),
         f"--config.file={folder / 'prometheus.yml'}",

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.statefulset import UNSHARE, Pod, StatefulSet, together, wait_until
+from tests.deploy.statefulset import UNSHARE, Pod, StatefulSet, together
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 IN_FLIGHT = 64
@@ -41,13 +42,12 @@ def pods(tmp_path: Path) -> Iterator[StatefulSet]:
 def test_pods_bootstrap_and_return_at_new_addresses(pods: StatefulSet) -> None:
     """Three new pods accept writes, and so do their replacements after all are deleted together."""
     pods.scale(pods.replicas)
-    first_s = pods.write("a", "1")
+    pods.write("a", "1")
     pods.wait_ready()
     assert pods.voters() == ["raftos-0", "raftos-1", "raftos-2"]
     pods.replace(0, 1, 2)
-    again_s = pods.write("b", "2")
+    pods.write("b", "2")
     assert (pods.read("a"), pods.read("b")) == ("1", "2")
-    print(f"first write after {first_s:.1f} s, all deleted: again after {again_s:.1f} s")
 
 
 @pytest.mark.nightly
@@ -88,7 +88,7 @@ def test_emptied_first_pod_does_not_bootstrap_alone(running: StatefulSet) -> Non
     running.scale(0)
     running.folder.joinpath("raftos-0").rename(running.folder / "lost")
     first = running.start(0)
-    wait_until("it names them", lambda: "raftos-1" in first.reason and "raftos-2" in first.reason)
+    wait_until("it names them", lambda: "raftos-1" in first.reason and "raftos-2" in first.reason, limit_s=60)
     running.start(1)
     running.start(2)
     running.wait_ready()
@@ -103,7 +103,7 @@ def test_two_lost_volumes_require_manual_recovery(running: StatefulSet) -> None:
         running.lose_volume(number)
         running.start(number)
     for number in (1, 2):
-        wait_until("it waits", lambda pod=running.pods[number]: "has not admitted" in pod.reason)  # type: ignore[misc]
+        wait_until("it waits", lambda pod=running.pods[number]: "has not admitted" in pod.reason, limit_s=60)  # type: ignore[misc]
     last = running.pods[0]
     last.delete()
     done = last.run("recover", "--config", str(last.volume / "member" / "member.json"), "--yes", "main")
@@ -138,7 +138,7 @@ def test_removed_pod_stays_out_until_it_is_replaced(running: StatefulSet) -> Non
     removed = running.pods[2]
     done = running.pods[0].run("node", "remove", "raftos-2", "--yes")
     assert done.returncode == 0, done.stderr
-    wait_until("it says so", lambda: "was removed from the cluster" in removed.reason)
+    wait_until("it says so", lambda: "was removed from the cluster" in removed.reason, limit_s=60)
     assert removed.exit_codes == [7]
     assert removed.ask("GET", "/livez")[0] == 200
     assert running.voters() == ["raftos-0", "raftos-1"]
@@ -202,7 +202,7 @@ def test_bootstrap_waits_for_all_seeds(pods: StatefulSet) -> None:
     """While the third pod cannot be scheduled, the others stay live and report which one is missing."""
     waiting = [pods.start(0), pods.start(1)]
     for pod in waiting:
-        wait_until("it names the third", lambda pod=pod: "raftos-2" in pod.reason)  # type: ignore[misc]
+        wait_until("it names the third", lambda pod=pod: "raftos-2" in pod.reason, limit_s=60)  # type: ignore[misc]
         assert pod.ask("GET", "/livez")[0] == 200
         assert pod.cluster_id == ""
     pods.start(2)
@@ -244,7 +244,7 @@ def test_permanent_startup_error_exits_with_a_one_line_message(
     running.pods[2].delete()
     running.lose_volume(2)
     pod = running.start(2, mounts.replace("{0}", str(running.pods[2].volume)))
-    wait_until("it ended", lambda: pod.exit_codes)
+    wait_until("it ended", lambda: pod.exit_codes, limit_s=60)
     assert pod.exit_codes[0] == 1
     assert pod.last_words.startswith("raftos: ")
     assert sentence in pod.last_words

@@ -14,11 +14,11 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, build
 from tests.deploy.power_hosts import cut_power, lab
 from tests.deploy.recipe import recipe_blocks
 from tests.network.namespaces import made_in
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1200), needs_root]
 ROOT = "export RAFTOS_SEEDS=db1,db2,db3 RAFTOS_SECRET_FILE=/etc/raftos/secret\n"

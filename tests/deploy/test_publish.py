@@ -4,7 +4,6 @@ The image of the other architecture is an empty stand-in. `announce` needs GitHu
 """
 
 import json
-import socket
 import subprocess
 import sys
 import time
@@ -21,6 +20,7 @@ from tests.deploy.manual import DIAGNOSIS, SMALL, background, listens
 from tests.deploy.recipe import on_terminal, recipe_blocks
 from tests.deploy.test_three_hosts import BLOCKS, follow_to_result, three_hosts
 from tests.deploy.tools import output, program
+from tests.ports import free_port
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 VERSION = IMAGE.partition(":")[2]
@@ -84,8 +84,7 @@ def registry(tmp_path_factory):
     names = "-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1"
     output("openssl", "req", "-x509", "-nodes", *names, "-keyout", key, "-out", certificate)
     (folder / "users").write_text(f"ann:{BCRYPT}\n")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     config = {
         "version": "0.1",
         "storage": {"filesystem": {"rootdirectory": str(folder / "data")}},

@@ -24,12 +24,12 @@ from statistics import median
 import psutil
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.configmaps import Record, recording
 from tests.deploy.containers import PAUSE, ROOT
 from tests.deploy.kubernetes import CONTROL, Kubernetes
 from tests.deploy.tools import install, program
 from tests.network.namespaces import Switch, cannot, inside
+from tests.waiting import wait_until
 
 CHURN_S = float(os.environ.get("CHURN_S", "20"))
 LEVELS_OFF_S, MAX_GROWTH = 1200, 1.05

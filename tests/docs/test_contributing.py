@@ -9,8 +9,8 @@ import pytest
 
 from raftos import Client
 from raftos.levels import LEVEL
-from tests.cluster.harness.daemons import wait_until
 from tests.docs.example_domain import with_example_domain
+from tests.waiting import wait_until
 from tools import console
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]

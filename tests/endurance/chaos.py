@@ -19,7 +19,8 @@ from raftos import Client
 from raftos.dev.startup import refresh_context
 from raftos.state.space import file_bytes
 from raftos_cli.dev import faults
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 SLOTS, KEPT_MESSAGES, MAX_GROWTH = 200, 2_000, 1.25
 CONTENTS = [random.Random(number).randbytes(1_000 * 3**number) for number in range(7)]

@@ -1,6 +1,6 @@
 """Load: tasks that print, fail, cannot start and get cancelled."""
 
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 NEEDS = {"cpu": 250}
 CANCELLED_AT_ONCE = 20

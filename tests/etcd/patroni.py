@@ -19,12 +19,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from raftos.host.ports import hold_port
 from tests.cluster.harness.daemons import Cluster, running_cluster
+from tests.ports import free_port
 
 POSTGRES = "postgres"
 PASSWORD = "patroni's own"
@@ -198,8 +198,7 @@ def writing(folder: Path, nodes: list[Node]) -> Iterator[Writes]:
 
 def run(cluster: Cluster, folder: Path, steps: Steps) -> None:
     hosts = ", ".join(f'"127.0.0.1:{member.etcd_port}"' for member in cluster.members)
-    with ExitStack() as held:
-        ports = [(hold_port(held, 0, None), hold_port(held, 0, None)) for _ in range(2)]
+    ports = [(free_port(), free_port()) for _ in range(2)]
     first, second = (Node(f"pg{place}", folder, hosts, each) for place, each in enumerate(ports, 1))
     try:
         first.start()

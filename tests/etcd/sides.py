@@ -16,7 +16,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 IGNORED_FIELDS = {"cluster_id", "member_id", "raft_term", "TTL"}
 REVISIONS = {"rev", "revision", "mod_revision", "create_revision", "compact_revision"}

@@ -11,16 +11,16 @@ import secrets
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-from raftos.host.ports import hold_port
 from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.etcd.sides import Side, debians_etcd, text
+from tests.ports import free_port
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -53,8 +53,7 @@ def sides(codec: str, cluster: Cluster, tmp_path: Path) -> Iterator[tuple[Side, 
         from tests.etcd.grpc_side import GrpcSide as side  # noqa: N813
     if shutil.which("etcd") is None and "CI" not in os.environ:
         pytest.skip("etcd is not installed; on Debian: apt-get install etcd-server")
-    with ExitStack() as held:
-        port, peer_port = hold_port(held, 0, None), hold_port(held, 0, None)
+    port, peer_port = free_port(), free_port()
     with debians_etcd(tmp_path / "etcd", port, peer_port):
         follower = cluster.followers()[0]
         with (

@@ -5,15 +5,16 @@ import os
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import pytest
 
 from raftos.gateways.etcd import errors
-from raftos.host.ports import hold_port
 from raftos.state.domains import etcd
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.etcd.sides import debians_etcd
+from tests.ports import free_port
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -144,8 +145,7 @@ def test_elect(etcdctl):
 
 
 def test_make_mirror_from_etcd(cluster, etcdctl, tmp_path):
-    with ExitStack() as held:
-        port, peer_port = hold_port(held, 0, None), hold_port(held, 0, None)
+    port, peer_port = free_port(), free_port()
     with debians_etcd(tmp_path / "etcd", port, peer_port):
         source, folder = Etcdctl(f"127.0.0.1:{port}"), tmp_path / "pki"
         source("put", "mirrored/old", "1")

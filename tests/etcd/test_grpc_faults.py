@@ -7,10 +7,11 @@ import pytest
 
 from raftos.errors import Conflict, NoQuorum, NotFound, OutcomeUnknown, Unreachable
 from raftos.state.domains.kv import Compare, TxnDeleted, TxnPut, TxnWritten
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.faults import PROCESS_FAULTS, Arena, inject_all
 from tests.cluster.harness.workload import User, Workload
 from tests.etcd.sides import text
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
 

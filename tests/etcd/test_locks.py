@@ -7,10 +7,11 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.deploy.tools import output, program
 from tests.etcd.sides import Side, text
 from tests.etcd.test_etcdctl import Etcdctl, lines
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 

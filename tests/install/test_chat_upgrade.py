@@ -6,10 +6,10 @@ import pytest
 
 from raftos import Client
 from raftos.levels import LEVEL
-from tests.cluster.harness.daemons import wait_until
 from tests.compat import releases
 from tests.compat.releases import CURRENT, Installation, build
 from tests.unit.state.test_chat_scripts import CASES
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 

@@ -5,8 +5,9 @@ import sys
 import psutil
 import pytest
 
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.install.conda import shell
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 

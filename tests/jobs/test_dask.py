@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.trees import write
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.usefixtures("project")]

@@ -7,7 +7,8 @@ import subprocess
 import pytest
 
 from tests.cluster.harness.daemons import running_cluster
-from tests.cluster.harness.gateway import free_port, run_example
+from tests.cluster.harness.gateway import run_example
+from tests.ports import free_port
 from tools.markdown import ROOT
 
 pytestmark = pytest.mark.timeout(300)

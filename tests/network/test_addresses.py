@@ -8,9 +8,9 @@ import subprocess
 import pytest
 
 from raftos.agent.teardown import stop_tasks
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.hosts import RAFTOS
 from tests.network.namespaces import Switch, inside
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(500)]
 

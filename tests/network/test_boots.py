@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.network.namespaces import Switch, inside
 from tests.network.test_addresses import MEMBERS, site
+from tests.waiting import wait_until
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(500)]

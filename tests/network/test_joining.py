@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.network.namespaces import Switch, inside, made_in
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(180)]
 

@@ -24,10 +24,10 @@ import pytest
 from raftos.client import Client
 from raftos.errors import NoSpace, Unavailable
 from tests.cluster.harness import disks
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.shim import Shim, compiled
 from tests.compat.releases import CURRENT, RELEASED, build
 from tests.network.namespaces import Switch, inside
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(900)]
 

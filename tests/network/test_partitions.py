@@ -17,9 +17,9 @@ from functools import partial
 import pytest
 
 from raftos.dev.cluster import Member
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.faults import MEANWHILE, PROCESS_FAULTS, Arena, Fault, inject_all, together
 from tests.network.namespaces import NetworkCluster, made_in
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(300)]
 

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.unit.agent.supervisor_harness import is_alive
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(600)]
 

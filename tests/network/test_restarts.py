@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.lines import Exchange, listening
 from tests.network.namespaces import made_in
 from tests.network.test_addresses import site
+from tests.waiting import wait_until
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]

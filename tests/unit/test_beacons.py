@@ -14,6 +14,7 @@ from raftos.member.handlers import beacons
 from raftos.member.handlers.beacons import Beacons
 from raftos.rpc.beacons import Beacon
 from raftos.state.machine import Machine
+from tests.waiting import until
 
 NAMES = ("m1", "m2", "m3")
 MINUTE_MS = 60_000
@@ -75,15 +76,6 @@ def run(directory: Path, scenario: Callable[[World], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-async def soon(condition: Callable[[], bool]) -> None:
-    """Wait up to 5 s for `condition` to hold."""
-    for _ in range(500):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    pytest.fail("not within 5 s")
-
-
 def test_beacons_replicate_to_all_members(tmp_path: Path) -> None:
 
     async def scenario(world: World) -> None:
@@ -91,10 +83,10 @@ def test_beacons_replicate_to_all_members(tmp_path: Path) -> None:
         world.m2.announce("t", "ada", "", 10_000)
         world.m3.announce("other", "ada", "away", 5_000)
         assert world.m1.listed("t") == [Beacon("t", "bob", "typing", "m1", 0, 5_000)]
-        await soon(lambda: world.states() == [{"ada": "", "bob": "typing"}] * 3)
+        await until(lambda: world.states() == [{"ada": "", "bob": "typing"}] * 3, limit_s=5)
         assert [one.name for one in world.m3.listed("t")] == ["ada", "bob"]
         assert world.m3.listed("t")[0] == Beacon("t", "ada", "", "m2", 0, 10_000)
-        await soon(lambda: world.states("other") == [{"ada": "away"}] * 3)
+        await until(lambda: world.states("other") == [{"ada": "away"}] * 3, limit_s=5)
         assert world.states("nothing") == [{}] * 3
 
     run(tmp_path, scenario)
@@ -105,7 +97,7 @@ def test_announcements_are_batched_into_one_message_per_peer(tmp_path: Path) -> 
     async def scenario(world: World) -> None:
         for number in range(100):
             world.m1.announce("t", f"n{number}", "", 5_000)
-        await soon(lambda: all(len(listed) == 100 for listed in world.states()))
+        await until(lambda: all(len(listed) == 100 for listed in world.states()), limit_s=5)
         assert world.messages == 2
 
     run(tmp_path, scenario)
@@ -116,7 +108,7 @@ def test_large_batches_are_split_into_several_messages(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
         for number in range(2 * beacons.MAX_PER_MESSAGE + 1):
             world.m1.announce("t", f"n{number}", "", 5_000)
-        await soon(lambda: world.states()[1:] == world.states()[:1] * 2)
+        await until(lambda: world.states()[1:] == world.states()[:1] * 2, limit_s=5)
         assert world.messages == 2 * 3
 
     run(tmp_path, scenario)
@@ -224,7 +216,7 @@ def test_restarted_member_receives_all_beacons_again(tmp_path: Path) -> None:
         world.m3 = world.start("m3")
         assert world.m3.listed("t") == []
         await world.beat()
-        await soon(lambda: "ada" in world.states()[2])
+        await until(lambda: "ada" in world.states()[2], limit_s=5)
         world.m3.announce("t", "cyd", "new", MINUTE_MS)
         await world.beat()
         assert world.states()[0] == {"ada": "", "bob": "", "cyd": "new"}
@@ -269,7 +261,7 @@ def test_unresponsive_peer_does_not_delay_the_others(tmp_path: Path) -> None:
         world.cluster.members["m3"].on_ask(hang)
         for number in range(5):
             world.m1.announce("t", f"n{number}", "", 5_000)
-            await soon(lambda number=number: f"n{number}" in world.states()[1])  # type: ignore[misc]
+            await until(lambda number=number: f"n{number}" in world.states()[1], limit_s=5)  # type: ignore[misc]
         assert request_count == 1
 
     run(tmp_path, scenario)

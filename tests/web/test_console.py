@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 from playwright.sync_api import expect
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.disks import mounted
+from tests.waiting import wait_until
 from tests.web.conftest import printed
 from tests.web.test_pages import page, visit
 from tools import console

@@ -4,9 +4,9 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.cluster.harness.agents import client_of_token, needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.team import team_cluster
 from tests.trees import write
+from tests.waiting import wait_until
 from tests.web.conftest import printed
 from tests.web.test_pages import visit
 from tools import browser

@@ -7,7 +7,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 from tests.web.conftest import printed
 from tests.web.test_dashboard import number_of, set_visibility
 from tests.web.test_data_loss import answer

@@ -23,9 +23,10 @@ from raftos.client.backup import chunk_reader
 from raftos.dev.cluster import DevCluster
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
 from tests.cluster.harness import disks
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.growing import Growing
 from tests.cluster.harness.hosts import Hosts
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(240)
 MIB = 2**20

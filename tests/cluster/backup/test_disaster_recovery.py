@@ -12,8 +12,8 @@ import pytest
 
 from raftos.consensus.journal import records
 from raftos.errors import RaftosError
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.hosts import Hosts
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
 PAGE = Path(__file__).parents[3] / "docs" / "operations" / "disaster-recovery.md"

@@ -19,8 +19,9 @@ from raftos.backup.retention import Retention
 from raftos.backup.target import DirectoryTarget
 from raftos.chunks.content import name_of
 from tests.cluster.backup.test_backup import use_s3
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import RELEASED, build
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
 NOTE_BYTES, OUTPUT_BYTES, DAYS = 2_000, 300_000, 4

@@ -11,10 +11,10 @@ from raftos.backup.results import DamagedBackup
 from raftos.client import Client
 from raftos.errors import Compacted, InvalidInput
 from tests.cluster.backup.test_backup import other_home
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.growing import Growing
 from tests.cluster.services.test_services import QUICK, WEB, settle
 from tests.compat.releases import build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 one_member = pytest.mark.parametrize("idle", [1], indirect=True)

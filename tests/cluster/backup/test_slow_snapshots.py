@@ -12,8 +12,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.disks import mounted, resize
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.growing import Growing
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -10,9 +10,10 @@ import pytest
 from raftos.backup import leases
 from raftos.backup.results import TargetError
 from raftos.errors import Conflict
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT, build
 from tests.deploy.tools import program
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(240)]
 

@@ -1,7 +1,6 @@
 """Addresses that clients are given are those at which they reached the cluster."""
 
 import json
-import socket
 
 import pytest
 from click.testing import CliRunner
@@ -9,16 +8,15 @@ from dns import message, query, rcode
 
 from raftos_cli.main import root
 from tests.cluster.harness.daemons import running_cluster
+from tests.ports import free_port
 
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory):
     """One member with TLS, and with DNS on all addresses."""
-    with pytest.MonkeyPatch.context() as patch, socket.socket() as probe:
+    with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RAFTOS_DEV_TLS", "1")
-        probe.bind(("127.0.0.1", 0))
-        dns_port = probe.getsockname()[1]
-        probe.close()
+        dns_port = free_port()
         with running_cluster(tmp_path_factory.mktemp("secure"), 1) as made:
             made.configure(made.members[0], dns_listen=f":{dns_port}")
             made.start()

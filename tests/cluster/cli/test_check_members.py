@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 
 @pytest.mark.slow

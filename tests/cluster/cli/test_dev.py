@@ -20,6 +20,7 @@ import pytest
 
 from raftos.agent.teardown import stop_tasks
 from raftos_cli.common.base import DEFAULT_TIMEOUT_S
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -219,7 +220,10 @@ def test_slow_start_may_outlast_the_request_timeout(terminal, verb):
     terminal.ok("dev", "stop")
     command = [*terminal.command, "dev", *verb]
     with subprocess.Popen(command, env=terminal.environment, stderr=subprocess.PIPE) as starting:
-        wait_until(lambda: any("recover" not in each.info["cmdline"] for each in terminal.daemons()))
+        wait_until(
+            "a daemon starts",
+            lambda: any("recover" not in each.info["cmdline"] for each in terminal.daemons()),
+        )
         (daemon,) = terminal.daemons()
         daemon.suspend()
         time.sleep(DEFAULT_TIMEOUT_S + 1)
@@ -439,7 +443,7 @@ def test_rejoined_member_keeps_its_volumes(terminal: Terminal) -> None:
     terminal.ok("service", "run", "db", "--volume", "db", "--node", "n2", "--wait", "--", "sh", "-c", script)
     [starts] = Path(terminal.nodes()[1]["data_dir"]).glob("agent/volumes/*/data/starts")
     terminal.ok("dev", "rejoin", "2", "--yes")
-    wait_until(lambda: starts.read_text() == "\n\n", 60)
+    wait_until("the task starts again", lambda: starts.read_text() == "\n\n", 60)
 
 
 @pytest.mark.nightly
@@ -498,7 +502,7 @@ def test_in_the_foreground_ctrl_c_ends_the_whole_cluster(terminal: Terminal) -> 
     ) as foreground:
         try:
             assert foreground.stderr is not None
-            wait_until(partial(_says, foreground.stderr, b"Ready for writes"))
+            wait_until("the cluster is ready", partial(_says, foreground.stderr, b"Ready for writes"))
             terminal.ok("kv", "put", "a", "1")
             terminal.ok("dev", "kill", "1")
             time.sleep(1)
@@ -520,7 +524,7 @@ def test_a_foreground_start_ends_when_the_cluster_is_stopped_elsewhere(terminal:
         stderr=subprocess.DEVNULL,
     ) as foreground:
         try:
-            wait_until(lambda: terminal.run("kv", "get", "a").returncode == 3)
+            wait_until("the cluster serves reads", lambda: terminal.run("kv", "get", "a").returncode == 3)
             terminal.ok("dev", "stop")
             assert foreground.wait(timeout=10) == 0
         finally:
@@ -535,7 +539,7 @@ def test_an_interrupted_start_leaves_no_process(terminal: Terminal) -> None:
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     ) as starting:
-        wait_until(lambda: bool(terminal.daemons()))
+        wait_until("a daemon starts", lambda: bool(terminal.daemons()))
         starting.terminate()
         assert starting.wait(timeout=20) == 130
     assert terminal.daemons() == []
@@ -543,13 +547,6 @@ def test_an_interrupted_start_leaves_no_process(terminal: Terminal) -> None:
 
 def _says(stream: IO[bytes], words: bytes) -> bool:
     return words in stream.readline()
-
-
-def wait_until(condition: Any, limit_s: float = 30.0) -> None:
-    deadline = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline, "it did not happen in time"
-        time.sleep(0.02)
 
 
 def test_status_lists_the_etcd_endpoints(terminal: Terminal) -> None:

@@ -14,9 +14,9 @@ import pytest
 
 from raftos.errors import NotFound
 from raftos.testing import Cluster
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.test_dev_faults import client_of, processes_in
 from tests.compat.releases import CURRENT, build
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 WITHOUT_PARTITIONS = "5eec7b5"

@@ -16,8 +16,9 @@ import pytest
 from raftos.agent.teardown import stop_tasks
 from raftos.config import load_agent, task_directories
 from tests.cluster.harness.agents import needs_root, new_token
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT, build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS, needs
 from tests.trees import write
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = pytest.mark.usefixtures("project")

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.trees import write
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), pytest.mark.usefixtures("project")]
 

@@ -17,9 +17,9 @@ import pytest
 from raftos.agent.containers import ContainerEngine
 from raftos.errors import Denied, InvalidInput
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.containers import SETTINGS, STORE
 from tests.deploy.tools import output, program
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(180)
 IMAGE = "localhost/busybox:test"

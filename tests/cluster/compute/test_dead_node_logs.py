@@ -7,7 +7,8 @@ import pytest
 from raftos.errors import OutcomeUnknown
 from tests.cluster.compute.test_kept_logs import Spot
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
 

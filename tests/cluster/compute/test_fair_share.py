@@ -7,7 +7,7 @@ import pytest
 
 from raftos.errors import LimitReached
 from tests.cluster.harness.agents import client_of_token, isolated_agent, new_token
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [
     pytest.mark.nightly,

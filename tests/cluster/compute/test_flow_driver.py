@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from tests.cluster.harness.agents import client_of_token, needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.team import team_cluster
 from tests.trees import write
+from tests.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.nightly, pytest.mark.timeout(240)]
 

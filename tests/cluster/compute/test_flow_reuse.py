@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.trees import read, write
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), pytest.mark.usefixtures("project")]
 

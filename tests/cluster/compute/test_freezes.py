@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.growing import Growing
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 

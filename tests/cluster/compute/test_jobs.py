@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from raftos.client.jobs import store
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.trees import read, write
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.usefixtures("project")]

@@ -11,8 +11,9 @@ from raftos.errors import Denied, NotFound
 from raftos.security import keys
 from tests.cluster.compute.test_agent_restarts import Node, kill
 from tests.cluster.harness.agents import client_of_token, needs_root, new_token
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.unit.cli.terminal import RAFTOS, Terminal
+from tests.waiting import wait_until
 
 TITLE = "\x1b]0;TITLE\x07"
 SCRIPT = r"printf '\033]0;TITLE\007 \033[31mred\n'"

@@ -9,9 +9,9 @@ import pytest
 
 from raftos.testing import Cluster
 from tests.aging.clock import clock_variables
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
 from tests.trees import read, write
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.usefixtures("project")]
 

@@ -9,9 +9,9 @@ import pytest
 from raftos.host.home import Home
 from raftos.launcher.api import RETRY_S
 from tests.cluster.harness.agents import isolated_agent, needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.services.test_services import one_member
 from tests.trees import read, write
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), one_member, pytest.mark.usefixtures("project")]
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.cluster.compute import test_kept_logs
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), needs_root]
 

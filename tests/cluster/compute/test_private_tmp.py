@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.conftest import running_cluster
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -15,8 +15,8 @@ import pytest
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
 from tests.cluster.compute.test_sessions import admin, expect, owner, token  # noqa: F401 - fixtures
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.tools import program
+from tests.waiting import wait_until
 
 # ruff: noqa: F811 - the imported fixtures are parameters
 

@@ -16,8 +16,8 @@ import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.tools import program
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), needs_root]
 SHARE = {"cpu": 500, "memory": 64 << 20}

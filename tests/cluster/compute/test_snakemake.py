@@ -12,9 +12,9 @@ from random import Random
 import pytest
 
 from raftos import AsyncClient, Client
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT, ROOT
 from tests.install.conda import shell
+from tests.waiting import wait_until
 from tools.markdown import blocks
 
 pytestmark = pytest.mark.timeout(1_500)

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from raftos.errors import NodeDown
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.growing import Growing
 from tests.unit.agent.supervisor_harness import is_alive
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 

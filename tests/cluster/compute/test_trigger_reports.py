@@ -5,10 +5,10 @@ import json
 import pytest
 
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
-from tests.cluster.harness.hosts import free_pair
 from tests.cluster.harness.team import public_installation
 from tests.cluster.security.test_team import INIT, SET_UP, Person
+from tests.ports import free_port
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
 FLOW = """
@@ -26,7 +26,7 @@ secrets = ["ann/key=KEY"]
 @pytest.fixture(scope="module")
 def people(tmp_path_factory):
     """The member has one core."""
-    folder, port = tmp_path_factory.mktemp("team"), free_pair()
+    folder, port = tmp_path_factory.mktemp("team"), free_port()
     admin, ann, bob = (Person(folder, name) for name in ("db1", "ann", "bob"))
     with public_installation() as public:
         variables = {"RAFTOS_RESOURCES": "cpu=1000", "RAFTOS_TASK_ENV": f"PATH={public}:/usr/bin:/bin"}

@@ -8,7 +8,7 @@ import pytest
 
 from raftos.errors import Denied
 from tests.cluster.harness.agents import client_of_token, new_token
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(240)
 one_member = pytest.mark.parametrize("idle", [1], indirect=True)

@@ -10,8 +10,8 @@ import pytest
 
 from raftos.common.textinput import WARNINGS
 from raftos.errors import Unavailable
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
+from tests.waiting import wait_until
 
 
 @pytest.mark.timeout(240)

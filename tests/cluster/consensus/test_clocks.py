@@ -29,9 +29,10 @@ from raftos.client import Client
 from raftos.client.lock import BlockingLock
 from raftos.dev.cluster import Member
 from raftos.errors import NotFound
-from tests.cluster.harness.daemons import CONTEXT, Cluster, wait_until
+from tests.cluster.harness.daemons import CONTEXT, Cluster
 from tests.cluster.harness.faults import MEANWHILE, Arena, Fault, inject_all
 from tests.cluster.harness.shim import HOUR_S, Shim, ShimmedCluster, compiled, shimmed_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 

@@ -16,9 +16,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.faults import MEANWHILE, Arena, Fault, inject_all
 from tests.cluster.harness.lines import Exchange, Lines, Way, listening
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 

@@ -6,7 +6,8 @@ import shutil
 
 import pytest
 
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
 

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import os
-import random
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
-from raftos.errors import StartupError
-from raftos.host.ports import PORTS, hold_port
-from tests.cluster.harness.daemons import EXPELLED, Cluster, wait_until
+from tests.cluster.harness.daemons import EXPELLED, Cluster
 from tests.cluster.harness.growing import Growing
 from tests.cluster.harness.writers import Writers
+from tests.ports import free_port
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 
 WRITES = 30
-OTHER_PORTS = range(PORTS.stop, PORTS.stop + 2_000)
 
 
 @pytest.fixture
@@ -163,23 +160,13 @@ def test_cluster_restarts_on_different_ports(growing: Growing) -> None:
     growing.ok("kv", "put", "a", "1")
     before = growing.member("n4")
     growing.ok("dev", "stop")
-    first = str(free_ports(4))
+    first = str(free_port())
     growing.ok("dev", "start", "--detach", "--port", first, "--data-dir", growing.cluster.dev.directory)
     after = growing.member("n4")
     assert (after.id, after.api_port) == (before.id, int(first) + 3)
     assert growing.ok("kv", "get", "a") == "1\n"
     assert len(growing.roles()) == 4
     growing.cluster.settle()
-
-
-def free_ports(number: int) -> int:
-    """Return the first of `number` consecutive free ports, outside the range of other test clusters."""
-    for first in random.sample(OTHER_PORTS, len(OTHER_PORTS)):
-        with ExitStack() as held, suppress(StartupError):
-            for port in range(first, first + number):
-                hold_port(held, 0, port)
-            return first
-    pytest.fail("not enough consecutive free ports")
 
 
 @pytest.mark.nightly
@@ -201,7 +188,7 @@ def test_standalone_member_joins_and_restarts(
     wait_until("n9 is back", lambda: _state(growing, "n9") == "alive")
     daemon.terminate()
     assert daemon.wait(20) == 0
-    endpoint = f"{growing.cluster.members[0].scheme}://127.0.0.1:{(port := free_ports(1))}"
+    endpoint = f"{growing.cluster.members[0].scheme}://127.0.0.1:{(port := free_port())}"
     running([*start, "--port", str(port)])
     wait_until("n9 is known by its new address", lambda: _endpoint(growing, "n9") == endpoint)
     wait_until("n9 is back", lambda: _state(growing, "n9") == "alive")

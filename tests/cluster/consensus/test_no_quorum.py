@@ -11,7 +11,8 @@ import pytest
 
 from raftos.dev.cluster import Member
 from raftos.errors import NoQuorum, OutcomeUnknown
-from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+from tests.cluster.harness.daemons import Cluster, running_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 

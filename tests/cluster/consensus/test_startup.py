@@ -24,9 +24,10 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.cluster.harness.disks import fill, mounted
 from tests.state_rows import all_rows
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
 

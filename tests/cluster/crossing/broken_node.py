@@ -3,7 +3,7 @@
 import json
 
 from tests.cluster.crossing.compute_work import SMALL, Array
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 COUNT = 200
 

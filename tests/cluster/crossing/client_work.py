@@ -19,7 +19,7 @@ from botocore.exceptions import ConnectionError as S3ConnectionError
 from raftos.errors import Unavailable
 from raftos.state.domains.kv import TxnPut
 from tests.cluster.crossing.work import Work, exit_of
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 LOCK_LOST = 125
 MIB = 1 << 20

@@ -14,8 +14,8 @@ from tests.cluster.crossing.token_events import (
     rotated_token,
     use_personal_token,
 )
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import CURRENT
+from tests.waiting import wait_until
 
 CHECK_MEMBERS = "status --check-members"
 

@@ -11,8 +11,8 @@ from tests.cluster.crossing.client_work import S3Client
 from tests.cluster.crossing.compute_work import SMALL, WaitingRun
 from tests.cluster.crossing.old_credentials import OldCredentials
 from tests.cluster.crossing.work import exit_of
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.team import SYSTEM_PYTHON
+from tests.waiting import wait_until
 
 CHECK_MEMBERS = "status --check-members"
 CHECK_ROTATION = "status --check-rotation"

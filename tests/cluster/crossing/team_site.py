@@ -18,9 +18,9 @@ from raftos import Client
 from raftos.client.contexts import Target
 from raftos.config import save, task_directories
 from raftos.dev.cluster import DevCluster, Member
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.team_hosts import SET_UP
 from tests.compat.releases import CURRENT
+from tests.waiting import wait_until
 
 SETTINGS = {"RAFTOS_ETCD_CLIENT_CERTIFICATES": "true"}
 SHARE = """

@@ -14,10 +14,10 @@ from tests import daemon_logs
 from tests.cluster.crossing.events import CHECK_MEMBERS, EVENTS, UPGRADE
 from tests.cluster.crossing.row import Row
 from tests.cluster.crossing.team_site import Site
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.mounts import needs_fuse
 from tests.cluster.harness.team import public_installation
 from tests.compat.releases import CURRENT, RELEASED, build
+from tests.waiting import wait_until
 
 pytestmark = [*needs_fuse, pytest.mark.timeout(900)]
 

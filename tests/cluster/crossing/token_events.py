@@ -14,8 +14,8 @@ from raftos.security import keys
 from tests.cluster.crossing.client_work import S3Client
 from tests.cluster.crossing.compute_work import SMALL, Training
 from tests.cluster.crossing.old_credentials import OldCredentials
-from tests.cluster.harness.daemons import wait_until
 from tests.compat.releases import ROOT
+from tests.waiting import wait_until
 
 PASSWORD = "another long password"
 OVERLAP_S = 15

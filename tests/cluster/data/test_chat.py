@@ -19,7 +19,8 @@ from raftos.dev.cluster import Member
 from raftos.errors import Conflict, NotFound, OutcomeUnknown, Unavailable
 from raftos.state.domains.chat import Message
 from tests.cluster.data.test_events import interrupted, lines_of, running
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 

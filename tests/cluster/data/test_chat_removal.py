@@ -12,7 +12,7 @@ from raftos.chunks.content import name_of
 from raftos.client.chat import Gap
 from raftos.errors import NotFound
 from raftos.state.domains.files import Needed
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 
 def stored_secret(cluster):

@@ -8,8 +8,9 @@ import signal
 import pytest
 
 from raftos.dev.cluster import Member
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.unit.cli.terminal import RAFTOS, Terminal
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 

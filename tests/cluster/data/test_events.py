@@ -13,8 +13,7 @@ import random
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -24,8 +23,9 @@ from raftos.client.events import SILENCE_S, Event
 from raftos.client.following import Bookmark
 from raftos.dev.cluster import Member
 from tests.cluster.harness.cutter import cutters
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.writers import Writers
+from tests.waiting import until, wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 
@@ -33,14 +33,6 @@ SEEDS = range(1, 6)
 CUTS = 100
 FAULTS = 4
 TIMEOUT_S = 60.0
-
-
-async def until(what: str, condition: Callable[[], bool]) -> None:
-    """`wait_until` for coroutines."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {TIMEOUT_S:g} s: {what}"
-        await asyncio.sleep(0.02)
 
 
 class Watching:
@@ -60,11 +52,11 @@ class Watching:
                 await asyncio.sleep(self._choice.uniform(0, 0.1))
 
     async def reach(self, revision: int) -> None:
-        await until(f"revision {revision} is received", lambda: (self.stream.position or 0) >= revision)
+        await until(lambda: (self.stream.position or 0) >= revision, TIMEOUT_S)
 
     async def inject_fault(self, number: int) -> None:
         """Pause the watched member if `number` is odd; otherwise kill and restart it."""
-        await until("a member is watched", lambda: self.stream.member is not None)
+        await until(lambda: self.stream.member is not None, TIMEOUT_S)
         victim = next(member for member in self._cluster.members if member.name == self.stream.member)
         if number % 2:
             self._cluster.pause(victim)
@@ -88,7 +80,7 @@ async def watch_under_faults(cluster: Cluster, seed: int) -> tuple[Writers, list
         with Writers(cluster, seed) as writers:
             for number in range(FAULTS):
                 cuts = CUTS * (number + 1) // FAULTS
-                await until(f"{cuts} lines are cut", lambda: sum(line.cuts for line in lines) >= cuts)  # noqa: B023
+                await until(lambda: sum(line.cuts for line in lines) >= cuts, TIMEOUT_S)  # noqa: B023
                 await watching.inject_fault(number)
         for line in lines:
             line.calm = True

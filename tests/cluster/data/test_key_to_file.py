@@ -15,7 +15,7 @@ from raftos.errors import Compacted
 from raftos.state.domains.kv.types import MAX_VALUE_BYTES
 from raftos.state.events import KEEP_REVISIONS
 from raftos_cli.kv.watch import _filled_stdin, watch
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 from tools.markdown import ROOT
 
 pytestmark = pytest.mark.timeout(300)

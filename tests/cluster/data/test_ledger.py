@@ -17,7 +17,8 @@ from raftos.client.ledger import Transfer, Wallet
 from raftos.errors import Conflict, Denied, InvalidInput, OutcomeUnknown, RaftosError, Unavailable
 from raftos.ledger.verify import verify
 from tests.cluster.harness.agents import client_of_token, new_token
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(180)
 EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"

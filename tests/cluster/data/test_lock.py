@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 

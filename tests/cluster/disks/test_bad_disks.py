@@ -19,11 +19,12 @@ from pathlib import Path
 import pytest
 
 from raftos.dev.cluster import Member
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.disks import fill, mounted, remount, tells_of_full_disk
 from tests.cluster.harness.faults import WRITES, Arena, Fault, inject_all
 from tests.cluster.harness.shim import ShimmedCluster, shimmed_cluster
 from tests.cluster.harness.workload import Workload
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 

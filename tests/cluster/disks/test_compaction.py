@@ -7,8 +7,8 @@ import pytest
 
 from raftos.errors import Unavailable
 from raftos.state.db_files import COMPACTED_NAME
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.writers import Writers
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
 

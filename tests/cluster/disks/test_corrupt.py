@@ -11,9 +11,10 @@ import pytest
 from raftos.dev.cluster import Member
 from raftos.member.health.quarantine import FILE_NAME as VERDICT
 from raftos.state.storage import FILE_NAME
-from tests.cluster.harness.daemons import Cluster, running_cluster, wait_until
+from tests.cluster.harness.daemons import Cluster, running_cluster
 from tests.cluster.harness.writers import Writers
 from tests.unit.damaging import overwrite
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
 

@@ -13,9 +13,10 @@ import pytest
 
 from raftos.dev.cluster import Member
 from raftos.errors import RaftosError
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.disks import fill, mounted, resize, tells_of_full_disk
 from tests.cluster.harness.writers import Writers
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 

@@ -5,7 +5,6 @@ import json
 import os
 import random
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -23,8 +22,10 @@ from raftos.host.home import Home
 from raftos.host.ports import LOOPBACK
 from raftos.state.domains import etcd
 from raftos_cli.main import root
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.disks import Image, fill
+from tests.ports import free_port
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.nightly]
 
@@ -60,19 +61,8 @@ def cli(*arguments, code=0):
     return result.output.strip()
 
 
-def free_port_pair():
-    while True:
-        with socket.create_server((LOOPBACK, 0)) as first, socket.socket() as second:
-            port = first.getsockname()[1]
-            try:
-                second.bind((LOOPBACK, port + 1))
-            except OSError:
-                continue
-        return port
-
-
 def init(code=0):
-    return cli("init", "--prepare", "--advertise", LOOPBACK, "--port", free_port_pair(), code=code)
+    return cli("init", "--prepare", "--advertise", LOOPBACK, "--port", free_port(), code=code)
 
 
 @pytest.fixture
@@ -190,7 +180,7 @@ def test_agent_is_encrypted_with_its_token(cluster, image, tmp_path, monkeypatch
 
 def test_member_with_seeds_keeps_its_data_after_a_reboot(image, tmp_path, monkeypatch):
     for name in ("SEEDS", "LISTEN", "ADVERTISE"):
-        monkeypatch.setenv(f"RAFTOS_{name}", os.environ.get("RAFTOS_SEEDS", f"{LOOPBACK}:{free_port_pair()}"))
+        monkeypatch.setenv(f"RAFTOS_{name}", os.environ.get("RAFTOS_SEEDS", f"{LOOPBACK}:{free_port()}"))
     monkeypatch.setenv("RAFTOS_SECRET_FILE", str(key_file(tmp_path, "2")))
     monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
     with started(image.folder / "member"):

@@ -7,7 +7,8 @@ import json
 import pytest
 from click.testing import Result
 
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120)]
 

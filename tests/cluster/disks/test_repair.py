@@ -16,9 +16,9 @@ import pytest
 from raftos.agent.teardown import stop_tasks
 from raftos.errors import RaftosError
 from raftos_cli.dev import faults
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.hosts import Hosts
 from tests.unit.damaging import overwrite
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
 

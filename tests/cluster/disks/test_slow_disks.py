@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.skipif(not shutil.which("strace"), reason="needs strace"), pytest.mark.timeout(240)]
 

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 import pytest
 
 from raftos.errors import NoSpace
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.disks import mounted
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.nightly, pytest.mark.timeout(400)]
 

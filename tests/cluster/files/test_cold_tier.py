@@ -16,7 +16,8 @@ from tests.cluster.backup.test_backup import other_home
 from tests.cluster.disks.test_encryption import cli, key_file
 from tests.cluster.harness import disks
 from tests.cluster.harness.contents import folder_of, wait_clean
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 MIB = 2**20

@@ -8,8 +8,9 @@ import pytest
 from raftos.chunks.content import name_of
 from raftos.errors import NoSpace
 from tests.cluster.harness.contents import content_of, folder_of, wait_clean
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.disks import fill, may_mount, mounted
+from tests.waiting import wait_until
 
 pytestmark = [
     pytest.mark.nightly,

@@ -25,8 +25,9 @@ from tests.cluster.harness.contents import (
     report,
     wait_clean,
 )
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.disks import fill, mounted
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(150)
 

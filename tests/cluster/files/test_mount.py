@@ -19,9 +19,10 @@ import pytest
 
 import raftos.gateways
 from raftos.levels import INODES_SINCE
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse
 from tests.compat.releases import CURRENT, build
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), *needs_fuse]
 ROOT = "/My Docs/sub"

@@ -17,9 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.gateway import needs
 from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse, shell
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs("vim", "rsync"), *needs_fuse]
 HOME = "/home/ann"

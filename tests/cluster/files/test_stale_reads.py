@@ -8,7 +8,8 @@ import pytest
 
 from raftos import Client
 from raftos_cli.common.hints import STALE_READERS
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(120)
 

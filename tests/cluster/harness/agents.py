@@ -12,7 +12,7 @@ import pytest
 from raftos.client import Client
 from raftos.config import load_agent, task_directories
 from raftos.host.home import Home
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can run tasks as other users")
 

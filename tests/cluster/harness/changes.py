@@ -29,8 +29,9 @@ from raftos.client import Client
 from raftos.dev.cluster import Member
 from raftos.errors import Conflict, Unavailable
 from raftos.host.ports import LOOPBACK
-from tests.cluster.harness.daemons import EXPELLED, Cluster, wait_until
+from tests.cluster.harness.daemons import EXPELLED, Cluster
 from tests.cluster.harness.faults import Arena, Fault
+from tests.waiting import wait_until
 
 CHANGE_S = 60.0
 ATTEMPT_S, REST_S = 2.0, 0.1

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from raftos.dev.cluster import Member
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
+from tests.waiting import wait_until
 
 URL = "/v1/files/content"
 SIZES = (0, 900, 70_000, 5_000_000)

@@ -1,7 +1,7 @@
 """A test cluster of real daemons: process control, requests, clients and logs.
 
 Its files, ports and processes are those of `raftos dev` (`raftos.dev.cluster`), so tests run what users
-run. This module adds waiting for conditions, raw requests, clients and CLI calls, and checks two invariants:
+run. This module adds raw requests, clients and CLI calls, and checks two invariants:
 
 * members that have applied the same index have the same state hash, in every status that a test reads;
 * no daemon logged a fault (`daemon_logs.py`) or a critical message, unless the test expects it (`forgive`).
@@ -12,8 +12,7 @@ from __future__ import annotations
 import http.client
 import json
 import threading
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,22 +31,14 @@ from raftos.dev.startup import connect
 from raftos.levels import LEVEL
 from raftos_cli.main import root
 from tests import daemon_logs
+from tests.waiting import wait_until
 
 CONTEXT = "test"
 LIMIT_S = 30.0
-POLL_S = 0.02
 REQUEST_TIMEOUT_S = 15.0
 LOG_TAIL_LINES = 60
 EXPELLED = "was removed from the cluster"
 """Part of the last log message of a daemon that learns of its removal."""
-
-
-def wait_until(what: str, condition: Callable[[], bool], limit_s: float = LIMIT_S) -> None:
-    """Return as soon as the condition holds; fail with `what` when it does not in time."""
-    deadline = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {limit_s:g} s: {what}"
-        time.sleep(POLL_S)
 
 
 @dataclass(frozen=True)

@@ -18,8 +18,9 @@ from dataclasses import InitVar, dataclass, field
 from typing import Generic, TypeVar
 
 from raftos.dev.cluster import Member
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.workload import Workload
+from tests.waiting import wait_until
 
 WRITES = 40
 FAILURES = 4

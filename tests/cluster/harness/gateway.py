@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from raftos.agent.ports import pick_ports
 from raftos_cli.gateway.runtime import RuntimeApi
-from tests.cluster.harness.daemons import wait_until
+from tests.ports import free_port
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 RAFTOS = Path(sys.executable).with_name("raftos")
@@ -26,17 +26,6 @@ RAFTOS = Path(sys.executable).with_name("raftos")
 def needs(*programs):
     missing = [name for name in programs if not shutil.which(name)]
     return pytest.mark.skipif(bool(missing) and "CI" not in os.environ, reason=f"needs {missing}")
-
-
-_given = set()
-
-
-def free_port():
-    """A new even port, so that it collides with no port or pair that an earlier caller has yet to bind."""
-    while (port := pick_ports(["port"])["port"]) % 2 or port in _given:
-        pass
-    _given.add(port)
-    return port
 
 
 def is_listening(port):

@@ -4,7 +4,6 @@ import os
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
@@ -14,18 +13,10 @@ from raftos.client import Client
 from raftos.errors import RaftosError
 from raftos.security import keys
 from raftos.security.certificates import Authority
-from tests.cluster.harness.daemons import wait_until
-from tests.cluster.harness.gateway import free_port
+from tests.ports import free_port
+from tests.waiting import wait_until
 
 RAFTOS = Path(sys.executable).with_name("raftos")
-
-
-def free_pair():
-    """A port, with the next one free for peers."""
-    while True:
-        with suppress(OSError), socket.socket() as probe:
-            probe.bind(("127.0.0.1", (port := free_port()) + 1))
-            return port
 
 
 class Hosts:
@@ -33,7 +24,7 @@ class Hosts:
 
     def __init__(self, folder, count):
         self.folder, self.processes = folder, {}
-        self.addresses = [f"127.0.0.1:{free_pair()}" for _ in range(count)]
+        self.addresses = [f"127.0.0.1:{free_port()}" for _ in range(count)]
         self.seeds = self.addresses[:3]
         folder.mkdir(exist_ok=True)
         (folder / "secret").touch(0o600)

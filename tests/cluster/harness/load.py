@@ -9,7 +9,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 
-from tests.cluster.harness.daemons import Cluster, wait_until
+from tests.cluster.harness.daemons import Cluster
+from tests.waiting import wait_until
 
 JOIN_S = 30.0
 PROGRESS_S = 60.0

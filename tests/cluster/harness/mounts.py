@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS, environment, needs
+from tests.waiting import wait_until
 
 needs_fuse = [
     pytest.mark.root,

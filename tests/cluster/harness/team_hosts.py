@@ -12,9 +12,9 @@ from raftos.client import Client
 from raftos.config import task_directories
 from raftos.host.home import Home
 from raftos.levels import LEVEL
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import RAFTOS
-from tests.cluster.harness.hosts import free_pair
+from tests.ports import free_port
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 PLACE = "--advertise 127.0.0.1 --port {port}"
@@ -66,7 +66,7 @@ class TeamHosts:
         return Client(endpoints, token=self.run("ann", "token show").stdout.strip(), timeout_s=60)
 
     def add(self, name, line):
-        port = self.ports[name] = free_pair()
+        port = self.ports[name] = free_port()
         self.start(name, f"{line.format(port=port)} --name {name}")
 
     def start(self, name, line="start"):

@@ -3,7 +3,6 @@
 import asyncio
 import base64
 import json
-import socket
 import tracemalloc
 from urllib.request import Request, urlopen
 
@@ -13,6 +12,7 @@ import pytest
 from raftos.api.routes import batch
 from raftos.errors import TooLarge
 from tests.cluster.harness.daemons import running_cluster
+from tests.ports import free_port
 
 MIB = 2**20
 VALUE = b"v" * MIB
@@ -26,9 +26,7 @@ def peak_mib(cluster):
 @pytest.fixture(scope="module")
 def member(tmp_path_factory):
     """One member with a large key, and the URL of its etcd gateway."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{probe.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("RAFTOS_DEV_TLS", raising=False)
         with running_cluster(tmp_path_factory.mktemp("large"), 1) as made:

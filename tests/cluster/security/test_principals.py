@@ -4,7 +4,7 @@ import pytest
 
 from raftos.errors import Denied, Unauthorized
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.parametrize("idle", [1], indirect=True)]
 SMALL = {"cpu": 10}

@@ -12,7 +12,8 @@ from raftos.client import Client
 from raftos.consensus.snapshots import Decoder
 from raftos.errors import Conflict, Denied, NotFound
 from raftos.state.command import format_request_id, new_request_id
-from tests.cluster.harness.daemons import running_cluster, wait_until
+from tests.cluster.harness.daemons import running_cluster
+from tests.waiting import wait_until
 
 VALUE = "value-7d41c0b2e9"
 PRINT_UPPER_CASE = ["sh", "-c", 'echo "$DB_PASSWORD" | tr a-z A-Z']

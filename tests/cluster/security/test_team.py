@@ -24,9 +24,9 @@ from raftos.client import Client
 from raftos.config import task_directories
 from raftos.host.home import Home
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
-from tests.cluster.harness.gateway import RAFTOS, free_port, is_listening, needs
-from tests.cluster.harness.hosts import free_pair
+from tests.cluster.harness.gateway import RAFTOS, is_listening, needs
+from tests.ports import free_port
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), needs_root, needs("tmux")]
@@ -90,7 +90,7 @@ class Person:
 
 class Team:
     def __init__(self, folder, stack):
-        self.port, self.etcd_port = free_pair(), free_port()
+        self.port, self.etcd_port = free_port(), free_port()
         self.admin, self.ann, self.bob = (Person(folder, name) for name in ("db1", "ann", "bob"))
         etcd = {"RAFTOS_ETCD_LISTEN": f"127.0.0.1:{self.etcd_port}", "RAFTOS_RESOURCES": "cpu=16000"}
         stack.enter_context(self.admin.daemon(INIT, self.port, **etcd))
@@ -287,7 +287,7 @@ def test_alarm_names_a_node_with_a_shared_uid(team, tmp_path):
     assert json.loads(team.admin.ok("raftos status -o json"))["alarms"] == []
     token = team.admin.ok("raftos token create --role member")
     line = f"raftos join 127.0.0.1:{team.port} --learner --token {token}"
-    with Person(tmp_path, "db2").daemon(line, free_pair(), RAFTOS_TASK_USER="nobody"):
+    with Person(tmp_path, "db2").daemon(line, free_port(), RAFTOS_TASK_USER="nobody"):
 
         def alarms():
             found = json.loads(team.admin.run("raftos status -o json").stdout)["alarms"]

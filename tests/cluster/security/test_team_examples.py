@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
-from tests.cluster.harness.gateway import RAFTOS, fetch, free_port, needs, server
+from tests.cluster.harness.gateway import RAFTOS, fetch, needs, server
 from tests.cluster.security.test_team import Team, first_line
+from tests.ports import free_port
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks, first_block
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), needs_root, needs("tmux", "haproxy")]

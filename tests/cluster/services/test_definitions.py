@@ -8,8 +8,8 @@ import tomllib
 import pytest
 
 from raftos.client.options.table import options_of
-from tests.cluster.harness.daemons import wait_until
 from tests.trees import write
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.usefixtures("project")]
 

@@ -12,11 +12,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import (
     environment,
     fetch,
-    free_port,
     gateway,
     needs,
     self_signed,
@@ -25,6 +23,8 @@ from tests.cluster.harness.gateway import (
     worker_pid,
 )
 from tests.cluster.services.test_services import one_member
+from tests.ports import free_port
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), one_member, needs("haproxy", "openssl")]

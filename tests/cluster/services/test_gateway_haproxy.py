@@ -17,10 +17,8 @@ from raftos.errors import RaftosError
 from raftos.state.domains.services import CatalogEntry, Route, ServiceInstance
 from raftos_cli.gateway.configuration import Frontend, render
 from raftos_cli.gateway.haproxy import STATS_LINK, HAProxy, find_program
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import (
     fetch,
-    free_port,
     is_listening,
     needs,
     no_failed_request,
@@ -29,6 +27,8 @@ from tests.cluster.harness.gateway import (
     served_certificate,
     worker_pid,
 )
+from tests.ports import free_port
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(120), needs("haproxy", "openssl")]
 

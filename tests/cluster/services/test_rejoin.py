@@ -10,8 +10,8 @@ import psutil
 import pytest
 
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.unit.agent.supervisor_harness import is_alive
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 SCRIPT = "cd $RAFTOS_VOLUME_DATA; setsid sleep 999 & echo $! >>pids; echo $PWD; wait"

@@ -14,8 +14,8 @@ import pytest
 from raftos.errors import Denied, RaftosError
 from tests.cluster.harness import web_app
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
 from tests.unit.agent.supervisor_harness import is_alive
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(240)
 one_member = pytest.mark.parametrize("idle", [1], indirect=True)

@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness.agents import isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
-from tests.cluster.harness.gateway import environment, fetch, free_port, gateway, needs
+from tests.cluster.harness.gateway import environment, fetch, gateway, needs
+from tests.ports import free_port
+from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks
 
 pytestmark = [

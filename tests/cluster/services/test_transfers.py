@@ -15,9 +15,9 @@ import pytest
 
 from raftos.errors import Conflict
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import needs
 from tests.cluster.harness.team_hosts import TeamHosts
+from tests.waiting import wait_until
 from tools.markdown import ROOT
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600), needs_root]

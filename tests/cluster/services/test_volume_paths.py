@@ -12,13 +12,13 @@ import pytest
 
 from tests.cluster.harness import team_hosts
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.gateway import needs
 from tests.cluster.harness.team_hosts import TeamHosts
 from tests.cluster.services.test_transfers import healthy
 from tests.compat.releases import build
 from tests.deploy.containers import SETTINGS, STORE
 from tests.deploy.tools import output, program
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600), needs_root]
 MARIADB = """

@@ -7,10 +7,10 @@ import pytest
 from dns import message, query
 
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.harness.daemons import wait_until
-from tests.cluster.harness.gateway import free_port
 from tests.cluster.services.test_services import one_member
+from tests.ports import free_port
 from tests.trees import write
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), one_member, pytest.mark.usefixtures("project")]
 COUNT = ["sh", "-c", "cd $RAFTOS_VOLUME_MY_DATA; echo >> starts; echo $PWD $(wc -l < starts); exec sleep 999"]

@@ -116,11 +116,3 @@ async def supervised(folder: Path, kind: str = "cgroup") -> AsyncIterator[Superv
 def is_alive(pid: int) -> bool:
     """Whether the process exists and is not a zombie."""
     return (found := procfs.read_stat(pid)) is not None and found.state != "Z"
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait until the condition holds."""
-    deadline = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.01)

@@ -22,7 +22,8 @@ from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
 from raftos.state.features import required_level
 from tests import daemon_logs
 from tests.unit.agent.fake_cluster import FakeCluster
-from tests.unit.agent.supervisor_harness import is_alive, until
+from tests.unit.agent.supervisor_harness import is_alive
+from tests.waiting import until
 
 pytestmark = pytest.mark.timeout(60)
 

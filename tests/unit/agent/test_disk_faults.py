@@ -11,7 +11,8 @@ from raftos.agent.certificates import InstanceCertificates
 from raftos.agent.output_names import OutputNames
 from raftos.agent.supervisor.run import Order
 from raftos.rpc.services import WorkloadCertificate
-from tests.unit.agent.supervisor_harness import LIMIT_S, until
+from tests.unit.agent.supervisor_harness import LIMIT_S
+from tests.waiting import until
 
 pytestmark = pytest.mark.real_time
 

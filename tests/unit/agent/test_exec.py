@@ -2,7 +2,8 @@
 
 from raftos.agent.exec import MAX_EXEC_COMMANDS, ExecCommands
 from raftos.rpc.machines import Execute, Read, Write
-from tests.unit.agent.supervisor_harness import supervised, until
+from tests.unit.agent.supervisor_harness import supervised
+from tests.waiting import until
 
 
 async def last_page(sessions, name):

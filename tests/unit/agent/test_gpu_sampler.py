@@ -7,8 +7,9 @@ import pytest
 from raftos.agent import gpu_sampler, gpus
 from raftos.agent.containers import ContainerEngine
 from raftos.rpc.agents import GpuLoad
-from tests.unit.agent.supervisor_harness import is_alive, until
+from tests.unit.agent.supervisor_harness import is_alive
 from tests.unit.agent.test_agent import pid_in
+from tests.waiting import until
 
 
 def install_nvidia_smi(folder, monkeypatch, script):

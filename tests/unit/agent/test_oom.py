@@ -13,7 +13,8 @@ from raftos.agent.supervisor.containment import Branch, Cgroup, Tree, base_name,
 from raftos.agent.supervisor.run import Order, Run, boot_s
 from raftos.agent.supervisor.spawn import user
 from raftos.agent.supervisor_client import End, Ended
-from tests.unit.agent.supervisor_harness import supervised, until
+from tests.unit.agent.supervisor_harness import supervised
+from tests.waiting import until
 
 MIB = 2**20
 

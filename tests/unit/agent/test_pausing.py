@@ -17,7 +17,8 @@ from raftos.agent.supervisor.guard import enforce
 from raftos.agent.supervisor.run import Order, Run, boot_s
 from raftos.agent.supervisor_client import Ended
 from raftos.agent.teardown import stop_tasks
-from tests.unit.agent.supervisor_harness import is_alive, supervised, until
+from tests.unit.agent.supervisor_harness import is_alive, supervised
+from tests.waiting import until
 
 WRITERS = """
 trap 'echo term >>$LOG; exit 3' TERM

@@ -12,7 +12,8 @@ from raftos.agent.supervisor.containment import Tree
 from raftos.agent.supervisor.loop import Supervisor
 from raftos.agent.supervisor.record import Record
 from raftos.agent.supervisor.run import Order, boot_s
-from tests.unit.agent.supervisor_harness import is_alive, supervised, until
+from tests.unit.agent.supervisor_harness import is_alive, supervised
+from tests.waiting import until
 
 pytestmark = pytest.mark.real_time
 

@@ -21,8 +21,8 @@ from raftos.api.http.connection import (
     chunk,
 )
 from raftos.api.http.responses import Outlet, Response, StreamResponse
-from tests.unit.agent.supervisor_harness import until
 from tests.unit.api.harness import Peer
+from tests.waiting import until
 
 Scenario = Callable[[Peer], Awaitable[None]]
 

@@ -9,8 +9,8 @@ import pytest
 
 from raftos.client import Client
 from raftos.client.process_tree import ProcessTree, run_command
-from tests.cluster.harness.daemons import wait_until
 from tests.unit.cli.terminal import CTRL_C, RAFTOS, Terminal
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("cluster")
 

@@ -22,8 +22,8 @@ from raftos.config import Config, load
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import Conflict, InvalidInput, NoQuorum
 from raftos.host.home import Home
-from raftos.host.ports import hold_port
 from raftos.security.keys import PLAIN, administrator, mint
+from tests.ports import free_port
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import RAFTOS
 from tests.unit.client.conftest import SECRET
@@ -119,11 +119,6 @@ def test_planned_port_is_replaced_if_taken_before_the_join(
     config = load_config(tmp_path / "mine")
     assert config.api_address != f"127.0.0.1:{plan.api_port}"
     assert config.peer_address == f"127.0.0.1:{plan.peer_port}"
-
-
-def free_port() -> int:
-    with contextlib.ExitStack() as held:
-        return hold_port(held, 0, None)
 
 
 def test_port_option_changes_only_the_api_address(raftos: Raftos, cluster: list[str], tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from raftos.client import Client
 from raftos_cli.kv.values import preview
 from tests.unit.cli.conftest import Raftos
 from tests.unit.cli.terminal import RAFTOS
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("cluster")
 
@@ -129,21 +129,14 @@ def test_watch_runs_a_command_per_change_despite_failures(tmp_path: Path) -> Non
     with Client() as client, subprocess.Popen(command, stderr=subprocess.DEVNULL) as watching:
         try:
             client.kv.put("c/a", "1")
-            wait_until(lambda: seen.exists() and "put" in seen.read_text())
+            wait_until("the put is seen", lambda: seen.exists() and "put" in seen.read_text())
             client.kv.delete("c/a")
-            wait_until(lambda: "delete" in seen.read_text())
+            wait_until("the deletion is seen", lambda: "delete" in seen.read_text())
             watching.send_signal(signal.SIGINT)
             assert watching.wait(10) == 130
         finally:
             watching.kill()
     assert seen.read_text() == "put c/a 1\ndelete c/a \n"
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.mark.parametrize("arguments", [["--prefix"], [], ["a", "--all"]])

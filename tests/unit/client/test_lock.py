@@ -12,7 +12,6 @@ import math
 import os
 import socket
 import time
-from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -32,17 +31,11 @@ from raftos.errors import (
     Unreachable,
 )
 from raftos.state.domains.kv import Compare, Lock, TxnPut
+from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(30), pytest.mark.usefixtures("cluster")]
 
 KEY = "lock/a"
-
-
-async def until(what: str, condition: Callable[[], Awaitable[bool]]) -> None:
-    deadline = time.monotonic() + 10
-    while not await condition():
-        assert time.monotonic() < deadline, what
-        await asyncio.sleep(0.02)
 
 
 async def is_free(client: AsyncClient, key: str = KEY) -> bool:
@@ -330,7 +323,7 @@ async def test_unconfirmed_acquire_raises_and_is_withdrawn(memory_cluster: Memor
         with pytest.raises(OutcomeUnknown, match="within 15 s"):
             await client.lock("a", wait_s=0).acquire()
         memory_cluster.outcome_unknown = False
-        await until("the claim is withdrawn", lambda: is_free(client))
+        await until(lambda: is_free(client), limit_s=10)
 
 
 async def test_acquire_cancelled_in_flight_is_withdrawn(memory_cluster: MemoryCluster) -> None:
@@ -341,7 +334,7 @@ async def test_acquire_cancelled_in_flight_is_withdrawn(memory_cluster: MemoryCl
         async def is_under_way() -> bool:
             return any(member.proposals for member in memory_cluster.members.values())
 
-        await until("the put is in flight", is_under_way)
+        await until(is_under_way, limit_s=10)
         claiming.cancel()
         with pytest.raises(asyncio.CancelledError):
             await claiming
@@ -353,7 +346,7 @@ async def test_acquire_cancelled_in_flight_is_withdrawn(memory_cluster: MemoryCl
         async def is_over() -> bool:
             return machine.revision >= revision + 2
 
-        await until("the put and its withdrawal are over", is_over)
+        await until(is_over, limit_s=10)
         assert await is_free(client)
         assert (await client.kv.put("b", "2")).revision == revision + 3, "put and deleted"
 
@@ -540,7 +533,7 @@ async def test_lock_is_withdrawn_if_every_response_is_late(late) -> None:
     async with AsyncClient() as client:
         with pytest.raises(OutcomeUnknown):
             await client.lock("a", ttl_s=500, wait_s=0).acquire()
-        await until("the lock is released", lambda: is_free(client))
+        await until(lambda: is_free(client), limit_s=10)
 
 
 async def test_late_renewal_is_followed_by_the_next_immediately(late) -> None:
@@ -550,5 +543,5 @@ async def test_late_renewal_is_followed_by_the_next_immediately(late) -> None:
     late("take", 200)
     renewals = late("renew", 200, 200, 0)
     async with AsyncClient() as client, client.lock("a", ttl_s=500) as held:
-        await until("the lock is renewed", has_renewed)
+        await until(has_renewed, limit_s=10)
         assert not held.lost

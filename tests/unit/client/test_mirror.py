@@ -10,7 +10,6 @@ import random
 import threading
 import time
 import weakref
-from collections.abc import Callable
 
 import pytest
 
@@ -22,16 +21,11 @@ from raftos.errors import InvalidInput
 from raftos.state import events
 from raftos.state.domains.kv import Put, TxnDelete, TxnPut
 from tests.unit.client.test_sync import run
+from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
 
 WAIT_S = 5.0
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110 - a mirror offers no event to await
-            await asyncio.sleep(0.002)
 
 
 def lose_member(mirror: AsyncMirror) -> None:

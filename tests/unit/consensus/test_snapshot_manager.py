@@ -29,6 +29,7 @@ from raftos.errors import NotReady, RaftosError, StartupError
 from raftos.state.machine import CannotApply, Machine
 from tests.unit.consensus import test_startup
 from tests.unit.consensus.test_driver import config, opened, puts
+from tests.waiting import until
 
 KIB = 1024
 
@@ -63,11 +64,6 @@ class Running:
         for request in puts(self.driver, count, bytes(size_bytes)):
             await self.driver.propose([request], time.monotonic() + 5)
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(10):
-            while not condition():  # noqa: ASYNC110 - polling is simplest here
-                await asyncio.sleep(0.01)
-
 
 def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(scenario)
@@ -79,7 +75,7 @@ def test_log_growth_triggers_a_snapshot_and_compaction(tmp_path: Path) -> None:
         async with Running(tmp_path) as member:
             journal = member.parts.journal
             await member.write(100)
-            await member.until(lambda: journal.first_index > 1)
+            await until(lambda: journal.first_index > 1)
             newest = member.snapshots.newest
             assert newest is not None
             assert journal.first_index <= newest.header.index + 1
@@ -87,8 +83,8 @@ def test_log_growth_triggers_a_snapshot_and_compaction(tmp_path: Path) -> None:
             assert kept_bytes >= 32 * KIB, "a tail is retained for briefly offline followers"
             max_files = (32 + 64) // 16 + 2  # The tail, the allowed growth and two partial segments.
             await member.write(300)
-            await member.until(lambda: len(member.snapshots.all()) == 2)
-            await member.until(lambda: len(list((tmp_path / "journal").iterdir())) <= max_files)
+            await until(lambda: len(member.snapshots.all()) == 2)
+            await until(lambda: len(list((tmp_path / "journal").iterdir())) <= max_files)
         async with Running(tmp_path) as member:
             assert member.parts.machine.revision == 400
             await member.write(1)
@@ -111,7 +107,7 @@ def test_periodic_snapshot_is_created_only_after_changes(tmp_path: Path) -> None
         async with Running(tmp_path, snapshot_interval_ms=100) as member:
             await member.write(5)
             index = member.parts.machine.applied_index
-            await member.until(lambda: (newest := member.snapshots.newest) and newest.header.index == index)
+            await until(lambda: (newest := member.snapshots.newest) and newest.header.index == index)
             newest = member.snapshots.newest
             await asyncio.sleep(0.4)
             assert member.snapshots.newest == newest
@@ -164,7 +160,7 @@ def test_failed_snapshot_does_not_block_writes(tmp_path: Path) -> None:
             member.snapshots.write = write  # type: ignore[method-assign]
             member.driver.snapshot_manager._not_before = 0.0
             await member.write(1)
-            await member.until(lambda: member.parts.journal.first_index > 1)
+            await until(lambda: member.parts.journal.first_index > 1)
 
     run(scenario())
 
@@ -210,7 +206,7 @@ def test_snapshot_failure_after_the_caller_timed_out_does_not_stop_the_member(tm
             member.snapshots.write = full  # type: ignore[method-assign,assignment]
             with pytest.raises(NotReady, match="timed out"):
                 await member.driver.snapshot(time.monotonic())
-            await member.until(lambda: failed and not member.driver.snapshot_manager._creating)
+            await until(lambda: failed and not member.driver.snapshot_manager._creating)
             assert not member.driver.failed.done()
             await member.write(1)
 
@@ -283,7 +279,7 @@ def test_snapshot_is_discarded_if_corruption_is_found_during_the_copy(tmp_path: 
             with pytest.raises(NotReady, match="its state is wrong"):
                 await waiting
             assert member.snapshots.newest is None
-            await member.until(lambda: not (member.parts.machine.folder / "copy.sqlite3").exists())
+            await until(lambda: not (member.parts.machine.folder / "copy.sqlite3").exists())
 
     run(scenario())
 
@@ -306,7 +302,7 @@ def test_snapshot_is_discarded_if_corruption_is_found_during_the_write(tmp_path:
 
             member.snapshots.write = slow  # type: ignore[method-assign]
             waiting = asyncio.ensure_future(member.driver.snapshot(time.monotonic() + 5))
-            await member.until(is_writing.is_set)
+            await until(is_writing.is_set)
             member.driver.distrust("its state is wrong")
             may_end.set()
             with pytest.raises(NotReady, match="its state is wrong"):
@@ -490,9 +486,9 @@ def test_damaged_snapshot_is_replaced_immediately(tmp_path: Path) -> None:
             request = SnapshotWanted(newest.header.index, newest.header.term, 0)
             manager = member.driver.snapshot_manager
             manager.received("b", 1, request)
-            await member.until(lambda: manager.snapshot_transfer._serving["b"].is_sent)
+            await until(lambda: manager.snapshot_transfer._serving["b"].is_sent)
             manager.received("b", 1, request)
-            await member.until(lambda: member.snapshots.newest not in {None, newest})
+            await until(lambda: member.snapshots.newest not in {None, newest})
             member.snapshots.check(file.name)
 
     run(scenario())

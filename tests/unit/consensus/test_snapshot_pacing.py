@@ -6,6 +6,7 @@ import pytest
 
 from raftos.state.space import DiskSpace
 from tests.unit.consensus.test_snapshot_manager import KIB, Running
+from tests.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -24,4 +25,4 @@ async def test_costly_snapshot_is_put_off_while_the_log_has_room(
             await asyncio.sleep(2)
             assert member.snapshots.newest is None
             manager._created_at -= 20 * took_s
-        await member.until(lambda: member.snapshots.newest)
+        await until(lambda: member.snapshots.newest)

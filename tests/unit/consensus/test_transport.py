@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from contextlib import closing
 
 import pytest
 import structlog
 
 from raftos.consensus.links.link import MAX_FRAME_BYTES, Settings
 from raftos.errors import StartupError
+from tests.ports import free_port
 from tests.unit.consensus.peers import (
     NOWHERE,
     PATIENT,
@@ -71,13 +71,6 @@ def test_three_members_are_linked_pairwise(run: Run) -> None:
             assert {len(member.transport.connected) for member in members} == {2}
 
     run(scenario())
-
-
-def free_port() -> int:
-    with closing(socket.socket()) as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def test_a_lost_link_returns_with_a_higher_generation(run: Run) -> None:

@@ -18,7 +18,7 @@ from raftos.state.domains import files
 from tests.unit.api import test_content
 from tests.unit.api.harness import TOKEN
 from tests.unit.api.test_content import LONG
-from tests.unit.files.test_transfers import until
+from tests.waiting import until
 
 UPLOAD, WHOLE, SHA256 = b"u" * 16, b"w" * 16, "0" * 64
 FIRST = Chunker(LEVEL).cut(memoryview(LONG))

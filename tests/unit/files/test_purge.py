@@ -10,7 +10,7 @@ from raftos.files import verify
 from raftos.rpc.chunks import VERIFY, VerifyFiles
 from tests.unit.chunks.test_disk import flip, random_bytes
 from tests.unit.files.test_losses import run
-from tests.unit.files.test_transfers import until
+from tests.waiting import until
 
 
 def test_member_that_spares_chunks_deletes_only_purged_ones(tmp_path):

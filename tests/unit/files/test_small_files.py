@@ -11,9 +11,9 @@ from raftos.files import repair
 from raftos.rpc.base import MEMBER
 from raftos.rpc.chunks import ReadStore
 from raftos.state.domains import files
-from tests.unit.agent.supervisor_harness import until
 from tests.unit.api.test_content import URL
 from tests.unit.files.test_losses import run
+from tests.waiting import until
 
 
 async def group_of(api, content):

@@ -8,7 +8,7 @@ from raftos.chunks.content import CHUNK_BYTES
 from raftos.chunks.space import Space
 from raftos.files import tiering
 from tests.unit.chunks.test_tiered import ALWAYS, NAME, keep, opened
-from tests.unit.files.test_transfers import until
+from tests.waiting import until
 
 
 @pytest.mark.real_time

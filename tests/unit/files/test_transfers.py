@@ -13,6 +13,7 @@ from raftos.files import pools, spool, store
 from raftos.files.pools import BUFFERS, BufferPool
 from tests.unit.api.harness import TOKEN, Peer
 from tests.unit.api.test_content import LONG, URL, run
+from tests.waiting import until
 
 CHUNK = LONG[:CHUNK_BYTES]
 NAME = name_of(CHUNK).hex()
@@ -29,14 +30,6 @@ ROUTES = {
 @pytest.fixture(autouse=True)
 def short_hold(monkeypatch):
     monkeypatch.setattr(spool, "HOLD_S", 0.01)
-
-
-async def until(condition):
-    for _ in range(1500):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    pytest.fail("the condition was never met")
 
 
 def held(api):

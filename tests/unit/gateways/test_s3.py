@@ -36,7 +36,8 @@ from raftos.state.domains.files import (
     copies_of,
 )
 from tests.unit.api.harness import TOKEN, Api
-from tests.unit.files.test_transfers import held, until
+from tests.unit.files.test_transfers import held
+from tests.waiting import until
 
 MIB = 1024 * 1024
 

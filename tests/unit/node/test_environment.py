@@ -18,7 +18,8 @@ from raftos.errors import StartupError
 from raftos.node.hostnames import dns_forms
 from raftos.security.acceptor import bind
 from raftos.security.certificates import Authority
-from tests.unit.node.test_main import SECRET, configured, daemon, free_port, request
+from tests.ports import free_port
+from tests.unit.node.test_main import SECRET, configured, daemon, request
 from tests.unit.node.test_seeds import member
 
 RAFTOS = Path(sys.executable).with_name("raftos")
@@ -133,16 +134,9 @@ def test_invalid_variable_stops_the_start_before_any_write(name, text, tmp_path)
     assert not (tmp_path / "member").exists()
 
 
-def free_port_pair():
-    for _ in range(100):
-        with suppress(OSError), socket.create_server(("127.0.0.1", (port := free_port()) + 1)):
-            return port
-    raise AssertionError("no two adjacent ports are free")
-
-
 @pytest.mark.slow
 def test_port_stays_open_from_bootstrap_to_serving(tmp_path):
-    port, log = free_port_pair(), tmp_path / "log"
+    port, log = free_port(), tmp_path / "log"
     environment = seed_environment(tmp_path, port, NAMES="db.example")
     trust = ssl.create_default_context(cadata=Authority(bytes.fromhex(SECRET)).pem)
     with (

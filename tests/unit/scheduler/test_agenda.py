@@ -8,8 +8,9 @@ import pytest
 from raftos.scheduler.services import agenda, planner
 from raftos.state.domains import agents, services, tasks
 from tests.unit.api.harness import run
-from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted, until
+from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted
 from tests.unit.scheduler.world import ZONES
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from raftos.state.domains.access import AttachPolicy, Origin, PolicyLimits, PutU
 from raftos.state.domains.tasks import RUNNING, Retry, Spec, Submit
 from raftos.state.tally import DEFAULTS, SCHEDULING, Tally
 from tests.unit.api.harness import Api
-from tests.unit.scheduler.test_loop import until
+from tests.waiting import until
 
 TRUE = Spec(("true",))
 ONE, ANNS = Submit(TRUE), Submit(TRUE, origin=Origin("user:ann"))

@@ -19,8 +19,9 @@ from raftos.state.domains.table import DOMAINS
 from raftos.state.domains.tasks import expiry
 from tests.unit.api.harness import run
 from tests.unit.scheduler.planned import TRUE
-from tests.unit.scheduler.test_loop import fake_agents, submitted, until
+from tests.unit.scheduler.test_loop import fake_agents, submitted
 from tests.unit.scheduler.test_triggers import ADMIN
+from tests.waiting import until
 
 
 def sqlite_steps(cluster, read):

@@ -11,7 +11,8 @@ from raftos.state.domains import services, tasks
 from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from tests.unit.api.harness import run
-from tests.unit.scheduler.test_loop import fake_agents, keep_running, state_of, submitted, until
+from tests.unit.scheduler.test_loop import fake_agents, keep_running, state_of, submitted
+from tests.waiting import until
 
 
 def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from raftos.state.domains.agents.domain import found
 from raftos.state.domains.tasks.queries import show
 from raftos_cli.bench.fake_agents import Actor, OnStart, succeed
 from tests.unit.api.harness import Api, advancing, run
+from tests.waiting import until
 
 
 @asynccontextmanager
@@ -75,13 +76,6 @@ async def submitted(api: Api, command: Command) -> Any:
     response = await api.post(path, body)
     assert response.status == 200, response.body
     return response.json
-
-
-async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
-    """Poll until the condition holds."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(0.01)
 
 
 def keep_running(_assigned: Assigned) -> None:

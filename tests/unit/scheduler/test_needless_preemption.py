@@ -11,8 +11,9 @@ from raftos.state.domains.tasks import Show, Submit
 from tests.unit.api.harness import run
 from tests.unit.scheduler import test_preemption
 from tests.unit.scheduler.task_mix import MINUTE_MS
-from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted, until
+from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted
 from tests.unit.scheduler.test_preemption import end, firm, soft, start, started, stopped
+from tests.waiting import until
 
 team = test_preemption.team
 
