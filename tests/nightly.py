@@ -1,10 +1,11 @@
 """Runs the tests that are too slow for `tox`, in the named parts of `nightly.toml`.
 
-    tox -e nightly                          run all parts, as a release must
+    tox -e nightly                          run all parts
+    tox -e nightly -- --gate                run the release gate
     tox -e nightly -- --list                list the parts and their contents
     tox -e nightly -- faults networks       run these two parts
     tox -e nightly -- --commits main..HEAD  run the parts for what these commits changed
-    tox -e changed                          the same with uncommitted changes, after their gate tests
+    tox -e changed                          the same with uncommitted changes, after their fast tests
 
 A test marked `nightly` belongs to the part that lists its file, or else to `daemons`. A part is `green` only
 if each of its commands ran to its end, tested something and passed. Otherwise the exit status is 1.
@@ -27,8 +28,8 @@ from tests import selection
 from tests.compat.releases import RELEASED
 from tests.selection import PARTS, PARTS_FILE, REST, ROOT, Part
 
-GATE = "gate"
-GATE_TESTS = ("pytest", "-m", "not nightly", "--no-skips", "-n", "2", "--dist", "loadfile")
+FAST = "fast"
+FAST_TESTS = ("pytest", "-m", "not nightly", "--no-skips", "-n", "2", "--dist", "loadfile")
 TESTS = ("pytest", "-m", "nightly", "--no-loadscope-reorder")
 GREEN, RED, INCOMPLETE = "green", "RED", "incomplete"
 NO_TEST_RAN = 5
@@ -41,7 +42,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(argv)
     if unknown := {*arguments.parts, *arguments.require} - PARTS.keys():
         parser.error(f"there is no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
-    parts, required = choose(arguments), {GATE, *arguments.require}
+    if arguments.gate and (
+        arguments.parts or arguments.commits or arguments.changed or arguments.within < math.inf
+    ):
+        parser.error("--gate runs all of its parts, so it takes no PART, --commits, --changed or --within")
+    parts = choose(arguments)
+    required = {FAST, *arguments.require}
     planned = fit(parts, arguments.within, required)
     if arguments.list:
         for name, part in planned.items():
@@ -75,11 +81,13 @@ def choose(arguments: argparse.Namespace) -> dict[str, Part]:
     """Return the parts that the arguments select, in the order in which they run."""
     first = {name: PARTS[name] for name in arguments.require}
     parts = {name: PARTS[name] for name in arguments.parts or PARTS}
+    if arguments.gate:
+        parts = {name: part for name, part in parts.items() if part.gate}
     if arguments.commits is not None or arguments.changed:
         files = selection.changed_files(arguments.commits or "main..HEAD")
         if arguments.changed and (files := files | selection.uncommitted_files()):
-            paths = selection.select_gate_tests(files)
-            first = {GATE: Part(" ".join(["pytest", *paths]), 0, modules=[[*GATE_TESTS, *paths]])} | first
+            paths = selection.select_fast_tests(files)
+            first = {FAST: Part(" ".join(["pytest", *paths]), 0, modules=[[*FAST_TESTS, *paths]])} | first
         parts = {name: part for name, part in selection.select_parts(files).items() if name in parts}
     return first | {name: part for name, part in parts.items() if name not in first}
 
@@ -137,8 +145,9 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="tox -e nightly --", description=__doc__.splitlines()[0])
     seconds = {"type": float, "default": math.inf, "metavar": "S"}
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; all if none is named")
+    parser.add_argument("--gate", action="store_true", help="the parts that must pass before a release")
     parser.add_argument("--commits", metavar="A..B", help="only the parts that cover these commits")
-    parser.add_argument("--changed", action="store_true", help="add uncommitted changes, and the gate tests")
+    parser.add_argument("--changed", action="store_true", help="add uncommitted changes, and the fast tests")
     parser.add_argument("--require", action="append", default=[], metavar="PART", help="run it in any case")
     parser.add_argument("--record", action="store_true", help="save the durations of green parts")
     parser.add_argument("--within", **seconds, help="start only the parts that fit, and list the others")

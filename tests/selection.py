@@ -1,4 +1,4 @@
-"""Selects the tests for a change: gate tests (those of `tox`), nightly parts and planted bugs.
+"""Selects the tests for a change: fast tests (those of `tox`), nightly parts and planted bugs.
 
 `python -m tests.selection` prints how many minutes of nightly parts typical changes select.
 """
@@ -45,6 +45,8 @@ class Part:
     about: str
     duration_s: int
     """On two cores. A part that takes much more than ten minutes should be split."""
+    gate: bool = False
+    """Whether it belongs to the release gate, whose durations may add up to three hours."""
     covers: Sequence[str] = ()
     """Patterns for the pages and test helpers whose changes select it. Source belongs in `features.toml`."""
     paths: Sequence[str] = ()
@@ -96,13 +98,13 @@ def has_nightly_tests(file: str) -> bool:
 
 
 @cache
-def gate_files(pattern: str = "tests") -> set[str]:
+def fast_files(pattern: str = "tests") -> set[str]:
     if pattern == "tests":
         return {file for file in files_in("tests") if is_test(file) and not is_wholly_nightly(file)}
-    return {file for file in gate_files() if matches(pattern, file)}
+    return {file for file in fast_files() if matches(pattern, file)}
 
 
-def select_gate_tests(files: Collection[str]) -> list[str]:
+def select_fast_tests(files: Collection[str]) -> list[str]:
     """Return the tests of the files' features, and those that catch the bugs planted in the files."""
     patterns = set(FOR_ANY_CHANGE if files else ())
     for file in files:
@@ -111,12 +113,12 @@ def select_gate_tests(files: Collection[str]) -> list[str]:
         elif is_test(file):
             patterns.add(file)
         elif file.startswith("tests/") and not file.endswith(".toml"):
-            patterns.add(next(str(folder) for folder in PurePath(file).parents if gate_files(str(folder))))
+            patterns.add(next(str(folder) for folder in PurePath(file).parents if fast_files(str(folder))))
         elif file.startswith("bench/"):
             patterns.add("tests/unit/bench")
         elif file.startswith(("pyproject.toml", "requirements/")):
             patterns.add("tests")
-    whole = {file for pattern in patterns for file in gate_files(pattern)}
+    whole = {file for pattern in patterns for file in fast_files(pattern)}
     catching = {test for bug in BUGS.values() if bug.file in files for test in bug.tests}
     return sorted(whole | {test for test in catching if test.partition("::")[0] not in whole})
 

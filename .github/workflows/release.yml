@@ -18,6 +18,11 @@ jobs:
   test:
     uses: ./.github/workflows/test.yml
 
+  gate:
+    uses: ./.github/workflows/parts.yml
+    with:
+      selection: --gate
+
   packages:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
@@ -56,7 +61,7 @@ jobs:
 
   # Only this job may write. It publishes the files that the others tested.
   publish:
-    needs: [test, packages, image]
+    needs: [test, gate, packages, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

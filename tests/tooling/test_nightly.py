@@ -29,9 +29,9 @@ def test_commits_select_parts_by_relevance(tmp_path, monkeypatch, capsys):
     assert nightly.main(["--commits", "HEAD~2..", "--list"]) == 0
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["c", "b"]
     (tmp_path / "old").write_text("edited")
-    monkeypatch.setattr(selection, "select_gate_tests", sorted)
+    monkeypatch.setattr(selection, "select_fast_tests", sorted)
     assert nightly.main(["--commits", "HEAD~1..", "--changed", "--list"]) == 0
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["gate", "a", "c"]
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["fast", "a", "c"]
     with pytest.raises(SystemExit, match="unknown"):
         nightly.main(["--commits", "unknown..HEAD"])
 
@@ -79,3 +79,20 @@ def test_part_whose_tests_all_skip_is_incomplete(tmp_path, monkeypatch, capsys):
     use_parts(monkeypatch, part={"modules": [("pytest", "-p", "tests.conftest", str(tmp_path))]})
     assert nightly.main([]) == 1
     assert "part: incomplete after" in capsys.readouterr().out
+
+
+def test_gate_fails_with_any_of_its_parts(monkeypatch, capsys):
+    use_parts(
+        monkeypatch,
+        first={"gate": True, "modules": [FAILS]},
+        other={"modules": [PASSES]},
+        last={"gate": True, "modules": [PASSES]},
+    )
+    assert nightly.main(["--gate"]) == 1
+    assert re.findall(r"(\w+: \w+) after", capsys.readouterr().out) == ["first: RED", "last: green"]
+
+
+@pytest.mark.parametrize("option", ["kills", "--within=60", "--changed", "--commits=HEAD"])
+def test_gate_cannot_be_narrowed(option):
+    with pytest.raises(SystemExit, match="2"):
+        nightly.main(["--gate", option, "--list"])

@@ -8,22 +8,22 @@ from tests import features, nightly, selection
 from tests.compat.releases import RELEASED
 from tests.features import FEATURES, ROOT, feature_of, files_in, matches, source_files
 from tests.planted.bugs import BUGS
-from tests.selection import PARTS, gate_files, select_gate_tests, select_parts
+from tests.selection import PARTS, fast_files, select_fast_tests, select_parts
 
 
 def test_every_source_file_has_a_feature():
     assert [file for file in source_files() if not feature_of(file)] == []
 
 
-def test_every_gate_test_is_selected_by_some_source():
-    assert gate_files() - set(select_gate_tests(set(source_files()))) == set()
+def test_every_fast_test_is_selected_by_some_source():
+    assert fast_files() - set(select_fast_tests(set(source_files()))) == set()
 
 
 def test_features_name_existing_source_tests_and_parts():
     for name, feature in FEATURES.items():
         own = [file for file in source_files() if feature_of(file) == name]
         assert [each for each in feature.source if not any(matches(each, file) for file in own)] == [], name
-        assert [each for each in feature.tests if not gate_files(each)] == [], name
+        assert [each for each in feature.tests if not fast_files(each)] == [], name
         assert set() < set(feature.parts) <= PARTS.keys(), name
 
 
@@ -72,14 +72,29 @@ def test_file_selects_its_parts(file, parts):
     assert selection.parts_for(file) == parts
 
 
+@pytest.mark.parametrize(
+    ("file", "parts"),
+    [
+        ("raftos/state/storage.py", {"disks", "damage", "power", "faults"}),
+        ("raftos/node/checkpoints.py", {"disks", "damage", "power", "faults"}),
+        ("raftos/state/snapshot.py", {"disks", "damage", "kills", "system"}),
+        ("raftos/consensus/snapshots/manager.py", {"disks", "damage", "kills", "system"}),
+        ("raftos/consensus/raft/replication.py", {"kills", "faults", "networks", "system"}),
+    ],
+)
+def test_storage_and_consensus_select_their_fault_tests(file, parts):
+    assert file in source_files()
+    assert selection.parts_for(file) >= parts
+
+
 def test_every_planted_bug_applies():
     assert [name for name, bug in BUGS.items() if not bug.applies(ROOT)] == []
 
 
-def test_planted_bugs_name_tests_of_the_gate():
+def test_planted_bugs_name_tests_of_tox():
     for test in {test for bug in BUGS.values() for test in bug.tests}:
         file, *names = test.partition("[")[0].split("::")
-        assert file in gate_files(), test
+        assert file in fast_files(), test
         if names:
             text = (ROOT / file).read_text()
             assert re.search(rf"{names[0]}\b", text), test
@@ -90,6 +105,6 @@ def test_file_selects_its_planted_bugs_and_the_tests_that_catch_them():
     for file in {bug.file for bug in BUGS.values()}:
         names = [name for name, bug in BUGS.items() if bug.file == file]
         assert select_parts({file})["planted"].modules == [["tests.planted", *names]]
-        selected = select_gate_tests({file})
+        selected = select_fast_tests({file})
         for test in (test for name in names for test in BUGS[name].tests):
             assert test in selected or test.partition("::")[0] in selected, file
