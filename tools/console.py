@@ -28,6 +28,8 @@ CONSOLE = "console"
 SECOND_TERMINAL = "console second terminal"
 GUIDES = ("howto", "operations")
 """Directories whose pages assume a running cluster."""
+READER = "ada"
+"""The sender of chat messages, which would otherwise be the account that runs the page."""
 COMMAND_TIMEOUT_S = 60
 FOLLOWED_TIMEOUT_S = 20.0
 QUIET_S = 1.0
@@ -95,7 +97,7 @@ def play(page: Path, home: Path) -> Iterator[Played]:
                     follower.printed(1)
                     background.append((block, step, follower))
                 else:
-                    yield Played(block, step, *run(step.command, home))
+                    yield Played(block, step, *run(f"export RAFTOS_USER={READER}\n{step.command}", home))
         for block, step, follower in background:
             yield Played(block, step, 0, follower.printed(len(step.shown.splitlines())))
 
@@ -167,6 +169,7 @@ def run(command: str, home: Path) -> tuple[int, str]:
 def normalize(output: str) -> list[str]:
     """Return the sorted lines of an output, with numbers, paths and whitespace normalized."""
     text = re.sub(r"(?m)^\[\d+ s\] .*", "", output)  # Only a command on a slow host prints its phases.
+    text = re.sub(r"(?m)^The cluster has no leader yet; retrying .*", "", text)  # Only in a slow election.
     text = re.sub(r"~?/\S+", "/PATH", text)
     text = re.sub(r"\d+(\.\d+)?", "0", text)
     lines = (re.sub(r"[\s─━]+", " ", line).strip() for line in text.splitlines())

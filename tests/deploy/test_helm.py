@@ -98,8 +98,10 @@ class Example(NamedTuple):
 
 EXAMPLES = {
     "apply": Example("stock", after="raftos service rm shop"),
-    "chat": Example(
-        "hello",
+    "chat": Example("All checks passed"),
+    "chat#Follow": Example(
+        "again",
+        "raftos chat create general || true",
         changes=(
             (
                 "raftos chat follow",
@@ -142,10 +144,7 @@ EXAMPLES = {
     "jobs": Example("squeezed", "mkdir -p in; echo squeezed > in/a", "zcat out/a.gz"),
     "kv": Example("blue"),
     "ledger": Example("first quarter"),
-    "locks": Example(
-        "holds backup",
-        "printf '#!/bin/sh\\necho holds $RAFTOS_LOCK_NAME' > backup.sh; chmod +x backup.sh",
-    ),
+    "locks": Example("backup ends\nbackup starts"),
     "mount": Example(
         "mounted",
         "echo mounted | raftos fs put - /docs/mounted.txt",
@@ -183,7 +182,7 @@ EXAMPLES = {
             ("812", "$id"),
         ),
     ),
-    "tasks": Example("hello from a machine"),
+    "tasks": Example("2028: 2 2 3 13 13"),
     "team": Example(
         "ann",
         after="raftos user ls; raftos user rm ann --yes",

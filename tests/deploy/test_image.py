@@ -148,7 +148,7 @@ def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) ->
     session = "".join(block.text for block in blocks(ROOT / "README.md", "console"))
     for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
         command, _, expected = step.partition("\n")
-        if command.startswith("raftos dev kill"):
+        if command.startswith("raftos dev crash"):
             cluster.podman("kill", member("n2"))
         elif re.search("raftos (task submit|fs|chat)", command):  # The other outputs depend on the cluster.
             assert normalize(cluster.shell(f"{ALIAS}\n{command}")) == normalize(expected)

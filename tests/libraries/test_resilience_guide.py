@@ -1,4 +1,4 @@
-"""Runs the tests in the guide to crashes and partitions, as an ordinary user with an installed wheel."""
+"""Runs the tests in the README and the resilience guide, as an ordinary user with an installed wheel."""
 
 import os
 import re
@@ -65,3 +65,10 @@ def test_naive_worker_fails_and_fixed_worker_passes(project):
     (project / "test_partition.py").write_text(test_partition)
     output = run_pytest(project, "test_worker.py", "test_partition.py")
     assert "= 3 passed in" in output, output
+
+
+def test_readme_test_passes(project):
+    [example] = blocks(ROOT / "README.md", "py")
+    (project / "test_orders.py").write_text(example.text)
+    output = run_pytest(project, "test_orders.py")
+    assert "= 1 passed in" in output, output

@@ -28,10 +28,11 @@ NOT_RUN = {
     "bundled-jobs": "its example needs libraries from the package index",
     **dict.fromkeys(("clients", "dask", "mount", "s3", "python"), "it needs other programs or libraries"),
 }
-SECTIONS = ["kv#Watch", "discovery#Regions", "discovery#Mutual"]
+SECTIONS = ["chat#Follow", "kv#Watch", "discovery#Regions", "discovery#Mutual"]
 GRANTS = {
     "apply": "service:shop trigger:stock",
     "chat": "chat:general",
+    "chat#Follow": "chat:general",
     "discovery#Regions": "service:web service:billing",
     "discovery#Mutual": "service:api",
     "files": "files:/docs",
@@ -46,9 +47,9 @@ GRANTS = {
     "volumes": "service:counter",
 }
 BEFORE = {
+    "chat#Follow": "raftos chat create general || true",
     "flows": "mkdir -p texts; echo a b > texts/a.txt",
     "jobs": "mkdir -p in; echo a > in/a",
-    "locks": "cp /bin/true backup.sh",
     "secrets": "echo key > server.key",
 }
 EDITS = {
