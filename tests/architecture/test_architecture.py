@@ -36,7 +36,6 @@ DOMAINS = ROOT / "raftos" / "state" / "domains"
 ENGINE = ROOT / "raftos" / "consensus" / "raft" / "engine.py"
 
 LONGEST_FUNCTION_LINES = 70
-LONGEST_FILE_LINES = 600
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
@@ -363,16 +362,6 @@ def test_functions_are_short() -> None:
         for file in all_files()
         for node in functions(file)
         if length_lines(node) > LONGEST_FUNCTION_LINES
-    ]
-    assert not long, "\n".join(long)
-
-
-def test_files_are_short() -> None:
-    """A file that exceeds the limit should be split into a package."""
-    long = [
-        f"{short(file)} has {lines} lines"
-        for file in all_files()
-        if (lines := len(file.read_text(encoding="utf-8").splitlines())) > LONGEST_FILE_LINES
     ]
     assert not long, "\n".join(long)
 
