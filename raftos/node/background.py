@@ -6,14 +6,12 @@ Liveness counts responses, not connections, because a hung member can keep its c
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
-import structlog
 
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.common.background import Jobs, Step, failing
@@ -30,35 +28,42 @@ from raftos.member.handlers.secrets import SecretService
 from raftos.member.health.alarms import job_warnings
 from raftos.member.member import Member
 from raftos.member.rotation.progress import RotationProgress
-from raftos.node.checkpoints import checkpoint
+from raftos.node.checkpoints import Checkpointer
 from raftos.node.scan import FIRST_SCAN_S, Scanner
 from raftos.node.writeback import Writeback
 from raftos.rpc.base import MEMBER
 from raftos.rpc.history import STEP_MS
 from raftos.scheduler.loop import Scheduler
 from raftos.state.command import Command, Query
-from raftos.state.machine import CannotApply
 
-CHECKPOINT_INTERVAL_S, MAX_CHECKPOINT_INTERVAL_S = 2.0, 10.0
-CHECKPOINT_REST_SHARE = 100
-"""Checkpoints that take long rewrite the same pages again and again, so they wait for a longer log."""
 IDLE_S = 4.0
 """Jobs that follow the state sleep this long, unless an entry is applied or a long read begins."""
 WAL_CHECK_S = 0.25
 """On a nearly full disk, an oversized write-ahead log gets a checkpoint this often."""
 REGISTER_RETRY_S = 0.25
+"""The retry interval while there is no leader. Short, because a new cluster waits for a registration."""
 REFUSED_RETRY_S = 10.0
 """The retry interval after a rejected registration, whose cause is rarely transient. Each is logged."""
 VERDICT_RETRY_S = 1.0
+"""How often a member retries recording that its state is corrupt, if its disk could not be written."""
 REPAIR_S = 0.5
+"""How often a member checks whether to repair itself. Short, because a damaged state serves no request."""
 ADDRESS_S = 10.0
+"""The interval of the checks on this node's addresses, which can change while it runs."""
 WRAP_S = 0.25
+"""How often a member advances a rotation of the cluster secret. The job exists only during one."""
 AUDIT_SUMMARY_S = 60.0
+"""Rejected requests are audited as counts at this interval, so that they cannot flood the audit log."""
 RENEW_S = 5.0
+"""How often a member checks whether to renew its certificate. Short, because the wall clock can jump."""
 REPORTS_PER_LEASE = 5
 """How many liveness polls the leader sends each member within the failure timeout, `down_after_ms`."""
 
-_log = structlog.get_logger(__name__)
+
+class _CachedScan(NamedTuple):
+    planning_index: int
+    query: Query
+    result: Any
 
 
 class Background:
@@ -76,23 +81,23 @@ class Background:
         self._audit = Audit(member, refused)
         self._member = member
         self._renew = renew
-        self._probe = probe
-        self._heard = LastHeard()
-        self._places = PlacementGroupCache()
-        self._scans: dict[type, tuple[int, Query, Any]] = {}
+        self._load_sampler = probe
+        self._last_contact = LastHeard()
+        self._placement_groups = PlacementGroupCache()
+        self._scans: dict[type, _CachedScan] = {}
         self._control = ControlLoop(view=self._view, submit=self._submit)
         self._scheduler = Scheduler(member, self._control.wake)
-        self._checkpointed_index = self._polled_index = member.machine.applied_index
-        self._checkpointed_reads, self._is_checkpoint_failing = 0, False
-        self._checkpointed_s, self._checkpoint_rest_s = time.monotonic(), 0.0
+        self._checkpointer = Checkpointer(member.machine)
         self._changed = asyncio.Event()
         self._jobs = Jobs()
         member.warning_sources.append(lambda: job_warnings(member.config.name, failing()))
         member.consensus.on_role(self._follow_role)
 
     def start(self, repair: Step | None = None, addresses: Mapping[str, Step] | None = None) -> None:
-        member, jobs = self._member, self._jobs
-        cache = Writeback(member.machine)
+        member = self._member
+        jobs = self._jobs
+        checkpointer = self._checkpointer
+        writeback = Writeback(member.machine)
         loop = asyncio.get_running_loop()
 
         def note_long_read() -> None:
@@ -108,12 +113,12 @@ class Background:
         jobs.start("admission control", member.admission.run)
         jobs.start("audit log", self._audit.flush, wake=self._audit.has_entries)
         jobs.every(AUDIT_SUMMARY_S, "audit summary", self._audit.record_rejections)
-        jobs.every(SAMPLE_INTERVAL_S, "load sampling", self._probe.sample)
+        jobs.every(SAMPLE_INTERVAL_S, "load sampling", self._load_sampler.sample)
         jobs.every(STEP_MS / 1000, "load history", member.load_history.note)
-        jobs.every(WAL_CHECK_S, "checkpoint", self._on_change(self._checkpoint, self._is_wal_unmoved))
-        jobs.every(WAL_CHECK_S, "writeback", self._on_change(cache.run, cache.is_busy))
+        jobs.every(WAL_CHECK_S, "checkpoint", self._on_change(checkpointer.run, checkpointer.has_work))
+        jobs.every(WAL_CHECK_S, "writeback", self._on_change(writeback.run, writeback.is_busy))
         jobs.every(beacons.BEAT_S, "beacons", member.beacons.beat)
-        jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._hear)
+        jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._poll_members)
         jobs.every(VERDICT_RETRY_S, "quarantine record", member.trust.persist)
         jobs.every(job_expiry.INTERVAL_S, "job file expiry", self.expire_job_files)
         jobs.every(lifecycle.INTERVAL_S, "object expiry", self.expire_objects)
@@ -125,7 +130,8 @@ class Background:
             jobs.every(RENEW_S, "certificate renewal", self._renew)
         if member.credentials.is_rotating:
             jobs.every(WRAP_S, "secret rotation", self._follow_rotation)
-        if scan_s := member.config.scan_interval_ms / 1000:
+        scan_s = member.config.scan_interval_ms / 1000
+        if scan_s:
             jobs.every(scan_s, "state scan", self._scanner.run, first_s=min(scan_s, FIRST_SCAN_S))
 
     async def stop(self) -> None:
@@ -134,7 +140,7 @@ class Background:
         await self._jobs.stop()
 
     def _follow_role(self, role: Role, _term: int) -> None:
-        self._heard.forget()
+        self._last_contact.forget()
         self._scans.clear()
         self._member.monitor.lag_tracker.forget()
         self._control.on_role(leading=role == Role.LEADER)
@@ -159,42 +165,15 @@ class Background:
                     async with asyncio.timeout(coalesced(IDLE_S)):
                         await self._changed.wait()
             seen_index = self._member.machine.applied_index
-            return await result if (result := step()) is not None else None
+            pending = step()
+            if pending is None:  # The step is synchronous.
+                return None
+            return await pending
 
         return run
 
     def _is_damaged(self) -> bool:
         return bool(self._member.lost or self._member.trust.journal_damage)
-
-    def _is_wal_unmoved(self) -> bool:
-        machine = self._member.machine
-        return machine.applied_index != self._checkpointed_index or machine.is_wal_oversized
-
-    async def _checkpoint(self) -> None:
-        machine = self._member.machine
-        index, began_s = machine.saved_index, time.monotonic()
-        is_idle, self._polled_index = machine.applied_index == self._polled_index, machine.applied_index
-        is_idle &= not machine.is_applying
-        may_be_evicted = is_idle or machine.disk_waits.reads != self._checkpointed_reads
-        is_early = is_idle or machine.disk_waits.is_recent or machine.is_wal_oversized
-        rest_s = max(CHECKPOINT_INTERVAL_S, 0.0 if is_early else self._checkpoint_rest_s)
-        is_due = index != self._checkpointed_index and began_s >= self._checkpointed_s + rest_s
-        if not is_due and not (machine.space.should_reclaim and machine.is_wal_oversized):
-            return
-        try:
-            await checkpoint(machine, may_be_evicted=may_be_evicted)
-        except (CannotApply, sqlite3.Error) as error:
-            if not self._is_checkpoint_failing:
-                _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
-            self._is_checkpoint_failing = True
-        else:
-            self._is_checkpoint_failing = False
-            self._checkpointed_index, self._checkpointed_reads = index, machine.disk_waits.reads
-        self._checkpointed_s = time.monotonic()
-        rest_s = (
-            0.0 if machine.space.should_reclaim else CHECKPOINT_REST_SHARE * (self._checkpointed_s - began_s)
-        )
-        self._checkpoint_rest_s = min(rest_s, MAX_CHECKPOINT_INTERVAL_S)
 
     async def _follow_rotation(self) -> None:
         self._member.credentials.sample_uses()
@@ -204,7 +183,8 @@ class Background:
             await RotationProgress(self._member).end_old_logins(self._deadline())
 
     async def expire_job_files(self) -> None:
-        consensus, machine = self._member.consensus, self._member.machine
+        consensus = self._member.consensus
+        machine = self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
             await consensus.read_barrier(self._deadline())
             now_ms = consensus.cluster_time_ms()
@@ -212,16 +192,18 @@ class Background:
                 await self._submit(batch)
 
     async def expire_objects(self) -> None:
-        consensus, machine = self._member.consensus, self._member.machine
+        consensus = self._member.consensus
+        machine = self._member.machine
         if consensus.status().role == Role.LEADER:
             now_ms = consensus.cluster_time_ms()
             async for batch in lifecycle.plan(self._member.read_at_once, now_ms, machine.ahead_ms):
                 if batch:
                     await self._submit(batch)
 
-    async def _hear(self) -> None:
+    async def _poll_members(self) -> None:
         if self._member.consensus.status().role == Role.LEADER:
-            self._heard.note(await self._member.monitor.receive(), time.monotonic())
+            responded = await self._member.monitor.receive()
+            self._last_contact.note(responded, time.monotonic())
 
     # Callbacks of the leader's control loop: reading the cluster's state, and submitting commands.
 
@@ -230,25 +212,29 @@ class Background:
         view = await gather(
             self._cached_query,
             self._member.reads.due,
-            lambda member_id: self._heard.ms_ago(member_id, now_s),
+            lambda member_id: self._last_contact.ms_ago(member_id, now_s),
             now_ms=self._member.consensus.cluster_time_ms(),
             leading_ms=leading_ms,
             down_after_ms=self._member.config.down_after_ms,
             removed=self._member.consensus.status().removed,
             configuration=self._member.monitor.member_ids(),
-            places=self._places,
+            places=self._placement_groups,
             reports=self._member.monitor.stores(self._member.report_store()),
         )
-        is_held = bool(upgrade.plan(view)) and await self._member.upgrades.is_held()
+        is_held = False
+        if upgrade.plan(view):
+            is_held = await self._member.upgrades.is_held()
         return msgspec.structs.replace(view, is_level_held=is_held)
 
     async def _cached_query(self, query: Query) -> Any:
         """Reuse the result of a scan until the state changes. It must not depend on the time or on keys."""
         index = self._member.machine.planning_index
         cached = self._scans.get(type(query))
-        if query.point or cached is None or cached[:2] != (index, query):
-            cached = self._scans[type(query)] = index, query, await self._query(query)
-        return cached[2]
+        if cached and not query.point and cached.planning_index == index and cached.query == query:
+            return cached.result
+        result = await self._query(query)
+        self._scans[type(query)] = _CachedScan(index, query, result)
+        return result
 
     async def _query(self, query: Query) -> Any:
         return await self._member.query_one(MEMBER, query, self._deadline(), "stale")

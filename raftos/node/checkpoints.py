@@ -8,15 +8,73 @@ which on a slow or busy disk is therefore put off until the WAL reaches its size
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import time
 
-from raftos.state.machine import Machine
+import structlog
+
+from raftos.node.checkpoint_schedule import History, Observation, after_attempt, after_poll, decide
+from raftos.state.machine import CannotApply, Machine
 
 MAX_ROUNDS = 8
-APPLY_WAIT_S, APPLY_POLL_S = 30.0, 0.005
-SHORT_REST_BYTES = OLD_FRAMES_BYTES = 8 << 20
-RESTART_BYTES, QUICK_S = 4 << 20, 0.02
-"""A WAL of this size is restarted before its limit, if moving it took less than this long."""
+"""Bounds the rounds that precede a restart, because the writes may outpace them."""
+SHORT_ROUND_BYTES = 8 << 20
+"""Once a round has moved less than this, what remains is moved while the writer is paused."""
+APPLY_WAIT_S = 30.0
+"""How long a restart waits for a bulk batch, which holds the write lock, before it is put off."""
+APPLY_POLL_S = 0.005
+"""How often it checks for the end of that batch. Short, because later entries wait meanwhile."""
+OLD_FRAMES_BYTES = 8 << 20
+"""Only a WAL with more unused space than this is truncated, because reusing is cheaper than appending."""
+RESTART_BYTES = 4 << 20
+"""A WAL of this size is restarted before its limit if the disk is quick, so that its space is reused."""
+QUICK_S = 0.02
+"""If moving the WAL took less than this, the syncs of a restart will not pause the writer for long."""
+
+_log = structlog.get_logger(__name__)
+
+
+class Checkpointer:
+    """The background job that runs a checkpoint whenever `checkpoint_schedule.py` finds one due."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        index = machine.applied_index
+        self._history = History(polled_index=index, checkpointed_index=index, finished_s=time.monotonic())
+        self._is_failing = False
+
+    def has_work(self) -> bool:
+        machine = self._machine
+        return machine.applied_index != self._history.checkpointed_index or machine.is_wal_oversized
+
+    async def run(self) -> None:
+        start = self._observe()
+        decision = decide(self._history, start)
+        self._history = after_poll(self._history, start)
+        if not decision.is_due:
+            return
+        try:
+            await checkpoint(self._machine, may_be_evicted=decision.may_be_evicted)
+        except (CannotApply, sqlite3.Error) as error:
+            if not self._is_failing:
+                _log.warning("cannot checkpoint the state; retrying later", reason=str(error))
+            self._is_failing = True
+        else:
+            self._is_failing = False
+        self._history = after_attempt(self._history, start, self._observe(), succeeded=not self._is_failing)
+
+    def _observe(self) -> Observation:
+        machine = self._machine
+        return Observation(
+            now_s=time.monotonic(),
+            applied_index=machine.applied_index,
+            saved_index=machine.saved_index,
+            disk_reads=machine.disk_waits.reads,
+            is_applying=machine.is_applying,
+            has_waited_for_disk=machine.disk_waits.is_recent,
+            is_wal_oversized=machine.is_wal_oversized,
+            needs_space=machine.space.should_reclaim,
+        )
 
 
 async def checkpoint(machine: Machine, *, may_be_evicted: bool = False) -> None:
@@ -32,12 +90,22 @@ async def checkpoint(machine: Machine, *, may_be_evicted: bool = False) -> None:
     if machine.has_long_reads():
         return
     if machine.is_wal_oversized or truncate:
-        for _ in range(MAX_ROUNDS):  # Each round is shorter than the last, which shortens the pause.
-            before_bytes, size_bytes = size_bytes, await _move(machine)
-            if size_bytes - before_bytes < SHORT_REST_BYTES:
-                break
-    elif not (is_cheap or machine.space.should_reclaim):
-        return
+        await _catch_up(machine, size_bytes)
+        await _restart(machine, truncate=truncate)
+    elif is_cheap or machine.space.should_reclaim:
+        await _restart(machine, truncate=False)
+
+
+async def _catch_up(machine: Machine, moved_bytes: int) -> None:
+    """Move what was written meanwhile. Each round is shorter than the last, which shortens the pause."""
+    for _ in range(MAX_ROUNDS):
+        size_bytes = await _move(machine)
+        if size_bytes - moved_bytes < SHORT_ROUND_BYTES:
+            return
+        moved_bytes = size_bytes
+
+
+async def _restart(machine: Machine, *, truncate: bool) -> None:
     with machine.writer_paused():  # Pause first, because bulk batches can follow one another without a gap.
         deadline = time.monotonic() + APPLY_WAIT_S
         while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event

@@ -19,14 +19,27 @@ from raftos.state import db_files
 from raftos.state.machine import Machine
 
 BUSY_S = 0.02
+"""The pause between runs while a large file is written. Short, so that few dirty pages accumulate."""
 LARGE_BYTES = 64 << 20
 """A smaller copy of the state is usually deleted before it is ever written."""
 COPY_RUN_BYTES = 32 << 20
-LOG_STEP_BYTES, LOG_STEP_S, DIRTY_S = 1 << 20, 0.01, 0.00006
-"""The WAL is written in steps, with a pause after each that took long enough to have had dirty pages."""
-MAX_LOG_S = 0.5
-MAX_PREFETCH_BYTES, PREFETCH_STEP_BYTES, PREFETCH_REST_S = 256 << 20, 1 << 20, 30.0
+"""The most of the copy that one run writes, so that the state and its WAL get their turns."""
+LARGE_WAL_BYTES = 16 << 20
+"""A smaller write-ahead log (WAL) is left to the sync of its checkpoint."""
+WAL_STEP_BYTES = 1 << 20
+"""The WAL is written in small steps, so that a journal sync never waits behind much."""
+WAL_PAUSE_S = 0.01
+"""The pause after a step that had dirty pages, in which the disk is free for the journal."""
+DIRTY_STEP_CPU_S = 0.00006
+"""A step that takes more CPU time than this had dirty pages. The system call does not report them."""
+MAX_WAL_PACING_S = 0.5
+"""After this long, the remaining steps get no pauses, so that the writeback keeps up with the writes."""
+MAX_PREFETCH_BYTES = 256 << 20
 """A state up to this size is read in one pass when the writer misses a page. A larger one may not fit."""
+PREFETCH_STEP_BYTES = 1 << 20
+"""The buffer of that pass. Its content is discarded, because the aim is to fill the kernel's cache."""
+PREFETCH_REST_S = 30.0
+"""The least time between two passes, so that a state that keeps being evicted is not read constantly."""
 
 
 class Writeback:
@@ -34,9 +47,11 @@ class Writeback:
         self._machine = machine
         self._descriptors: dict[Path, int] = {}
         """A state file stays open until it is deleted, because closing it would drop SQLite's locks."""
-        self._reads, self._prefetched_s = 0, -math.inf
+        self._reads = 0
+        self._prefetched_s = -math.inf
         self._copy = machine.folder / db_files.COPY_NAME
-        self._copy_written_bytes = self._saved_index = 0
+        self._copy_written_bytes = 0
+        self._saved_index = 0
 
     def is_busy(self) -> bool:
         machine = self._machine
@@ -44,17 +59,32 @@ class Writeback:
         return is_writing or machine.has_long_reads()
 
     async def run(self) -> float | None:
-        reads, self._reads = self._reads, self._machine.disk_waits.reads
-        if reads != self._reads and time.monotonic() >= self._prefetched_s + PREFETCH_REST_S:
+        """Do one round of work. Returns the pause before the next, or None for the job's usual interval."""
+        await self._prefetch_if_evicted()
+        await self._write_wal_if_changed()
+        is_busy = self.is_busy()
+        if not is_busy and not self._has_deleted_file():
+            return None
+        has_large_file = await asyncio.to_thread(self._write)
+        return BUSY_S if is_busy and has_large_file else None
+
+    async def _prefetch_if_evicted(self) -> None:
+        reads = self._machine.disk_waits.reads  # Read once, because an apply thread may raise it.
+        has_missed_pages = reads != self._reads
+        self._reads = reads
+        if has_missed_pages and time.monotonic() >= self._prefetched_s + PREFETCH_REST_S:
             self._prefetched_s = time.monotonic()
             await asyncio.to_thread(self._prefetch)
-        saved_index, self._saved_index = self._saved_index, self._machine.saved_index
-        is_written = saved_index != self._saved_index or self._machine.is_applying
-        if is_written and self._machine.wal_bytes > LARGE_BYTES // 4:
-            await asyncio.to_thread(self._write_log)
-        is_busy = self.is_busy()
-        is_due = is_busy or any(not os.fstat(each).st_nlink for each in self._descriptors.values())
-        return BUSY_S if is_due and await asyncio.to_thread(self._write) and is_busy else None
+
+    async def _write_wal_if_changed(self) -> None:
+        machine = self._machine
+        has_changed = machine.saved_index != self._saved_index or machine.is_applying
+        self._saved_index = machine.saved_index
+        if has_changed and machine.wal_bytes > LARGE_WAL_BYTES:
+            await asyncio.to_thread(self._write_wal)
+
+    def _has_deleted_file(self) -> bool:
+        return any(os.fstat(descriptor).st_nlink == 0 for descriptor in self._descriptors.values())
 
     def _open(self, path: Path) -> int:
         if path not in self._descriptors:
@@ -62,35 +92,41 @@ class Writeback:
         return self._descriptors[path]
 
     def _prefetch(self) -> None:
-        state, buffer = db_files.current_file(self._machine.folder), bytearray(PREFETCH_STEP_BYTES)
+        state = db_files.current_file(self._machine.folder)
+        buffer = bytearray(PREFETCH_STEP_BYTES)
         with suppress(OSError):  # SQLite reports what it cannot read.
-            if (size_bytes := state.stat().st_size) <= MAX_PREFETCH_BYTES:
+            size_bytes = state.stat().st_size
+            if size_bytes <= MAX_PREFETCH_BYTES:
                 for offset in range(0, size_bytes, len(buffer)):
                     os.preadv(self._open(state), [buffer], offset)
 
-    def _write_log(self) -> None:
+    def _write_wal(self) -> None:
         path = db_files.beside(db_files.current_file(self._machine.folder), "-wal")
         with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
-            end_s = time.monotonic() + MAX_LOG_S
-            for offset in range(0, os.fstat(file.fileno()).st_size, LOG_STEP_BYTES):
+            pace_until_s = time.monotonic() + MAX_WAL_PACING_S
+            for offset in range(0, os.fstat(file.fileno()).st_size, WAL_STEP_BYTES):
                 began_s = time.thread_time()
-                start_writeback(file.fileno(), offset, LOG_STEP_BYTES)
-                if time.thread_time() - began_s > DIRTY_S and time.monotonic() < end_s:
-                    time.sleep(LOG_STEP_S)
+                start_writeback(file.fileno(), offset, WAL_STEP_BYTES)
+                had_dirty_pages = time.thread_time() - began_s > DIRTY_STEP_CPU_S
+                if had_dirty_pages and time.monotonic() < pace_until_s:
+                    time.sleep(WAL_PAUSE_S)
 
     def _write_copy(self) -> bool:
         """Return whether more of the copy may follow. An open copy would count as used space once deleted."""
-        offset, self._copy_written_bytes = self._copy_written_bytes, 0
+        offset = self._copy_written_bytes
+        self._copy_written_bytes = 0
         with suppress(OSError), self._copy.open("rb", buffering=0) as file:
-            if (size_bytes := os.fstat(file.fileno()).st_size) > LARGE_BYTES:
-                offset = offset if offset <= size_bytes else 0  # A new copy has begun.
+            size_bytes = os.fstat(file.fileno()).st_size
+            if size_bytes > LARGE_BYTES:
+                if offset > size_bytes:  # A new copy has begun.
+                    offset = 0
                 end = min(size_bytes, offset + COPY_RUN_BYTES)
                 write_back(file.fileno(), offset, end)
                 self._copy_written_bytes = end
         return self._copy_written_bytes > 0
 
     def _write(self) -> bool:
-        """Return whether there was a large file."""
+        """Write back the copy and the state, and close deleted files. Returns whether any file is large."""
         state = db_files.current_file(self._machine.folder)
         with suppress(FileNotFoundError):
             if state.stat().st_size > LARGE_BYTES:

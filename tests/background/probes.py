@@ -20,7 +20,7 @@ WORK = {
     "beacons": "member.handlers.beacons:Beacons._start_sending",
     "cache eviction": "agent.programs:run",
     "certificate renewal": "security.certificates:Certificates.renew",
-    "checkpoint": "node.background:checkpoint",
+    "checkpoint": "node.checkpoints:checkpoint",
     "chunk demotion": "files.tiering:TierWorker._move",
     "chunk promotion": "files.tiering:TierWorker._move",
     "chunk repair": "files.repair:RepairWorker._fetch_large",
@@ -72,7 +72,7 @@ WORK = {
     "triggers": "member.writes:WritePath.submit",
     "unreferenced chunks": "files.gc:GarbageCollector.release",
     "watchers": "api.routes.watch:Streams._bookmark",
-    "writeback": "node.writeback:Writeback._write_log",
+    "writeback": "node.writeback:Writeback._write_wal",
 }
 """For each job, a function of `raftos` that the job completes only in a round in which it has work."""
 

@@ -11,7 +11,7 @@ import pytest
 
 from raftos.agent.load_sampler import LoadSampler
 from raftos.errors import Conflict, Expired, NoQuorum
-from raftos.node import background
+from raftos.node import background, checkpoint_schedule, checkpoints
 from raftos.node.background import Background
 from raftos.node.scan import Scanner
 from raftos.state.domains import kv
@@ -135,17 +135,17 @@ def test_failing_checkpoint_is_logged_once_until_one_succeeds(tmp_path, monkeypa
         if outcomes.pop(0):
             raise CannotApply("the disk is full")
 
-    monkeypatch.setattr(background, "checkpoint", checkpoint)
-    monkeypatch.setattr(background, "CHECKPOINT_INTERVAL_S", 0)
-    monkeypatch.setattr(background, "MAX_CHECKPOINT_INTERVAL_S", 0)
-    monkeypatch.setattr(background, "_log", SimpleNamespace(warning=lambda text, **_: warnings.append(text)))
+    monkeypatch.setattr(checkpoints, "checkpoint", checkpoint)
+    monkeypatch.setattr(checkpoint_schedule, "MIN_INTERVAL_S", 0)
+    monkeypatch.setattr(checkpoint_schedule, "MAX_REST_S", 0)
+    monkeypatch.setattr(checkpoints, "_log", SimpleNamespace(warning=lambda text, **_: warnings.append(text)))
 
     async def scenario(api):
         working = Background(api.member, LoadSampler(), Scanner(api.member), {})
         for expected in (1, 1, 1, 2):
             await working._submit([kv.Put("a", b"1")])
             api.machine.save()
-            await working._checkpoint()
+            await working._checkpointer.run()
             assert len(warnings) == expected
 
     run(tmp_path, scenario)

@@ -26,6 +26,7 @@ LOCK = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'r+'), fcntl.LOCK_EX | 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(writeback, "LARGE_BYTES", 0)
+    monkeypatch.setattr(writeback, "LARGE_WAL_BYTES", 0)
     with closing(Feeder(tmp_path)) as state:
         state.ok(kv.Put("a", b"1"))
         state.machine.save()
@@ -78,6 +79,7 @@ async def test_missed_page_has_a_small_state_read_once_and_it_stays_locked(machi
     machine.checkpoint()
     monkeypatch.setattr(os, "preadv", lambda *given: sizes.append(read(*given)))
     monkeypatch.setattr(writeback, "LARGE_BYTES", 1 << 40)
+    monkeypatch.setattr(writeback, "LARGE_WAL_BYTES", 1 << 40)
     monkeypatch.setattr(writeback, "MAX_PREFETCH_BYTES", state.stat().st_size - (not fits))
     machine.disk_waits.reads = 0
     job = writeback.Writeback(machine)
