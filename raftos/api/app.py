@@ -89,6 +89,7 @@ PROBES = frozenset({"/livez", "/readyz"})
 FIRST = (*NODE_ROUTES, "/metrics", *map(domains.path_of, RENEWALS))
 """Prefixes of the requests that never wait to start."""
 RENEWAL_BATCH_BYTES = 16 * 1024
+"""A larger batch waits its turn even if it has a renewal, so that bulk work cannot skip the queue."""
 
 _RENEWAL = re.compile("|".join(map(re.escape, RENEWALS)).encode())
 _log = structlog.get_logger(__name__)
@@ -205,7 +206,8 @@ class App:
         return path
 
     async def answer(self, request: Request) -> Response:
-        started, changes = time.perf_counter(), self.repeated.generation
+        started = time.perf_counter()
+        cache_generation = self.repeated.generation
         if self._foreign is not None and self._foreign.takes(request):
             response = await self._foreign.answer(request)
             self._metrics.observe("s3", response.status, time.perf_counter() - started)
@@ -215,7 +217,7 @@ class App:
             handler = await self._route(request, pattern)
             response = await handler(request)
             if request.head:
-                self.repeated.cache(request, changes)
+                self.repeated.cache(request, cache_generation)
             if MEMBERS in request.headers and request.who.role:
                 response.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
         except RaftosError as error:
@@ -250,12 +252,13 @@ class App:
         # Unknown paths get a 404 without authentication, since the OpenAPI document lists the routes anyway.
         if methods is not None and request.path not in OPEN_ROUTES:
             token = self._logins.token_of(request)
-            request.who = self._member.credentials.identify(token) or await self._member.identify(
-                token, time.monotonic() + IDENTIFY_S
-            )
+            who = self._member.credentials.identify(token)
+            if who is None:
+                who = await self._member.identify(token, time.monotonic() + IDENTIFY_S)
+            request.who = who
             # Audit entries include the client's address, except for viewers and users.
-            if request.who.role not in {"viewer", "user"}:
-                request.who = msgspec.structs.replace(request.who, address=request.remote)
+            if who.role not in {"viewer", "user"}:
+                request.who = msgspec.structs.replace(who, address=request.remote)
             self._member.rate_limiter.admit(request.who)
             if request.path in NAMED:
                 self._member.allow(request.who, NAMED[request.path])
@@ -273,7 +276,8 @@ class App:
         return handler
 
     async def _wait_for_turn(self, request: Request) -> None:
-        began_s, default_ms = time.monotonic(), self._member.config.request_timeout_ms
+        began_s = time.monotonic()
+        default_ms = self._member.config.request_timeout_ms
         try:
             until = deadline(request, default_ms)
         except InvalidInput:  # The routes that use the header report this.
@@ -282,9 +286,8 @@ class App:
         request.queued_s += time.monotonic() - began_s
 
     def _error_response(self, error: RaftosError) -> Response:
-        response = error_response(
-            error, leader=self._member.roster.leader_name() if error.retryable else None
-        )
-        if error.http_status == 401:
+        leader = self._member.roster.leader_name() if error.retryable else None
+        response = error_response(error, leader=leader)
+        if error.http_status == Unauthorized.http_status:
             response.headers = 'WWW-Authenticate: Bearer realm="raftos"\r\n'
         return response

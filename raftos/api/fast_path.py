@@ -113,7 +113,8 @@ class FastPath:
         if kind is None or not request.keep_alive or b"transfer-encoding" in headers or b"expect" in headers:
             return
         if len(self._heads) >= MAX_HEADS:
-            del self._heads[next(iter(self._heads))]
+            oldest = next(iter(self._heads))
+            del self._heads[oldest]
         self._heads[request.head] = Known(
             request.path,
             kind,
@@ -152,9 +153,11 @@ class FastPath:
         return True
 
     def _flush(self) -> None:
-        waiting, self._waiting = self._waiting, defaultdict(list)
+        waiting = self._waiting
+        self._waiting = defaultdict(list)
         self._expected = max(0, self._expected - self._count)
-        self._count, self._timer = 0, None
+        self._count = 0
+        self._timer = None
         for (who, timeout), calls in waiting.items():
             for at in range(0, len(calls), MAX_CALLS):
                 task = asyncio.create_task(self._serve(who, timeout, calls[at : at + MAX_CALLS]))

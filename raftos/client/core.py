@@ -44,8 +44,10 @@ class _Default(float):
         return "DEFAULT_TIMEOUT_S" if self is DEFAULT_TIMEOUT_S else "DEFAULT_ATTEMPT_TIMEOUT_S"
 
 
-DEFAULT_TIMEOUT_S, DEFAULT_ATTEMPT_TIMEOUT_S = _Default(10.0), _Default(1.0)
-
+DEFAULT_TIMEOUT_S = _Default(10.0)
+"""The timeout of a call with all its retries, which leaves time for an election and a failover."""
+DEFAULT_ATTEMPT_TIMEOUT_S = _Default(1.0)
+"""The timeout at one member, after which the call fails over. It grows with that member's latency."""
 LONG_ATTEMPT_S = 3.0
 """An RPC whose attempts may take longer gets a watchdog."""
 
@@ -123,13 +125,16 @@ class Core:
         if self._loop is not None:
             batchers = self._default_batcher, self._stale_batcher, self._renewal_batcher
             _inherited.append((self._loop, self._pool, *batchers))
-        self._loop, self._followers, self._context_updates = None, WeakSet(), set()
+        self._loop = None
+        self._followers = WeakSet()
+        self._context_updates = set()
 
     async def command(self, command: Command, decode: Decode[Value], *, urgent: bool = False) -> Value:
         """Apply a command and return its value. If `urgent`, it overtakes other calls. Raises RaftosError."""
         self._enter()
         check(command)
-        call = (self._renewal_batcher if urgent else self._default_batcher).command(command)
+        batcher = self._renewal_batcher if urgent else self._default_batcher
+        call = batcher.command(command)
         return _decode_response(await call.answer, _decoder(decode), call)
 
     async def query(self, query: Query, decode: Decode[Value], *, stale: bool = False) -> Value:
@@ -138,13 +143,16 @@ class Core:
             return await self.repeatable(partial(self.query, query, decode, stale=stale))
         self._enter()
         check(query)
-        call = (self._stale_batcher if stale else self._default_batcher).query(query, stale=stale)
+        batcher = self._stale_batcher if stale else self._default_batcher
+        call = batcher.query(query, stale=stale)
         return _decode_response(await call.answer, _decoder(decode), call)
 
     async def repeatable(self, step: Callable[[], Awaitable[Value]]) -> Value:
         """Run an idempotent step. In a wait that has begun, repeat it until an outage is over."""
         wait = current_wait()
-        return await (step() if wait is None else wait.retry(step, lambda: self._closed))
+        if wait is None:
+            return await step()
+        return await wait.retry(step, lambda: self._closed)
 
     async def request(
         self, request: Request, decode: Callable[[bytes], Value], *, attempt_timeout_s: float | None = None
@@ -156,16 +164,17 @@ class Core:
         is_long = (attempt_timeout_s or 0) > LONG_ATTEMPT_S
 
         def send(endpoint: Endpoint, timeout_s: float) -> Awaitable[Answer]:
-            watch = (
-                self._pool.watchdog(endpoint, self._attempt_timeout_at(endpoint)) if is_long else nullcontext
-            )
+            if not is_long:
+                return self._pool.send(endpoint, request, timeout_s, nullcontext)
+            watch = self._pool.watchdog(endpoint, self._attempt_timeout_at(endpoint))
             return self._pool.send(endpoint, request, timeout_s, watch)
 
         try:
             response = await self._with_failover(send, attempts, attempt_timeout_s)
         except RaftosError as error:
-            if request.has_id and (doubt := attempts.doubt_after(error)):
-                raise doubt from error
+            outcome_unknown = attempts.doubt_after(error) if request.has_id else None
+            if outcome_unknown:
+                raise outcome_unknown from error
             raise
         return _decode_response(response.body, decode, attempts)
 
@@ -193,8 +202,10 @@ class Core:
         not be sent again once it may have been applied. Raises RaftosError.
         """
         pool = self.open_pool()
-        if writes and len(pool) > 1 and time.monotonic() > pool.pick().answered_at + self.attempt_timeout_s:
-            await self.request(Request("GET", "/livez"), bytes)  # Fail over while that is still safe.
+        if writes and len(pool) > 1:
+            may_be_offline = time.monotonic() > pool.pick().answered_at + self.attempt_timeout_s
+            if may_be_offline:
+                await self.request(Request("GET", "/livez"), bytes)  # Fail over while that is still safe.
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=bool(writes))
 
         def send(endpoint: Endpoint, _timeout_s: float) -> Awaitable[Value]:
@@ -217,7 +228,9 @@ class Core:
     ) -> Value:
         failures = 0
         while attempts.has_time_left() and not (writes and attempts.maybe_applied):
-            endpoint, sent_at, before = self._pool.pick(), time.monotonic(), progress()
+            endpoint = self._pool.pick()
+            sent_at = time.monotonic()
+            progress_before = progress()
             timeout_s = attempt_timeout_s or self._attempt_timeout_at(endpoint)
             try:
                 response = await attempt(endpoint, min(attempts.deadline - sent_at, timeout_s))
@@ -234,8 +247,9 @@ class Core:
             else:
                 self._pool.record_outcome(endpoint, None)
                 return response
-            if progress() > before:
-                attempts.deadline, failures = time.monotonic() + self.timeout_s, 0
+            if progress() > progress_before:
+                attempts.deadline = time.monotonic() + self.timeout_s
+                failures = 0
             failures += 1
             with suppress(TimeoutError):
                 async with asyncio.timeout(attempts.deadline - time.monotonic()):
@@ -244,20 +258,20 @@ class Core:
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
         """Call an RPC on any member, with failover. Raises RaftosError."""
-        answer, patience_s = verb.answer, verb.patience_s
         if verb.method == "GET":
             request = Request("GET", verb.route + _query_string(wanted))
             return await self.request(
                 request,
-                lambda body: msgspec.json.decode(body, type=answer),
-                attempt_timeout_s=patience_s,
+                lambda body: msgspec.json.decode(body, type=verb.answer),
+                attempt_timeout_s=verb.patience_s,
             )
-        encoded, has_id = msgspec.msgpack.encode(wanted), bool(getattr(wanted, "request_id", None))
+        encoded = msgspec.msgpack.encode(wanted)
+        has_id = bool(getattr(wanted, "request_id", None))
         request = Request("POST", verb.route, encoded, MSGPACK, verb.slow_after_s, has_id, verb.is_read)
         return await self.request(
             request,
-            lambda body: msgspec.msgpack.decode(body, type=answer),
-            attempt_timeout_s=patience_s,
+            lambda body: msgspec.msgpack.decode(body, type=verb.answer),
+            attempt_timeout_s=verb.patience_s,
         )
 
     def __str__(self) -> str:
@@ -279,8 +293,9 @@ class Core:
 
     async def close(self) -> None:
         """Close every connection. Calls in flight fail with OutcomeUnknown or NoQuorum; streams end."""
-        opened, self._closed = self._loop is not None and not self._closed, True
-        if opened:
+        was_open = self._loop is not None and not self._closed
+        self._closed = True
+        if was_open:
             await asyncio.gather(*(follower.aclose() for follower in self._followers))
             await self._default_batcher.close()
             await self._stale_batcher.close()

@@ -13,10 +13,13 @@ from __future__ import annotations
 import math
 
 INTERVAL_S = 0.0015
+"""The round-trip time that adds one batch to the depth."""
 MAX_DEPTH = 32
+"""Bounds the batches that must be sent again after a failure."""
 MAX_BYTES = 4 * 2**20
 """A sender goes beyond its minimum depth only while it has fewer bytes than this in flight."""
 ESTIMATE_VALID_S = 2.0
+"""How long the shortest round trip counts, so that the depth follows a receiver that has become slower."""
 SMALL_BATCH = 4
 """A batch of at most this many requests replaces an estimate that is older than `ESTIMATE_VALID_S`."""
 
@@ -26,7 +29,8 @@ class PipelineDepth:
 
     def __init__(self, minimum: int, interval_s: float = INTERVAL_S) -> None:
         self._interval_s = interval_s
-        self.minimum = self.limit = minimum
+        self.minimum = minimum
+        self.limit = minimum
         self._round_trip_s = math.inf
         self._measured_at = -math.inf
 
@@ -35,7 +39,8 @@ class PipelineDepth:
         took_s = now - sent_at
         is_outdated = requests <= SMALL_BATCH and now - self._measured_at > ESTIMATE_VALID_S
         if took_s <= self._round_trip_s or is_outdated:
-            self._round_trip_s, self._measured_at = took_s, now
+            self._round_trip_s = took_s
+            self._measured_at = now
             self.limit = min(MAX_DEPTH, self.minimum + int(took_s / self._interval_s))
 
     def has_room(self, batches: int, size_bytes: int = 0) -> bool:

@@ -99,7 +99,8 @@ def chunks(requests: Sequence[bytes]) -> list[Sequence[bytes]]:
     for request in requests:
         if chunk and (len(chunk) == MAX_BATCH_REQUESTS or size + len(request) > MAX_BATCH_BYTES):
             chunks.append(chunk)
-            chunk, size = [], 0
+            chunk = []
+            size = 0
         chunk.append(request)
         size += len(request)
     return [*chunks, chunk]

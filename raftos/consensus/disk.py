@@ -17,8 +17,11 @@ from collections.abc import Callable, Sequence
 from raftos.consensus.sync_times import SyncTimes
 
 WAIT_S = 0.005
+"""The longest that the event loop waits for a write, so that a sudden stall delays no heartbeat."""
 SMALL_BYTES = 32 * 1024
+"""The event loop does not wait for a larger write, which is unlikely to finish soon."""
 QUICK_S = 0.001
+"""The event loop waits only while the moving average of sync times is below this."""
 STALL_S = 0.05
 """A sync at least this slow is a disk stall: the event loop does not wait for later writes.
 
@@ -27,6 +30,7 @@ Its duration replaces the moving average of sync times.
 OUTLIER_S = 0.004
 """The most that one sync counts for in the moving average of sync times, unless it reaches STALL_S."""
 _DECAY = 0.9
+"""The weight of the earlier syncs in that moving average."""
 
 
 class Disk:
@@ -58,7 +62,8 @@ class Disk:
             self._jobs.put(lambda: self._report(done, self._run_timed(write)))
             return
         # The first to take `decided` wins: the thread with its result, or the caller by giving up.
-        decided, running = threading.Lock(), threading.Lock()
+        decided = threading.Lock()
+        running = threading.Lock()
         failure: Exception | None = None
 
         def job() -> None:

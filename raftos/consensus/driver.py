@@ -53,7 +53,9 @@ from raftos.state.storage import Checkpointing
 _LEADERLESS_TICK_S = 0.01
 """The tick interval while no leader is known. With a leader, a busy driver ticks twice per heartbeat."""
 _MAX_IDLE_TICK_S = 0.5
+"""The longest tick interval of an idle member, because ticks also run the snapshot manager."""
 _TIMER_RESOLUTION_S = 0.002
+"""Added to an idle member's sleep, so that a timer that fires early does not miss the heartbeat's time."""
 _MAX_STEP_S = 0.02
 """The longest time spent applying entries before yielding to the event loop, so heartbeats are not late."""
 _RETRY_S = 0.25
@@ -86,10 +88,14 @@ class Driver:
         self._config = config
         self._addresses = PeerAddresses(config, addresses or {})
         self.takeover = Takeover(config, opened.journal, self._addresses, check_address)
-        self._secrets, self._links, self._refused = secrets, links, refused
+        self._secrets = secrets
+        self._links = links
+        self._refused = refused
         self._min_peer_level = min_peer_level
         self._version = version
-        self._journal, self._snapshots, self._machine = opened.journal, opened.snapshots, opened.machine
+        self._journal = opened.journal
+        self._snapshots = opened.snapshots
+        self._machine = opened.machine
         self._timings = Timings(config.heartbeat_ms / 1000, config.election_timeout_ms / 1000)
         self._replica: Replica
         self.snapshot_manager: SnapshotManager
@@ -98,11 +104,16 @@ class Driver:
         self._loop: asyncio.AbstractEventLoop
         self._disk: Disk
         self._removals: Removals
-        self._writing = self._was_idle = False
+        self._writing = False
+        self._was_idle = False
         self._saves = SaveSchedule(self._machine)
         self._troubles = Troubles()
         self._unapplied: list[tuple[int, bytes]] = []
-        self._step_scheduled = self._running = self._waking = self._stopped = self._started = False
+        self._started = False
+        self._stopped = False
+        self._step_scheduled = False
+        self._in_step = False
+        self._commit_notice_scheduled = False
         self._timer: asyncio.Handle | None = None
         self._tick_due = 0.0  # uvloop's handle has no `when()` if the time had passed already.
         self._handler: Handler | None = None
@@ -179,7 +190,9 @@ class Driver:
             await self.failed
         await self._transport.start()
         self._machine.disk_waits.clock = time.monotonic
-        self._started = self._machine.write_behind = self._machine.applies_in_background = True
+        self._machine.write_behind = True
+        self._machine.applies_in_background = True
+        self._started = True
         self._tick()
 
     async def stop(self) -> None:
@@ -239,8 +252,9 @@ class Driver:
                 result.set_result(stored)
 
         self.snapshot_manager.request(index or self._machine.applied_index, done)
+        timeout_s = None if deadline is None else deadline - time.monotonic()
         try:
-            async with asyncio.timeout(None if deadline is None else deadline - time.monotonic()):
+            async with asyncio.timeout(timeout_s):
                 stored = await result
         except TimeoutError:
             raise NotReady("timed out creating a snapshot; use `progress=true` or a newer client") from None
@@ -356,12 +370,15 @@ class Driver:
         if self._was_idle:
             idle_s = self._replica.idle_until + _TIMER_RESOLUTION_S - time.monotonic()
             interval_s = max(interval_s, min(idle_s, _MAX_IDLE_TICK_S))
-        due = self._loop.time() + (interval_s if has_leader else min(interval_s, _LEADERLESS_TICK_S))
+        if not has_leader:
+            interval_s = min(interval_s, _LEADERLESS_TICK_S)
+        due = self._loop.time() + interval_s
         if self._stopped or (self._timer is not None and self._tick_due <= due):
             return
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._tick_due = self._loop.call_at(due, self._tick), due
+        self._timer = self._loop.call_at(due, self._tick)
+        self._tick_due = due
 
     def _is_idle(self) -> bool:
         """Whether only heartbeats and the election timeout need a tick."""
@@ -380,7 +397,7 @@ class Driver:
         if self._stopped or self.failed.done():
             return
         started = time.monotonic()
-        self._running = True
+        self._in_step = True
         try:
             self._replica.step(started)
             while output := self._replica.take():
@@ -393,7 +410,7 @@ class Driver:
                 self._follow_configuration()
         except Exception as failure:  # noqa: BLE001 - after a half-completed step, the member must stop
             self._fail(failure)
-        self._running = False
+        self._in_step = False
         if self._replica.core.expelled is not None:
             self._leave(self._replica.core.expelled)
         self._notify_role_change()
@@ -402,12 +419,12 @@ class Driver:
             self._schedule_tick()
 
     def _schedule_commit_notice(self) -> None:
-        if self._replica.replication.has_unannounced_commit and not self._waking:
-            self._waking = True
-            self._loop.call_later(COMMIT_NOTICE_DELAY_S, self._wake)
+        if self._replica.replication.has_unannounced_commit and not self._commit_notice_scheduled:
+            self._commit_notice_scheduled = True
+            self._loop.call_later(COMMIT_NOTICE_DELAY_S, self._on_commit_notice_due)
 
-    def _wake(self) -> None:
-        self._waking = False
+    def _on_commit_notice_due(self) -> None:
+        self._commit_notice_scheduled = False
         self._schedule_step()
 
     def _process_output(self, output: Output) -> None:
@@ -422,13 +439,15 @@ class Driver:
             self._apply()
 
     def _notify_role_change(self) -> None:
-        role, term = self._replica.role, self._replica.core.term
+        role = self._replica.role
+        term = self._replica.core.term
         if (role, term) != self._last_role:
             log.info("role changed", role=str(role), term=term, leader=self._replica.core.leader)
             self._last_role = role, term
             for listener in self._role_listeners:
                 listener(role, term)
-        if term != self._logged_leader_term and (leader := self._replica.core.leader):
+        leader = self._replica.core.leader
+        if leader and term != self._logged_leader_term:
             log.info("new leader", leader=leader, term=term)
             self._logged_leader_term = term
 
@@ -506,7 +525,8 @@ class Driver:
         for peer, generation, message in frames:
             if message is not last:
                 # Encode a message only once if it goes to several followers in a row.
-                frame, last = messages.encode(message), message
+                frame = messages.encode(message)
+                last = message
             links.setdefault((peer, generation), []).append(frame)
         for (peer, generation), encoded in links.items():
             self._transport.send(peer, generation, encoded)
@@ -520,7 +540,9 @@ class Driver:
         self._send(self._replica.take_frames())
 
     def _write(self) -> None:
-        write = None if self._writing else self._journal.take()
+        if self._writing:
+            return
+        write = self._journal.take()
         if write is not None:
             self._writing = True
             self._submit_write(write)
@@ -544,15 +566,18 @@ class Driver:
             self._writing = False
             self._journal.finish(write)
             self._set_trouble("disk", None)
-            if self._replica.synced(time.monotonic()) or not self._running:
+            has_work = self._replica.synced(time.monotonic())
+            if has_work or not self._in_step:
                 self._schedule_step()
 
     def _apply(self) -> None:
-        entries, awaited = self._unapplied, self._machine.background
+        entries = self._unapplied
+        already_awaited = self._machine.background
         try:
             results = self._machine.apply(entries)
         except Applying:
-            if (background := self._machine.background) and background is not awaited:
+            background = self._machine.background
+            if background is not None and background is not already_awaited:
                 background.outcome.add_done_callback(self._on_background_done)
             return
         except Checkpointing:
@@ -568,8 +593,9 @@ class Driver:
         indexes = (index for index, _ in entries)
         self._replica.applied(now, list(zip(indexes, results, strict=True)), self._machine.time_ms)
         self._replica.step(now)
+        last_index, _ = entries[-1]
         for listener in self._applied_listeners:
-            listener(entries[-1][0])
+            listener(last_index)
 
     def _on_background_done(self, _outcome: object) -> None:
         with suppress(RuntimeError):  # The member has stopped, and its loop is closed.
@@ -584,7 +610,8 @@ class Driver:
             self._schedule_step()
 
     def _set_trouble(self, reason: Reason, message: str | None) -> None:
-        if self._troubles.note(reason, message):
+        has_changed = self._troubles.note(reason, message)
+        if has_changed:
             report = log.error if self._troubles.most_severe else log.info
             report("member health changed", reason=self._troubles.most_severe or "healthy again")
             self._replica.set_trouble(time.monotonic(), self._troubles.most_severe)

@@ -16,26 +16,33 @@ from raftos.consensus.calls import Calls, Handover, LeaderCall, decode_call, enc
 from raftos.consensus.links.transport import Transport
 from raftos.consensus.peer_rpc import PeerRpc
 from raftos.consensus.raft.replica import Replica
-from raftos.errors import (
-    Unreachable,
-)
+from raftos.errors import Unreachable
 
-_MEMBER, _DRIVER = 0, 1
-"""RPC channel ids: general requests to a member, and leadership transfers or membership changes."""
+_MEMBER = 0
+"""The RPC channel for general requests to a member."""
+_DRIVER = 1
+"""The RPC channel for leadership transfers and membership changes."""
+_RESPONSE_GRACE_S = 0.2
+"""The wait beyond a call's deadline, in which the leader's own error can still arrive."""
 
 
 class CallRouter:
     """Routes RPCs to peers, and leadership transfers and membership changes to the leader.
 
-    The `kick` callback schedules a processing step of the local Raft core.
+    `schedule_step` schedules a processing step of the local Raft core.
     """
 
     def __init__(
-        self, replica: Replica, calls: Calls, transport: Transport, kick: Callable[[], None], handle: Handler
+        self,
+        replica: Replica,
+        calls: Calls,
+        transport: Transport,
+        schedule_step: Callable[[], None],
+        handle: Handler,
     ) -> None:
         self._replica = replica
         self._calls = calls
-        self._kick = kick
+        self._schedule_step = schedule_step
         self.rpc = PeerRpc(transport.send, self._serve)
         self._handle = handle
 
@@ -48,7 +55,8 @@ class CallRouter:
             if not self._replica.core.is_leader:
                 raise Unreachable("this member is not the leader; try again")
             call, timeout_s = decode_call(body)
-            return msgspec.msgpack.encode(await self._run_locally(call, time.monotonic() + timeout_s))
+            result = await self._run_locally(call, time.monotonic() + timeout_s)
+            return msgspec.msgpack.encode(result)
         return await self._handle(peer, body)
 
     async def call_leader(self, call: LeaderCall, deadline: float) -> Any:
@@ -60,16 +68,18 @@ class CallRouter:
         if leader is None or leader == self._replica.core.member_id:
             return await self._run_locally(call, deadline)
         timeout_s = max(0.0, deadline - time.monotonic())
-        response = await self._ask(leader, _DRIVER, encode_call(call, timeout_s), timeout_s + 0.2)
+        body = encode_call(call, timeout_s)
+        response = await self._ask(leader, _DRIVER, body, timeout_s + _RESPONSE_GRACE_S)
         return msgspec.msgpack.decode(response)
 
     async def _run_locally(self, call: LeaderCall, deadline: float) -> Any:
-        future, now = self._calls.new(), time.monotonic()
+        future = self._calls.new()
+        now = time.monotonic()
         if isinstance(call, Handover):
             self._replica.transfer(now, future, call.target_id, deadline)
         else:
             self._replica.change(now, future, call, deadline)
-        self._kick()
+        self._schedule_step()
         return await future
 
     async def _ask(self, peer: str, channel: int, body: bytes, timeout_s: float) -> bytes:

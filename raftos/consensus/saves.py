@@ -9,7 +9,9 @@ from raftos.state.machine import Machine
 SAVE_INTERVAL_S = 2.0
 """Each save rewrites every changed page, so writes on many keys cost less when they are saved together."""
 PAUSE_S = 0.25
+"""After this long without a write, there is nothing to gain from waiting for more."""
 RETRY_S = 0.5
+"""A failed save is not retried on every tick, because each retry applies the unsaved entries again."""
 
 
 class SaveSchedule:
@@ -18,13 +20,15 @@ class SaveSchedule:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._seen_index = 0
-        self._changed_s = self._saved_s = -math.inf
+        self._changed_s = -math.inf
+        self._saved_s = -math.inf
 
     def is_due(self, now_s: float) -> bool:
         """Call it on each tick, and save if it returns True."""
         machine = self._machine
         if machine.applied_index != self._seen_index:
-            self._seen_index, self._changed_s = machine.applied_index, now_s
+            self._seen_index = machine.applied_index
+            self._changed_s = now_s
         if machine.is_save_failing:
             is_due = now_s >= self._saved_s + RETRY_S
         else:

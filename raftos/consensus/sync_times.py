@@ -7,6 +7,7 @@ import time
 from raftos.common.limits import SLOW_SYNC_S
 
 WINDOW_S = 30.0
+"""How long a slow sync counts, and so how long the alarm can outlast its cause."""
 SLOW_TOTAL_S = 3.0
 """A disk is slow once its slow syncs within `WINDOW_S` add up to this, so that one outlier is ignored."""
 
@@ -15,7 +16,8 @@ class SyncTimes:
     """The disk thread calls `end`, so the durations do not include the lag of the event loop."""
 
     def __init__(self) -> None:
-        self.count, self.total_s = 0, 0.0
+        self.count = 0
+        self.total_s = 0.0
         self._began_at: float | None = None
         self._slow: list[tuple[float, float]] = []
         """(end, duration) of recent slow syncs. It is replaced, not changed, as another thread reads it."""
@@ -24,7 +26,8 @@ class SyncTimes:
         self._began_at = time.monotonic()
 
     def end(self) -> None:
-        took_s, self._began_at = self._running_s(), None
+        took_s = self._running_s()
+        self._began_at = None
         self.count += 1
         self.total_s += took_s
         if took_s >= SLOW_SYNC_S:
@@ -32,8 +35,11 @@ class SyncTimes:
 
     def slow_ms(self) -> int:
         """The longest recent sync, including one in progress, if the disk is slow; otherwise 0."""
-        durations_s = [*(took_s for _, took_s in self._recent()), self._running_s()]
-        return round(1000 * max(durations_s)) if sum(durations_s) >= SLOW_TOTAL_S else 0
+        durations_s = [took_s for _, took_s in self._recent()]
+        durations_s.append(self._running_s())
+        if sum(durations_s) < SLOW_TOTAL_S:
+            return 0
+        return round(1000 * max(durations_s))
 
     def _running_s(self) -> float:
         began_at = self._began_at
@@ -41,4 +47,4 @@ class SyncTimes:
 
     def _recent(self) -> list[tuple[float, float]]:
         since = time.monotonic() - WINDOW_S
-        return [each for each in self._slow if each[0] > since]
+        return [(ended_at, took_s) for ended_at, took_s in self._slow if ended_at > since]

@@ -28,21 +28,38 @@ from raftos.consensus.base import Consensus
 from raftos.errors import NoQuorum, Overloaded, RaftosError, Unavailable
 from raftos.rpc.base import MEMBER, Identity
 
-BODY_BYTES, WAITING_BODY_BYTES = 16 * 2**20, 48 * 2**20
-ITERATION_BYTES, REQUEST_BYTES = 256 * 1024, 1024
-"""The request bodies that start in one loop iteration, and what a request counts besides its body."""
-MIN_WRITES, MAX_WRITES, WRITE_BYTES = 640, 4_096, 2_048
-"""The range of the limit on commands in flight. Each `WRITE_BYTES` count as one more command."""
+BODY_BYTES = 16 * 2**20
+"""Bounds the memory of the large request bodies that are admitted."""
+WAITING_BODY_BYTES = 48 * 2**20
+"""Bounds the memory that requests hold while they wait for that admission."""
+ITERATION_BYTES = 256 * 1024
+"""The request bodies that start in one loop iteration, so that Raft and heartbeats are served soon."""
+REQUEST_BYTES = 1024
+"""What a request counts besides its body, because an empty one takes time too."""
+MIN_WRITES = 640
+"""The limit on commands in flight while the event loop lags, or the leader is congested."""
+MAX_WRITES = 4_096
+"""The most to which that limit grows while writes only wait for disks or the network."""
+WRITE_BYTES = 2_048
+"""This many bytes count as one more command, so that the limit bounds large writes too."""
 RENEWALS = 1_024
+"""The limit on renewals in flight. It is separate, so that other writes cannot make a lock expire."""
 SCANS = 2
+"""The clients' scans at a time. Few, because the member's own scans wait behind them on one thread."""
 LAG_TARGET_S = 0.004
 """While the event loop lags less, writes wait for disks or the network, and more of them may be in flight."""
 CONFIRMATION_S = 0.4
 """If confirming the leader takes longer, writes are congesting it or the links, which heartbeats share."""
-BUSY_PROBE_S, IDLE_PROBE_S = 0.05, 1.0
+BUSY_PROBE_S = 0.05
+"""How often the event loop's lag is measured while clients are active, to adapt the limit on writes."""
+IDLE_PROBE_S = 1.0
+"""The same without clients, so that an idle member rarely wakes."""
 LONG_DELAY_S = 0.5
-WINDOW_S, OVERLOADED_S = 10, 3
-"""A member is overloaded if, in that many of the last seconds, it rejected requests or delayed them long."""
+"""A longer delay in a queue counts as overload, as a rejection does."""
+WINDOW_S = 10
+"""The period over which overload and the busiest principals are reported."""
+OVERLOADED_S = 3
+"""A member is overloaded if this many seconds of that period had overload, so one burst raises no alarm."""
 
 _UNLIMITED = nullcontext()
 
@@ -77,7 +94,9 @@ class AdmissionControl:
             asyncio.get_running_loop().call_soon(ticket.release)
 
     def scanning(self, who: Identity, deadline: float) -> AbstractAsyncContextManager[object]:
-        return _UNLIMITED if who is MEMBER else self.scans.request(who.principal, who.connection, 1, deadline)
+        if who is MEMBER:
+            return _UNLIMITED
+        return self.scans.request(who.principal, who.connection, 1, deadline)
 
     def count(self, who: Identity, operations: int) -> None:
         if who is not MEMBER:
@@ -106,7 +125,8 @@ class AdmissionControl:
         return Overloaded("the member is overloaded, and did not start the request; retry with a backoff")
 
     def _note_overload(self) -> None:
-        if (second := int(time.monotonic())) not in self._overloaded_seconds:
+        second = int(time.monotonic())
+        if second not in self._overloaded_seconds:
             self._overloaded_seconds.append(second)
 
     async def run(self) -> None:
@@ -125,9 +145,12 @@ class AdmissionControl:
     async def _adapt(self, lag_s: float) -> None:
         self.loop_lag.observe(lag_s)
         limit = self.writes.capacity
-        if lag_s > LAG_TARGET_S or not self.writes.in_use or await self._is_congested():
+        should_shrink = lag_s > LAG_TARGET_S or not self.writes.in_use
+        if not should_shrink:
+            should_shrink = await self._is_congested()
+        if should_shrink:
             self.writes.resize(max(MIN_WRITES, limit // 2))
-        elif self.writes:
+        elif self.writes:  # Some writes are waiting.
             self.writes.resize(min(MAX_WRITES, limit + limit // 8))
         is_delaying = any(queue.delay_s > LONG_DELAY_S for queue in self._load_queues)
         if is_delaying and self._consensus.status().has_quorum:

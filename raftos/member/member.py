@@ -83,10 +83,13 @@ class Member:
         avoids: Callable[[str, str], bool] = lambda _id, _peer_address: False,
         restore_problem: Callable[[], str | None] = lambda: None,
     ) -> None:
-        self.config, self.consensus, self.machine = config, consensus, machine
+        self.config = config
+        self.consensus = consensus
+        self.machine = machine
         self.version = version
         self.endpoint = endpoint or config.told_endpoint
-        self.load, self.restore_problem = load, restore_problem
+        self.load = load
+        self.restore_problem = restore_problem
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
         self.is_starting = False
@@ -97,29 +100,22 @@ class Member:
         self.disk_guard = disk_guard.DiskGuard(consensus, machine)
         self.admission = AdmissionControl(consensus)
         self.password_throttle = PasswordThrottle()
-        self.reads = reads = StateReads(consensus, machine, self.trust, self.admission)
-        self.read_now, self.read_at_once = reads.read_now, reads.read_at_once
-        self.roster = Roster(config, consensus, reads, avoids)
+        self.reads = StateReads(consensus, machine, self.trust, self.admission)
+        self.read_now = self.reads.read_now
+        self.read_at_once = self.reads.read_at_once
+        self.roster = Roster(config, consensus, self.reads, avoids)
         self.credentials = self._credentials(secrets)
-        self.authorizer = authorizer = Authorizer(self.credentials, consensus, self.read_now)
-        self.identify, self.identify_signer = authorizer.identify, authorizer.identify_signer
-        self.allow, self.still_allow = authorizer.allow, authorizer.still_allow
+        self.authorizer = Authorizer(self.credentials, consensus, self.read_now)
+        self.identify = self.authorizer.identify
+        self.identify_signer = self.authorizer.identify_signer
+        self.allow = self.authorizer.allow
+        self.still_allow = self.authorizer.still_allow
         self.rate_limiter = RateLimiter()
         self.secret_cipher = SecretCipher(self.credentials.secrets)
-        self.writes = writes = WritePath(
-            consensus,
-            machine,
-            authorizer=authorizer,
-            trust=self.trust,
-            guard=self.disk_guard,
-            reads=reads,
-            roster=self.roster,
-            spec_rule=Rule(lookup=partial(check_spec, self.secret_cipher)),
-            admission=self.admission,
-            ensure_replicas=ensure_replicas,
-        )
-        self.submit, self.submit_own = writes.submit, writes.submit_own
-        self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, reads, writes)
+        self.writes = self._write_path(ensure_replicas)
+        self.submit = self.writes.submit
+        self.submit_own = self.writes.submit_own
+        self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, self.reads, self.writes)
         self.report_store: Callable[[], StoreReport | None] = lambda: None
         self.warning_sources: list[Callable[[], Sequence[Alarm]]] = []
         self.beacons = beacons.Beacons(config.member_id, consensus)
@@ -132,6 +128,20 @@ class Member:
         self.load_history = load_history.LoadHistory(config.member_id, consensus, sample)
         self._serve_peers()
         self._follow_access_changes()
+
+    def _write_path(self, ensure_replicas: Settle) -> WritePath:
+        return WritePath(
+            self.consensus,
+            self.machine,
+            authorizer=self.authorizer,
+            trust=self.trust,
+            guard=self.disk_guard,
+            reads=self.reads,
+            roster=self.roster,
+            spec_rule=Rule(lookup=partial(check_spec, self.secret_cipher)),
+            admission=self.admission,
+            ensure_replicas=ensure_replicas,
+        )
 
     def _monitor(self) -> ClusterMonitor:
         return ClusterMonitor(
@@ -153,7 +163,8 @@ class Member:
         self.credentials.on_change(self.machine.try_save)
 
     def _credentials(self, secrets: Sequence[bytes]) -> Credentials:
-        read, machine = self.read_now, self.machine
+        read = self.read_now
+        machine = self.machine
         return Credentials(
             secrets,
             lambda token_id: read(lambda db: find(db, token_id)),
@@ -200,20 +211,20 @@ class Member:
         admitted: list[Admitted] = []
         rejected: dict[int, RaftosError] = {}
         for index, original in enumerate(queries):
-            query, name = original, tag_of(type(original))
+            query = original
+            name = tag_of(type(original))
             if REQUESTS.get(name, UNDECLARED).timed:
                 query = msgspec.structs.replace(original, now_ms=self.consensus.cluster_time_ms())
             try:
                 rule = self.allow(who, name, query)
-                if query.min_level > FIRST_LEVEL and query.min_level > (level := self.machine.level):
-                    raise not_enabled(name, query.min_level, level, self.roster)
+                if query.min_level > FIRST_LEVEL and query.min_level > self.machine.level:
+                    raise not_enabled(name, query.min_level, self.machine.level, self.roster)
                 checked = Guarded(query, who, rule) if rule.lookup or rule.answer else query
                 admitted.append(checked if budget is None else Metered(checked, budget))
             except RaftosError as error:
                 rejected[index] = error
-        return in_order(
-            rejected, await self.reads.answer(who, admitted, consistency, deadline) if admitted else []
-        )
+        results = await self.reads.answer(who, admitted, consistency, deadline) if admitted else []
+        return in_order(rejected, results)
 
     async def query_one(
         self, who: Identity, query: Query, deadline: float, consistency: Consistency = "linearizable"
@@ -234,7 +245,8 @@ class Member:
         status = self.consensus.status()
         if self.is_stopping:
             return "this member is stopping"
-        if trouble := self.lost or status.trouble:
+        trouble = self.lost or status.trouble
+        if trouble:
             return trouble
         if status.leader_id is None or not status.has_quorum:
             return "no leader is known: a majority of the members cannot be reached"
@@ -250,6 +262,7 @@ class Member:
     def report(self) -> Report:
         """Build this member's health report."""
         status = self.consensus.status()
+        unlinked = {*status.voters, *status.learners} - {*status.connected, status.member_id}
         return Report(
             role=status.role,
             leader_id=status.leader_id,
@@ -279,9 +292,7 @@ class Member:
             is_overloaded=self.admission.is_overloaded,
             busiest=self.admission.busiest(),
             linked=status.connected,
-            unlinked=tuple(
-                sorted({*status.voters, *status.learners} - {*status.connected, status.member_id})
-            ),
+            unlinked=tuple(sorted(unlinked)),
             warnings=tuple(each for source in self.warning_sources for each in source()),
             not_ready=self.not_ready(),
             is_starting=self.is_starting,
@@ -290,22 +301,26 @@ class Member:
 
     async def _placement(self) -> Placement | None:
         try:
-            return (await self.read_at_once(read_placement))[1]
+            _, placement = await self.read_at_once(read_placement)
         except RaftosError:
             return None
+        return placement
 
     def _machines(self, *, is_leader: bool) -> Machines:
         machines = self.agent_relay.machines()
+        if not is_leader:
+            return machines
         with suppress(RaftosError):  # The state is unreadable, which a different alarm reports.
-            if is_leader and (shared := self.read_now(shared_uid_alarms)):
+            shared = self.read_now(shared_uid_alarms)
+            if shared:
                 return msgspec.structs.replace(machines, alarms=(*machines.alarms, *shared))
         return machines
 
     def _secret_key_problem(self) -> str | None:
+        if not self.machine.tallies.get(secrets.COUNT):
+            return None
         try:
-            return (
-                self.read_now(self.secret_cipher.problem) if self.machine.tallies.get(secrets.COUNT) else None
-            )
+            return self.read_now(self.secret_cipher.problem)
         except RaftosError:  # The state is unreadable, which a different alarm reports.
             return None
 
@@ -316,9 +331,9 @@ class Member:
 
     def _fault(self) -> str | None:
         faults = self.machine.faults
-        return (
-            f"{faults} commands failed with an internal error since startup; see the log" if faults else None
-        )
+        if not faults:
+            return None
+        return f"{faults} commands failed with an internal error since startup; see the log"
 
     async def _handle_peer_request(self, peer_id: str, body: bytes) -> bytes:
         kind, _, content = body.partition(b" ")
@@ -334,7 +349,8 @@ class Member:
 
     async def reports(self) -> dict[str, Report]:
         """Poll all members, and return the reports that arrive within 300 ms, including this member's."""
-        return {member_id: reading.report for member_id, reading in (await self.monitor.readings()).items()}
+        readings = await self.monitor.readings()
+        return {member_id: reading.report for member_id, reading in readings.items()}
 
     async def status(self, *, is_complete: bool = True) -> Status:
         """Poll all members and return the cluster status, with all agents or their first page."""
@@ -345,7 +361,8 @@ class Member:
             listed = self.reads.query_now(page) if is_complete or not page.after else None
             return listed if isinstance(listed, agents.Agents) else agents.Agents([])
 
-        return await self.monitor.status(await agents.list_all(read), with_blockers=is_complete)
+        listed_agents = await agents.list_all(read)
+        return await self.monitor.status(listed_agents, with_blockers=is_complete)
 
     def notices(self, who: Identity) -> list[Alarm]:
         """Return the warnings about tokens and quotas that the caller may see."""

@@ -30,7 +30,9 @@ from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.machine import Machine, Reader
 
 APPLY_POLL_S = 0.01
+"""How often a finished scan checks whether a background apply has ended, for which there is no event."""
 APPLY_GRACE_MS = 15_000
+"""How much longer clients wait for bulk work than for a leader. Every member has that work to do."""
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -54,7 +56,7 @@ class StateReads:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="reader")
         self.stream_slots = asyncio.Semaphore(SCANS)
         """Bounds the scans for responses that have begun, which cannot be rejected."""
-        self._reads = CallBatcher(self._run_after_barrier)
+        self._barrier_batcher = CallBatcher(self._run_after_barrier)
         stored_age_s = time.time() - (machine.time_ms + machine.ahead_ms) / 1000
         self._freshness = Freshness(time.monotonic() - max(0.0, stored_age_s))
         consensus.on_applied(self._update_freshness)
@@ -66,33 +68,38 @@ class StateReads:
     def backup_ms(self) -> int:
         """When the newest backup completed, or 0. A date in the future is corrected."""
         stored_ms = backup_status(self._machine.tallies).completed_ms or 0
-        found = self.query_now(ShowBackup()) if stored_ms > 1000 * time.time() else None
-        return found.completed_ms or 0 if isinstance(found, BackupStatus) else stored_ms
+        if stored_ms > 1000 * time.time():
+            corrected = self.query_now(ShowBackup())
+            if isinstance(corrected, BackupStatus):
+                return corrected.completed_ms or 0
+        return stored_ms
 
     async def answer(
         self, who: Identity, queries: Sequence[Admitted], consistency: Consistency, deadline: float
     ) -> list[Any | RaftosError]:
+        """Return a result or an error for each query, in order."""
         admission = self._admission
         admission.count(who, len(queries))
         done: list[Any | RaftosError] = []
         try:
             self._trust.require()
-            if not all(query.point for query in queries):
-                if consistency != "stale":
-                    await self._reads.call((), deadline)
-                halfway_s = (time.monotonic() + deadline) / 2
-                while rest := queries[len(done) :]:
-                    if done and time.monotonic() > halfway_s and isinstance(rest[0], Metered):
-                        rest[0].budget.left_bytes = 0  # Defer the rest, so that the response is in time.
-                        return done + [DEFERRED] * len(rest)
-                    async with admission.scanning(who, deadline):
-                        done += await self._take_turn(rest)
-                return done
-            if consistency == "stale":
-                return self._run_point_queries(queries)
-            return await self._reads.call(queries, deadline)
+            if all(query.point for query in queries):
+                if consistency == "stale":
+                    return self._run_point_queries(queries)
+                return await self._barrier_batcher.call(queries, deadline)
+            if consistency != "stale":
+                await self._barrier_batcher.call((), deadline)  # Only wait for the read barrier.
+            halfway_s = (time.monotonic() + deadline) / 2
+            while rest := queries[len(done) :]:
+                if done and time.monotonic() > halfway_s and isinstance(rest[0], Metered):
+                    rest[0].budget.left_bytes = 0  # Defer the rest, so that the response is in time.
+                    return done + [DEFERRED] * len(rest)
+                async with admission.scanning(who, deadline):
+                    done += await self._take_turn(rest)
         except RaftosError as error:
-            return done + [admission.explain(error)] * (len(queries) - len(done))
+            unanswered = len(queries) - len(done)
+            return done + [admission.explain(error)] * unanswered
+        return done
 
     async def due(self, now_ms: int) -> list[Command]:
         """Return the background commands, such as expirations, that the local state calls for at `now_ms`."""
@@ -120,20 +127,20 @@ class StateReads:
         return self._loop_reader.events(after_revision, most_bytes, wants)
 
     async def read_at_once(self, read: Callable[[sqlite3.Connection], Value]) -> tuple[int, Value]:
-        """Run `read` on one consistent view of the local state; return (revision, result). Raises
-        NotReady.
-        """
+        """Run `read` on one consistent view of the state; return (revision, result). Raises NotReady."""
         return await self._scan(lambda reader: reader.at_once(read))
 
     def read_now(self, read: Callable[[sqlite3.Connection], Value]) -> Value:
         """Run a point read of the local state on the event loop. Raises NotReady."""
-        return self._loop_reader.at_once(read)[1]
+        _, result = self._loop_reader.at_once(read)
+        return result
 
     def out_of_contact_ms(self) -> int:
         """Like `age_ms`, less a grace period for bulk work or a WAL restart while there is a quorum."""
         is_paused = self._machine.is_applying or self._machine.is_save_urgent
         is_busy = is_paused and self._consensus.status().has_quorum
-        return max(0, self.age_ms() - APPLY_GRACE_MS * is_busy)
+        grace_ms = APPLY_GRACE_MS if is_busy else 0
+        return max(0, self.age_ms() - grace_ms)
 
     def age_ms(self) -> int:
         """Return the time since this member was last in contact with a leader and had applied all entries."""
@@ -164,11 +171,13 @@ class StateReads:
 
     async def _scan(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         """Run `read` on the reader thread, which sees only saved entries, or on the loop if saving fails."""
-        if self._machine.is_save_failing or self._machine.try_save():
-            # Yield to the event loop, so that a caller that reads page after page cannot starve Raft.
-            await asyncio.sleep(0)
-            return read(self._loop_reader, *args)
-        return await self._scan_saved(read, *args)
+        if not self._machine.is_save_failing:
+            save_error = self._machine.try_save()
+            if not save_error:
+                return await self._scan_saved(read, *args)
+        # Yield to the event loop, so that a caller that reads page after page cannot starve Raft.
+        await asyncio.sleep(0)
+        return read(self._loop_reader, *args)
 
     async def _scan_saved(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
         result = await asyncio.get_running_loop().run_in_executor(

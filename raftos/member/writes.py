@@ -38,8 +38,11 @@ _SUBJECTS = ("user", "target", "node", "name", "id", "room", "path")
 def _default_subject(request: object) -> str:
     if isinstance(request, access.AttachPolicy | access.DetachPolicy):
         return f"{request.name} {request.principal}"
-    found = (getattr(request, field, None) for field in _SUBJECTS)
-    return next((str(value) for value in found if value), "")
+    for field in _SUBJECTS:
+        value = getattr(request, field, None)
+        if value:
+            return str(value)
+    return ""
 
 
 class WritePath:
@@ -79,7 +82,8 @@ class WritePath:
         `claims` are this member's own, for chunks that it has just stored. They precede the commands.
         """
         batch = await self._admit_all(who, writes, deadline)
-        rejected, others = batch.refused, batch.others
+        rejected = batch.refused  # Updated in place, so that `batch.accepted` omits these writes.
+        others = batch.others
         if others:
             rejected |= await self._authorizer.look_up(who, self._secret_lookups(who, others), deadline)
             rejected |= await ownership.refusals(who, others, self._consensus, self._reads.read_now, deadline)
@@ -87,20 +91,21 @@ class WritePath:
         if batch.lookups:
             rejected |= await self._authorizer.look_up(who, batch.lookups, deadline)
         if self._disk_guard.is_rejecting and who is not MEMBER:
-            rejected = await self._disk_guard.rejections(batch.admitted, deadline) | rejected
-            batch.refused = rejected
+            out_of_space = await self._disk_guard.rejections(batch.admitted, deadline)
+            for index, rejection in out_of_space.items():
+                rejected.setdefault(index, rejection)
         if batch.uploads and not claims:
             rejected |= await settle_uploads(self._ensure_replicas, batch.uploads, writes, deadline)
         accepted = batch.accepted()
-        proposed = (
-            await self._proposer.propose(who, [*claims, *accepted], deadline) if accepted or claims else []
-        )
+        proposed: Sequence[Outcome] = ()
+        if accepted or claims:
+            proposed = await self._proposer.propose(who, [*claims, *accepted], deadline)
         outcomes = in_order(rejected, proposed[len(claims) :])
         for index in sorted({*others, *rejected}):
-            (_, command), outcome = writes[index], outcomes[index]
-            self.done(
-                who, tag_of(type(command)), command, outcome if isinstance(outcome, RaftosError) else None
-            )
+            _, command = writes[index]
+            outcome = outcomes[index]
+            error = outcome if isinstance(outcome, RaftosError) else None
+            self.done(who, tag_of(type(command)), command, error)
         return outcomes
 
     async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> CheckedWrites:
@@ -110,8 +115,9 @@ class WritePath:
             try:
                 if request_id is not None and len(request_id) != REQUEST_ID_BYTES:
                     raise InvalidInput(f"`request_id` has to be a version 7 UUID of {REQUEST_ID_BYTES} bytes")
-                if (known := batch.simple.get(type(command))) is not None:
-                    check, sign = known
+                cached = batch.simple.get(type(command))
+                if cached is not None:  # Fast path: a command of this kind has passed every check.
+                    check, sign = cached
                     if check:
                         check(who, command)
                     if sign:
@@ -119,7 +125,8 @@ class WritePath:
                     command.validate()
                     batch.admitted[index] = request_id, command
                     continue
-                request = REQUESTS.get(name := tag_of(type(command)), UNDECLARED)
+                name = tag_of(type(command))
+                request = REQUESTS.get(name, UNDECLARED)
                 rule = self._authorizer.allow(who, name, command, internal=command.internal)
                 stamped = self._admit(who, command, request)
                 if rule.lookup:
@@ -134,9 +141,12 @@ class WritePath:
 
     async def check_write(self, who: Identity, command: Command, deadline: float) -> None:
         """Check a command's permission, fields and secrets without proposing it. Raises RaftosError."""
-        self._authorizer.allow(who, name := tag_of(type(command)), command)
-        lookups = self._secret_lookups(who, {0: (None, self._admit(who, command, REQUESTS[name]))})
-        if rejected := await self._authorizer.look_up(who, lookups, deadline):
+        name = tag_of(type(command))
+        self._authorizer.allow(who, name, command)
+        stamped = self._admit(who, command, REQUESTS[name])
+        lookups = self._secret_lookups(who, {0: (None, stamped)})
+        rejected = await self._authorizer.look_up(who, lookups, deadline)
+        if rejected:
             raise rejected[0]
 
     def _secret_lookups(self, who: Identity, writes: Mapping[int, Write]) -> dict[int, tuple[Rule, Command]]:
@@ -144,13 +154,14 @@ class WritePath:
 
         Commands that the member issues itself are exempt: their tasks wait for missing secrets instead.
         """
-        return {
-            index: (self._spec_rule, command)
-            for index, (_, command) in writes.items()
-            if (spec := getattr(command, "spec", None))
-            and (spec.secrets or spec.secret_files)
-            and who is not MEMBER
-        }
+        if who is MEMBER:
+            return {}
+        lookups = {}
+        for index, (_, command) in writes.items():
+            spec = getattr(command, "spec", None)
+            if spec and (spec.secrets or spec.secret_files):
+                lookups[index] = (self._spec_rule, command)
+        return lookups
 
     def done(
         self, who: Identity, name: str, request: Command | msgspec.Struct, error: RaftosError | None
@@ -166,7 +177,8 @@ class WritePath:
         subject_of = REQUESTS.get(name, UNDECLARED).subject
         if subject_of and isinstance(error, InvalidInput):  # A malformed deletion has no target.
             return
-        if (subject := (subject_of or _default_subject)(request)) is not None:
+        subject = subject_of(request) if subject_of else _default_subject(request)
+        if subject is not None:
             self.on_done(who.name or subject, who.address, name, subject, error)
 
     async def query_own(self, query: Query, deadline: float) -> object:
@@ -185,7 +197,9 @@ class WritePath:
         """Validate a command, and add its caller to it. Raises InvalidInput, NotEnabled, NotReady."""
         self._trust.require()
         level = self._machine.level
-        if (needed := required_level(command) if level < LEVEL else command.since) > (level or FIRST_LEVEL):
+        # At the newest level every field is enabled, so the fields need not be inspected.
+        needed = required_level(command) if level < LEVEL else command.since
+        if needed > (level or FIRST_LEVEL):
             raise not_enabled(tag_of(type(command)), needed, level, self._roster)
         if request.sign:
             command = request.sign(who, command, level)

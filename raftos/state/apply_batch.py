@@ -48,6 +48,7 @@ from raftos.state.storage import CannotApply, is_local_error
 from raftos.state.tally import CLUSTER_LEVEL, STATE_BYTES, Tallies
 
 HASH_BYTES = 16
+"""The size of the state hash. Members compare their hashes, so all versions must use the same."""
 STAMP_INDEXES = 64
 """Every member records its state hash at multiples of this log index, for comparison under load."""
 STAMPS = 64
@@ -56,6 +57,7 @@ MAX_TIME_MS = 2**47
 """The maximum cluster time of an entry; it fits the 48-bit timestamp of a request id."""
 
 _OK_PREFIX = b"\x81\xa2ok"
+"""The MessagePack that precedes the value in `{"ok": value}`."""
 _ID_CONFLICT = encode_result(
     Rejected("conflict", "this request id was used for another command; send this one under an id of its own")
 )
@@ -92,12 +94,11 @@ class CommandTable:
 
     def __init__(self, domains: Sequence[Domain]) -> None:
         self.apply: dict[type, Apply] = {}
-        for domain in domains:
-            self.apply.update(domain.commands)
         self.grows: dict[type, Callable[[Any], bool]] = {}
         for domain in domains:
+            self.apply.update(domain.commands)
             self.grows.update(domain.grows)
-        self.buffered = {apply: short for domain in domains for apply, short in domain.buffered.items()}
+        self.buffered = {apply: shortcut for domain in domains for apply, shortcut in domain.buffered.items()}
         self.decode: Callable[[msgspec.Raw], Any] = decoder_of(self.apply).decode
         self.first_release_apply = {**self.apply, **first_release.APPLY}
 
@@ -109,7 +110,7 @@ class ApplyBatch:
         self,
         db: sqlite3.Connection,
         commands: CommandTable,
-        memory: DedupTable,
+        dedup: DedupTable,
         tallies: Tallies,
         noted: list[int],
         rows: RowBuffer,
@@ -123,7 +124,7 @@ class ApplyBatch:
         """
         self._grows = commands.grows
         self._decode = commands.decode
-        self._dedup = memory
+        self._dedup = dedup
         self._tallies = tallies
         self._rows = rows
         self._context = Context(db, noted, tallies, 0, 0)
@@ -135,10 +136,13 @@ class ApplyBatch:
         """Whether every command so far was a buffered write of a key, without a TTL."""
         self._buffered = {} if guarded else self._commands.buffered
         context = self._context
-        context.time_ms, context.revision = start.time_ms, start.revision + 1
-        context.events, context.contents = [], [] if with_contents else None
+        context.time_ms = start.time_ms
+        context.revision = start.revision + 1
+        context.events = []
+        context.contents = [] if with_contents else None
         context.noted.clear()
-        context.may_block, context.bulk_rows = may_block, 0
+        context.may_block = may_block
+        context.bulk_rows = 0
         self._index = start.applied_index
         self._hash = start.state_hash
         self.event_batches: list[EventBatch] = []
@@ -161,7 +165,8 @@ class ApplyBatch:
             encoded_results = self._apply_payload(payload)
         else:
             self._update_hash(b"", encoded_results, b"")
-        time_ms, revision = self._context.time_ms, self._context.revision - 1
+        time_ms = self._context.time_ms
+        revision = self._context.revision - 1
         self._dedup.sweep(index, time_ms)
         if index % events.SWEEP_INDEXES == 0:
             events.sweep(self._db, self._rows, time_ms, revision, self._context.counts)
@@ -171,7 +176,8 @@ class ApplyBatch:
 
     def _apply_payload(self, payload: bytes) -> list[bytes]:
         context = self._context
-        context.result_bytes = context.bulk_deleted = 0
+        context.result_bytes = 0
+        context.bulk_deleted = 0
         time_ms, wall_ms, requests = _parse_entry(self._index, payload)
         if not time_ms or context.counts.get(recovery.RESTORED):
             self._rows.flush(self._db)
@@ -179,20 +185,21 @@ class ApplyBatch:
             self.has_only_puts = False
             recovery.apply_recovery(self._db, context, time_ms, wall_ms)
         if payload[0] == first_release.ENTRY_MARK:
-            self._apply, self._precheck = self._commands.first_release_apply, first_release.precheck
+            self._apply = self._commands.first_release_apply
+            self._precheck = first_release.precheck
         else:
             self._apply = self._commands.apply
             self._precheck = level2.precheck if context.level < LOCK_KEYS_SINCE else None
         if time_ms > context.time_ms:
             clock.note(self._db, context.counts, time_ms, wall_ms)
-        context.time_ms = time_ms = max(time_ms, context.time_ms)
+        time_ms = max(time_ms, context.time_ms)  # Cluster time never goes back.
+        context.time_ms = time_ms
         encoded_results, ids = self._execute_requests(requests)
         body = events.encode_events(context.events)
         context.events.clear()
         if body is not events.EMPTY:
-            batch = EventBatch(
-                context.revision - 1, time_ms, body, context.wall_of(time_ms), tuple(context.contents or ())
-            )
+            contents = tuple(context.contents or ())
+            batch = EventBatch(context.revision - 1, time_ms, body, context.wall_of(time_ms), contents)
             events.append(self._rows, batch)
             self.event_batches.append(batch)
             if context.contents:
@@ -203,29 +210,30 @@ class ApplyBatch:
 
     def _execute_requests(self, requests: Requests) -> tuple[list[bytes], bytes]:
         """Execute a log entry's requests. Returns every result, and the ids and checksums of non-retries."""
-        time_ms, known = self._context.time_ms, self._dedup.known
-        execute, decode = self._execute_guarded if self._is_guarded else self._execute, self._decode
+        time_ms = self._context.time_ms
+        known = self._dedup.known
+        execute = self._execute_guarded if self._is_guarded else self._execute
+        decode = self._decode
         lowest, highest = self._dedup.window(time_ms)
         encoded_results: list[bytes] = []
         new_checksums: dict[bytes, int] = {}
         results: dict[bytes, bytes] = {}
         for request_id, body in requests:
-            if (
-                (lowest <= request_id <= highest or self._dedup.check_id(request_id, time_ms) is None)
-                and request_id not in known
-                and request_id not in new_checksums
-                and len(request_id) == REQUEST_ID_BYTES
-            ):
+            is_timely = lowest <= request_id <= highest or self._dedup.check_id(request_id, time_ms) is None
+            is_new = request_id not in known and request_id not in new_checksums
+            if is_timely and is_new and len(request_id) == REQUEST_ID_BYTES:
                 try:
                     command = decode(body)
                 except msgspec.MsgspecError as error:
                     raise _unreadable(self._index, str(error)) from error
                 new_checksums[request_id] = crc32(body)
-                result = results[request_id] = execute(command)
+                result = execute(command)
+                results[request_id] = result
             else:
                 result = self._result_without_executing(request_id, body, new_checksums, results)
             encoded_results.append(result)
-        return encoded_results, self._dedup.store(self._index, time_ms, new_checksums, [*results.values()])
+        ids = self._dedup.store(self._index, time_ms, new_checksums, [*results.values()])
+        return encoded_results, ids
 
     def _result_without_executing(
         self,
@@ -236,18 +244,24 @@ class ApplyBatch:
     ) -> bytes:
         """Return the rejection of an invalid request id, or the stored result of a retried request."""
         if request_id in new_checksums:
-            checksum, result = new_checksums[request_id], results[request_id]
-        elif refusal := self._dedup.check_id(request_id, self._context.time_ms):
-            return encode_result(refusal)
+            checksum = new_checksums[request_id]
+            result = results[request_id]
         else:
+            rejected = self._dedup.check_id(request_id, self._context.time_ms)
+            if rejected:
+                return encode_result(rejected)
             checksum, result = self._dedup.lookup(request_id)
         return result if crc32(body) == checksum else _ID_CONFLICT
 
     def _execute(self, command: Command) -> bytes:
         """Apply one command without a savepoint; a bug in its domain raises and leaves partial writes."""
-        kind, context, db = type(command), self._context, self._db
-        if self._precheck is not None and (rejected := self._precheck(command, context.level)):
-            return self._reject(rejected)
+        kind = type(command)
+        context = self._context
+        db = self._db
+        if self._precheck is not None:
+            rejected = self._precheck(command, context.level)
+            if rejected:
+                return self._reject(rejected)
         try:
             command.validate()
         except InvalidInput as error:
@@ -257,24 +271,29 @@ class ApplyBatch:
         if context.counts[STATE_BYTES] >= context.most[STATE_BYTES] and self._command_grows(command):
             return _NO_SPACE
         apply = self._apply[kind]
-        if (shortcut := self._buffered.get(apply)) and (ok := shortcut(self._rows, command, context)):
+        shortcut = self._buffered.get(apply)
+        ok = shortcut(self._rows, command, context) if shortcut else None
+        if ok:
             context.revision += 1
-            self.has_only_puts &= getattr(command, "ttl_ms", 0) is None
+            is_put_without_ttl = getattr(command, "ttl_ms", 0) is None
+            if not is_put_without_ttl:
+                self.has_only_puts = False
             return _OK_PREFIX + _encode(ok.value)
         self.has_only_puts = False
         if self._rows.known:
             self._rows.flush(db)
             self._rows.clear()
-        changes = db.total_changes
+        changes_before = db.total_changes
         result = apply(db, command, context)
         if type(result) is Ok:
-            context.count_rows(db.total_changes - changes)
-            answer = _OK_PREFIX + _encode(result.value)
+            context.count_rows(db.total_changes - changes_before)
+            encoded = _OK_PREFIX + _encode(result.value)
             context.revision += 1
-            return answer
+            return encoded
         if not isinstance(result, Rejected):
             raise TypeError(f"an apply function returned {type(result).__name__}")
-        if db.total_changes != changes or (context.events and context.events[-1][0] == context.revision):
+        has_emitted = context.events and context.events[-1][0] == context.revision
+        if db.total_changes != changes_before or has_emitted:
             raise RuntimeError("an apply function wrote before it refused")
         return self._reject(result)
 
@@ -294,13 +313,15 @@ class ApplyBatch:
 
     def _execute_guarded(self, command: Command) -> bytes:
         """Apply one command in a savepoint; a bug in its domain makes it `Failed`."""
-        context, events_before, revision = self._context, len(self._context.events), self._context.revision
+        context = self._context
+        events_before = len(context.events)
+        revision = context.revision
         tallies = self._tallies.copy()
         self._rows.flush(self._db)  # Otherwise a rollback to the savepoint would lose earlier commands' rows.
         self._db.execute("SAVEPOINT command")
         try:
             answer = self._execute(command)
-            _encode(context.events[events_before:])
+            _encode(context.events[events_before:])  # An event that cannot be encoded fails its command.
         except Exception as error:  # A bug in the command's code; disk and lock errors are re-raised.
             if isinstance(error, CannotApply) or is_local_error(error):
                 raise

@@ -42,8 +42,11 @@ class BackgroundApply:
         entries: Entries,
         level: int,
     ) -> None:
-        self._path, self._new_writer, self._entries = path, new_writer, list(entries)
-        self._previous, self.last_index = previous, entries[-1][0]
+        self._path = path
+        self._new_writer = new_writer
+        self._entries = list(entries)
+        self._previous = previous
+        self.last_index = entries[-1][0]
         self.level = level
         """The feature level that the entries enable; 0 if they are only large."""
         self._is_cancelled = False
@@ -66,7 +69,8 @@ class BackgroundApply:
             try:
                 db = storage.connect(self._path)
                 on_failure.callback(db.close)
-                writer = self._writer = self._new_writer(db, self._previous)
+                writer = self._new_writer(db, self._previous)
+                self._writer = writer
             except (sqlite3.Error, OSError) as error:
                 raise storage.CannotApply(f"cannot open the state to apply entries: {error}") from error
             db.set_progress_handler(lambda: self._is_cancelled, storage.PACE_STEPS)

@@ -54,18 +54,39 @@ CREATE TABLE IF NOT EXISTS requests (
 ) STRICT;
 """
 
+# These limits decide results and stored rows, so they must be equal on all members.
 REJECT_AFTER_MS = 600_000
-EVICT_AFTER_MS = 660_000
+"""An older id is rejected as expired. This is how long a client may retry."""
 AHEAD_MS = 60_000
+"""How far an id may be ahead of cluster time, which a client can only estimate."""
+EVICT_AFTER_MS = REJECT_AFTER_MS + AHEAD_MS
+"""By then every id of a row has expired, even one that was ahead."""
 MAX_REQUESTS = 250_000
+"""Bounds the memory for the ids, to 36 MiB."""
 SWEEP_INDEXES = 64
+"""Old rows are evicted at multiples of this log index, so that most entries need no query for them."""
 SWEEP_ROWS = 1_000
+"""The most rows that one sweep evicts for their age, which bounds its time."""
 SWEEP_SPENT = 10_000
+"""The most spent ids that one sweep deletes beyond the number that it adds, which bounds its time too."""
 SKEW_MS = 1_000
 """An id that is further ahead of its log entry was not made from cluster time."""
+_HEADROOM_DIVISOR = 256
+"""A full table is evicted to this fraction below its limit, so that the next entries need not evict again."""
 
 _ANCHOR_INDEXES = 16
-_ID_AND_CHECKSUM_BYTES = REQUEST_ID_BYTES + 4
+"""How many consecutive log indexes share one anchor, so that few integer objects stay alive."""
+_TIME_BYTES = 6
+"""A version 7 UUID starts with its creation time: milliseconds, big-endian."""
+_CHECKSUM_BYTES = 4
+"""The size of a CRC-32."""
+_ID_AND_CHECKSUM_BYTES = REQUEST_ID_BYTES + _CHECKSUM_BYTES
+_HIGHEST_SUFFIX = b"\xff" * (REQUEST_ID_BYTES - _TIME_BYTES)
+"""Follows a creation time to form the highest id of that millisecond."""
+_ABOVE_ALL_IDS = b"\xff" * (REQUEST_ID_BYTES + 1)
+_ARRAY_32 = b"\xdd"
+"""In MessagePack, this starts an array whose length follows in four bytes."""
+
 _INSERT = "INSERT INTO requests VALUES (?, ?, ?, ?)"
 _FIND = "SELECT ids, results FROM requests WHERE log_index BETWEEN ? AND ? AND instr(ids, ?)"
 _OLDEST = "SELECT log_index, time_ms, ids FROM requests ORDER BY log_index LIMIT ?"
@@ -91,18 +112,20 @@ def _position(blob: bytes, request_id: bytes) -> int | None:
     at = blob.find(request_id)
     while at >= 0 and at % REQUEST_ID_BYTES:
         at = blob.find(request_id, at + 1)
-    position, end = at // REQUEST_ID_BYTES, len(blob) // _ID_AND_CHECKSUM_BYTES
+    position = at // REQUEST_ID_BYTES
+    end = len(blob) // _ID_AND_CHECKSUM_BYTES
     return position if 0 <= position < end else None
 
 
 def _checksum(blob: bytes, position: int) -> int:
-    start = len(blob) // _ID_AND_CHECKSUM_BYTES * REQUEST_ID_BYTES + 4 * position
-    return int.from_bytes(blob[start : start + 4], "little")
+    ids_end = len(blob) // _ID_AND_CHECKSUM_BYTES * REQUEST_ID_BYTES
+    start = ids_end + _CHECKSUM_BYTES * position
+    return int.from_bytes(blob[start : start + _CHECKSUM_BYTES], "little")
 
 
 def join_results(results: Sequence[bytes]) -> bytes:
     """Encoded results as one msgpack array."""
-    return b"".join((b"\xdd", len(results).to_bytes(4, "big"), *results))
+    return b"".join((_ARRAY_32, len(results).to_bytes(4, "big"), *results))
 
 
 class DedupTable:
@@ -119,7 +142,8 @@ class DedupTable:
     ) -> None:
         self._db = db
         self._rows = rows
-        self._counts, self._limits = tallies.values, tallies.most
+        self._counts = tallies.values
+        self._limits = tallies.most
         self._max_requests = max_requests
         self.horizon_ms = horizon_ms
         self.known = known or {}
@@ -130,9 +154,10 @@ class DedupTable:
         self._evicted: list[bytes] = []
         self._last_row: tuple[bytes, list[msgspec.Raw]] = b"", []
         """The ids and results of the row that was read last. A client retries a whole batch."""
-        stored = () if known else db.execute("SELECT log_index, ids FROM requests ORDER BY log_index")
-        for index, ids in stored:
-            self.known.update(dict.fromkeys(split_ids(ids), index - index % _ANCHOR_INDEXES))
+        if not known:
+            for index, ids in db.execute("SELECT log_index, ids FROM requests ORDER BY log_index"):
+                anchor = index - index % _ANCHOR_INDEXES
+                self.known.update(dict.fromkeys(split_ids(ids), anchor))
         self._count = len(self.known)
         self._reset_pending()
 
@@ -145,8 +170,8 @@ class DedupTable:
         Ids start with their creation time, so they are compared as bytes.
         """
         self.horizon_ms = max(self.horizon_ms, time_ms - REJECT_AFTER_MS)
-        lowest = self.horizon_ms.to_bytes(6, "big")
-        highest = (time_ms + AHEAD_MS).to_bytes(6, "big") + b"\xff" * (REQUEST_ID_BYTES - 6)
+        lowest = self.horizon_ms.to_bytes(_TIME_BYTES, "big")
+        highest = (time_ms + AHEAD_MS).to_bytes(_TIME_BYTES, "big") + _HIGHEST_SUFFIX
         if self._counts[SPENT]:
             [(first_spent,)] = self._db.execute(_FIRST_SPENT)
             highest = min(highest, first_spent[:-1])  # A prefix sorts before the id itself.
@@ -196,14 +221,18 @@ class DedupTable:
         return self._counts[SPENT] >= self._limits[SPENT]
 
     def _is_spent(self, request_id: bytes) -> bool:
-        return bool(self._counts[SPENT] and self._db.execute(_FIND_SPENT, (request_id,)).fetchone())
+        if not self._counts[SPENT]:
+            return False
+        return self._db.execute(_FIND_SPENT, (request_id,)).fetchone() is not None
 
     def __contains__(self, request_id: bytes) -> bool:
         return request_id in self.known
 
     def lookup(self, request_id: bytes) -> tuple[int, bytes]:
         """Read the body checksum and the stored result of a known request id from the database."""
-        if (position := _position(self._last_row[0], request_id)) is None:
+        cached_ids, _ = self._last_row
+        position = _position(cached_ids, request_id)
+        if position is None:
             position = self._read_row(request_id)
         ids, results = self._last_row
         return _checksum(ids, position), bytes(results[position])
@@ -237,10 +266,12 @@ class DedupTable:
         """
         if not checksums:
             return b""
-        ids = b"".join((*checksums, struct.pack(f"<{len(checksums)}I", *checksums.values())))
+        packed_checksums = struct.pack(f"<{len(checksums)}I", *checksums.values())
+        ids = b"".join((*checksums, packed_checksums))
         self._rows.dirty[_INSERT][index] = index, time_ms, ids, join_results(results)
         self._added.append(checksums)
-        self.known.update(dict.fromkeys(checksums, index - index % _ANCHOR_INDEXES))
+        anchor = index - index % _ANCHOR_INDEXES
+        self.known.update(dict.fromkeys(checksums, anchor))
         self._count += len(checksums)
         return ids
 
@@ -253,43 +284,52 @@ class DedupTable:
             self._evict(time_ms)
 
     def _evict(self, time_ms: int) -> None:
-        # Evict stored request results to slightly below the maximum count, so that the next log entries need
-        # not evict again.
-        over_limit = self._count > self._max_requests
-        target_count = self._max_requests - self._max_requests // 256 if over_limit else self._count
-        last, buffered = None, self._rows.dirty[_INSERT]
+        target_count = self._count
+        if self._count > self._max_requests:
+            target_count = self._max_requests - self._max_requests // _HEADROOM_DIVISOR
+        buffered = self._rows.dirty[_INSERT]
         limit = max(SWEEP_ROWS, self._count - target_count)
         rows = chain(self._db.execute(_OLDEST, (limit,)), buffered.values())
+        last_evicted_index = None
         spent: list[tuple[bytes]] = []
         for index, row_time_ms, blob, *_ in islice(rows, limit):
-            evicted, first_spent = split_ids(blob), self._first_spent(row_time_ms)
-            ids = [each for each in evicted if each < first_spent]
-            newest_ms = created_ms(max(ids)) if ids else 0
-            too_many = self._count > target_count and (
-                newest_ms < time_ms or self._count > 2 * self._max_requests
-            )
-            if not too_many and row_time_ms >= time_ms - EVICT_AFTER_MS:
+            ids = split_ids(blob)
+            first_spent = self._first_spent(row_time_ms)
+            cluster_time_ids = [each for each in ids if each < first_spent]
+            newest_ms = created_ms(max(cluster_time_ids)) if cluster_time_ids else 0
+            is_old = row_time_ms < time_ms - EVICT_AFTER_MS
+            needs_room = self._count > target_count
+            # A horizon in the future rejects all new requests, so the table may first grow to twice its size.
+            may_move_horizon = newest_ms < time_ms or self._count > 2 * self._max_requests
+            should_evict = is_old or (needs_room and may_move_horizon)
+            if not should_evict:
                 break
-            last = index
-            self._count -= len(evicted)
-            self._evicted += evicted
-            spent += [(each,) for each in evicted if each >= first_spent]
+            last_evicted_index = index
+            self._count -= len(ids)
+            self._evicted += ids
+            spent += [(each,) for each in ids if each >= first_spent]
             self.horizon_ms = max(self.horizon_ms, newest_ms + 1)
-        if last in buffered:
+        if last_evicted_index in buffered:
             self._rows.flush(self._db)
-        if last is not None:
-            self._db.execute(_DELETE, (last,))
+        if last_evicted_index is not None:
+            self._db.execute(_DELETE, (last_evicted_index,))
         if spent or self._counts[SPENT]:
-            self._db.executemany(_SPEND, spent)
-            passed = (self.horizon_ms.to_bytes(6, "big"), len(spent) + SWEEP_SPENT)
-            self._counts[SPENT] += len(spent) - self._db.execute(_DELETE_SPENT, passed).rowcount
+            self._update_spent(spent)
+
+    def _update_spent(self, spent: list[tuple[bytes]]) -> None:
+        """Store the newly spent ids, and delete those that the horizon has passed."""
+        self._db.executemany(_SPEND, spent)
+        horizon = self.horizon_ms.to_bytes(_TIME_BYTES, "big")
+        deleted = self._db.execute(_DELETE_SPENT, (horizon, len(spent) + SWEEP_SPENT)).rowcount
+        self._counts[SPENT] += len(spent) - deleted
 
     def _first_spent(self, row_time_ms: int) -> bytes:
         """Return the lowest id of a row that becomes spent on eviction. Lower ids move the horizon."""
         if self._counts[CLUSTER_LEVEL] < WALL_CLOCK_IDS_SINCE:
-            return b"\xff" * (REQUEST_ID_BYTES + 1)
+            return _ABOVE_ALL_IDS
         # The quota rejects no id within AHEAD_MS of cluster time, so at the limit those must not add rows.
-        return (row_time_ms + (AHEAD_MS if self._is_full() else SKEW_MS) + 1).to_bytes(6, "big")
+        margin_ms = AHEAD_MS if self._is_full() else SKEW_MS
+        return (row_time_ms + margin_ms + 1).to_bytes(_TIME_BYTES, "big")
 
     def commit(self) -> None:
         """Remove evicted request ids from memory, after the SQLite transaction has committed."""
@@ -299,9 +339,11 @@ class DedupTable:
 
     def rollback(self) -> None:
         """Undo the in-memory additions and evictions of request ids, after a SQLite rollback."""
-        for request_id in (request_id for checksums in self._added for request_id in checksums):
-            del self.known[request_id]
-        self.horizon_ms, self._count = self._before
+        for checksums in self._added:
+            for request_id in checksums:
+                del self.known[request_id]
+        self.horizon_ms = self._committed_horizon_ms
+        self._count = self._committed_count
         self._last_row = b"", []
         self._reset_pending()
 
@@ -328,4 +370,5 @@ class DedupTable:
     def _reset_pending(self) -> None:
         self._added.clear()
         self._evicted.clear()
-        self._before = (self.horizon_ms, self._count)
+        self._committed_horizon_ms = self.horizon_ms
+        self._committed_count = self._count

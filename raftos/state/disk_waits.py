@@ -7,7 +7,9 @@ import sys
 from collections.abc import Callable
 
 SLOW_S = 0.05
+"""Work that reads from the disk and takes this long would delay heartbeats if it stayed on the event loop."""
 RECENT_S = 5.0
+"""How long such a wait counts, because the next pages are probably not cached either."""
 CACHED_BATCHES = 8
 """After this many large batches in a row that read nothing, the pages are back in the cache."""
 
@@ -18,7 +20,9 @@ class DiskWaits:
     def __init__(self) -> None:
         self.clock: Callable[[], float] = lambda: 0.0
         """Set by the driver. It decides only which thread applies a batch, and never a result."""
-        self._began_s, self._blocks, self._waited_at = 0.0, 0, -math.inf
+        self._began_s = 0.0
+        self._blocks = 0
+        self._waited_at = -math.inf
         self._cached_batches = 0
         self.reads = 0
         """How many blocks of work have read from the disk, however quickly."""
@@ -28,13 +32,15 @@ class DiskWaits:
         return self.clock() - self._waited_at < RECENT_S
 
     def begin(self) -> None:
-        self._began_s, self._blocks = self.clock(), _blocks_read()
+        self._began_s = self.clock()
+        self._blocks = _blocks_read()
 
     def end(self, *, is_large: bool = False) -> None:
         """Call it on the thread that called `begin`."""
         now = self.clock()
         if _blocks_read() > self._blocks:
-            self.reads, self._cached_batches = self.reads + 1, 0
+            self.reads += 1
+            self._cached_batches = 0
             if now - self._began_s >= SLOW_S:
                 self._waited_at = now
         elif is_large:

@@ -101,9 +101,7 @@ class Machine:
         watcher requests contents.
         """
         self.write_behind = False
-        """Whether `apply` leaves its SQLite transaction open; the caller must then commit regularly with
-        `save`.
-        """
+        """Whether `apply` leaves its SQLite transaction open. The caller must then `save` regularly."""
         self.disk_waits = DiskWaits()
         self.work = WorkMeter()
         """The progress of snapshots and compactions."""
@@ -246,9 +244,13 @@ class Machine:
         """The results of encoded requests if all were applied, so that their retry needs no log entry."""
         if self.is_applying or self.pause_reason:
             return None
+        results = []
         try:
-            self._connection()
-            results = [result for each in requests if (result := self._writer.requests.result_of(each))]
+            self._connection()  # After a rollback, this applies the unsaved entries again.
+            for request in requests:
+                result = self._writer.requests.result_of(request)
+                if result:
+                    results.append(result)
         except (CannotApply, sqlite3.Error):  # The leader's state may be readable.
             return None
         return results if len(results) == len(requests) else None
@@ -258,9 +260,7 @@ class Machine:
         self._listeners.append(listener)
 
     def on_replaced(self, listener: Callable[[], None]) -> None:
-        """Register a listener for replacements of the whole state, such as by a snapshot, which emit no
-        events.
-        """
+        """Register a listener for replacements of the whole state, as by a snapshot, which emit no events."""
         self._replaced_listeners.append(listener)
 
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> list[list[bytes]]:
@@ -278,12 +278,13 @@ class Machine:
         if self._view_request is None and not self._held_results:
             return self._apply(entries)
         if self._view_request is not None:
-            head = [
-                each for each in entries[len(self._held_results) :] if each[0] <= self._view_request.at_index
-            ]
-            self._held_results += self._apply(head)
+            view_index = self._view_request.at_index
+            unapplied = entries[len(self._held_results) :]
+            before_view = [(index, payload) for index, payload in unapplied if index <= view_index]
+            self._held_results += self._apply(before_view)
             self._serve_view_request()
-        results = self._held_results + self._apply(entries[len(self._held_results) :])
+        unapplied = entries[len(self._held_results) :]
+        results = self._held_results + self._apply(unapplied)
         self._held_results = []
         return results
 
@@ -292,7 +293,8 @@ class Machine:
 
         The request replaces an earlier one. Call it on the thread that calls `apply`.
         """
-        if index < (self.background.last_index if self.background else self.applied_index):
+        reached_index = self.background.last_index if self.background else self.applied_index
+        if index < reached_index:
             return False
         self._view_request = _ViewRequest(index, receive)
         self._serve_view_request()
@@ -300,7 +302,8 @@ class Machine:
 
     def _serve_view_request(self) -> None:
         if self._view_request is not None and self._view_request.at_index == self.applied_index:
-            (_, receive), self._view_request = self._view_request, None
+            receive = self._view_request.receive
+            self._view_request = None
             try:
                 self.save()
                 view = StateView(self._place.path, self._file.long_reads)
@@ -336,10 +339,11 @@ class Machine:
                 may_defer=self.write_behind,
                 may_block=not self.applies_in_background,
             )
-        except Applying as due:
+        except Applying as applying:
+            level = applying.args[0]
             self._writer.begin_read()
             self.background = BackgroundApply(
-                self._place.path, self._new_writer, self._writer, entries, due.args[0]
+                self._place.path, self._new_writer, self._writer, entries, level
             )
             raise
 
@@ -349,14 +353,16 @@ class Machine:
         if not batch.has_only_puts:
             self.planning_index = self.applied_index
         event_batches = batch.event_batches
-        for listener in self._listeners if event_batches else ():
-            listener(event_batches)
+        if event_batches:
+            for listener in self._listeners:
+                listener(event_batches)
 
     def _finish_background(self, background: BackgroundApply) -> list[list[bytes]]:
         """Switch to the thread's connection, and return the results of its entries. Raises CannotApply."""
         if not background.outcome.done():
             raise Applying
-        previous, self.background = self._db, None
+        previous = self._db
+        self.background = None
         self._writer.discard()
         self._db, self._writer, batch, results = background.outcome.result()
         previous.close()
@@ -381,15 +387,11 @@ class Machine:
         return None
 
     def reader(self) -> Reader:
-        """Open a reader on its own connection, which sees only data committed to SQLite. The caller closes
-        it.
-        """
+        """Open a reader on its own connection, which sees only saved entries. The caller closes it."""
         return Reader(self._place, self._domains)
 
     def local_reader(self) -> Reader:
-        """Return a reader that also sees writes not yet committed to SQLite. Use it only on the apply
-        thread.
-        """
+        """Return a reader that also sees unsaved entries. Use it only on the thread that calls `apply`."""
         return LocalReader(self._place, self._domains, self._connection)
 
     def short_reader(self) -> Reader:
@@ -401,11 +403,15 @@ class Machine:
 
     def extend_wal(self) -> None:
         """Commit now, so that the next commit need not start the WAL, which takes a sync."""
-        if not self.is_applying and not self.try_save():
-            try:
-                storage.commit_nothing(self._db)
-            except sqlite3.Error as error:  # A lasting error fails the next save, which reports it.
-                self._file.note_error(error)
+        if self.is_applying:
+            return
+        save_error = self.try_save()
+        if save_error:
+            return
+        try:
+            storage.commit_nothing(self._db)
+        except sqlite3.Error as error:  # A lasting error fails the next save, which reports it.
+            self._file.note_error(error)
 
     @contextmanager
     def wal_pinned(self) -> Iterator[None]:
@@ -424,14 +430,17 @@ class Machine:
     @contextmanager
     def writer_paused(self) -> Iterator[None]:
         """`apply` finishes a running thread, then raises Checkpointing; its caller may set `on_resumed`."""
-        self.try_save()  # A failed save releases it too, and the checkpoint may free the space for a retry.
-        self.is_save_urgent, self._pauses = True, self._pauses + 1
+        # Release the write lock. A failed save does so too, and the checkpoint may free space for a retry.
+        self.try_save()
+        self.is_save_urgent = True
+        self._pauses += 1
         try:
             yield
         finally:
             self._pauses -= 1
             self.is_save_urgent = self._pauses > 0
-            resume, self.on_resumed = self.on_resumed, lambda: None
+            resume = self.on_resumed
+            self.on_resumed = lambda: None
             resume()
 
     @property
@@ -454,8 +463,10 @@ class Machine:
         or feature level, or is not newer. Any later error, which may also be a StartupError, leaves the
         machine closed: the process must exit, and opens one of the two states when it restarts.
         """
-        self._switch_to(incoming, snapshot.require_usable(incoming, self._cluster_id, self.applied_index))
-        self._view_request, self._held_results = None, []
+        found = snapshot.require_usable(incoming, self._cluster_id, self.applied_index)
+        self._switch_to(incoming, found)
+        self._view_request = None
+        self._held_results = []
         for listener in self._replaced_listeners:
             listener()
 
@@ -464,7 +475,8 @@ class Machine:
 
         Errors are those of `replace`; see also `sync_trouble`.
         """
-        stamps, found = self._stamps, snapshot.require_usable(copy, self._cluster_id, self.applied_index - 1)
+        stamps = self._stamps
+        found = snapshot.require_usable(copy, self._cluster_id, self.applied_index - 1)
         try:
             self._switch_to(copy, found)
         except Exception as error:
@@ -475,7 +487,8 @@ class Machine:
         self._stamps = stamps
 
     def _switch_to(self, incoming: Path, found: Copied) -> None:
-        old, old_path = self._db, self._place.path
+        old = self._db
+        old_path = self._place.path
         try:
             self._cancel_background()
             self._writer.discard()

@@ -28,10 +28,9 @@ from raftos.state.tally import enabled_level
 Seen = TypeVar("Seen")
 
 STEPS_PER_TICK = 10_000
+"""The SQLite steps between two calls of the progress handler. Many, because each call runs Python."""
 MAX_TICKS = 1_000
-"""The work limit of one query, in calls of SQLite's progress handler: ten million steps, or about one
-second.
-"""
+"""The work limit of one query, in calls of the progress handler: ten million steps, or about a second."""
 
 
 class Reader:
@@ -44,9 +43,8 @@ class Reader:
         self._due: list[tuple[int, Due]] = [(domain.since, domain.due) for domain in domains if domain.due]
         self._contents: dict[str, ContentOf] = {}
         for domain in domains:
-            self._contents.update(
-                {str(kind.__struct_config__.tag): read for kind, read in domain.contents.items()}
-            )
+            for kind, read in domain.contents.items():
+                self._contents[str(kind.__struct_config__.tag)] = read
         self._ticks = 0
         self._place = place
         self._path: Path | None = place.path
@@ -93,14 +91,16 @@ class Reader:
     def due(self, now_ms: int) -> list[Command]:
         """Return the commands, such as expiries, that are due at cluster time `now_ms`. Raises NotReady."""
         self._ticks = 0
+        commands: list[Command] = []
         try:
             self._reopen_if_replaced()
             level = enabled_level(self._db)
-            return [
-                command for since, due in self._due if since <= level for command in due(self._db, now_ms)
-            ]
+            for since, due in self._due:
+                if since <= level:
+                    commands += due(self._db, now_ms)
         except sqlite3.Error as error:
             raise self._unreadable(error) from error
+        return commands
 
     def events(
         self, after_revision: int, most_bytes: int, wants: Callable[[dict[str, Any]], bool] | None = None
@@ -112,7 +112,9 @@ class Reader:
 
         def content(revision: int, event: dict[str, Any]) -> bytes | None:
             read = self._contents.get(event["type"])
-            return read(self._db, event, revision) if read and wants and wants(event) else None
+            if read and wants and wants(event):
+                return read(self._db, event, revision)
+            return None
 
         self._ticks = 0
         try:
@@ -214,7 +216,8 @@ class LocalReader(Reader):
             raise NotReady(f"{error}; try another member") from error
 
     def _reopen_if_replaced(self) -> None:
-        self._db, self._path = self._connect(), self._place.path
+        self._db = self._connect()
+        self._path = self._place.path
 
     def close(self) -> None:
         """Do nothing: the state machine owns the connection."""

@@ -60,7 +60,8 @@ class StateWriter:
         self._on_error = on_error
         noted: list[int] = []
         db.create_function("noted", 1, noted.append)
-        self.applied = self.saved = Position(*db.execute(_LOAD).fetchone())
+        self.saved = Position(*db.execute(_LOAD).fetchone())
+        self.applied = self.saved
         self._rows = RowBuffer()
         known = previous.requests.known if previous else None
         self.tallies = Tallies(db, declared)
@@ -75,8 +76,10 @@ class StateWriter:
         """Whether other connections may see any of this writer's changes."""
         self._applied_tallies = self.tallies.written
         self._unsaved: list[tuple[int, bytes]] = []
-        self._unsaved_bytes = self._changes_at_begin = 0
-        self._is_flushed = self._has_only_puts = True
+        self._unsaved_bytes = 0
+        self._changes_at_begin = 0
+        self._is_flushed = True
+        self._has_only_puts = True
         self._needs_rollback = False
         self._read_error = ""
         """The error of a failed replay. Reads raise it without another replay; `apply` and `save` retry."""
@@ -89,7 +92,7 @@ class StateWriter:
         size_bytes = self._unsaved_bytes + batch_bytes
         is_large = batch_bytes > MAX_UNCACHED_BYTES
         if is_large and not may_block and self._disk_waits.is_recent:
-            raise Applying(0)
+            raise Applying(0)  # Apply on a thread. 0 says that this is no migration to a feature level.
         self._disk_waits.begin()
         try:
             self._begin()
@@ -99,8 +102,9 @@ class StateWriter:
             position = batch.position()
             self._has_only_puts = batch.has_only_puts and (self._has_only_puts or not self._unsaved)
             max_rows = MAX_UNSAVED_PUTS if self._has_only_puts else MAX_UNSAVED_ROWS
-            may_defer &= self._db.total_changes - self._changes_at_begin < max_rows
-            if may_defer and not self.has_failed and size_bytes < MAX_UNSAVED_BYTES:
+            changed_rows = self._db.total_changes - self._changes_at_begin
+            has_room = changed_rows < max_rows and size_bytes < MAX_UNSAVED_BYTES
+            if may_defer and has_room and not self.has_failed:
                 self._unsaved += entries
                 self._unsaved_bytes = size_bytes
             else:
@@ -109,7 +113,8 @@ class StateWriter:
             self._roll_back(error)
             raise
         self._disk_waits.end(is_large=is_large)
-        self.applied, self._applied_tallies = position, self.tallies.copy()
+        self.applied = position
+        self._applied_tallies = self.tallies.copy()
         return batch, results
 
     def save(self) -> None:
@@ -213,11 +218,15 @@ class StateWriter:
         self._rows.trim(size_bytes)
         self.requests.commit()
         self.tallies.commit()
-        self.saved, self._unsaved, self._unsaved_bytes, self.has_failed = position, [], 0, False
+        self.saved = position
+        self._unsaved = []
+        self._unsaved_bytes = 0
+        self.has_failed = False
 
     def _roll_back(self, error: BaseException) -> None:
         """Return the file to the saved state. Raises CannotApply if the error is this member's own."""
-        self._needs_rollback = self.has_failed = True
+        self._needs_rollback = True
+        self.has_failed = True
         self.requests.rollback()
         self.tallies.rollback()
         if self._unsaved:  # The level and the counts must not appear to go back.

@@ -48,28 +48,40 @@ from raftos.errors import (
 from raftos.state.command import REQUEST_ID_BYTES, Command, Query
 
 FLIGHTS = 2
+"""The least number of batches that may be in flight, so that the client and the members work in parallel."""
 SPLIT_ITEMS = 192
 """If the only batch in flight has this many calls, its callers are resumed over two event loop iterations.
 Their next calls then form two batches, so the client and the members work in parallel. Calls that are made
 together are still sent together.
 """
 BATCH_ITEMS = 512
+"""The most calls in one batch. They all wait for the slowest, and share one attempt's timeout."""
 BATCH_BYTES = 1024 * 1024
-MIN_WINDOW, WINDOW_STEP = 64, 16
-"""The least limit on the calls in flight, and how much each successful batch adds to it."""
+"""The same limit in bytes. A larger call is sent alone."""
+MIN_WINDOW = 64
+"""Overload never lowers the limit on the calls in flight below this, so that calls are still batched."""
+WINDOW_STEP = 16
+"""What each successful batch adds to that limit: it recovers gradually, as TCP's window does."""
 OLD_ID_S = 1.0
 """A command that was queued for longer gets a new request id: busy members accept only recent ones."""
 CALL_BYTES = 4 * 1024 * 1024 - 1024
 """The maximum size of one call: alone, it may fill a request up to the members' limit of 4 MiB."""
 DEADLINE_GRACE_S = 0.02
 """The time after a call's deadline in which its last attempt can still report its own error."""
+_MIN_ATTEMPT_S = 0.001
+"""Keeps an attempt's timeout positive if the deadline has just passed."""
 
 _encode = msgspec.msgpack.Encoder().encode
+
+# Pieces of MessagePack, so that a call is encoded only once, however it is batched and retried.
+# Each of a batch's `items` is a map: `request_id` and `command`, or `query` and `consistency`.
+_BATCH_HEAD = b"\x81\xa5items\xdd"
 _COMMAND_HEAD = b"\x82\xaarequest_id\xc4\x10"
 _COMMAND_BODY = b"\xa7command"
 _QUERY_HEAD = b"\x82\xa5query"
 _LINEARIZABLE = b"\xabconsistency" + _encode("linearizable")
 _STALE = b"\xabconsistency" + _encode("stale")
+_NIL = b"\xc0"
 
 
 Outcome = msgspec.Raw | RaftosError | None
@@ -77,7 +89,7 @@ Outcome = msgspec.Raw | RaftosError | None
 
 
 class _Result(msgspec.Struct, frozen=True):
-    ok: msgspec.Raw = msgspec.Raw(b"\xc0")
+    ok: msgspec.Raw = msgspec.Raw(_NIL)
     error: ErrorBody | None = None
     deferred: bool = False
 
@@ -147,13 +159,16 @@ class Batcher:
         """When a batch last succeeded."""
         self._last_error: RaftosError | None = None
         self._window = BATCH_ITEMS * MAX_DEPTH
+        """The limit on the calls in flight."""
         self._timeout_s = timeout_s
         self._attempt_timeout_s = attempt_timeout_s
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Call] = deque()
         self._flights: set[_Flight] = set()
         # Each kind of call has its own estimate, or quick stale reads would hide how long writes take.
-        self._writes, self._reads, self._stale_reads = (PipelineDepth(FLIGHTS) for _ in range(3))
+        self._writes = PipelineDepth(FLIGHTS)
+        self._reads = PipelineDepth(FLIGHTS)
+        self._stale_reads = PipelineDepth(FLIGHTS)
         self._launching = False
         self._closed = False
         self._deadline_timer: asyncio.TimerHandle | None = None
@@ -209,7 +224,8 @@ class Batcher:
         """Whether a call is waiting, and the pipeline for its kind has room."""
         if not self._waiting:
             return False
-        flights, depth = self._flights, self._waiting[0].depth
+        flights = self._flights
+        depth = self._waiting[0].depth
         return (
             len(flights) < depth.limit
             and depth.has_room(len(flights), sum([flight.size_bytes for flight in flights]))
@@ -221,23 +237,33 @@ class Batcher:
 
     def _launch(self) -> None:
         self._launching = False
-        while self._has_room() and (batch := self._take_batch()):
+        while self._has_room():
+            batch = self._take_batch()
+            if not batch:
+                break
             flight = _Flight(batch)
             self._flights.add(flight)
-            if _need_ids(batch) or not self._start_first_attempt(flight):
+            is_started = False
+            if not _need_ids(batch):
+                is_started = self._start_first_attempt(flight)
+            if not is_started:
                 flight.task = self._loop.create_task(self._run_flight(flight))
 
     def _take_batch(self) -> list[Call]:
         batch: list[Call] = []
-        size_bytes, max_items = 0, min(BATCH_ITEMS, self._window // FLIGHTS)
-        recent_deadline = time.monotonic() + self._timeout_s - min(OLD_ID_S, self._timeout_s / 4)
+        size_bytes = 0
+        max_items = min(BATCH_ITEMS, self._window // FLIGHTS)
+        max_queued_s = min(OLD_ID_S, self._timeout_s / 4)
+        # All calls have the same timeout, so one with an earlier deadline has been queued for longer.
+        recent_deadline = time.monotonic() + self._timeout_s - max_queued_s
         while self._waiting and len(batch) < max_items:
             size_bytes += len(self._waiting[0].item)
             if batch and size_bytes > BATCH_BYTES:
                 break
             call = self._waiting.popleft()
             if call.deadline < recent_deadline:
-                call.needs_id |= call.may_write and not call.last_trouble
+                if call.may_write and not call.last_trouble:
+                    call.needs_id = True
                 self._fail_if_late(call)
             if not call.answer.done():
                 batch.append(call)
@@ -245,9 +271,11 @@ class Batcher:
 
     def _start_first_attempt(self, flight: _Flight) -> bool:
         """Start the first attempt on an idle connection, without a task. Returns False if none is idle."""
-        endpoint, batch, sent_at = self._pool.pick(), flight.calls, time.monotonic()
+        endpoint = self._pool.pick()
+        batch = flight.calls
+        sent_at = time.monotonic()
 
-        def landed(answer: Answer | RaftosError) -> None:
+        def on_response(answer: Answer | RaftosError) -> None:
             flight.in_flight = False
             if self._closed:
                 return
@@ -258,13 +286,15 @@ class Batcher:
             except Exception as error:
                 self._fail(flight, error)
                 raise
-            if served and not [call for call in batch if call.needs_id or call.was_deferred]:
+            to_resend = [call for call in batch if call.needs_id or call.was_deferred]
+            if served and not to_resend:
                 self._end(flight)
             else:
-                flight.task = self._loop.create_task(self._run_flight(flight, failures=0 if served else 1))
+                failures = 0 if served else 1
+                flight.task = self._loop.create_task(self._run_flight(flight, failures))
 
         flight.connection = self._pool.begin(
-            endpoint, _request(batch), self._timeout_for(endpoint, batch), landed
+            endpoint, _request(batch), self._timeout_for(endpoint, batch), on_response
         )
         flight.in_flight = flight.connection is not None
         return flight.in_flight
@@ -280,10 +310,12 @@ class Batcher:
                 if not batch:
                     break
                 endpoint = self._pool.pick()
-                if not await self._renew_ids(endpoint, batch):
+                has_ids = await self._renew_ids(endpoint, batch)
+                if not has_ids:
                     failures += 1
                     continue
-                if not (batch := [call for call in batch if not call.answer.done()]):
+                batch = [call for call in batch if not call.answer.done()]
+                if not batch:
                     break
                 flight.in_flight = True
                 served = await self._attempt(endpoint, batch)
@@ -299,7 +331,8 @@ class Batcher:
         """Before a retry, drop the late calls, and queue those again that exceed the window."""
         for call in flight.calls:
             self._fail_if_late(call)
-        calls, max_items = [call for call in flight.calls if not call.answer.done()], self._window // FLIGHTS
+        calls = [call for call in flight.calls if not call.answer.done()]
+        max_items = self._window // FLIGHTS
         flight.calls = calls[:max_items]
         self._waiting.extendleft(reversed(calls[max_items:]))
 
@@ -314,7 +347,8 @@ class Batcher:
 
     async def _renew_ids(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
         """Create the missing request ids from cluster time. Returns False if the member did not respond."""
-        clock, calls = self._pool.clock, _need_ids(batch)
+        clock = self._pool.clock
+        calls = _need_ids(batch)
         if calls and not clock.is_synchronized:
             try:
                 await self._pool.synchronize(endpoint, self._timeout_for(endpoint, batch))
@@ -340,7 +374,7 @@ class Batcher:
     def _timeout_for(self, endpoint: Endpoint, batch: Sequence[Call]) -> float:
         """Return the timeout of one attempt, capped by the batch's latest deadline."""
         remaining_s = max([call.deadline for call in batch]) - time.monotonic()
-        return max(0.001, min(self._attempt_timeout_s(endpoint), remaining_s))
+        return max(_MIN_ATTEMPT_S, min(self._attempt_timeout_s(endpoint), remaining_s))
 
     def _handle_response(
         self,
@@ -368,12 +402,14 @@ class Batcher:
         self._pool.record_outcome(endpoint, answer if isinstance(answer, Unauthorized) else retryable_error)
         endpoint.record_latency(sent_at, retryable_error)
         if retryable_error is None:
-            self._progress_at, self._window = time.monotonic(), self._window + WINDOW_STEP
-        elif isinstance(retryable_error, Overloaded) or (
-            isinstance(retryable_error, Silent) and len(batch) > MIN_WINDOW
-        ):
-            self._window = max(MIN_WINDOW, min(self._window, self._calls_in_flight()) // 2)
-        return retryable_error is None
+            self._progress_at = time.monotonic()
+            self._window += WINDOW_STEP
+            return True
+        is_large_and_late = isinstance(retryable_error, Silent) and len(batch) > MIN_WINDOW
+        if isinstance(retryable_error, Overloaded) or is_large_and_late:
+            used_window = min(self._window, self._calls_in_flight())
+            self._window = max(MIN_WINDOW, used_window // 2)
+        return False
 
     def _settle(self, batch: Sequence[Call], outcomes: Sequence[Outcome]) -> RaftosError | None:
         """Deliver each call's outcome, and return one of the retryable errors, if any."""
@@ -381,10 +417,12 @@ class Batcher:
         for call, outcome in zip(batch, outcomes, strict=True):
             if isinstance(outcome, RaftosError):
                 self._handle_error(call, outcome)
-                retryable_error = outcome if outcome.retryable else retryable_error
+                if outcome.retryable:
+                    retryable_error = outcome
             elif outcome is None:
                 # The timeout limits the time without progress, and the member has served other calls.
-                call.was_deferred, call.deadline = True, time.monotonic() + self._timeout_s
+                call.was_deferred = True
+                call.deadline = time.monotonic() + self._timeout_s
             elif not call.answer.done():
                 call.answer.set_result(outcome)
         self._last_error = copy(retryable_error)  # Without its traceback, which would keep the client alive.
@@ -394,18 +432,21 @@ class Batcher:
         """Fail the call with `error`, or record the error if the call can be retried."""
         if isinstance(error, Unauthorized) and call.rejection is None:  # It may have expired within a batch.
             error = self._pool.retryable_rejection(error)
-        if doubt := call.doubt_after(error):
-            call.fail(doubt)
+        outcome_unknown = call.doubt_after(error)
+        if outcome_unknown:
+            call.fail(outcome_unknown)
         elif isinstance(error, Expired) and not call.has_expired:
-            call.needs_id = call.has_expired = True
+            call.needs_id = True
+            call.has_expired = True
             self._pool.clock.valid_until_s = 0.0
         elif error.retryable:
             call.record_failure(error)
-            call.needs_id &= not call.maybe_applied
+            if call.maybe_applied:
+                call.needs_id = False
         else:
             call.fail(error)
 
-    def _extend(self, call: Call) -> float:
+    def _extended_deadline(self, call: Call) -> float:
         """Return a call's deadline, moved for the progress of other calls if only load holds this one up."""
         if self._is_deadline or not call.is_held_up:
             return call.deadline
@@ -413,7 +454,7 @@ class Batcher:
 
     def _fail_if_late(self, call: Call) -> None:
         """Fail a call that is not in flight if another attempt could only make its outcome unknown."""
-        call.deadline = self._extend(call)
+        call.deadline = self._extended_deadline(call)
         left_s = call.deadline - time.monotonic()
         is_risky = call.may_write and not call.maybe_applied and left_s < self._timeout_s / 2
         if not call.has_time_left() or (is_risky and left_s < 2 * self._pool.pick().latency_s):
@@ -437,13 +478,15 @@ class Batcher:
         """Fail the calls whose deadline has passed, and set the timer for the next deadline."""
         self._deadline_timer = None
         now = time.monotonic() - DEADLINE_GRACE_S
-        later, in_flights = [], self._calls_in_flight()
+        later = []
+        calls_in_flight = self._calls_in_flight()
         for call, in_flight in self._pending_calls():
-            if (deadline := self._extend(call)) <= now:
+            deadline = self._extended_deadline(call)
+            if deadline <= now:
                 call.fail(self._timeout_error(call, in_flight=in_flight))
                 continue
             later.append(deadline)
-            if len(later) > in_flights and not call.last_trouble:  # The rest have later deadlines.
+            if len(later) > calls_in_flight and not call.last_trouble:  # The rest have later deadlines.
                 break
         while self._waiting and self._waiting[0].answer.done():
             self._waiting.popleft()
@@ -462,8 +505,9 @@ def _need_ids(batch: Sequence[Call]) -> list[Call]:
 
 
 def _request(batch: Sequence[Call]) -> Request:
-    head = b"\x81\xa5items\xdd" + len(batch).to_bytes(4, "big")
-    return Request("POST", "/v1/batch?defer=true", b"".join((head, *[call.item for call in batch])), MSGPACK)
+    head = _BATCH_HEAD + len(batch).to_bytes(4, "big")
+    items = [call.item for call in batch]
+    return Request("POST", "/v1/batch?defer=true", b"".join((head, *items)), MSGPACK)
 
 
 def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:
@@ -476,7 +520,12 @@ def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:
         raise Broken(f"cannot decode the batch response: {error}") from error
     if len(results) != expected:
         raise Broken(f"a batch of {expected} requests returned {len(results)} results")
-    return [
-        error_from(result.error) if result.error else None if result.deferred else result.ok
-        for result in results
-    ]
+    outcomes: list[Outcome] = []
+    for result in results:
+        if result.error:
+            outcomes.append(error_from(result.error))
+        elif result.deferred:
+            outcomes.append(None)
+        else:
+            outcomes.append(result.ok)
+    return outcomes

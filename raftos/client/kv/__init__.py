@@ -62,8 +62,14 @@ from raftos.state.domains.kv import (
     Written,
 )
 
-UPDATE_S, MIN_BACKOFF_S, MAX_BACKOFF_S = 60.0, 0.02, 1.0
+UPDATE_S = 60.0
+"""The default timeout of `update`. It is longer than a call's, because it covers many attempts."""
+MIN_BACKOFF_S = 0.02
+"""The longest pause after an update's first conflict. It doubles after each, to spread out the writers."""
+MAX_BACKOFF_S = 1.0
+"""The limit of that pause, so that a writer that has lost often still gets its attempts."""
 _RESULT = "the result of `function`"
+"""How an error message names the value that the function of `update` returned."""
 
 Default = TypeVar("Default")
 Change = Callable[[bytes | None], bytes | str | Awaitable[bytes | str]]
@@ -101,9 +107,9 @@ class AsyncKv:
         Raises InvalidInput, TooLarge, Conflict (the key is not at the expected version or revision) and, like
         every call, Unauthorized and subclasses of Unavailable.
         """
-        command = Put(
-            key, _bytes(value), expect_version, None if ttl_s is None else milliseconds("ttl_s", ttl_s)
-        )
+        encoded = _bytes(value)
+        ttl_ms = None if ttl_s is None else milliseconds("ttl_s", ttl_s)
+        command = Put(key, encoded, expect_version, ttl_ms)
         if expect_revision is not None:
             command = msgspec.structs.replace(command, expect_revision=expect_revision)
         return await self._core.command(command, Written)
@@ -131,7 +137,8 @@ class AsyncKv:
         if type(by) not in {int, bool} and hasattr(by, "__index__"):  # Such as a NumPy integer.
             by = int(by)
         ttl_ms = msgspec.UNSET if ttl_s is None else milliseconds("ttl_s", ttl_s)
-        return (await self._core.command(Increment(key, by, ttl_ms), Incremented)).value
+        result = await self._core.command(Increment(key, by, ttl_ms), Incremented)
+        return result.value
 
     async def update(
         self, key: str, function: Change, *, ttl_s: Duration | None = None, timeout_s: Duration = UPDATE_S
@@ -147,8 +154,11 @@ class AsyncKv:
             await asyncio.sleep(next(pauses))
             old = await self.get(key, default=None)
             result = function(old.value if old else None)
-            value = _bytes(await result if isinstance(result, Awaitable) else result, _RESULT)
-            if await _swap(self, key, old, value, ttl_ms):
+            if isinstance(result, Awaitable):
+                result = await result
+            value = _bytes(result, _RESULT)
+            is_written = await _compare_and_swap(self, key, old, value, ttl_ms)
+            if is_written:
                 return value
 
     @overload
@@ -272,9 +282,8 @@ class AsyncKv:
                 current = await self.get(item.key)
                 page.items[at] = msgspec.structs.replace(item, expires_ms=current.expires_ms)
 
-        await asyncio.gather(
-            *(read_expiry(*each) for each in enumerate(page.items) if each[1].key in replayed)
-        )
+        reads = [read_expiry(at, item) for at, item in enumerate(page.items) if item.key in replayed]
+        await asyncio.gather(*reads)
         return page
 
     async def page(
@@ -308,7 +317,8 @@ class AsyncKv:
             cursor = page.cursor
             if cursor is None:
                 return
-            left = None if left is None else left - len(page.items)
+            if left is not None:
+                left -= len(page.items)
 
 
 class BlockingKv(Blocking):
@@ -338,8 +348,10 @@ class BlockingKv(Blocking):
         while True:
             time.sleep(next(pauses))
             old = self._background.run(self._verbs.get(key, default=None))
-            value = _bytes(function(old.value if old else None), _RESULT)
-            if self._background.run(_swap(self._verbs, key, old, value, ttl_ms)):
+            result = function(old.value if old else None)
+            value = _bytes(result, _RESULT)
+            is_written = self._background.run(_compare_and_swap(self._verbs, key, old, value, ttl_ms))
+            if is_written:
                 return value
 
     def mirror(self, prefix: str, *, on_change: OnChange | None = None) -> Mirror:
@@ -353,12 +365,13 @@ class BlockingKv(Blocking):
     list = blocking_pages(AsyncKv.pages)
 
 
-_CHANGES = (tag_of(KeyWritten), tag_of(KeyDeleted))
+_WRITTEN = tag_of(KeyWritten)
+_CHANGES = (_WRITTEN, tag_of(KeyDeleted))
 
 
 def _change(event: Event) -> KeyChange:
     fields = event.fields
-    if event.type == _CHANGES[0]:
+    if event.type == _WRITTEN:
         return KeyChange(
             "put", fields["key"], fields["version"], event.revision, event.time_ms, _value_in(fields)
         )
@@ -368,7 +381,8 @@ def _change(event: Event) -> KeyChange:
 
 def _value_in(fields: dict[str, Any]) -> bytes | None:
     """Return an event's value, from `value` if it is text or `value_base64` if it is binary."""
-    if (text := fields.get("value")) is not None:
+    text = fields.get("value")
+    if text is not None:
         return str(text).encode()
     encoded = fields.get("value_base64")
     return None if encoded is None else b64decode(encoded)
@@ -378,7 +392,8 @@ def _pauses(key: str, function: object, timeout_s: Duration) -> Iterator[float]:
     """The pause before each attempt of an update. Raises Conflict after the timeout."""
     if not callable(function):
         raise WrongType("`function` must be callable; `put` writes a fixed value")
-    deadline, limit_s = time.monotonic() + seconds("timeout_s", timeout_s), MIN_BACKOFF_S
+    deadline = time.monotonic() + seconds("timeout_s", timeout_s)
+    limit_s = MIN_BACKOFF_S
     yield 0
     while (left_s := deadline - time.monotonic()) > 0:
         yield random.uniform(0, min(limit_s, left_s))  # noqa: S311 - jitter
@@ -386,7 +401,9 @@ def _pauses(key: str, function: object, timeout_s: Duration) -> Iterator[float]:
     raise Conflict(f"key {key!r} kept changing, and was not updated; raise `timeout_s`, or use a lock")
 
 
-async def _swap(kv: AsyncKv, key: str, old: Item | None, value: bytes, ttl_ms: int | None) -> bool:
+async def _compare_and_swap(
+    kv: AsyncKv, key: str, old: Item | None, value: bytes, ttl_ms: int | None
+) -> bool:
     """Write a value unless the key has changed. A transaction works at every feature level."""
     unchanged = Compare(key, revision=old.revision) if old else Compare(key, version=0)
     try:

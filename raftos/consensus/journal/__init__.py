@@ -25,6 +25,7 @@ the log to a received snapshot. The disk thread deletes compacted files (`take_r
     segment.py      reads one segment, and tells a torn write from corruption
     recovery.py     replays the segments at startup, and repairs a torn tail
     tail.py         discards a damaged end, on an operator's command
+    scrub.py        verifies the checksums of a journal that is in use
     writer.py       writes, syncs and deletes on the disk thread
     journal.py      the `Journal` class, used on the event loop
 """

@@ -17,11 +17,13 @@ class CorruptJournal(LogLost):
     """Durable journal data failed validation. The files were not modified."""
 
     def __init__(self, name: str, offset: int, what: str, *, is_in_tail: bool = False) -> None:
-        hint = ". If a power cut did this to most members, see `raftos recover --truncate-journal`"
-        super().__init__(
+        message = (
             f"the journal is damaged ({name}, byte {offset}: {what}); nothing was changed, but this member "
-            f"must not run after losing its votes; {REJOIN_ADVICE}{hint * is_in_tail}"
+            f"must not run after losing its votes; {REJOIN_ADVICE}"
         )
+        if is_in_tail:
+            message += ". If a power cut did this to most members, see `raftos recover --truncate-journal`"
+        super().__init__(message)
         self.name = name
         self.offset = offset
         self.is_in_tail = is_in_tail

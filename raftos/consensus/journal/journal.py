@@ -45,6 +45,7 @@ from raftos.errors import StartupError
 SEGMENT_BYTES: Final = 16 << 20
 """The size at which a new journal file starts. Compaction deletes whole files, so smaller is finer."""
 CACHE_BYTES: Final = 16 << 20
+"""The memory for recent payloads, so that replicating and applying them needs no read from the disk."""
 
 
 class Journal:
@@ -75,10 +76,8 @@ class Journal:
         self._taken_position = 0
         self._taken_index = self.synced_index
         self._outstanding: Write | None = None
-        self._cut_position = 0
-        """How many changes the journal had recorded as of its latest truncation; compaction awaits their
-        sync.
-        """
+        self._truncation_position = 0
+        """The `position` of the latest TRUNCATE or BASE record. Compaction waits until it is durable."""
         self._segments = SegmentSet(recovered.closed_ends, recovered.segment)
         self._choose_segment()
 
@@ -154,9 +153,7 @@ class Journal:
         return self._log.bytes_since(index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
-        """The highest log index followed by at least `tail_bytes` of entries; `first_index - 1` if none
-        is.
-        """
+        """The highest index followed by at least `tail_bytes` of entries; `first_index - 1` if none is."""
         return self._log.index_before_bytes(tail_bytes)
 
     def entry(self, index: int) -> Entry:
@@ -187,7 +184,7 @@ class Journal:
         if index < self._log.first_index:
             raise ValueError(f"entries before {self._log.first_index} are already trimmed")
         self._log.truncate_from(index)
-        self._cut_before(index)
+        self._note_truncation(index)
         self._buffer_record(TRUNCATE, index, self.last_term, encode_mark(self.mark))
 
     def install(self, index: int, term: int, mark: bytes | None) -> None:
@@ -205,14 +202,15 @@ class Journal:
         if self._log.term_at(index) == term:
             return
         self._log.reset(index, term, Mark(index, mark) if mark else None)
-        self._cut_before(index)
+        self._note_truncation(index)
         self._buffer_record(BASE, index, term, mark or b"")
 
     def set_hard_state(self, term: int, vote: str | None) -> None:
         """Record the current term and this member's vote in it."""
         if (term, vote) == (self.term, self.vote):
             return
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
         self._buffer_record(HARD_STATE, 0, term, (vote or "").encode())
 
     def begin(self) -> None:
@@ -233,10 +231,11 @@ class Journal:
         """
         if index > self.synced_index:
             raise ValueError(f"entry {index} is not durable yet, only {self.synced_index} is")
-        if self.synced_position >= self._cut_position:
-            start = self._segments.release(self._log.segment_after(index) or self._segment)
-            if start is not None:
-                self._log.trim(start)
+        if self.synced_position >= self._truncation_position:
+            first_needed = self._log.segment_after(index) or self._segment
+            first_retained = self._segments.release(first_needed)
+            if first_retained is not None:
+                self._log.trim(first_retained)
         return self.first_index
 
     def durable_names(self) -> set[str]:
@@ -264,16 +263,15 @@ class Journal:
         return write
 
     def finish(self, write: Write) -> None:
-        """Record that `write`, the batch last returned by `take`, is on disk. Raises ValueError for
-        others.
-        """
+        """Record that `write`, the last result of `take`, is on disk. Raises ValueError for any other."""
         if write is not self._outstanding:
             raise ValueError("this write is not the outstanding one")
         self._outstanding = None
         self._segments.synced = write.segment
         self.synced_position = write.position
         self.synced_index = self._taken_index
-        self.synced_term, self.synced_vote = write.term, write.vote
+        self.synced_term = write.term
+        self.synced_vote = write.vote
         self._log.evict(self.synced_index)
 
     def close(self) -> None:
@@ -285,13 +283,11 @@ class Journal:
         self._buffered_bytes += record_bytes(len(payload))
         self.position += 1
 
-    def _cut_before(self, index: int) -> None:
-        """Stop counting log entries from `index` on as durable, even when a disk write in flight
-        completes.
-        """
+    def _note_truncation(self, index: int) -> None:
+        """Stop counting the entries from `index` on as durable, even once the write in flight completes."""
         self.synced_index = min(self.synced_index, index - 1)
         self._taken_index = min(self._taken_index, index - 1)
-        self._cut_position = self.position + 1
+        self._truncation_position = self.position + 1  # The caller buffers the record next.
 
     def _choose_segment(self) -> None:
         """Start a new segment for the next write if the current one is full, or if there is none."""

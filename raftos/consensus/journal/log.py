@@ -36,6 +36,8 @@ from raftos.consensus.journal.records import (
 from raftos.consensus.journal.storage import Storage
 
 _OFFSET_BITS: Final = 40
+"""A record's location is one 64-bit integer: these low bits are its offset, and the others its segment."""
+_OFFSET_MASK: Final = (1 << _OFFSET_BITS) - 1
 _CACHE_OVERHEAD_BYTES: Final = 128
 """The approximate memory overhead of a cached payload, added to its length when sizing the cache."""
 
@@ -84,7 +86,8 @@ class Log:
         self.last_index += 1
         self._terms.append(term)
         self._places.append(record_place)
-        self._totals.append((self._totals[-1] if self._totals else self._total_before) + len(payload))
+        previous_total = self._totals[-1] if self._totals else self._total_before
+        self._totals.append(previous_total + len(payload))
         self._cache[self.last_index] = payload
         if payload and payload[0] == MARK:
             self.marks.append(Mark(self.last_index, payload))
@@ -94,9 +97,10 @@ class Log:
 
         `places` are their packed locations on disk (segment and offset).
         """
-        start, count = self.last_index + 1, len(payloads)
+        start = self.last_index + 1
+        count = len(payloads)
         totals = accumulate(map(len, payloads), initial=self._total(self.last_index))
-        next(totals)
+        next(totals)  # Skip the initial value, which is stored already.
         self.last_index += count
         self._terms.extend(terms)
         self._places.extend(places)
@@ -121,7 +125,8 @@ class Log:
         previous_term = self.term_at(first_index - 1)
         assert previous_term is not None
         self._total_before = self._total(first_index - 1)
-        self.first_index, self.previous_term = first_index, previous_term
+        self.first_index = first_index
+        self.previous_term = previous_term
         del self._terms[:count], self._places[:count], self._totals[:count]
         self._evict_before(first_index)
         self.marks.trim(first_index)
@@ -131,7 +136,9 @@ class Log:
 
         `mark` is the configuration entry in effect at `index`, or None.
         """
-        self.first_index, self.previous_term, self.last_index = index + 1, term, index
+        self.first_index = index + 1
+        self.previous_term = term
+        self.last_index = index
         self._total_before = 0
         del self._terms[:], self._places[:], self._totals[:]
         self._cache.clear()
@@ -143,6 +150,7 @@ class Log:
         if self._cached_bytes(self._cached_from) <= self._cache_bytes:
             return
         candidates = range(self._cached_from, durable_index + 1)
+        # The sizes fall as the index rises, and bisection needs rising keys, so they are negated.
         count = bisect_left(candidates, -self._cache_bytes, key=lambda index: -self._cached_bytes(index))
         self._evict_before(self._cached_from + count)
 
@@ -163,9 +171,7 @@ class Log:
         return self.previous_term if index == self.first_index - 1 else None
 
     def segment_after(self, index: int) -> int | None:
-        """The number of the segment file with the first entry after `index`; None if there is no such
-        entry.
-        """
+        """The number of the segment with the first entry after `index`; None if there is no such entry."""
         at = max(index + 1 - self.first_index, 0)
         return self._places[at] >> _OFFSET_BITS if at < len(self._places) else None
 
@@ -176,9 +182,7 @@ class Log:
         return payload_bytes + record_bytes(0) * (self.last_index - index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
-        """The highest log index followed by at least `tail_bytes` of entries; `first_index - 1` if none
-        is.
-        """
+        """The highest index followed by at least `tail_bytes` of entries; `first_index - 1` if none is."""
         candidates = range(self.first_index - 1, self.last_index + 1)
         count = bisect_right(candidates, -tail_bytes, key=lambda index: -self.bytes_since(index))
         return candidates[max(count - 1, 0)]
@@ -196,10 +200,10 @@ class Log:
         end = self.last_index + 1 if stop is None else min(stop, self.last_index + 1)
         first = max(start, self.first_index)
         if max_bytes is not None and first < end:
-            end = self._cut(first, end, max_bytes)
+            end = self._end_within(first, end, max_bytes)
         return [self.entry(index) for index in range(first, end)]
 
-    def _cut(self, first: int, beyond: int, max_bytes: int) -> int:
+    def _end_within(self, first: int, beyond: int, max_bytes: int) -> int:
         """The exclusive end of the entries from index `first` whose payloads fit into `max_bytes`.
 
         The result is at least `first + 1` and at most `beyond`.
@@ -209,15 +213,14 @@ class Log:
         return max(self.first_index + at, first + 1)
 
     def _total(self, index: int) -> int:
-        """The cumulative size in bytes of the entry payloads up to `index`, which may be `first_index -
-        1`.
-        """
+        """The cumulative size in bytes of the payloads up to `index`, which may be `first_index - 1`."""
         return self._totals[index - self.first_index] if index >= self.first_index else self._total_before
 
     def _read(self, index: int, term: int) -> bytes:
-        at = index - self.first_index
-        where, size = self._places[at], self._total(index) - self._total(index - 1)
-        name, offset = segment_name(where >> _OFFSET_BITS), where & ((1 << _OFFSET_BITS) - 1)
+        location = self._places[index - self.first_index]
+        name = segment_name(location >> _OFFSET_BITS)
+        offset = location & _OFFSET_MASK
+        size = self._total(index) - self._total(index - 1)
         try:
             raw = self._storage.read(name, offset, record_bytes(size))
         except OSError as error:
@@ -226,5 +229,6 @@ class Log:
         if head and (head.length, head.kind, head.index, head.term) == (size, ENTRY, index, term):
             found = split_body(head, raw[HEAD_BYTES:])
             if found:
-                return found[0]
+                payload, _ = found
+                return payload
         raise JournalFailed(f"entry {index} fails its checksum in {name} at byte {offset}")

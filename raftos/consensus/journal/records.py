@@ -42,12 +42,14 @@ from zlib import crc32
 import msgspec
 
 FORMAT: Final = 1
+"""The format version that new segments get."""
 FIRST_RELEASE_FORMAT: Final = 2
 """The format version in journals from raftos's first release.
 
 Their layout is the same as format 1, so both are accepted, and a future format must be numbered 3.
 """
 
+# The kinds of records. Their numbers are stored in the files.
 SEGMENT: Final = 1
 ENTRY: Final = 2
 HARD_STATE: Final = 3
@@ -58,6 +60,7 @@ MARK: Final = 16
 """The first payload byte of an entry that holds a Raft configuration. Such an entry is called a mark."""
 
 END: Final = b"\xa5END"
+"""The last bytes of every record. None of them is zero, which tells corruption from a torn write."""
 
 _HEAD: Final = struct.Struct("<IIQQ")
 _CHECKSUM: Final = struct.Struct("<I")
@@ -168,7 +171,9 @@ def decode_preamble(raw: bytes) -> int | None:
         return None
     magic, version = _PREAMBLE.unpack_from(raw)
     (checksum,) = _CHECKSUM.unpack_from(raw, _PREAMBLE.size)
-    return int(version) if magic == _MAGIC and checksum == crc32(raw[: _PREAMBLE.size]) else None
+    if magic != _MAGIC or checksum != crc32(raw[: _PREAMBLE.size]):
+        return None
+    return int(version)
 
 
 def decode_segment_header(payload: bytes) -> SegmentHeader | None:

@@ -60,19 +60,22 @@ class Recovery:
         self._storage = storage
         self._identity = identity
         self._starts_compacted = False
-        """Whether compaction deleted the oldest segment files, so replayed records may refer to their
-        entries.
-        """
+        """Whether compaction deleted the oldest segments, to whose entries later records may refer."""
 
     def run(self) -> None:
         """Replay all segments, then repair a torn tail. Raises StartupError and OSError."""
-        if reader := self.replay():
-            self._repair(reader, is_header_torn=self.segment != segment_number(reader.name))
+        reader = self.replay()
+        if reader is not None:
+            is_header_torn = self.segment != segment_number(reader.name)
+            self._repair(reader, is_header_torn=is_header_torn)
 
     def replay(self) -> SegmentReader | None:
         """Replay all segments without modifying any, and return the last one's reader. Raises as `run`."""
-        numbers, reader = sorted(filter(None, map(segment_number, self._storage.names()))), None
-        for expected, number in enumerate(numbers, start=numbers[0] if numbers else 1):
+        parsed = [segment_number(name) for name in self._storage.names()]
+        numbers = sorted(number for number in parsed if number)
+        if not numbers:
+            return None
+        for expected, number in enumerate(numbers, start=numbers[0]):
             if number != expected:
                 raise CorruptJournal(segment_name(expected), 0, "this segment is missing")
         for number in numbers:
@@ -87,13 +90,15 @@ class Recovery:
         if self.segment:
             self.closed_ends[self.segment] = self.end
         while True:
-            self.log.extend(*reader.run(self.log.last_index + 1, place(number, 0)))
+            run = reader.run(self.log.last_index + 1, place(number, 0))
+            self.log.extend(run.payloads, run.terms, run.places)
             start = reader.end
             record = reader.next()
             if record is None:
                 break
             self._apply(record, place(number, start), reader)
-        self.segment, self.end = number, reader.end
+        self.segment = number
+        self.end = reader.end
 
     def _check_header(self, reader: SegmentReader, number: int) -> bool:
         version = reader.preamble()
@@ -122,7 +127,9 @@ class Recovery:
     def _start_from(self, header: SegmentHeader) -> None:
         """Initialize the state from the header of the first segment that remains after compaction."""
         self.log.reset(header.last_index, header.last_term, header.mark)
-        self.term, self.vote, self.end = header.term, header.vote, header.previous_end
+        self.term = header.term
+        self.vote = header.vote
+        self.end = header.previous_end
         self._starts_compacted = True
 
     def _check_identity(self, header: SegmentHeader) -> None:
@@ -152,7 +159,8 @@ class Recovery:
             self.log.append(record.payload, record.term, record_place)
             self.log.evict(record.index)
         elif record.kind == HARD_STATE:
-            self.term, self.vote = record.term, record.payload.decode() or None
+            self.term = record.term
+            self.vote = record.payload.decode() or None
         elif record.kind == TRUNCATE and 0 < record.index <= self.log.last_index:
             self._truncate(record, reader)
         elif record.kind == BASE and self._is_valid_base(record):

@@ -17,7 +17,9 @@ from raftos.consensus.journal.storage import FileStorage
 
 ADVICE = "do not stop this member, which could not start again; see docs/operations/repair.md"
 CONFIRM_S = 0.5
+"""The wait before damage is checked again, in which a write in progress can finish."""
 PACE_RECORDS = 256
+"""How many records are read between two calls of `pace`, in which the scan can rest."""
 
 
 def _segments(folder: Path) -> list[str]:
@@ -28,8 +30,10 @@ def _segments(folder: Path) -> list[str]:
 
 async def find_missing(folder: Path, journal: Journal) -> str | None:
     """Describe the loss of a segment, or return None. Raises OSError."""
-    absent = journal.durable_names().difference(await asyncio.to_thread(_segments, folder))
-    absent &= journal.durable_names()  # The others were compacted meanwhile.
+    expected = journal.durable_names()
+    present = await asyncio.to_thread(_segments, folder)
+    still_expected = expected & journal.durable_names()  # The others were compacted meanwhile.
+    absent = still_expected.difference(present)
     return f"the journal's file {min(absent)} is missing from {folder}; {ADVICE}" if absent else None
 
 
@@ -37,11 +41,14 @@ def find_damage(folder: Path, pace: Callable[[], None]) -> str | None:
     """Describe the first damaged record, or return None. Call it on a thread. Raises OSError."""
     names = _segments(folder)
     for name in names:
+        is_last = name == names[-1]
+        offset = _damaged_offset(folder, name, pace, is_last=is_last)
+        if offset is None:
+            continue
         # A record that is being written can look damaged, but not twice at one offset.
-        if (offset := _damaged_offset(folder, name, pace, is_last=name == names[-1])) is not None:
-            time.sleep(CONFIRM_S)
-            if _damaged_offset(folder, name, pace, is_last=name == names[-1]) == offset:
-                return f"the journal is damaged ({name}, byte {offset}); {ADVICE}"
+        time.sleep(CONFIRM_S)
+        if _damaged_offset(folder, name, pace, is_last=is_last) == offset:
+            return f"the journal is damaged ({name}, byte {offset}); {ADVICE}"
     return None
 
 

@@ -32,11 +32,13 @@ from raftos.consensus.journal.records import (
 from raftos.consensus.journal.storage import Storage
 
 _WINDOW_BYTES: Final = 1 << 20
+"""The size of the read buffer, so that one system call reads many records."""
 
 # The layouts of a journal record's header and trailer, with their checksums, so each takes one unpack.
 _CHECKED_HEAD: Final = struct.Struct("<IIQQI")
 _CHECKED_TAIL: Final = struct.Struct("<II")
-_UNCHECKED_BYTES: Final = HEAD_BYTES - 4
+_HEAD_FIELDS_BYTES: Final = HEAD_BYTES - struct.calcsize("<I")
+"""The part of a record's header that its checksum covers."""
 _END: Final = int.from_bytes(END, "little")
 
 
@@ -96,9 +98,9 @@ class SegmentReader:
         if found is None:
             self._end_at(end - len(END), "a record's payload fails its checksum")
             return None
-        payload, mark = found
-        if mark != END:
-            self._accept_torn_marker(mark, end)
+        payload, marker = found
+        if marker != END:
+            self._accept_torn_marker(marker, end)
         self.end = end
         return Record(head.kind, head.index, head.term, payload)
 
@@ -108,9 +110,10 @@ class SegmentReader:
         Stops at a configuration entry. `segment_place` is the packed disk location of the segment's start.
         """
         window, at = self._fill_window(self.end, HEAD_BYTES + TAIL_BYTES)
-        window_place = segment_place + self.end - at
-        self.end -= at
-        last_at, last_tail = len(window) - HEAD_BYTES - TAIL_BYTES, len(window) - TAIL_BYTES
+        window_offset = self.end - at
+        window_place = segment_place + window_offset
+        last_tail = len(window) - TAIL_BYTES
+        last_at = last_tail - HEAD_BYTES
         payloads: list[bytes] = []
         terms: list[int] = []
         places: list[int] = []
@@ -124,7 +127,7 @@ class SegmentReader:
             payload_checksum, end = _CHECKED_TAIL.unpack_from(window, tail)
             if (
                 end != _END
-                or crc32(window[at : at + _UNCHECKED_BYTES]) != checksum
+                or crc32(window[at : at + _HEAD_FIELDS_BYTES]) != checksum
                 or crc32(payload, checksum) != payload_checksum
             ):
                 break
@@ -133,7 +136,7 @@ class SegmentReader:
             places.append(window_place + at)
             at = tail + TAIL_BYTES
             index += 1
-        self.end += at
+        self.end = window_offset + at
         return Run(payloads, terms, places)
 
     def damage(self, what: str, offset: int | None = None) -> CorruptJournal:
@@ -145,19 +148,21 @@ class SegmentReader:
         Only zeros may follow, except in the last segment, where a torn record may extend up to `limit`.
         """
         zeros_from = self._zeros_from(self.end)
-        if zeros_from > (limit if self.is_last else self.end):
+        allowed_end = limit if self.is_last else self.end
+        if zeros_from > allowed_end:
             raise CorruptJournal(self.name, self.end, what, is_in_tail=self.is_last)
         self.is_torn = zeros_from > self.end
 
-    def _accept_torn_marker(self, mark: bytes, end: int) -> None:
+    def _accept_torn_marker(self, marker: bytes, end: int) -> None:
         """Accept the journal's last record if only its end marker is torn, since it may be durable.
 
-        `mark` is the end marker as read from disk, and `end` the record's end offset. Raises CorruptJournal
+        `marker` is the end marker as read from disk, and `end` the record's end offset. Raises CorruptJournal
         if a torn write cannot explain the marker.
         """
-        written = mark.rstrip(b"\0")
-        zeros_from = self._zeros_from(self.end)
-        if not self.is_last or not END.startswith(written) or zeros_from > end - len(END) + len(written):
+        written = marker.rstrip(b"\0")
+        written_end = end - len(END) + len(written)
+        has_data_after = self._zeros_from(self.end) > written_end
+        if not self.is_last or not END.startswith(written) or has_data_after:
             raise CorruptJournal(self.name, self.end, "a record's end mark is wrong", is_in_tail=self.is_last)
         self.is_unmarked = True
 

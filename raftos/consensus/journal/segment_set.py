@@ -42,5 +42,6 @@ class SegmentSet:
 
     def take_removals(self) -> list[str]:
         """Return and clear the names of the segment files queued for deletion, oldest first."""
-        removals, self._removals = self._removals, []
+        removals = self._removals
+        self._removals = []
         return removals

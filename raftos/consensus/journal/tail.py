@@ -36,8 +36,11 @@ def damaged_tail(storage: Storage, identity: Identity, committed_index: int) -> 
     try:
         recovery.replay()
     except CorruptJournal as error:
-        name, offset, last_index = error.name, error.offset, recovery.log.last_index
-        if not error.is_in_tail or (offset <= PREAMBLE_BYTES and not recovery.segment):
+        name = error.name
+        offset = error.offset
+        last_index = recovery.log.last_index
+        is_in_first_header = offset <= PREAMBLE_BYTES and not recovery.segment
+        if not error.is_in_tail or is_in_first_header:
             raise Conflict(
                 f"the damage ({name}, byte {offset}) is not at the journal's end; {_ADVICE}"
             ) from error

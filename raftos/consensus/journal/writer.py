@@ -20,6 +20,7 @@ from raftos.consensus.journal.records import segment_name
 from raftos.consensus.journal.storage import Storage
 
 GROWTH_BYTES: Final = 1 << 20
+"""The step by which a segment is extended, so that few syncs have to commit a new file size."""
 
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -101,7 +102,8 @@ class Writer:
             self._switch_segment(name, is_new=write.offset == 0)
         end = write.offset + len(write.data)
         if end > self._size_bytes:
-            grown_bytes = -(-end // self._growth_bytes) * self._growth_bytes
+            steps = (end + self._growth_bytes - 1) // self._growth_bytes  # Rounded up.
+            grown_bytes = steps * self._growth_bytes
             self._storage.truncate(name, grown_bytes)
             self._size_bytes = grown_bytes
         self._storage.write(name, write.offset, write.data)

@@ -129,7 +129,8 @@ class Barriers:
         has_room = self._round_depth.has_room(len(self._rounds))
         if self._pending_reads and has_room and self._has_committed_in_term():
             self._round_id += 1
-            reads, self._pending_reads = self._pending_reads, []
+            reads = self._pending_reads
+            self._pending_reads = []
             self._rounds.append(
                 _ConfirmationRound(self._round_id, core.term, core.commit_index, reads, set(), core.now)
             )
@@ -143,7 +144,8 @@ class Barriers:
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
     def _send_newest_round(self) -> None:
-        core, newest = self._core, self._rounds[-1]
+        core = self._core
+        newest = self._rounds[-1]
         self._confirm_sent_at = core.now
         core.broadcast(Confirm(newest.term, newest.id))
         if core.journal.synced_term == core.term and core.is_voter:
@@ -177,10 +179,9 @@ class Barriers:
             # Reads that arrived during this leadership check need a later one, or they could be stale. Only
             # simulation tests turn `read_new_round` off, to demonstrate that.
             if not core.rules.read_new_round:
-                round_.reads += [
-                    *(read for later in self._rounds for read in later.reads),
-                    *self._pending_reads,
-                ]
+                for later in self._rounds:
+                    round_.reads += later.reads
+                round_.reads += self._pending_reads
                 self._rounds.clear()
                 self._pending_reads = []
             for read in round_.reads:
@@ -198,11 +199,14 @@ class Barriers:
         if self._pending_reads and has_room and core.leader is not None:
             self._round_id += 1
             self._index_requests[self._round_id] = _IndexRequest(self._pending_reads, core.now)
-            self._pending_reads, self._requested_from = [], core.leader
+            self._pending_reads = []
+            self._requested_from = core.leader
             core.send(core.leader, BarrierAsked(self._round_id))
 
     def handle_index_response(self, peer: str, message: BarrierAnswered) -> None:
-        request = self._index_requests.pop(message.id, None) if peer == self._requested_from else None
+        if peer != self._requested_from:
+            return
+        request = self._index_requests.pop(message.id, None)
         if request is None:
             return
         if message.index == 0:

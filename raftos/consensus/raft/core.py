@@ -128,9 +128,7 @@ class Core:
         self.snapshot: tuple[int, int, int] | None = None
         """(last index, last term, size in bytes) of the newest snapshot on this member's disk."""
         self.offered_index = 0
-        """The highest index of any snapshot that a leader offered. It is committed, even if beyond this
-        log.
-        """
+        """The highest index of any snapshot that a leader offered. It is committed, even beyond this log."""
         self.announced_index = 0
         """The highest commit index received from a leader. For status only: the local log may be shorter."""
         self.expelled: str | None = None
@@ -142,6 +140,7 @@ class Core:
         self.unsynced_since: float | None = None
         self.last_sync_s = 0.0
         self._held: deque[tuple[int, str, int, Message]] = deque()
+        """The messages that wait for a sync: (journal position, peer, link generation, message)."""
 
     # Methods for cluster membership. The log's latest configuration applies even before it is committed.
 
@@ -153,7 +152,8 @@ class Core:
 
     def _configure(self) -> None:
         mark = self.journal.mark
-        self.configuration = configuration = decode(mark.payload) if mark else self._first
+        configuration = decode(mark.payload) if mark else self._first
+        self.configuration = configuration
         self.configuration_index = mark.index if mark else 0
         """The log index of the current configuration; 0 for the initial one."""
         self.voters = configuration.voters

@@ -29,8 +29,14 @@ _LOST_LEADER_S = 0.02
 """The maximum random delay between losing the link to the leader and the first pre-vote."""
 _RETRIES_S = (0.03, 0.06, 0.12, 0.25)
 """Backoff between the first pre-votes after losing the leader. Later ones use the election timeout."""
-VOTE_SYNCS, MAX_VOTE_WAIT_S = 3, 10.0
-"""After syncing its vote, a member allows the other voters this multiple of that time, up to the limit."""
+VOTE_SYNCS = 3
+"""After syncing its vote, a member allows the other voters this multiple of that time to sync theirs."""
+MAX_VOTE_WAIT_S = 10.0
+"""The limit of that wait, so that one very slow sync does not postpone the next election as well."""
+_FIRST_WAIT_SHARE = 0.2
+"""The least wait after a start, in election timeouts, in which a running leader can make contact."""
+_GRANTED_WAIT_SHARE = 0.2
+"""The least wait after granting a pre-vote, in election timeouts, in which that peer can campaign."""
 
 
 class Elections:
@@ -38,19 +44,19 @@ class Elections:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._pre_vote_term = self._pre_vote_id = 0
+        self._pre_vote_term = 0
+        self._pre_vote_id = 0
         self._pre_vote_at = -math.inf
         self._pre_votes: set[str] = set()
         self._transfer = False
         self._votes: set[str] = set()
         self._electorate = core.configuration
-        """The cluster membership when this member last became a candidate; votes count only while it
-        holds.
-        """
+        """The configuration when this member last became a candidate. Votes count only while it holds."""
         self._attempts = 0
         self.leader_contact_at = -math.inf
         """The time of the last message from the current term's leader."""
-        self._election_deadline = core.now + (0.2 + core.random.random()) * core.timings.election_s
+        first_wait_s = (_FIRST_WAIT_SHARE + core.random.random()) * core.timings.election_s
+        self._election_deadline = core.now + first_wait_s
 
     def record_leader_contact(self) -> None:
         """Reset the election timer after a message from the current leader."""
@@ -88,23 +94,30 @@ class Elections:
     @property
     def _is_quorum_linked(self) -> bool:
         core = self._core
-        return sum(voter in core.links for voter in core.others) + 1 >= core.majority
+        linked_others = len(core.links.keys() & core.others)
+        return linked_others + 1 >= core.majority
 
     def _reset_timer(self) -> None:
-        self._election_deadline = (
-            self._core.now + (1 + self._core.random.random()) * self._core.timings.election_s
-        )
+        core = self._core
+        self._election_deadline = core.now + (1 + core.random.random()) * core.timings.election_s
+
+    def _jittered(self, wait_s: float) -> float:
+        """A random time between half and one and a half of `wait_s`, so that candidates rarely collide."""
+        return wait_s * (0.5 + self._core.random.random())
 
     def _start_pre_vote(self, *, transfer: bool) -> None:
         core = self._core
         self._schedule_retry()
         if not self._is_quorum_linked:
             return
-        self._pre_vote_term, self._transfer, self._pre_votes = core.term + 1, transfer, {core.member_id}
+        self._pre_vote_term = core.term + 1
+        self._transfer = transfer
+        self._pre_votes = {core.member_id}
         self._pre_vote_id += 1
         self._pre_vote_at = core.now
         if core.rules.pre_vote:
-            last_index, last_term = core.journal.last_index, core.journal.last_term
+            last_index = core.journal.last_index
+            last_term = core.journal.last_term
             core.broadcast(PreVote(self._pre_vote_term, last_index, last_term, transfer, self._pre_vote_id))
             self._campaign_if_quorum()
         else:
@@ -113,11 +126,11 @@ class Elections:
     def _schedule_retry(self) -> None:
         core = self._core
         if self._attempts < len(_RETRIES_S) and self.leader_contact_at == -math.inf:
-            wait = _RETRIES_S[self._attempts] * (0.5 + core.random.random())
+            wait_s = _RETRIES_S[self._attempts]
         else:
-            wait = (0.5 + core.random.random()) * core.timings.election_s
+            wait_s = core.timings.election_s
         self._attempts += 1
-        self._election_deadline = core.now + wait
+        self._election_deadline = core.now + self._jittered(wait_s)
 
     def _campaign_if_quorum(self) -> None:
         if len(self._pre_votes) >= self._core.majority:
@@ -126,8 +139,9 @@ class Elections:
     def _campaign(self) -> None:
         core = self._core
         self._pre_votes.clear()
-        self._votes, self._electorate = set(), core.configuration
-        self._election_deadline = core.now + (0.5 + core.random.random()) * core.timings.election_s
+        self._votes = set()
+        self._electorate = core.configuration
+        self._election_deadline = core.now + self._jittered(core.timings.election_s)
         core.engine.campaign(core.now)
 
     def linked(self, peer: str) -> None:
@@ -137,35 +151,28 @@ class Elections:
         """
         core = self._core
         if core.engine.is_candidate and peer in core.others and peer not in self._votes:
-            core.send_after_sync(
-                peer, VoteRequest(core.term, core.journal.last_index, core.journal.last_term)
-            )
+            request = VoteRequest(core.term, core.journal.last_index, core.journal.last_term)
+            core.send_after_sync(peer, request)
 
-    def handle_pre_vote(self, peer: str, question: PreVote) -> None:
+    def handle_pre_vote(self, peer: str, request: PreVote) -> None:
         """Respond to a pre-vote request, without changing this member's term or vote."""
-        granted = self._would_vote(question)
-        if granted and self._pre_votes and peer > self._core.member_id:
+        core = self._core
+        granted = self._would_vote(request)
+        if granted and self._pre_votes and peer > core.member_id:
             self._pre_votes.clear()
         if granted and not self._pre_votes:
-            self._election_deadline = max(
-                self._election_deadline, self._core.now + 0.2 * self._core.timings.election_s
-            )
-        if not granted and question.term > self._core.term and not self._is_syncing_vote:
+            earliest = core.now + _GRANTED_WAIT_SHARE * core.timings.election_s
+            self._election_deadline = max(self._election_deadline, earliest)
+        if not granted and request.term > core.term and not self._is_syncing_vote:
             # The peer has given up on this term, so a longer wait after a slow vote only prolongs the outage.
-            self._election_deadline = min(
-                self._election_deadline, self._core.now + 2 * self._core.timings.election_s
-            )
-        self._core.send_after_sync(
-            peer, PreVoteAnswer(question.term, granted, self._core.term, question.question)
-        )
+            latest = core.now + 2 * core.timings.election_s
+            self._election_deadline = min(self._election_deadline, latest)
+        core.send_after_sync(peer, PreVoteAnswer(request.term, granted, core.term, request.question))
 
     def _would_vote(self, request: PreVote) -> bool:
-        core = self._core
-        if (
-            request.term <= core.term
-            or self._is_syncing_vote
-            or (self.has_live_leader and not request.transfer)
-        ):
+        if request.term <= self._core.term or self._is_syncing_vote:
+            return False
+        if self.has_live_leader and not request.transfer:
             return False
         return self._is_up_to_date(request)
 
@@ -195,8 +202,8 @@ class Elections:
         An earlier round may have been for a leadership transfer, which voters grant despite a live leader.
         """
         core = self._core
-        is_present = response.question == self._pre_vote_id or not core.rules.answer_once
-        return is_present and response.term == self._pre_vote_term == core.term + 1
+        is_same_round = response.question == self._pre_vote_id or not core.rules.answer_once
+        return is_same_round and response.term == self._pre_vote_term == core.term + 1
 
     def handle_vote_request(self, peer: str, request: VoteRequest) -> None:
         """Pass a vote request to PySyncObj. The response is sent once the vote is durable.

@@ -255,7 +255,8 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         committed = max(applied_index, FIRST_INDEX, log.first_index - 1)
         self._log = log
         self._heartbeat_s = heartbeat_s
-        self.is_leader = self.is_candidate = False
+        self.is_leader = False
+        self.is_candidate = False
         self._journal = _JournalAdapter(log, committed)
         so.createJournal = lambda _: self._journal
         self._outbox = _Outbox(send)
@@ -272,7 +273,8 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
             appendEntriesBatchSizeBytes=append_bytes,
             onStateChanged=self._state_changed,
         )
-        conf.logCompactionMinEntries = conf.logCompactionMinTime = math.inf
+        conf.logCompactionMinEntries = math.inf
+        conf.logCompactionMinTime = math.inf
         super().__init__(_Node(member_id), [], conf, transport=self._outbox)
         self._SyncObj__raftLastApplied = committed
         self._poller = SimpleNamespace(poll=lambda _: None)
@@ -291,23 +293,27 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         PySyncObj's own membership commands are not used: they are pickled, they are applied again after a
         restart, and a promoted learner counts towards the quorum without ever voting.
         """
-        others = {self._node(voter) for voter in voters}
-        readers = {self._node(learner) for learner in learners}
-        self._SyncObj__otherNodes, self._SyncObj__readonlyNodes = others, readers
-        known = others | readers
-        positions, matched = self._SyncObj__raftNextIndex, self._SyncObj__raftMatchIndex
-        for gone in [node for node in matched if node not in known]:
-            del matched[gone]
-            positions.pop(gone, None)
+        voter_nodes = {self._node(voter) for voter in voters}
+        learner_nodes = {self._node(learner) for learner in learners}
+        self._SyncObj__otherNodes = voter_nodes
+        self._SyncObj__readonlyNodes = learner_nodes
+        known = voter_nodes | learner_nodes
+        next_indexes = self._SyncObj__raftNextIndex
+        match_indexes = self._SyncObj__raftMatchIndex
+        removed = [node for node in match_indexes if node not in known]
+        for node in removed:
+            del match_indexes[node]
+            next_indexes.pop(node, None)
         for node in known:
-            positions.setdefault(node, self._log.last_index + 1)
-            matched.setdefault(node, 0)
+            next_indexes.setdefault(node, self._log.last_index + 1)
+            match_indexes.setdefault(node, 0)
             self._SyncObj__lastResponseTime.setdefault(node, now)
 
     def _node(self, peer: str) -> _Node:
         node = self._nodes.get(peer)
         if node is None:
-            node = self._nodes[peer] = _Node(peer)
+            node = _Node(peer)
+            self._nodes[peer] = node
         return node
 
     def linked(self, peer: str) -> None:
@@ -377,8 +383,9 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         )
 
     def acknowledged(self, now: float, peer: str, message: Acknowledged, rules: Rules) -> None:
-        node, positions = self._node(peer), self._SyncObj__raftNextIndex
-        before = positions.get(node, 0)
+        node = self._node(peer)
+        next_indexes = self._SyncObj__raftNextIndex
+        before = next_indexes.get(node, 0)
         next_index = max(message.next_index, FIRST_INDEX + 1)
         self._deliver(
             now,
@@ -390,8 +397,8 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
                 "success": message.success,
             },
         )
-        if rules.keep_next_index and message.success and not message.reset and node in positions:
-            positions[node] = max(before, positions[node])
+        if rules.keep_next_index and message.success and not message.reset and node in next_indexes:
+            next_indexes[node] = max(before, next_indexes[node])
 
     def record_contact(self, peer: str, at: float) -> None:
         """Set the time of a follower's last response, which check-quorum uses."""

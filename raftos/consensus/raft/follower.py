@@ -32,8 +32,11 @@ class FollowerRole:
         self._core = core
         self._elections = elections
         self._acknowledge_to: int | None = None
+        """The highest index to acknowledge. `append` sets it for `send`, which PySyncObj calls back."""
         self._last_acknowledged: tuple[str, int | None, Acknowledged] | None = None
-        self._acknowledged_at = self._confirmed_at = core.now
+        """The last acknowledgement that was sent: (peer, link generation, message)."""
+        self._acknowledged_at = core.now
+        self._confirmed_at = core.now
         self.watching = False
         """Whether clients watch for changes on this member. Acknowledgements report this to the leader."""
 
@@ -61,7 +64,8 @@ class FollowerRole:
         more than a pipeline holds, because earlier ones probably match.
         """
         log = self._core.journal
-        term, lowest = log.term_at(index), max(self._core.engine.commit_index + 1, index - MAX_DEPTH)
+        term = log.term_at(index)
+        lowest = max(self._core.engine.commit_index + 1, index - MAX_DEPTH)
         while term is not None and index > lowest and log.term_at(index - 1) == term:
             index -= 1
         return index
@@ -74,11 +78,12 @@ class FollowerRole:
         stalled: duplicates would then pile up behind the sync.
         """
         core = self._core
-        same = (peer, core.links.get(peer), message)
-        recently = core.now - self._acknowledged_at < core.timings.heartbeat_s / 2
-        if same == self._last_acknowledged and (recently or core.slow_disk):
+        outgoing = (peer, core.links.get(peer), message)
+        is_recent = core.now - self._acknowledged_at < core.timings.heartbeat_s / 2
+        if outgoing == self._last_acknowledged and (is_recent or core.slow_disk):
             return True
-        self._last_acknowledged, self._acknowledged_at = same, core.now
+        self._last_acknowledged = outgoing
+        self._acknowledged_at = core.now
         return False
 
     def append(self, peer: str, message: Append) -> None:
@@ -116,16 +121,13 @@ class FollowerRole:
 
         Only a success is resent. A repeated rejection would make the leader probe for the match index again.
         """
-        core, last = self._core, self._last_acknowledged
+        core = self._core
+        last = self._last_acknowledged
         if last is None or core.now - self._acknowledged_at < core.timings.heartbeat_s:
             return
-        to, generation, message = last
-        if (
-            to == peer
-            and generation == core.links.get(peer)
-            and message.success
-            and message.term == core.term
-        ):
+        receiver, generation, message = last
+        is_same_link = receiver == peer and generation == core.links.get(peer)
+        if is_same_link and message.success and message.term == core.term:
             self._acknowledged_at = core.now
             core.send_after_sync(peer, message)
 
@@ -151,7 +153,8 @@ class FollowerRole:
             )
 
     def _acknowledge(self, peer: str, index: int) -> None:
-        self._core.send_after_sync(peer, Acknowledged(self._core.term, index + 1, True, True, self.watching))
+        message = Acknowledged(self._core.term, index + 1, success=True, reset=True, watching=self.watching)
+        self._core.send_after_sync(peer, message)
 
     def installed(self, index: int, term: int, mark: bytes | None) -> None:
         """Reset the log to a restored snapshot, and acknowledge its index to the leader.

@@ -30,9 +30,12 @@ from raftos.errors import UNDECODABLE
 FIRST_INDEX = 1
 """The index of the first entry of every log: a no-op of term 0, the same on all members."""
 
-REGULAR, NO_OP = 0, 1
-"""The types of log commands that this version knows. The type is a command's first byte."""
+REGULAR = 0
+"""The first byte of a log command that the state machine applies. PySyncObj sets this value."""
+NO_OP = 1
+"""The first byte of an empty log command, such as a new leader's first. PySyncObj sets this value."""
 _KINDS = frozenset((REGULAR, NO_OP, CONFIGURATION))
+"""The types of log commands that this version knows."""
 
 
 @dataclass(frozen=True)
@@ -78,17 +81,22 @@ class Admitted:
 
 def well_formed(append: Append) -> bool:
     """Whether an append's entries are consecutive, have non-decreasing terms and are of known types."""
-    index, term = append.prev_index, append.prev_term
+    index = append.prev_index
+    term = append.prev_term
     if index < FIRST_INDEX or append.commit_index < 0:
         return False
     for command, entry_index, entry_term in append.entries:
         if entry_index != index + 1 or not term <= entry_term <= append.term:
             return False
-        if not command or (kind := command[0]) not in _KINDS:
+        if not command:
+            return False
+        kind = command[0]
+        if kind not in _KINDS:
             return False
         if kind == CONFIGURATION and not _is_readable(command):
             return False
-        index, term = entry_index, entry_term
+        index = entry_index
+        term = entry_term
     return True
 
 
@@ -145,7 +153,8 @@ def _admit_compacted(log: Log, commit_index: int, append: Append, rules: Rules) 
             )
         rest = _rebase(append, base, _term(log, base), append.entries[skipped:], append.commit_index)
         return admit_append(log, commit_index, rest, rules)
-    index, last = append.prev_index + len(append.entries), log.last_index
+    index = append.prev_index + len(append.entries)
+    last = log.last_index
     moved = _rebase(append, last, _term(log, last), [], min(append.commit_index, index))
     return Admitted(moved, acknowledge_to=index)
 
@@ -192,4 +201,4 @@ def durable_part(acknowledged: Acknowledged, synced_index: int, rules: Rules) ->
     beyond = acknowledged.success and acknowledged.next_index - 1 > synced_index
     if not beyond or not rules.durable_first:
         return acknowledged, False
-    return Acknowledged(acknowledged.term, synced_index + 1, True, False), True
+    return Acknowledged(acknowledged.term, synced_index + 1, success=True, reset=False), True

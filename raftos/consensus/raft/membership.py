@@ -30,8 +30,10 @@ from raftos.consensus.raft.messages import Removed
 from raftos.consensus.raft.replication import Replication
 from raftos.errors import Busy, Conflict, NoQuorum, OutcomeUnknown, RaftosError
 
-MAX_LAG_ENTRIES, MAX_LAG_BYTES = 200, 16 * 2**20
-"""The maximum lag at which a learner counts as caught up, provided that it needs no snapshot."""
+MAX_LAG_ENTRIES = 200
+"""The most that a learner may be behind when it is promoted, so that the new voter does not delay commits."""
+MAX_LAG_BYTES = 16 * 2**20
+"""The same in bytes, because a few large entries take as long to send as many small ones."""
 
 
 @dataclass
@@ -104,12 +106,14 @@ class Changes:
         self._require_majority(after)
 
     def _require_caught_up(self, peer: str) -> None:
-        journal, matched = self._core.journal, self._replication.matched(peer)
+        journal = self._core.journal
+        matched = self._replication.matched(peer)
         if not self._is_responsive(peer):
             raise Conflict(f"{peer} is not responding, so it is not promoted; see `raftos status`")
         if matched < journal.first_index - 1:
             raise Conflict(f"{peer} has not caught up yet, it needs a snapshot first; try again later")
-        lag, size_bytes = journal.last_index - matched, journal.bytes_since(matched)
+        lag = journal.last_index - matched
+        size_bytes = journal.bytes_since(matched)
         if lag > MAX_LAG_ENTRIES or size_bytes > MAX_LAG_BYTES:
             raise Conflict(
                 f"{peer} has not caught up yet, it is missing {lag} entries, {size_bytes} bytes; try again "
@@ -145,7 +149,8 @@ class Changes:
         """
         if not self._waiting:
             return
-        core, waiting = self._core, self._waiting
+        core = self._core
+        waiting = self._waiting
         self._waiting = []
         for each in waiting:
             if not core.is_leader or core.term != each.term:

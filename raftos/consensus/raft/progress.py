@@ -22,6 +22,7 @@ from raftos.consensus.raft.guard import FIRST_INDEX
 from raftos.consensus.raft.messages import Acknowledged, Append
 
 LATENCY_HALF_LIFE_S = 3.0
+"""How quickly a follower's peak latency decays, so that one quick sync does not make its disk look fast."""
 
 
 @dataclass
@@ -49,7 +50,10 @@ class FollowerProgress:
 
     def latency_s(self, now: float) -> float:
         """The longest recent wait for an acknowledgement, including the current one. Older waits decay."""
-        return max(self._peak_latency_s, now - self._in_flight[0][2] if self._in_flight else 0.0)
+        if not self._in_flight:
+            return self._peak_latency_s
+        _, _, oldest_sent_at = self._in_flight[0]
+        return max(self._peak_latency_s, now - oldest_sent_at)
 
     @property
     def full(self) -> bool:
@@ -61,7 +65,9 @@ class FollowerProgress:
 
         Messages in flight to the follower are treated as lost.
         """
-        self._probing, self._in_flight_bytes, self.sent_commit = True, 0, 0
+        self._probing = True
+        self._in_flight_bytes = 0
+        self.sent_commit = 0
         self._in_flight.clear()
 
     def sent(self, now: float, append: Append, size_bytes: int) -> None:
@@ -69,7 +75,8 @@ class FollowerProgress:
         if append.entries or self._probing:
             self._in_flight.append((append.prev_index + len(append.entries), size_bytes, now))
             self._in_flight_bytes += size_bytes
-        self.sent_commit, self.sent_at = append.commit_index, now
+        self.sent_commit = append.commit_index
+        self.sent_at = now
 
     def acknowledged(self, message: Acknowledged) -> None:
         """Update the progress from a response of the current term. A rejection restarts probing."""
@@ -86,7 +93,8 @@ class FollowerProgress:
 
     def _record_latency(self, sent_at: float, now: float) -> None:
         decay = 0.5 ** ((now - self._measured_at) / LATENCY_HALF_LIFE_S)
-        self._peak_latency_s, self._measured_at = max(now - sent_at, decay * self._peak_latency_s), now
+        self._peak_latency_s = max(now - sent_at, decay * self._peak_latency_s)
+        self._measured_at = now
 
 
 class ProgressTracker:
@@ -100,10 +108,12 @@ class ProgressTracker:
     def follower(self, term: int, peer: str) -> FollowerProgress:
         """Return the progress of `peer`. All progress is reset when the term changes."""
         if term != self._term:
-            self._term, self._followers = term, {}
+            self._term = term
+            self._followers = {}
         follower = self._followers.get(peer)
         if follower is None:
-            follower = self._followers[peer] = FollowerProgress(self._window_bytes)
+            follower = FollowerProgress(self._window_bytes)
+            self._followers[peer] = follower
         return follower
 
     def linked(self, peer: str) -> None:

@@ -33,6 +33,7 @@ from raftos.errors import NoQuorum, OutcomeUnknown, Overloaded, TooLarge
 from raftos.state.command import are_renewals, encode_entry
 
 MIN_ENTRY_DEPTH = 2
+"""The least depth of the leader's pipeline, so that it can send an entry while another is being synced."""
 MIN_PIPELINED_REQUESTS = 32
 """How many requests must be pending for the leader to append the entry that fills its pipeline.
 
@@ -40,11 +41,16 @@ Each entry makes every member sync its disk, so small ones are avoided. Fewer re
 many as an uncommitted entry has.
 """
 MIN_FORWARD_DEPTH = 4
+"""The least number of `Forwarded` messages that may be in flight. Unlike entries, they cost no sync each."""
 MAX_BATCH_REQUESTS = 2_000
+"""A longer list of requests is split into several proposals, which bounds the time to apply one entry."""
 MAX_MERGED_REQUESTS = 640
 """Proposals are merged only up to this size, because every member applies an entry in one step."""
 MAX_BATCH_BYTES = 2**20
-MAX_PROPOSAL_BYTES = MAX_ENTRY_BYTES - 64
+"""The size up to which proposals are merged, and into which an oversized list of requests is split."""
+_ENTRY_HEADER_BYTES = 64
+"""Room for an entry's type, version and timestamps."""
+MAX_PROPOSAL_BYTES = MAX_ENTRY_BYTES - _ENTRY_HEADER_BYTES
 """The size limit of one proposal: the largest entry, less its header."""
 MAX_PENDING_BYTES = 64 * 2**20
 """The size limit of a member's proposal queue. Further writes would time out, so they get `Overloaded`."""
@@ -128,7 +134,8 @@ class Proposals:
     def _add(self, proposal: _Proposal) -> None:
         proposal.is_urgent = are_renewals(proposal.requests)
         if proposal.is_urgent:
-            self._pending.insert(len([*takewhile(lambda each: each.is_urgent, self._pending)]), proposal)
+            urgent_ahead = list(takewhile(lambda each: each.is_urgent, self._pending))
+            self._pending.insert(len(urgent_ahead), proposal)
         else:
             self._pending.append(proposal)
         self._pending_bytes += proposal.size_bytes
@@ -159,7 +166,8 @@ class Proposals:
             requests = batch.requests()
             requests += self.extend_entry(core.journal.last_index + 1, requests)
             payload = encode_entry(time_ms, requests, wall_ms)
-            self._in_flight[core.engine.propose(core.now, payload)] = batch
+            index = core.engine.propose(core.now, payload)
+            self._in_flight[index] = batch
 
     def _should_append(self) -> bool:
         """Whether to append the pending requests now, or to keep batching until an entry commits."""
@@ -177,11 +185,13 @@ class Proposals:
         batch = _Batch([], self._core.now)
         while self._pending:
             proposal = self._pending[0]
-            count, size_bytes = batch.count + len(proposal.requests), batch.size_bytes + proposal.size_bytes
+            count = batch.count + len(proposal.requests)
+            size_bytes = batch.size_bytes + proposal.size_bytes
             if batch.proposals and not self._can_merge(batch, proposal, count, size_bytes):
                 break
             batch.proposals.append(self._pending.popleft())
-            batch.count, batch.size_bytes = count, size_bytes
+            batch.count = count
+            batch.size_bytes = size_bytes
             proposal.sent = True
             self._pending_bytes -= proposal.size_bytes
         return batch
@@ -256,14 +266,19 @@ class Proposals:
 
     def _requeue_forwarded(self) -> None:
         """Requeue all forwarded proposals, because their leader disconnected or stepped down."""
-        batches, self._forwards, self._forwarded_to = self._forwards, {}, None
+        batches = self._forwards
+        self._forwards = {}
+        self._forwarded_to = None
         for batch in reversed(batches.values()):
             self._requeue(batch.proposals)
 
     def _lost_leadership(self) -> None:
-        batches = [*(batch.proposals for batch in self._in_flight.values()), list(self._pending)]
-        self._in_flight, self._leading_term = {}, 0
-        self._pending, self._pending_bytes = deque(), 0
+        batches = [batch.proposals for batch in self._in_flight.values()]
+        batches.append(list(self._pending))
+        self._in_flight = {}
+        self._leading_term = 0
+        self._pending = deque()
+        self._pending_bytes = 0
         for batch in reversed(batches):
             self._requeue(batch)
 
@@ -287,7 +302,8 @@ class Proposals:
         for batch in (*self._in_flight.values(), *self._forwards.values()):
             self._expire_within(batch.proposals, now)
             waiting += batch.proposals
-        self._next_expiry = min((p.deadline for p in waiting if p.deadline > now), default=math.inf)
+        deadlines = (proposal.deadline for proposal in waiting if proposal.deadline > now)
+        self._next_expiry = min(deadlines, default=math.inf)
 
     def _drop_expired(self, proposals: Sequence[_Proposal], now: float) -> list[_Proposal]:
         for proposal in proposals:

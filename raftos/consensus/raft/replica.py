@@ -61,8 +61,11 @@ Requests and appends are accepted from any sender, because the sender may belong
 this member can learn of only through those messages.
 """
 SYNCING_DELAY_S = 0.02
-MAX_APPLY_BYTES, MAX_APPLY_ENTRIES = 2**20, 1_000
-"""Approximate limits of one batch of committed entries passed to the state machine."""
+"""How long a follower without clients puts off applying while it syncs, so that it acknowledges first."""
+MAX_APPLY_BYTES = 2**20
+"""The approximate size limit of one apply batch, which keeps a backlog out of memory."""
+MAX_APPLY_ENTRIES = 1_000
+"""The most entries in one apply batch, because the event loop sends no heartbeat while it applies them."""
 
 
 class Replica:
@@ -87,9 +90,8 @@ class Replica:
         `applied_index` and `time_ms` (cluster time) come from the state machine; later entries are applied
         again. `wall_ms` is the wall clock, from which cluster time starts if no entry has a timestamp yet.
         """
-        self.core = core = Core(
-            member_id, configuration, journal, timings or Timings(), random, rules or guard.Rules()
-        )
+        core = Core(member_id, configuration, journal, timings or Timings(), random, rules or guard.Rules())
+        self.core = core
         core.now = now
         self._journal = journal
         self.elections = Elections(core)
@@ -113,12 +115,19 @@ class Replica:
         self._slow_leader = SlowLeader(core, self.replication, self.handover)
         self.changes = Changes(core, self.replication)
         self.barriers.applied_index = applied_index
-        self._queued_index, self._queued_at = applied_index, -math.inf
+        self._queued_index = applied_index
+        """The last committed entry that was output for applying, at the time `_queued_at`."""
+        self._queued_at = -math.inf
         self._called_at = -math.inf
         """The time of the last proposal or linearizable read on this member."""
         self._stamp_ms = time_ms
-        self._time_ms, self._time_at = time_ms or wall_ms, now
-        self._wall_ms, self._wall_at = wall_ms, now
+        """The timestamp of the newest applied entry, or 0 if none had one."""
+        self._time_ms = time_ms or wall_ms
+        """Cluster time as of the monotonic time `_time_at`."""
+        self._time_at = now
+        self._wall_ms = wall_ms
+        """The wall clock as of the monotonic time `_wall_at`."""
+        self._wall_at = now
         self._tick_needed = True
         self._handlers: dict[type[Message], Callable[..., None]] = self._message_handlers()
 
@@ -196,7 +205,8 @@ class Replica:
 
     def propose(self, now: float, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
         """Propose `requests` for the log. `take` later returns `token` with their results or an error."""
-        self.core.now = self._called_at = now
+        self.core.now = now
+        self._called_at = now
         self.proposals.propose(token, requests, deadline)
 
     def read_barrier(self, now: float, token: Hashable, deadline: float, *, applied: bool = True) -> None:
@@ -205,7 +215,8 @@ class Replica:
         `take` later returns `token` with the read index, once that index is applied locally (without
         `applied`: once it is confirmed), or with NoQuorum.
         """
-        self.core.now = self._called_at = now
+        self.core.now = now
+        self._called_at = now
         self.barriers.read(token, deadline, applied=applied)
 
     def transfer(self, now: float, token: Hashable, target: str | None, deadline: float) -> None:
@@ -266,7 +277,8 @@ class Replica:
         """Send the messages that waited for a journal sync. Returns whether `step` has more work to do."""
         core = self.core
         core.now = now
-        core.last_sync_s, core.unsynced_since = core.unsynced_s, None
+        core.last_sync_s = core.unsynced_s
+        core.unsynced_since = None
         core.release()
         if not core.others:
             self._tick_needed = True
@@ -281,24 +293,28 @@ class Replica:
         for index, values in results:
             self.proposals.applied(index, values)
         if results:
-            self.barriers.applied(results[-1][0])
+            last_index, _ = results[-1]
+            self.barriers.applied(last_index)
 
     def _adopt_time(self, stamp_ms: int) -> None:
         """Set this member's estimate of the cluster clock from the timestamp of a newly applied entry.
 
         A leader keeps its own estimate if that is ahead, since its timestamps are already old when applied.
         """
-        core, first = self.core, self._stamp_ms == 0
+        core = self.core
+        is_first_stamp = self._stamp_ms == 0
         self._stamp_ms = stamp_ms
-        if first or not core.is_leader or stamp_ms > self.cluster_time_ms(core.now):
-            self._time_ms, self._time_at = stamp_ms, core.now
+        if is_first_stamp or not core.is_leader or stamp_ms > self.cluster_time_ms(core.now):
+            self._time_ms = stamp_ms
+            self._time_at = core.now
 
     def set_wall_clock(self, now: float, wall_ms: int) -> None:
         """Record the wall-clock time, which new log entries carry for display only.
 
         Call it periodically, because the wall clock may jump.
         """
-        self._wall_ms, self._wall_at = wall_ms, now
+        self._wall_ms = wall_ms
+        self._wall_at = now
 
     def set_trouble(self, now: float, trouble: str | None) -> None:
         """Record why this member cannot persist entries (such as a full disk), or None once it can again.
@@ -343,7 +359,8 @@ class Replica:
         core = self.core
         core.now = now
         core.release()
-        if self.replication.count_waiting() or self._tick_needed:
+        may_commit = self.replication.count_waiting()
+        if may_commit or self._tick_needed:
             self._tick_needed = False
             core.engine.tick(now)
         core.leader = self._reachable_leader()
@@ -368,7 +385,8 @@ class Replica:
     def take_frames(self) -> list[Frame]:
         """Return and clear only the outgoing messages, leaving the rest of the output."""
         output = self.core.output
-        frames, output.frames = output.frames, []
+        frames = output.frames
+        output.frames = []
         return frames
 
     def _queue_committed(self) -> None:
@@ -389,7 +407,9 @@ class Replica:
 
         Under a stream of writes, a follower without clients acknowledges first and applies in larger batches.
         """
-        core, journal, commit = self.core, self._journal, self.core.commit_index
+        core = self.core
+        journal = self._journal
+        commit = core.commit_index
         if self._queued_index >= commit:
             return False
         if core.is_leader or commit == journal.last_index:
@@ -397,7 +417,9 @@ class Replica:
         if self.watching or core.now - self._called_at < core.timings.election_s:
             return True
         delay_s = COMMIT_NOTICE_DELAY_S if journal.synced_index == journal.last_index else SYNCING_DELAY_S
-        return not 0 < core.now - self._queued_at < delay_s
+        waited_s = core.now - self._queued_at
+        is_same_step = waited_s <= 0
+        return is_same_step or waited_s >= delay_s
 
     def _reachable_leader(self) -> str | None:
         core = self.core
@@ -477,8 +499,10 @@ class Replica:
         The wall clock may seed it only after all entries of earlier terms, which may have timestamps, are
         applied.
         """
-        applied = self.barriers.applied_index
-        return self._stamp_ms > 0 or self._journal.term_at(applied) == self.core.term > 0
+        if self._stamp_ms > 0:
+            return True
+        term = self.core.term
+        return term > 0 and self._journal.term_at(self.barriers.applied_index) == term
 
     @property
     def watching(self) -> bool:
@@ -498,7 +522,8 @@ class Replica:
         return Role.CANDIDATE if self.core.engine.is_candidate else Role.FOLLOWER
 
     def status(self) -> Status:
-        core, journal = self.core, self._journal
+        core = self.core
+        journal = self._journal
         return Status(
             member_id=core.member_id,
             role=self.role,

@@ -37,8 +37,9 @@ class Replication:
         self._behind: dict[str, None] = {}
         """An ordered set of the followers that have responded and have more entries to receive."""
         self._watching: set[str] = set()
-        self._latest_commit, self._latest_commit_at = 0, core.now
-        """The latest commit index, and the time at which the leader first saw it."""
+        self._latest_commit = 0
+        self._latest_commit_at = core.now
+        """When the leader first saw the commit index `_latest_commit`."""
         self._announced_commit = 0
         """The latest commit index that the leader has sent to every connected follower."""
 
@@ -62,9 +63,7 @@ class Replication:
         self._core.engine.record_contact(peer, self._core.now)
 
     def linked(self, peer: str) -> None:
-        """Forget the appends in flight to a reconnected follower; the next heartbeat finds its match
-        index.
-        """
+        """Drop the appends in flight to a reconnected follower. The next heartbeat finds its match index."""
         self._progress.linked(peer)
 
     def unlinked(self, peer: str) -> None:
@@ -88,7 +87,8 @@ class Replication:
         return [peer for peer in self._core.links if peer in followers]
 
     def _send(self, peer: str, appends: dict[int, tuple[Append, int]]) -> None:
-        core, engine = self._core, self._core.engine
+        core = self._core
+        engine = core.engine
         if self._log.synced_term != core.term and core.rules.durable_first:
             # Send nothing until this term is durable. A sole voter wins its election without a sync, so after
             # a crash it could otherwise lead the same term twice.
@@ -116,7 +116,8 @@ class Replication:
         The commit index is capped at the leader's durable index: on a sole voter, PySyncObj commits before
         the sync.
         """
-        core, log = self._core, self._log
+        core = self._core
+        log = self._log
         entries: Sequence[Entry] = ()
         if start <= log.last_index:
             entries = log.entries(start, start + MAX_APPEND_ENTRIES, core.timings.append_bytes)
@@ -135,12 +136,14 @@ class Replication:
             if term is None:
                 # The entry at the follower's match index is compacted, so base the heartbeat on entry 1,
                 # which has term 0 in every log.
-                index, term = FIRST_INDEX, 0
+                index = FIRST_INDEX
+                term = 0
             core.send(peer, Append(core.term, min(core.commit_index, index), index, term, []))
 
     def _offer_snapshot(self, peer: str, follower: FollowerProgress) -> None:
         """Offer a snapshot to a follower whose next entry is compacted. The follower then downloads it."""
-        core, snapshot = self._core, self._core.snapshot
+        core = self._core
+        snapshot = core.snapshot
         self._send_heartbeat(peer, follower)
         if snapshot is None or snapshot[0] < self._log.first_index - 1:
             return  # No snapshot covers the compacted entries yet; the snapshot manager is creating one.
@@ -153,10 +156,11 @@ class Replication:
     def acknowledged(self, peer: str, message: Acknowledged) -> bool:
         """Process a follower's response. Returns whether entries may now be committed or need to be sent."""
         self._note_watching(peer, watching=message.watching)
-        if not self._counts(message):
+        if not self._is_valid(message):
             return False
         follower = self._follower(peer)
-        follower.responded_at = follower.contact_at = self._core.now
+        follower.responded_at = self._core.now
+        follower.contact_at = self._core.now
         was_full = follower.full
         follower.acknowledged(message)
         may_send = was_full or not message.success
@@ -174,7 +178,7 @@ class Replication:
         else:
             self._watching.discard(peer)
 
-    def _counts(self, message: Acknowledged) -> bool:
+    def _is_valid(self, message: Acknowledged) -> bool:
         core = self._core
         return core.is_leader and guard.acknowledgement_counts(
             core.term, self._log.last_index, message, core.rules
@@ -187,11 +191,11 @@ class Replication:
         index is above the commit index, so that more entries may commit.
         """
         core = self._core
-        part, more = guard.durable_part(message, self._log.synced_index, core.rules)
-        if more:
+        durable, was_capped = guard.durable_part(message, self._log.synced_index, core.rules)
+        if was_capped:
             self._awaiting_sync[peer] = None
-        core.engine.acknowledged(core.now, peer, part, core.rules)
-        return part.next_index - 1 > core.engine.commit_index
+        core.engine.acknowledged(core.now, peer, durable, core.rules)
+        return durable.next_index - 1 > core.engine.commit_index
 
     @property
     def has_waiting(self) -> bool:
@@ -206,25 +210,29 @@ class Replication:
         """
         if not self._awaiting_sync:
             return False
-        waiting, self._awaiting_sync = self._awaiting_sync, {}
+        waiting = self._awaiting_sync
+        self._awaiting_sync = {}
         if not self._core.is_leader:
             return False
         term = self._core.term
-        counted = [
-            self._count(peer, Acknowledged(term, self.matched(peer) + 1, success=True, reset=False))
-            for peer in waiting
-            if peer in self._core.followers
-        ]
+        may_commit = False
+        for peer in waiting:
+            if peer not in self._core.followers:
+                continue
+            message = Acknowledged(term, self.matched(peer) + 1, success=True, reset=False)
+            if self._count(peer, message):
+                may_commit = True
         for peer in waiting:  # PySyncObj took these for new responses.
             self._core.engine.record_contact(peer, self._follower(peer).contact_at)
-        return any(counted)
+        return may_commit
 
     # Methods that send entries and commit notices to followers, once per batch of handled events.
 
     def flush(self) -> None:
         """Send further entries to the followers that responded, and announce a new commit index."""
         if self._behind:
-            behind, self._behind = self._behind, {}
+            behind = self._behind
+            self._behind = {}
             if self._core.is_leader:
                 for peer in behind:
                     if peer in self._core.followers:
@@ -238,9 +246,11 @@ class Replication:
         return self._core.is_leader and self._core.commit_index != self._announced_commit
 
     def _announce_commit(self) -> None:
-        core, commit = self._core, self._core.commit_index
+        core = self._core
+        commit = core.commit_index
         if commit != self._latest_commit:
-            self._latest_commit, self._latest_commit_at = commit, core.now
+            self._latest_commit = commit
+            self._latest_commit_at = core.now
         is_late = core.now - self._latest_commit_at >= COMMIT_NOTICE_DELAY_S
         if not (is_late or self._watching or core.output.frames):
             return

@@ -20,15 +20,19 @@ SLOWER_FACTOR = 4
 STILL_SLOWER_FACTOR = 2
 """Enough once a leader looks slow, so that the jitter of busy followers does not restart the comparison."""
 SLOW_FOR_S = 3.0
+"""How long a leader must look slower before it transfers, so that a brief stall causes no election."""
 COOLDOWN_S = 60.0
 """The time between a member's attempts to transfer, unless its disk hangs."""
 
 
 class SlowLeader:
     def __init__(self, core: Core, replication: Replication, transfer: Transfer) -> None:
-        self._core, self._replication, self._transfer = core, replication, transfer
+        self._core = core
+        self._replication = replication
+        self._transfer = transfer
         self._slower_since = math.inf
-        self._probed_at, self._probed_index = -math.inf, 0
+        self._probed_at = -math.inf
+        self._probed_index = 0
         self._tried_at: dict[str, float] = {}
 
     def tick(self) -> None:
@@ -41,7 +45,8 @@ class SlowLeader:
             self._slower_since = math.inf
             return
         self._slower_since = min(self._slower_since, core.now)
-        if core.now - self._slower_since < (core.timings.election_s if is_hung else SLOW_FOR_S):
+        required_s = core.timings.election_s if is_hung else SLOW_FOR_S
+        if core.now - self._slower_since < required_s:
             self._probe()
             return
         # A voter that cannot lead ignores the request, so the voters take turns.
@@ -51,15 +56,18 @@ class SlowLeader:
 
     def _faster_voters(self, factor: int) -> list[str]:
         """The voters that are clearly faster than this leader, the fastest first."""
-        core, latency_s = self._core, self._replication.latency_s
+        core = self._core
+        latency_s = self._replication.latency_s
         own_s = max(core.last_sync_s, core.unsynced_s)
         if own_s < SLOW_SYNC_S or not core.is_leader or self._transfer.is_in_progress:
             return []
-        return sorted((each for each in core.others if factor * latency_s(each) < own_s), key=latency_s)
+        faster = [voter for voter in core.others if factor * latency_s(voter) < own_s]
+        return sorted(faster, key=latency_s)
 
     def _probe(self) -> None:
         core = self._core
         if core.now - self._probed_at >= core.timings.heartbeat_s:
             if core.journal.last_index == self._probed_index:
                 core.engine.append_as_leader(core.now, bytes((NO_OP,)), lambda: None)
-            self._probed_at, self._probed_index = core.now, core.journal.last_index
+            self._probed_at = core.now
+            self._probed_index = core.journal.last_index

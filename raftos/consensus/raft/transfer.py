@@ -52,12 +52,14 @@ class Transfer:
         core = self._core
         if target == core.member_id and core.is_leader:
             core.finish(token, target)  # The target is already the leader.
-        elif (error := self._validate(target)) is not None:
+            return
+        error = self._validate(target)
+        if error is not None:
             core.finish(token, error)
-        else:
-            until = min(deadline, core.now + core.timings.fallback_s + TRANSFER_SYNCS * core.last_sync_s)
-            self._current = _Transfer(token, target or self._best_target(), until)
-            self._proposals.paused = True
+            return
+        until = min(deadline, core.now + core.timings.fallback_s + TRANSFER_SYNCS * core.last_sync_s)
+        self._current = _Transfer(token, target or self._best_target(), until)
+        self._proposals.paused = True
 
     def _validate(self, target: str | None) -> RaftosError | None:
         core = self._core
@@ -83,7 +85,8 @@ class Transfer:
         The transfer ends at its deadline, or when this member has stepped down and `leader`, the currently
         known leader, is set.
         """
-        transfer, core = self._current, self._core
+        transfer = self._current
+        core = self._core
         if transfer is None:
             return
         if not core.is_leader and leader is not None:

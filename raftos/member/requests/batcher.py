@@ -51,7 +51,8 @@ class CallBatcher:
         return future
 
     def _flush(self) -> None:
-        calls, self._waiting = self._waiting, []
+        calls = self._waiting
+        self._waiting = []
         groups: defaultdict[int, list[_Call]] = defaultdict(list)
         for call in calls:
             groups[int(call.deadline / DEADLINE_SLICE_S)].append(call)

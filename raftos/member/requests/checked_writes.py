@@ -25,23 +25,25 @@ class CheckedWrites:
         self.lookups: dict[int, tuple[Rule, Command]] = {}
         self.uploads: dict[int, Command] = {}
 
-    def admit(self, place: int, write: Write, request: Request, rule: Rule, level: int) -> None:
-        _, command = self.admitted[place] = write
+    def admit(self, index: int, write: Write, request: Request, rule: Rule, level: int) -> None:
+        self.admitted[index] = write
+        _, command = write
         if request.simple and not rule.lookup and level == LEVEL:
             self.simple[type(command)] = rule.check, request.sign
             return
-        self.others[place] = write
+        self.others[index] = write
         if request.uploads and getattr(command, "upload", None):
-            self.uploads[place] = command
+            self.uploads[index] = command
 
     def accepted(self) -> list[Write]:
         """Return the admitted writes that no later check rejected."""
-        return [write for place, write in self.admitted.items() if place not in self.refused]
+        return [write for index, write in self.admitted.items() if index not in self.refused]
 
 
 def in_order(refused: Mapping[int, RaftosError], outcomes: Sequence[Value]) -> list[Value | RaftosError]:
     """Merge the outcomes of accepted requests with the errors of rejected ones, in request order."""
     if not refused:
         return list(outcomes)
-    others = iter(outcomes)
-    return [refused.get(place) or next(others) for place in range(len(refused) + len(outcomes))]
+    accepted = iter(outcomes)
+    total = len(refused) + len(outcomes)
+    return [refused[index] if index in refused else next(accepted) for index in range(total)]

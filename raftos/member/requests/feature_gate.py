@@ -13,7 +13,8 @@ def not_enabled(name: str, needed: int, enabled: int, roster: Roster) -> RaftosE
     if not enabled:
         return NotReady(BOOTSTRAPPING)
     needs = f"this {name} request needs feature level {needed}"
-    if behind := sorted(member.name for member in roster.records().values() if member.level < needed):
+    behind = sorted(member.name for member in roster.records().values() if member.level < needed)
+    if behind:
         return NotEnabled(f"{needs}; upgrade {', '.join(behind)}")
     if roster.holds_level:
         return NotEnabled(f"{needs}, which is held back; an admin can run `raftos level enable`")

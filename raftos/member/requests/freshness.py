@@ -24,10 +24,12 @@ class Freshness:
 
     def observe(self, status: Status, now_s: float) -> None:
         if self._target is not None and status.applied_index >= self._target.commit_index:
-            self.fresh_s, self._target = self._target.seen_s, None
+            self.fresh_s = self._target.seen_s
+            self._target = None
         if not status.has_quorum:
             return
         if status.applied_index >= status.commit_index:
-            self.fresh_s, self._target = now_s, None
+            self.fresh_s = now_s
+            self._target = None
         elif self._target is None:
             self._target = _Target(status.commit_index, now_s)

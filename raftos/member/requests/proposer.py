@@ -47,6 +47,10 @@ from raftos.state.dedup import REJECT_AFTER_MS
 from raftos.state.machine import Machine
 
 MAX_LONE_COST = 64
+"""The largest write, in commands, that skips the batcher.
+
+Such a write gives up its admission if its client disconnects, although its proposal continues.
+"""
 
 Write = tuple[bytes | None, Command]
 """A 16-byte request id, or None to generate one, and its command."""
@@ -78,8 +82,8 @@ class Proposer:
         requests = [(client_id or self._ids.mint(now_ms), command) for client_id, command in writes]
         outcomes = await self._propose(who, requests, deadline)
         if any(isinstance(outcome, RaftosError) for outcome in outcomes):
-            made = [index for index, (client_id, _) in enumerate(writes) if client_id is None]
-            to_retry = await self._stale_id_indexes(requests, outcomes, made, asked_at, deadline)
+            generated = [index for index, (client_id, _) in enumerate(writes) if client_id is None]
+            to_retry = await self._stale_id_indexes(requests, outcomes, generated, asked_at, deadline)
             now_ms = self._consensus.cluster_time_ms()
             for index in to_retry:
                 _, command = requests[index]
@@ -88,7 +92,7 @@ class Proposer:
                 retried = await self._propose(who, [requests[index] for index in to_retry], deadline)
                 for index, outcome in zip(to_retry, retried, strict=True):
                     outcomes[index] = outcome
-            for index in made:
+            for index in generated:
                 request_id, _ = requests[index]
                 outcomes[index] = _with_id(outcomes[index], request_id)
         return outcomes
@@ -97,23 +101,28 @@ class Proposer:
         self, who: Identity, requests: Sequence[tuple[bytes, Command]], deadline: float
     ) -> list[Outcome]:
         encoded = [encode_request(*request) for request in requests]
-        is_retry = self._machine.has_result(requests[-1][0])
+        last_id, _ = requests[-1]
+        is_retry = self._machine.has_result(last_id)
         try:
-            results = (is_retry and self._machine.stored_results(encoded)) or await self._admit_and_propose(
-                who, encoded, deadline
-            )
+            results = self._machine.stored_results(encoded) if is_retry else None
+            if not results:
+                results = await self._admit_and_propose(who, encoded, deadline)
         except RaftosError as error:
             return [self._admission.explain(error.with_traceback(None))] * len(requests)
         return [result if is_ok(result) else error_of_result(result) for result in results]
 
     async def _admit_and_propose(self, who: Identity, encoded: list[bytes], deadline: float) -> list[bytes]:
-        admission, cost = self._admission, len(encoded) + sum(map(len, encoded)) // WRITE_BYTES
+        admission = self._admission
+        cost = len(encoded) + sum(map(len, encoded)) // WRITE_BYTES
         admission.count(who, len(encoded))
         if who is MEMBER:
             return await self._propose_encoded(encoded, deadline)
-        queue, batcher = admission.writes, self._batcher
         if are_renewals(encoded):
-            queue, batcher = admission.renewals, self._renewal_batcher
+            queue = admission.renewals
+            batcher = self._renewal_batcher
+        else:
+            queue = admission.writes
+            batcher = self._batcher
         ticket = queue.request(who.principal, who.connection, cost, deadline)
         if ticket.is_admitted and cost <= MAX_LONE_COST and not self._lone_write_in_flight:
             async with ticket:
@@ -135,16 +144,16 @@ class Proposer:
         self,
         requests: Sequence[tuple[bytes, Command]],
         outcomes: Sequence[Outcome],
-        made: Sequence[int],
+        generated: Sequence[int],
         asked_at: float,
         deadline: float,
     ) -> list[int]:
         """Return the indexes of the requests rejected as expired only because this member's clock was stale.
 
-        Request ids contain a timestamp. `made` lists the requests whose ids this member generated.
+        Request ids contain a timestamp. `generated` lists the requests whose ids this member generated.
         """
         ids = [request_id for request_id, _ in requests]
-        expired = [index for index in made if isinstance(outcomes[index], Expired)]
+        expired = [index for index in generated if isinstance(outcomes[index], Expired)]
         if not all(self._was_too_old(ids[index], asked_at) for index in expired):
             with suppress(Unavailable):
                 # Wait until the log entry that advances the cluster clock is applied on this member; the

@@ -37,7 +37,9 @@ class Guarded(NamedTuple):
     def run(self, db: sqlite3.Connection, ask: Ask) -> msgspec.Struct:
         if self.rule.lookup:
             self.rule.lookup(db, self.who, self.query)
-        return self.rule.answer(db, self.who, self.query) if self.rule.answer else ask(db, self.query)
+        if self.rule.answer:
+            return self.rule.answer(db, self.who, self.query)
+        return ask(db, self.query)
 
 
 DEFERRED = object()
@@ -65,7 +67,8 @@ class Metered(NamedTuple):
     def answer(self, reader: Reader) -> Any:
         if self.budget.left_bytes <= 0:
             return DEFERRED
-        if isinstance(result := _answer(reader, self.query), RaftosError):
+        result = _answer(reader, self.query)
+        if isinstance(result, RaftosError):
             return result.with_traceback(None)
         encoded = self.budget.encode(result)
         self.budget.left_bytes -= len(encoded)
@@ -82,7 +85,8 @@ def answer_all(reader: Reader, queries: Sequence[Admitted]) -> list[Any | Raftos
 
 def answer_some(reader: Reader, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
     """Answer the first queries, until they have taken `TURN_S`."""
-    results, until_s = [], time.monotonic() + TURN_S
+    results = []
+    until_s = time.monotonic() + TURN_S
     for query in queries:
         results += answer_all(reader, [query])
         if time.monotonic() >= until_s:
@@ -97,9 +101,10 @@ def answer_short(reader: Reader, queries: Sequence[Admitted]) -> tuple[list[Any 
     with reader.together():
         for query in queries:
             try:
-                results.append(query.answer(reader) if isinstance(query, Metered) else _answer(reader, query))
+                result = query.answer(reader) if isinstance(query, Metered) else _answer(reader, query)
             except OverBudget:
                 return results, True
+            results.append(result)
             if time.monotonic() >= until_s:
                 break
     return results, False
@@ -107,6 +112,8 @@ def answer_short(reader: Reader, queries: Sequence[Admitted]) -> tuple[list[Any 
 
 def _answer(reader: Reader, query: Query | Guarded) -> Any | RaftosError:
     try:
-        return reader.query(query.query, query.run) if isinstance(query, Guarded) else reader.query(query)
+        if isinstance(query, Guarded):
+            return reader.query(query.query, query.run)
+        return reader.query(query)
     except RaftosError as error:
         return error
