@@ -478,10 +478,9 @@ def test_nothing_imports_pickle() -> None:
     users = [
         short(file) for file in all_files() for _, name in imports(file) if name.split(".")[0] in forbidden
     ]
-    # These test what users pickle themselves.
-    assert set(users) == {
-        f"tests/unit/client/test_{each}.py" for each in ("arguments", "file_modes", "fsspec")
-    }
+    of_users_pickles = {f"tests/unit/client/test_{each}.py" for each in ("arguments", "file_modes", "fsspec")}
+    writes_bytecode = "tools/branches.py"
+    assert set(users) == {*of_users_pickles, writes_bytecode}
 
 
 def declared(constant: str) -> set[str]:

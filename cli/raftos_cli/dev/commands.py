@@ -50,7 +50,7 @@ dev = Group(
     },
     examples="""
         raftos dev start --detach      start three local members
-        raftos dev kill 1              simulate a member crash
+        raftos dev kill 1              kill a member's daemon
         raftos dev restart 1           restart member 1
         raftos dev add                 add a fourth member
         raftos dev stop                stop all members, keep their data
@@ -433,7 +433,7 @@ def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) 
         "",
         "  raftos kv put greeting hello",
         "  raftos status",
-        "  raftos dev kill 1               simulate a member crash",
+        "  raftos dev kill 1               kill a member's daemon",
     ]
     if detach:
         lines += ["  raftos dev stop                 stop it and keep the data"]

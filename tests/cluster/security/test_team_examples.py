@@ -24,6 +24,7 @@ NOT_RUN = {
     "from-other-tools": "it has no example",
     "containers": "only for admins",
     "discovery": "DNS has no users",
+    "resilience": "it needs a dev cluster",
     "etcd": "it starts a cluster",
     "bundled-jobs": "its example needs libraries from the package index",
     **dict.fromkeys(("clients", "dask", "mount", "s3", "python"), "it needs other programs or libraries"),
@@ -44,6 +45,7 @@ GRANTS = {
     "service-examples": "service:shop",
     "services": "service:web",
     "triggers": "trigger:report",
+    "undo": "files:/www",
     "volumes": "service:counter",
 }
 BEFORE = {
@@ -51,12 +53,14 @@ BEFORE = {
     "flows": "mkdir -p texts; echo a b > texts/a.txt",
     "jobs": "mkdir -p in; echo a > in/a",
     "secrets": "echo key > server.key",
+    "undo": "echo a | raftos fs put - /www/a; sleep 2; before=$(date -Is); sleep 1; raftos fs rm /www/a",
 }
 EDITS = {
     r"^(raftos (chat follow|kv watch|logs -f|events -f).*)": r"timeout 5 \1 || test $? = 124",
     r"^raftos dashboard$": "timeout 5 raftos dashboard --print | grep http",
     r"^(raftos session open .*)": r"id=$(\1)",
     r"^raftos session attach 812": "raftos session exec 812 -- true",
+    r"--at 10m": "--at $before",
     r"\b812\b": "$id",
     r"^raftos (ledger (account create|transfer) mint)": r"RAFTOS_HOME=../db1/home raftos \1",
 }
