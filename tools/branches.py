@@ -20,17 +20,19 @@ import ast
 import json
 import marshal
 import shutil
-import struct
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from importlib.util import MAGIC_NUMBER, cache_from_source
+from importlib.metadata import version
+from importlib.util import MAGIC_NUMBER, cache_from_source, source_hash
 from pathlib import Path
 
 from tests.features import FEATURES, ROOT, feature_of, source_files
 
 RESULTS = ROOT / "build/branches"
 MAX_BRANCHES = 200_000
+CHECKED_HASH_FLAGS = (0b11).to_bytes(4, "little")
+"""The only kind of `.pyc` file that both Python and pytest accept."""
 
 PROLOGUE = """
 if not hasattr(__import__("sys"), "reached_branches"):
@@ -114,15 +116,21 @@ def instrument(paths: list[Path], results: Path) -> None:
     index.write_text(json.dumps(slots))
 
 
-def write_bytecode(path: Path, module: ast.Module) -> None:
-    """Write a `.pyc` file (PEP 552) that Python accepts until the source changes."""
-    status = path.stat()
-    header = MAGIC_NUMBER + struct.pack("<III", 0, int(status.st_mtime), status.st_size)
+def bytecode_files(path: Path) -> list[Path]:
+    """Python's cache and pytest's. pytest compiles the package itself, because it contains a plugin."""
     cached = Path(cache_from_source(str(path)))
-    cached.parent.mkdir(exist_ok=True)
-    temporary = cached.with_suffix(".tmp")
-    temporary.write_bytes(header + marshal.dumps(compile(module, path, "exec", dont_inherit=True)))
-    temporary.replace(cached)
+    return [cached, cached.with_stem(f"{cached.stem}-pytest-{version('pytest')}")]
+
+
+def write_bytecode(path: Path, module: ast.Module) -> None:
+    """Write `.pyc` files (PEP 552) that are valid until the source changes."""
+    header = MAGIC_NUMBER + CHECKED_HASH_FLAGS + source_hash(path.read_bytes())
+    code = marshal.dumps(compile(module, path, "exec", dont_inherit=True))
+    for cached in bytecode_files(path):
+        cached.parent.mkdir(exist_ok=True)
+        temporary = cached.with_suffix(".tmp")
+        temporary.write_bytes(header + code)
+        temporary.replace(cached)
 
 
 def read_results(paths: list[Path], results: Path) -> Iterator[tuple[Path, Branch, bool]]:
@@ -170,7 +178,8 @@ def main() -> None:
         parser.error("no measurement was started")
     elif arguments.action == "stop":
         for path in modules_of(list(FEATURES)):
-            Path(cache_from_source(str(path))).unlink(missing_ok=True)
+            for cached in bytecode_files(path):
+                cached.unlink(missing_ok=True)
         shutil.rmtree(RESULTS)
     elif arguments.features:
         print_unreached(arguments.features)

@@ -35,3 +35,13 @@ def test_a_killed_process_leaves_its_branches(tmp_path):
         ("crash", "false", False),
         ("unused", "called", False),
     ]
+
+
+def test_a_module_that_pytest_compiles_is_measured(tmp_path, monkeypatch):
+    module = tmp_path / "test_sample.py"
+    module.write_text("def test_sum():\n    assert 1 + 1 == 2\n")
+    branches.instrument([module], tmp_path / "results")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    subprocess.run([sys.executable, "-m", "pytest", module], cwd=tmp_path, check=True, capture_output=True)
+    [(_, _, is_reached)] = branches.read_results([module], tmp_path / "results")
+    assert is_reached
