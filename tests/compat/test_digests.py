@@ -9,7 +9,7 @@ import pytest
 from raftos.state.digest import digest_of
 from raftos.state.machine import Machine
 from tests.compat import logs
-from tests.compat.releases import RECORDED, RECORDS, build
+from tests.compat.releases import RECORDS, RELEASED, build
 from tests.state_rows import all_rows
 
 APPLY = """
@@ -34,7 +34,7 @@ def dump(folder):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("commit", RECORDED)
+@pytest.mark.parametrize("commit", RELEASED)
 def test_rows_do_not_depend_on_the_version_that_applied_them(commit, tmp_path):
     file = RECORDS / commit / "logs.msgpack.xz"
     release = build(commit, tmp_path / "release")

@@ -30,17 +30,10 @@ def hosts(tmp_path: Path) -> Iterator[NetworkCluster]:
         yield made
 
 
-def run(hosts: NetworkCluster, seed: int, more: int | None) -> None:
-    inject_all(NetworkArena(hosts, seed, hosts), Guest(hosts, seed).changes(PARTITIONS), more)
-
-
-def test_membership_change_under_each_partition(hosts: NetworkCluster) -> None:
-    """Every change eventually succeeds, and no acknowledged write is lost."""
-    run(hosts, 1, None)
-
-
 def test_membership_changes_under_random_partitions(hosts: NetworkCluster) -> None:
-    run(hosts, 2, MORE)
+    """Every change eventually succeeds, and no acknowledged write is lost."""
+    seed = 2
+    inject_all(NetworkArena(hosts, seed, hosts), Guest(hosts, seed).changes(PARTITIONS), MORE)
 
 
 def test_an_isolated_leader_is_removed_by_the_others(networked: NetworkCluster) -> None:

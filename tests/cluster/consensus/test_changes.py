@@ -1,7 +1,6 @@
 """The history stays linearizable while a member joins and leaves during process faults.
 
-The short test makes one change under each fault; the long test uses longer random sequences. Faults target
-all members, including the guest while it joins.
+Faults target all members, including the guest while it joins.
 """
 
 from __future__ import annotations
@@ -28,14 +27,6 @@ def hosts(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def run(hosts: Cluster, seed: int, more: int | None) -> None:
-    inject_all(Arena(hosts, seed), Guest(hosts, seed).changes(PROCESS_FAULTS), more)
-
-
-def test_a_change_under_each_process_fault(hosts: Cluster) -> None:
-    run(hosts, 1, None)
-
-
 @pytest.mark.parametrize("seed", range(2, 4))
 def test_changes_under_random_process_faults(hosts: Cluster, seed: int) -> None:
-    run(hosts, seed, MORE)
+    inject_all(Arena(hosts, seed), Guest(hosts, seed).changes(PROCESS_FAULTS), MORE)

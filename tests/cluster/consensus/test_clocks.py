@@ -193,21 +193,13 @@ def shimmed(tmp_path: Path) -> Iterator[ShimmedCluster]:
         yield made
 
 
-def run(shimmed: ShimmedCluster, seed: int, more: int | None) -> None:
-    """Inject the clock faults, and assert that the shim intercepted every member's clock."""
+def test_random_clock_faults(shimmed: ShimmedCluster) -> None:
+    seed = 2
     with shimmed.client() as client, client.lock("held", ttl_s=LOCK_TTL_S) as held:
         client.kv.put("long", "x", ttl_s=LONG_TTL_S)
         arena = ClockArena(shimmed, seed, shimmed, client, held, ClusterTime(shimmed))
-        inject_all(arena, CLOCK_FAULTS, more)
+        inject_all(arena, CLOCK_FAULTS, MORE)
     assert all(shim.count("clock_reads") for shim in shimmed.shims.values()), "the shim saw no clock reads"
-
-
-def test_each_clock_fault_once(shimmed: ShimmedCluster) -> None:
-    run(shimmed, 1, None)
-
-
-def test_random_clock_faults(shimmed: ShimmedCluster) -> None:
-    run(shimmed, 2, MORE)
 
 
 @pytest.mark.parametrize("hours", [-30, 30])

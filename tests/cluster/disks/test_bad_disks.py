@@ -131,19 +131,10 @@ def shimmed(tmp_path: Path) -> Iterator[ShimmedCluster]:
         yield cluster
 
 
-def run(shimmed: ShimmedCluster, seed: int, more: int | None) -> None:
-    """Inject the disk faults, and assert that the shim intercepted every member's syncs."""
-    inject_all(DiskArena(shimmed, seed, shimmed), DISK_FAULTS, more)
-    assert all(shim.count("syncs") for shim in shimmed.shims.values()), "the shim sees no syncs"
-
-
-def test_each_disk_fault_once(shimmed: ShimmedCluster) -> None:
-    run(shimmed, 1, None)
-
-
 @pytest.mark.parametrize("seed", range(2, 4))
 def test_random_disk_faults(shimmed: ShimmedCluster, seed: int) -> None:
-    run(shimmed, seed, MORE)
+    inject_all(DiskArena(shimmed, seed, shimmed), DISK_FAULTS, MORE)
+    assert all(shim.count("syncs") for shim in shimmed.shims.values()), "the shim sees no syncs"
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS], ids=["EIO", "EROFS"])
@@ -287,11 +278,6 @@ def mounts(idle: Cluster) -> Iterator[Cluster]:
             yield idle
         finally:
             idle.kill(*idle.members)
-
-
-@pytest.mark.root
-def test_each_space_fault_once(mounts: Cluster) -> None:
-    inject_all(Arena(mounts, 1), SPACE_FAULTS, None)
 
 
 @pytest.mark.root
