@@ -12,6 +12,7 @@ import structlog
 
 from raftos.agent.certificates import TLS_SUFFIX
 from raftos.agent.supervisor.commands import is_own_folder
+from raftos.agent.trees import remove_tree
 from raftos.common.mounts import require_no_mount
 from raftos.launcher.layout import TOKENS_SUFFIX
 
@@ -50,6 +51,10 @@ def _remove_tree(folder: str) -> None:
     try:
         require_no_mount(folder)
         shutil.rmtree(folder, ignore_errors=True)
+        with suppress(FileNotFoundError):
+            if is_own_folder(folder):  # Without root, the contents of read-only directories remain.
+                Path(folder).chmod(0o700)
+                remove_tree(Path(folder))
     except OSError as error:
         _log.warning("a task's directory is not deleted", folder=folder, reason=str(error))
     except RecursionError:
