@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from raftos.common.durable import make_folder, sync_folder, write_file, write_json
+from raftos.common.durable import make_folder, sync_folder, sync_paths, write_file, write_json
 from raftos.common.mounts import require_no_mount
 from raftos.config import FIRST_ID_SUFFIX, Config, Voter, load, storage_id
 from raftos.config.env import ADDRESSES, IDENTITY, apply_overrides
@@ -65,11 +65,15 @@ def delete(data: Path, names: Collection[str]) -> None:
     """Delete these entries in order, but not the volumes, which have no replicas. Raises OSError."""
     require_deletable(data, names)
     for entry in map(data.joinpath, _without_volumes(data, names)):
-        if entry.is_dir() and not entry.is_symlink():
-            shutil.rmtree(entry)
-        else:
-            entry.unlink(missing_ok=True)
+        _remove(entry)
     sync_folder(data)
+
+
+def _remove(entry: Path) -> None:
+    if entry.is_dir() and not entry.is_symlink():
+        shutil.rmtree(entry)
+    else:
+        entry.unlink(missing_ok=True)
 
 
 def set_aside(data: Path, old_id: str) -> None:
@@ -94,10 +98,24 @@ def set_aside(data: Path, old_id: str) -> None:
         try:
             (data / entry).rename(target / entry)
         except OSError:
-            require_no_mount(data / entry)  # This move copies, and then deletes.
-            shutil.move(data / entry, target / entry)
+            require_no_mount(data / entry)
+            _copy_durably(data / entry, target / entry)
+            sync_folder(target)
+            _remove(data / entry)
     sync_folder(target)
     sync_folder(data)
+
+
+def _copy_durably(source: Path, target: Path) -> None:
+    """Copy a file, a link or a tree, so that a power cut after the original's deletion loses nothing."""
+    copies = [target]
+    if source.is_dir() and not source.is_symlink():
+        shutil.copytree(source, target, symlinks=True)
+        copies += target.rglob("*")
+    else:
+        shutil.copy2(source, target, follow_symlinks=False)
+    sync_paths([each for each in copies if not each.is_symlink()])
+    sync_folder(target.parent)
 
 
 def keep_damaged(data: Path, names: Iterable[str], label: str) -> None:
