@@ -9,6 +9,7 @@
 
 A test marked `nightly` belongs to the part that lists its file, or else to `daemons`. A part is `green` only
 if each of its commands ran to its end, tested something and passed. Otherwise the exit status is 1.
+A part of the gate may skip no test, so that a missing program or permission cannot pass for a success.
 
 Only the standard library is used, because CI lists the Debian packages outside any environment.
 """
@@ -137,6 +138,8 @@ def commands(name: str, part: Part) -> list[Sequence[str]]:
     others = [path for other in PARTS.values() if other is not part for path in other.paths]
     ignored = [f"--ignore={path}" for path in others if any(path.startswith(f"{own}/") for own in paths)]
     tests = (*TESTS, "--dist", part.distribution, "-n", str(part.workers), *paths, *ignored)
+    if part.gate:
+        tests += ("--no-skips",)
     modules = [[word.replace("NEWEST_RELEASE", RELEASED[-1]) for word in each] for each in part.modules]
     return [*([tests] if paths else []), *modules]
 

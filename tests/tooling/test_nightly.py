@@ -96,3 +96,12 @@ def test_gate_fails_with_any_of_its_parts(monkeypatch, capsys):
 def test_gate_cannot_be_narrowed(option):
     with pytest.raises(SystemExit, match="2"):
         nightly.main(["--gate", option, "--list"])
+
+
+@pytest.mark.parametrize(("gate", "verdict"), [(True, "incomplete"), (False, "green")])
+def test_gate_part_may_skip_no_test(tmp_path, monkeypatch, gate, verdict):
+    source = "import pytest\ndef test_passes(): pass\ndef test_skips(): pytest.skip()\n"
+    (tmp_path / "test_skips.py").write_text(source)
+    monkeypatch.setattr(nightly, "TESTS", ("pytest", "-p", "tests.conftest"))
+    part = Part("", 1, gate=gate, paths=[str(tmp_path)], workers=0)
+    assert nightly.run_part("part", part, 100) == verdict
