@@ -44,10 +44,12 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     # The parts name Debian's packages, and need root for mounts and namespaces. The volumes keep the tests'
-    # data and containers off overlayfs.
+    # data and containers off overlayfs. The kubelets need controllers below the root cgroup, which cgroup v2
+    # does not allow while that root is the container's own cgroup and has processes. The simulations store
+    # their members' data in /dev/shm, which has only 64 MB by default.
     container:
       image: debian:12
-      options: --privileged --init
+      options: --privileged --init --cgroupns=host --shm-size=2g
       volumes: [/tmp, /var/lib/containers]
     env:
       PART: ${{ matrix.part }}
