@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftos.agent.output import GAP, STDERR, STDOUT, Reader, Writer, tail
+from raftos.agent.output import GAP, RETRY_MS, STDERR, STDOUT, Reader, Writer, tail
+from tests.unit.filling import full_disk
 
 MIB = 1024 * 1024
 
@@ -99,3 +100,14 @@ def test_zeros_from_a_power_cut_are_a_gap(tmp_path: Path) -> None:
         file.write(bytes(4_096))
     pieces = [(each.stream, each.data, each.missing_bytes) for each in Reader(tmp_path).read()]
     assert pieces == [(STDOUT, b"kept", 0), (GAP, b"", MIB), (STDOUT, b"later", 0)]
+
+
+def test_half_written_piece_becomes_a_gap(tmp_path: Path) -> None:
+    writer = Writer(tmp_path / "run")
+    writer.write(STDOUT, b"one", 1_000)
+    with full_disk(100):
+        writer.write(STDOUT, bytes(200), 1_000)
+    writer.write(STDOUT, b"two", 1_000 + RETRY_MS)
+    writer.close()
+    pieces = Reader(tmp_path / "run").read()
+    assert [(each.data, each.missing_bytes) for each in pieces] == [(b"one", 0), (b"", 200), (b"two", 0)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -86,3 +87,13 @@ def test_output_that_is_about_to_be_written_is_not_reported_as_deleted(tmp_path)
     store.scan()
     (tmp_path / "1-1").mkdir()
     assert store.page("1-1", 0, 100) == ([], 0)
+
+
+def test_startup_scan_removes_only_old_empty_directories(tmp_path: Path) -> None:
+    write_output(tmp_path, "old", 10)
+    (tmp_path / "old-empty").mkdir()
+    (tmp_path / "new-empty").mkdir()
+    for run in ("old", "old-empty"):
+        os.utime(tmp_path / run, (0, 0))
+    OutputStore(tmp_path).scan()
+    assert {each.name for each in tmp_path.iterdir()} == {"old", "new-empty"}

@@ -1,10 +1,11 @@
-"""The supervisor's record after a power cut."""
+"""The supervisor's record after a power cut, on a full disk, and through compaction."""
 
 import pytest
 
 from raftos.agent.supervisor import procfs
 from raftos.agent.supervisor.__main__ import clean_up
 from raftos.agent.supervisor.record import Record
+from tests.unit.filling import full_disk
 
 
 @pytest.mark.parametrize("size", [2, 70, 130])
@@ -21,3 +22,26 @@ def test_commands_of_a_record_with_zeros_are_lost(tmp_path, monkeypatch, size):
         file.write_bytes(whole[:at] + bytes(size) + whole[at + size :])
         clean_up(loaded := Record(file))
         assert {known["end"]["reason"] for known in loaded.known.values()} == {"lost"}
+
+
+def test_half_written_line_does_not_damage_the_next(tmp_path):
+    file = tmp_path / "record"
+    record = Record(file)
+    record.note({"run": "1-1", "boot": "this"})
+    with full_disk(file.stat().st_size + 5):
+        record.remember({"run": "1-1", "end": {}})
+    assert "end" in record.known["1-1"]
+    record.note({"run": "2-1", "boot": "this"})
+    assert Record(file).known == {run: {"run": run, "boot": "this"} for run in ("1-1", "2-1")}
+
+
+def test_compaction_keeps_a_running_command(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftos.agent.supervisor.record.COMPACT_BYTES", 500)
+    file = tmp_path / "record"
+    record = Record(file)
+    record.note({"run": "long", "boot": "this"})
+    for run in map(str, range(20)):
+        record.note({"run": run, "boot": "this"})
+        record.remember({"run": run, "forgotten": True})
+    assert file.stat().st_size <= 500
+    assert Record(file).known == {"long": {"run": "long", "boot": "this"}}

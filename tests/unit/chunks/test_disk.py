@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
 import random
 import signal
@@ -354,3 +356,35 @@ def test_index_entry_with_wrong_row_id_loses_nothing(tmp_path, first):
             assert read(disk, name) == contents[name]
         assert {each: read(disk, each) for each in contents} == contents
         assert not disk.damaged()
+
+
+def test_restart_deletes_drafts_and_keeps_chunks(tmp_path):
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        name = keep(disk, random_bytes(ODD))
+    [drafts] = tmp_path.rglob("drafts")
+    (drafts / "0").write_bytes(b"half a chunk")
+    with closing(Disk(tmp_path, BUFFERS, floor_bytes=0)) as disk:
+        assert not any(drafts.iterdir())
+        assert read(disk, name) == random_bytes(ODD)
+
+
+@pytest.mark.parametrize("call", ["pwrite", "preadv"])
+def test_rejected_direct_io_is_not_taken_for_damage(disk, monkeypatch, call):
+    original = getattr(os, call)
+
+    def only_cached(descriptor, *arguments):
+        if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_DIRECT:
+            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+        return original(descriptor, *arguments)
+
+    monkeypatch.setattr(os, call, only_cached)
+    assert read(disk, keep(disk, random_bytes(ODD))) == random_bytes(ODD)
+
+
+def test_failed_write_of_a_small_chunk_sets_no_file_aside(disk):
+    name = keep(disk, b"first")
+    with full_disk(), pytest.raises(OSError, match="cannot be written"):
+        keep(disk, b"second")
+    assert not disk.small.damaged_files
+    assert disk.has([name, name_of(b"second")]) == {name}
+    assert read(disk, keep(disk, b"second")) == b"second"

@@ -15,6 +15,7 @@ from raftos.chunks.cold import ColdTier
 from raftos.chunks.cold_owner import ColdOwner
 from raftos.chunks.content import Damaged, name_of
 from raftos.chunks.tiered import TieredDisk
+from tests.unit.filling import full_disk
 
 BUFFERS = Buffers(2)
 CONTENT = random.Random(1).randbytes(70_001)
@@ -178,3 +179,37 @@ def test_new_hot_disk_adopts_only_its_predecessors_directory(tmp_path, owner, is
     (tmp_path / "away").rename(tmp_path / "hot")
     with opened(tmp_path) as returned:  # It must not take its successor's directory.
         assert bool(returned.has([NAME])) == (owner == OWNER or not is_adopted)
+
+
+@pytest.mark.parametrize("left", ["nothing", "chunk", "damaged chunk", "unmounted disk"])
+def test_cold_tier_is_forgotten_only_when_it_is_empty(disk, tmp_path, left):
+    disk.demote(NAME, ALWAYS)
+    if left == "nothing":
+        disk.warm(NAME)
+    elif left == "damaged chunk":
+        next(tmp_path.rglob(NAME.hex())).write_bytes(b"damaged")
+        with pytest.raises(Damaged):
+            disk.warm(NAME)
+    draining = ColdTier(tmp_path / "hot", None, OWNER)
+    if left == "unmounted disk":
+        (tmp_path / "cold").rename(tmp_path / "elsewhere")
+    draining.retire()
+    assert ColdTier(tmp_path / "hot", None, OWNER).is_in_use == (left != "nothing")
+
+
+def test_failed_demotion_keeps_the_hot_replica(disk, tmp_path):
+    with full_disk(), pytest.raises(OSError, match="too large"):
+        disk.demote(NAME, ALWAYS)
+    assert tiers_of(tmp_path) == ["hot"]
+    assert disk.read(NAME, BUFFERS.take()) == CONTENT
+
+
+def test_cold_replica_is_recovered_after_a_transient_read_error(disk, tmp_path):
+    buffer = BUFFERS.take()
+    disk.demote(NAME, ALWAYS)
+    next(tmp_path.rglob(NAME.hex())).write_bytes(b"damaged")
+    with pytest.raises(Damaged):
+        disk.read(NAME, buffer)
+    assert disk.reread_damaged(NAME, buffer) == 0
+    (disk.cold.aside / NAME.hex()).write_bytes(CONTENT)
+    assert buffer[: disk.reread_damaged(NAME, buffer)] == CONTENT

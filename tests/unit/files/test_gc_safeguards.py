@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from raftos.chunks.content import name_of
 from raftos.errors import NotReady
 from raftos.files.gc import GarbageCollector, spared_until
 from raftos.files.store import Store
@@ -49,3 +50,32 @@ def test_inherited_chunks_are_spared_for_a_week_across_restarts(tmp_path, owner)
     until_s = spared_until(file, *owner, is_empty=False)
     assert until_s >= began_s + 7 * 24 * 3600
     assert spared_until(file, *owner, is_empty=False) == until_s
+
+
+class BrieflyLeaderless(Others):
+    """The first query fails. Only `NAME` is needed."""
+
+    has_failed = False
+
+    async def ask(self, query, **options):
+        if not self.has_failed:
+            self.has_failed = True
+            raise NotReady("no leader")
+        return await super().ask(query, **options)
+
+
+async def test_released_chunk_is_collected_after_an_outage_unless_it_is_needed_again(tmp_path):
+    store = Store(tmp_path, floor_bytes=0)
+    others = BrieflyLeaderless(WITH_THIS_MEMBER, WITH_THIS_MEMBER)
+    collector = GarbageCollector(store, others, others, 0.0)
+    chunks = {NAME: b"survivor", name_of(b"garbage"): b"garbage"}
+    try:
+        await store.keep_small(list(chunks.items()))
+        collector.release(chunks)
+        with pytest.raises(NotReady):
+            await collector._work()
+        assert await store.has(chunks) == set(chunks)
+        await collector._work()
+        assert await store.has(chunks) == {NAME}
+    finally:
+        await store.close()
