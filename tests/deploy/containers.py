@@ -145,15 +145,7 @@ class Engine:
         return "--isolation=chroot", f"--volume={trust}:/etc/xdg/pip:ro"
 
     def import_base(self) -> None:
-        base = self._kept / "debian.tar"
-        if not base.exists():
-            debian = self.folder / "debian"
-            self.run("debootstrap", "--variant=minbase", "bookworm", debian)
-            output(
-                "tar", "-C", debian, "--exclude=./var/cache/apt/archives/*.deb", "-cf", f"{base}.part", "."
-            )
-            Path(f"{base}.part").rename(base)
-        self.podman("import", "--quiet", base, "base")
+        self.podman("import", "--quiet", debian_archive(self.folder, self._kept), "base")
 
     def pin_gateway(self, network: str) -> None:
         """Create a network whose bridge keeps its MAC address, and a container that keeps the bridge.
@@ -203,6 +195,17 @@ class Engine:
             self.read_logs("logs", name)
         self.succeeds("container", "rm", "--all", "--force", "--time=0")
         self.succeeds("system", "reset", "--force")
+
+
+def debian_archive(folder: Path, kept: Path) -> Path:
+    """Return the archive of a minimal Debian in `kept`. If it is missing, build it in `folder`."""
+    base = kept / "debian.tar"
+    if not base.exists():
+        debian = folder / "debian"
+        output(program("debootstrap", "debootstrap"), "--variant=minbase", "bookworm", debian)
+        output("tar", "-C", debian, "--exclude=./var/cache/apt/archives/*.deb", "-cf", f"{base}.part", ".")
+        Path(f"{base}.part").rename(base)
+    return base
 
 
 def _digest(source: Path) -> str:
