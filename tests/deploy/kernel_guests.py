@@ -14,10 +14,10 @@ from tempfile import TemporaryDirectory
 import psutil
 
 from tests import daemon_logs
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.kernel_root import make_root
 from tests.deploy.tools import output, program
 from tests.network.namespaces import Switch, inside
+from tests.waiting import wait_until
 
 ADDRESSES = {"db1": "10.77.0.11", "db2": "10.77.0.12", "db3": "10.77.0.13"}
 FILESYSTEMS = {"db1": "ext4", "db2": "btrfs", "db3": "btrfs"}
@@ -58,9 +58,9 @@ SSH_OPTIONS = (
     "-oUserKnownHostsFile=/dev/null",
 )
 # The end of a process namespace ends all of a guest's processes, even if pytest is killed.
-CONFINED = ("setpriv", "--pdeathsig=KILL", "unshare", "--pid", "--fork", "--kill-child")
-INIT = ("sh", "-c", '"$@" 2>&1 | cat', "init")
-"""The kernel polls its console, which must therefore be a pipe."""
+CONFINED = ("setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child")
+INIT = ("sh", "-c", 'mount -t tmpfs memory /dev/shm && TMPDIR=/dev/shm "$@" 2>&1 | cat', "init")
+"""A guest's memory is a file, too large for a container's /dev/shm. Its console is polled, so is a pipe."""
 
 
 class Guest:
@@ -140,7 +140,7 @@ class Guest:
             assert is_found or is_running, f"the kernel of {self.name} has exited"
             return is_found
 
-        wait_until(f"{self.name} prints {text}", has_printed, LIMIT_S)
+        wait_until(f"{self.name} prints {text}", has_printed, LIMIT_S, poll_s=0.2)
 
     def run(self, script):
         """Run a script as root, and return its output. Every command must succeed."""

@@ -8,9 +8,9 @@ import time
 from itertools import count
 
 from raftos.errors import NotFound, Unavailable
-from tests.cluster.harness.daemons import wait_until
 from tests.cluster.harness.workload import PATIENT_S, Workload
 from tests.deploy.kernel_guests import LIMIT_S
+from tests.waiting import wait_until
 
 PAUSE_S = 1
 FILE_SIZES = (100, 5_000, 100_000)
@@ -113,11 +113,10 @@ class Job:
         # Each of the test's six faults may cost it an attempt.
         self._id = client.jobs.submit(script, losses=10, env={"RAFTOS_CHECKPOINT_INTERVAL_S": "10"}).id
         self.wait_for_progress()
-        wait_until("the job has a checkpoint", self._has_checkpoint, LIMIT_S)
+        wait_until("the job has a checkpoint", self._has_checkpoint, LIMIT_S, PAUSE_S)
         self._first_step = self._steps()[0]
 
     def _has_checkpoint(self):
-        time.sleep(PAUSE_S)
         stored = self._client.jobs.checkpoint(self._id)
         return stored and stored.attempt
 
@@ -140,11 +139,10 @@ class Job:
         seen = set()
 
         def has_advanced():
-            time.sleep(PAUSE_S)
             seen.update(self._steps()[-1:])
             return len(seen) > 1
 
-        wait_until("the job makes progress", has_advanced, LIMIT_S)
+        wait_until("the job makes progress", has_advanced, LIMIT_S, PAUSE_S)
 
     def check_result(self):
         task = self._client.tasks.wait(self._id, timeout_s=LIMIT_S)

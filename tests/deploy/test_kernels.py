@@ -16,13 +16,13 @@ from raftos.errors import Unavailable
 from raftos.levels import LEVEL
 from tests import daemon_logs
 from tests.cluster.harness.agents import needs_root
-from tests.cluster.harness.daemons import wait_until
 from tests.deploy.containers import LAST_RELEASE, ROOT
 from tests.deploy.kernel_guests import FILESYSTEMS, LIMIT_S, run_on, running_guests
 from tests.deploy.kernel_root import NEW_CLONE
 from tests.deploy.kernel_work import FINISH_FILE, PAUSE_S, Clients, Job
 from tests.deploy.recipe import recipe_blocks
 from tests.deploy.tools import output
+from tests.waiting import wait_until
 from tools import console
 from tools.markdown import blocks, sections
 
@@ -63,7 +63,6 @@ class Site:
 
         def holds():
             nonlocal status
-            time.sleep(PAUSE_S)
             try:
                 status = client.status()
             except Unavailable:
@@ -72,7 +71,7 @@ class Site:
 
         with self.client(timeout_s=10) as client:
             try:
-                wait_until(what, holds, LIMIT_S)
+                wait_until(what, holds, LIMIT_S, PAUSE_S)
             except AssertionError as error:
                 error.add_note(str(status))
                 raise
@@ -154,7 +153,8 @@ def without_power(*guests):
         guest.wait_until_off()
     yield
     boot(*guests)
-    assert set(run_on(guests, f"cat {control}")) == {"synced\n"}
+    for content in run_on(guests, f"cat {control}"):
+        assert content.rstrip("\0") == "synced\n"  # ext4 may have stored the new size without the data.
 
 
 def boot(*guests):
@@ -209,6 +209,16 @@ def read_logs(guests):
     for guest, log in zip(guests, logs, strict=True):
         daemon_logs.read_text(guest.name, log)
         assert daemon_logs.NODE_LINE.search(guest.journal().encode()), "the daemons' logs are missing"
+
+
+def test_upgrade_page_has_the_commands_of_the_recipe():
+    """`test_power_cuts.py` shows that the recipe's upgrade survives a power cut, which needs its `sync`."""
+
+    def commands(script):
+        return {each.partition("#")[0].strip() for each in re.split(r"\n|&&", script.strip())}
+
+    on_page = commands(installation_of_upgrade()) | commands(upgrade_block("systemctl restart"))
+    assert commands(RECIPE[-1]) <= on_page
 
 
 def test_nothing_is_lost_in_an_upgrade_power_cuts_a_partition_and_reboots(tmp_path, request):
