@@ -186,6 +186,6 @@ async def can_connect(endpoint: str, timeout_s: float, tls: SSLContext | None = 
         async with asyncio.timeout(timeout_s):
             port = url.port or (443 if url.scheme == "https" else 80)
             _, writer = await asyncio.open_connection(url.hostname, port, ssl=tls)
-        writer.transport.abort()
+        writer.close()  # An abort would drop the handshake's last message, and the peer would log a warning.
         return True
     return False

@@ -11,6 +11,7 @@ from typing import cast
 import pytest
 import uvloop
 
+from raftos.host.address import can_connect
 from raftos.security import acceptor
 from raftos.security.acceptor import Acceptor, bind
 from raftos.security.certificates import Certificates
@@ -154,5 +155,16 @@ def test_few_handshakes_start_per_iteration_and_stalled_ones_block_none() -> Non
             for _, writer in clients:
                 writer.transport.abort()
         assert max(started.values()) <= 8  # The counter can advance in the middle of an iteration.
+
+    uvloop.run(scenario())
+
+
+def test_endpoint_check_of_a_peer_is_not_reported_as_rejected() -> None:
+
+    async def scenario() -> None:
+        async with port() as opened:
+            assert await can_connect(f"https://127.0.0.1:{opened.number}", 10, trusting(OWN.authorities_pem))
+            assert await opened.echoes()  # By now, the server has handled the earlier connection.
+            assert opened.refused == []
 
     uvloop.run(scenario())
