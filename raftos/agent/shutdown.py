@@ -22,7 +22,8 @@ from raftos.agent.supervisor.run import STORE_S, boot_s
 
 INITS = ("tini", "docker-init", "podman-init", "catatonit", "dumb-init")
 """Programs that exit when their first child does."""
-SYSTEMCTL_S = 10.0
+SYSTEMCTL_S = 60.0
+"""Long, because systemd responds slowly while it stops all units of an overloaded host."""
 EXIT_S = 30.0
 """The time that the daemon needs after its tasks, to report them and exit."""
 
@@ -37,6 +38,7 @@ async def is_node_ending() -> bool:
 async def _is_host_stopping() -> bool:
     if "INVOCATION_ID" not in os.environ:  # systemd sets it for the processes of a unit.
         return False
+    _extend_stop_timeout(SYSTEMCTL_S)
     try:
         state = await programs.run(["systemctl", "show", "--property=SystemState"], SYSTEMCTL_S)
     except (OSError, subprocess.SubprocessError) as error:
