@@ -110,6 +110,11 @@ def let_time_pass(site, admin, environment):
 
 def damage_member(site, admin):
     """It also loses a sole replica, misses a purge, and returns with a second secret."""
+
+    def is_loss_certain():
+        checked = admin.files.fsck(deep=True)
+        return checked.lost and not checked.down
+
     admin.files.put("/damaged", LARGE[::-1])
     admin.files.put("/purged", os.urandom(1 << 20))
     admin.files.mkdir("/scratch")
@@ -127,7 +132,9 @@ def damage_member(site, admin):
             content.write(b"damage" * 1_000)
     site.write_private("secret", f"{site.secret.hex()} {os.urandom(32).hex()}")
     site.start("db3")
-    wait_for_work(site, "damaged chunks", "lost chunks", action=lambda: admin.files.fsck(deep=True))
+    # The jobs alone do not show this: the purged chunk seems lost too, until db3 has applied the purge.
+    wait_until("the sole replica is found to be lost", is_loss_certain, limit_s=120, poll_s=1.5)
+    wait_for_work(site, "damaged chunks", "lost chunks")
     assert [each.path for each in admin.files.drop_lost()] == ["/scratch/file"]
     site.wait_for_members()
     site.stop("db3")
