@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from raftos.client import Client
 
 PROBE_TIMEOUT_S = 0.5
+HANDSHAKE_TIMEOUT_S = 5.0
+"""A starting member can be slow to accept, and logs a handshake that its client abandoned as rejected."""
 EXIT_CHECK_S = 0.5
 """How often to check for exited members while none of those awaited listens yet."""
 LAGGARDS_S = 3.0
@@ -49,11 +51,17 @@ NO_MAJORITY = (
 
 
 def probe(
-    cluster: DevCluster, member: Member, path: str, post: bytes | None = None, status: int = 200
+    cluster: DevCluster,
+    member: Member,
+    path: str,
+    post: bytes | None = None,
+    status: int = 200,
+    *,
+    timeout_s: float = PROBE_TIMEOUT_S,
 ) -> bytes | None:
     """GET `path` from one member, or POST JSON to it. Return the body; None on an error or another status."""
     access = cluster.context()
-    connection = connect(member, access.authority)
+    connection = connect(member, access.authority, timeout_s)
     headers = {"Authorization": f"Bearer {access.token}", "Content-Type": "application/json"}
     try:
         connection.request("POST" if post else "GET", path, post, headers)
@@ -74,8 +82,8 @@ def connect(member: Member, authority: str, timeout_s: float = PROBE_TIMEOUT_S) 
     return http.client.HTTPSConnection(LOOPBACK, member.api_port, timeout=timeout_s, context=context)
 
 
-def is_ready(cluster: DevCluster, member: Member) -> bool:
-    return probe(cluster, member, "/readyz") is not None
+def is_ready(cluster: DevCluster, member: Member, timeout_s: float = PROBE_TIMEOUT_S) -> bool:
+    return probe(cluster, member, "/readyz", timeout_s=timeout_s) is not None
 
 
 class Leader(msgspec.Struct, frozen=True):
@@ -224,19 +232,28 @@ def _not_ready(cluster: DevCluster, deadline: Deadline, *, enough: int) -> list[
         require_quorum(cluster)
         active = cluster.active
         running = len(active) - len(exited_members(cluster))
-        late = [member for member in active if not is_ready(cluster, member)]
+        late = [each for each in active if not is_ready(cluster, each, _probe_timeout_s(each, deadline))]
         if len(active) - len(late) >= min(enough, running) or deadline.has_passed(late):
             return late
         # The checks above would take CPU from the starting members, so first wait with a cheaper one.
         check_at_s = min(deadline.at_s, time.monotonic() + EXIT_CHECK_S)
         time.sleep(POLL_S)
-        while time.monotonic() < check_at_s and not any(_is_listening(cluster, each) for each in late):
+        while time.monotonic() < check_at_s and not any(
+            _is_listening(cluster, each, deadline) for each in late
+        ):
             time.sleep(POLL_S)
 
 
-def _is_listening(cluster: DevCluster, member: Member) -> bool:
+def _probe_timeout_s(starting: Member, deadline: Deadline) -> float:
+    if not starting.tls:
+        return PROBE_TIMEOUT_S
+    left_s = deadline.at_s - time.monotonic()
+    return max(PROBE_TIMEOUT_S, min(HANDSHAKE_TIMEOUT_S, left_s))
+
+
+def _is_listening(cluster: DevCluster, member: Member, deadline: Deadline) -> bool:
     with socket.socket() as connection:
-        connection.settimeout(PROBE_TIMEOUT_S)
+        connection.settimeout(_probe_timeout_s(member, deadline))
         if connection.connect_ex((LOOPBACK, member.api_port)) != 0:
             return False
         if member.tls:  # A member logs a connection without a handshake as rejected.

@@ -57,6 +57,7 @@ def test_partition_then_crash(tls, tmp_path, monkeypatch):
 
 def test_start_with_tls_logs_no_rejected_connection(monkeypatch):
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
+    monkeypatch.setattr("raftos.dev.startup.PROBE_TIMEOUT_S", 0.001)  # As on a host that is very busy.
     with Cluster(1) as cluster:
         assert '"event": "refused"' not in cluster.log_file("n1").read_text()
 
