@@ -185,6 +185,17 @@ def test_proxy_injects_delay_rate_limit_stall_and_reset() -> None:
                 far.recv(1)
 
 
+def test_proxy_delivers_what_was_sent_before_a_close() -> None:
+    with Exchange(1) as exchange, listening(("127.0.0.1", 0)) as end:
+        line = exchange.line(listening(("127.0.0.1", 0)), socket.socket, end.getsockname())
+        line.there.delay_s = LATE_S
+        with socket.create_connection(("127.0.0.1", line.port)) as near:
+            near.sendall(b"last words")
+        far, _ = end.accept()
+        with far, far.makefile("rb") as received:
+            assert received.read() == b"last words"
+
+
 def seconds_for(sender: socket.socket, receiver: socket.socket, message: bytes) -> float:
     began = time.monotonic()
     sender.sendall(message)

@@ -98,7 +98,7 @@ class Line:
             task.add_done_callback(self._connections.discard)
 
     async def _carry(self, accepted: socket.socket) -> None:
-        """Forward bytes in both directions until either side closes, then reset both."""
+        """Forward bytes in both directions until both sides close. After an error or a cut, reset both."""
         assert self._loop is not None
         ends = [accepted]
         try:
@@ -112,11 +112,11 @@ class Line:
                 group.create_task(self._move(accepted, dialled, self.there))
                 group.create_task(self._move(dialled, accepted, self.back))
         except (OSError, ExceptionGroup, asyncio.CancelledError):
-            pass  # The `finally` block resets both sides in any case.
-        finally:
             for end in ends:
                 with suppress(OSError):
                     end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+        finally:
+            for end in ends:
                 end.close()
 
     async def _move(self, source: socket.socket, target: socket.socket, way: Way) -> None:
@@ -136,7 +136,7 @@ class Line:
             # Preserve the order, and serialize pieces under a rate limit.
             due_s = max(now_s + late_s, due_s, now_s) + occupied_s
             await queue.put((due_s, piece))
-        raise ConnectionResetError
+        await queue.put((due_s, b""))  # As with TCP, the end of the stream follows its data.
 
     async def _deliver(
         self, queue: asyncio.Queue[tuple[float, bytes]], target: socket.socket, way: Way
@@ -148,6 +148,9 @@ class Line:
                 await asyncio.sleep(wait_s)
             while way.stalled:  # noqa: ASYNC110 - the test's thread clears the flag
                 await asyncio.sleep(LOOK_S)
+            if not piece:
+                target.shutdown(socket.SHUT_WR)
+                return
             await self._loop.sock_sendall(target, piece)
             way.carried_bytes += len(piece)
 
