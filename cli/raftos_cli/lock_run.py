@@ -46,6 +46,8 @@ FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
 FROM_TERMINAL = available_signals("SIGINT", "SIGQUIT", "SIGBREAK")
 TERMINATING = (*FROM_TERMINAL, *available_signals("SIGTERM", "SIGHUP"))
 FORWARDED = (*TERMINATING, *available_signals("SIGUSR1", "SIGUSR2"))
+IGNORED_BY_PYTHON = available_signals("SIGPIPE", "SIGXFSZ")
+"""`subprocess` resets these for a command, but `exec` does not."""
 
 
 def hold(
@@ -108,7 +110,11 @@ def run_once(run: Invocation, words: Sequence[str], name: str, *, ttl_s: float, 
         if run.shell is not None or IS_WINDOWS:
             return _exit_code(run_command(words, env=environment).returncode)
         sys.stdout.flush()
-        os.execvpe(words[0], list(words), environment)  # noqa: S606 - runs the command without a shell
+        with ExitStack() as on_failure:
+            for number in IGNORED_BY_PYTHON:
+                previous = signal.signal(number, signal.SIG_DFL)
+                on_failure.callback(signal.signal, number, previous)
+            os.execvpe(words[0], list(words), environment)  # noqa: S606 - runs the command without a shell
     except OSError as error:
         return _not_run(run, words[0], error)
 
