@@ -332,8 +332,8 @@ class AsyncFiles:
         """Copy a folder file by file and return the file count. Raises NotFound, Conflict, LimitReached."""
         if f"{to}/".startswith(f"{path.rstrip('/')}/"):
             raise Conflict(f"{path} cannot be copied into itself")
-        await self.mkdir(to)
         found = [each async for each in self.tree(path)]
+        await self.mkdir(to)
         pairs = [(each, to + each.path.removeprefix(path.rstrip("/"))) for each in found]
         await asyncio.gather(*(self.mkdir(target) for each, target in pairs if each.entry.kind == "folder"))
         copied = [self.cp(each.path, target) for each, target in pairs if each.entry.kind == "file"]
