@@ -4,6 +4,7 @@ import os
 import resource
 import shutil
 import signal
+import sqlite3
 from contextlib import closing
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from raftos.chunks import small
 from raftos.chunks.content import name_of
 from raftos.chunks.disk import Disk
+from raftos.chunks.salvage import PAGE_BYTES
 from tests.unit.chunks.test_disk import BUFFERS, make_released_layout, random_bytes, read
 
 CONTENTS = {
@@ -171,3 +173,72 @@ def test_oversized_file_is_split(tmp_path, monkeypatch):
         maintain(disk)
         assert everything(disk) == CONTENTS
     assert max(file.stat().st_size for file in tmp_path.glob("small/*/*")) <= 200_000
+
+
+def misdirect_index(file):
+    """Point one chunk's index entry at the next chunk's row, and return its name."""
+    name = list(CONTENTS)[49]
+    file.write_bytes(file.read_bytes().replace(name + bytes([50]), name + bytes([51])))
+    return name
+
+
+def test_delete_through_a_damaged_index_spares_other_chunks(tmp_path):
+    name = misdirect_index(fill(tmp_path))
+    with opened(tmp_path) as disk:
+        disk.small.remove([name]).result()
+        assert disk.small.damaged_files
+        assert everything(disk) == {each: CONTENTS[each] for each in CONTENTS.keys() - {name}}
+
+
+def test_write_that_finds_damage_goes_to_a_new_file(tmp_path):
+    with fill(tmp_path).open("r+b") as file:
+        file.seek(2 * PAGE_BYTES)  # The type of the table's root page.
+        file.write(b"\xff")
+    with opened(tmp_path) as disk:
+        assert not disk.small.damaged_files
+        disk.small.keep([(name_of(b"new"), b"new")]).result()
+        assert disk.small.damaged_files
+    with opened(tmp_path) as disk:
+        assert read(disk, name_of(b"new")) == b"new"
+        assert everything(disk) == CONTENTS
+
+
+def test_split_waits_for_room_and_survives_damage(tmp_path, monkeypatch):
+    file = fill(tmp_path)
+    monkeypatch.setattr(small, "MAX_FILE_BYTES", 100_000)
+    with opened(tmp_path) as disk:
+        assert not disk.small.maintain(1000)
+        assert list(tmp_path.glob("small/*")) == [file.parent]
+    misdirect_index(file)
+    monkeypatch.setattr(small, "MOVED_ROWS", len(CONTENTS))
+    with opened(tmp_path) as disk:
+        assert disk.small.maintain(disk.free_bytes())
+        assert disk.small.damaged_files
+        assert everything(disk) == CONTENTS
+
+
+def test_salvage_skips_a_chunk_that_is_damaged_after_the_scan(tmp_path):
+    file = fill(tmp_path)
+    file.write_bytes(HEADER_DAMAGE["zeroed header"](file.read_bytes()))
+    intact = dict(CONTENTS)
+    content = intact.pop(list(CONTENTS)[1])
+    with opened(tmp_path) as disk:
+        file = disk.small.damaged_files[0] / file.name
+        file.write_bytes(file.read_bytes().replace(content, content[::-1]))
+        maintain(disk)
+        assert everything(disk) == intact
+
+
+def test_salvage_ignores_frames_from_before_a_restart_of_the_log(tmp_path):
+    chunks = list(CONTENTS.items())[1:8]
+    database = "small/1/chunks.sqlite3"
+    with opened(tmp_path / "live") as disk:
+        for chunk in chunks[:-1]:
+            disk.keep_small([chunk]).result()
+        with closing(sqlite3.connect(tmp_path / "live" / database)) as db:
+            db.execute("PRAGMA wal_checkpoint(RESTART)")
+        disk.keep_small(chunks[-1:]).result()
+        shutil.copytree(tmp_path / "live", tmp_path / "killed")
+    (tmp_path / "killed" / database).write_bytes(b"")
+    with opened(tmp_path / "killed") as disk:
+        assert everything(disk) == dict(chunks)

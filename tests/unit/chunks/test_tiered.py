@@ -15,6 +15,7 @@ from raftos.chunks.cold import ColdTier
 from raftos.chunks.cold_owner import ColdOwner
 from raftos.chunks.content import Damaged, name_of
 from raftos.chunks.tiered import TieredDisk
+from raftos.errors import NoSpace
 from tests.unit.filling import full_disk
 
 BUFFERS = Buffers(2)
@@ -213,3 +214,34 @@ def test_cold_replica_is_recovered_after_a_transient_read_error(disk, tmp_path):
     assert disk.reread_damaged(NAME, buffer) == 0
     (disk.cold.aside / NAME.hex()).write_bytes(CONTENT)
     assert buffer[: disk.reread_damaged(NAME, buffer)] == CONTENT
+
+
+def test_missing_cold_dir_is_not_created(tmp_path):
+    """It would be on the disk below its mount point."""
+    cold = ColdTier(tmp_path, str(tmp_path / "unmounted"), OWNER)
+    assert "mount or create it" in cold.problem
+    assert not (tmp_path / "unmounted").exists()
+
+
+def test_chunk_stays_cold_while_the_hot_disk_is_crowded(disk, tmp_path, monkeypatch):
+    disk.demote(NAME, ALWAYS)
+    monkeypatch.setattr(ColdTier, "capacity_bytes", 10**9)
+    monkeypatch.setattr("raftos.chunks.tiered.PROMOTE_BELOW", 0.0)
+    with pytest.raises(NoSpace):
+        disk.warm(NAME)
+    assert tiers_of(tmp_path) == ["cold"]
+
+
+def test_repair_during_a_read_of_the_damaged_file_is_not_set_aside(disk, tmp_path, monkeypatch):
+    next(tmp_path.rglob(NAME.hex())).write_bytes(CONTENT[::-1])
+
+    def read_during_repair(*arguments):
+        monkeypatch.undo()
+        disk.remove([NAME])
+        keep(disk)
+        return os.preadv(*arguments)
+
+    monkeypatch.setattr(os, "preadv", read_during_repair)
+    with pytest.raises(Damaged):
+        disk.read(NAME, BUFFERS.take())
+    assert disk.read(NAME, BUFFERS.take()) == CONTENT

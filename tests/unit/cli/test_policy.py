@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from raftos import Client
-from raftos.errors import LimitReached
+from raftos.errors import Denied, LimitReached
 
 READ, WRITE = ("kv:a", "files:/my docs"), ("kv:b", "tasks")
 
@@ -88,3 +88,27 @@ def test_second_registration_names_the_place_that_it_dropped(raftos, access):
     command = ("service", "register", "db", "127.0.0.1:9", "--check", "none")
     assert "removed" not in raftos(*command, "--zone", "a", "--region", "eu").stderr
     assert "removed: --zone a." in raftos(*command, "--region", "eu").stderr
+
+
+@pytest.mark.slow
+def test_limit_keeps_the_other_limits_until_a_reset(raftos, access):
+    for options, expected in (
+        ("--cpu 2 --gpu 0", {"cpu": 2000, "gpu": 0}),
+        ("--session-time 1h", {"cpu": 2000, "gpu": 0, "session_ms": 3_600_000}),
+        ("--reset --priority 7", {"priority": 7}),
+    ):
+        assert raftos("policy", "limit", "team", *options.split()).exit_code == 0
+        assert [each.limits.given() for each in access.policies().items if each.name == "team"] == [expected]
+    assert raftos("policy", "limit", "team", "-o", "table").stdout == "team: priority 7\n"
+    assert raftos("policy", "limit", "unknown").exit_code == 3
+
+
+@pytest.mark.slow
+def test_detaching_the_last_policy_leaves_no_access(raftos, access, cluster):
+    token = access.create_token("user", name="bot", policies=["team"])
+    assert raftos("policy", "detach", "team", "user:unknown").exit_code == 3
+    with Client(cluster, token=token.token) as bot:
+        bot.kv.put("b", "1")
+        assert raftos("policy", "detach", "team", f"token:{token.id}").exit_code == 0
+        with pytest.raises(Denied):
+            bot.kv.put("b", "2")

@@ -233,3 +233,12 @@ def test_the_daemon_does_not_load_the_client() -> None:
         "assert 'raftos.client.sync' in sys.modules and 'aiohttp' not in sys.modules\n"
     )
     assert (ended.returncode, ended.stderr) == (0, "")
+
+
+@pytest.mark.slow
+def test_mirror_is_a_context_manager_that_shows_no_values(cluster: list[str]) -> None:
+    with Client() as client:
+        client.kv.put("c/password", "hunter2")
+        with client.kv.mirror("c/") as mirror:
+            assert list(mirror.values()) == [b"hunter2"]
+            assert repr(mirror).endswith(f" of 1 keys at revision {mirror.revision}>")

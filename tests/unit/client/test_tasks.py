@@ -1,4 +1,4 @@
-"""Large arrays in `client.tasks`, against the real API of a cluster without task nodes."""
+"""Arrays in `client.tasks`, against the real API of a cluster without task nodes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 from raftos.client import AsyncClient
 from raftos.errors import Conflict, InvalidInput, LimitReached
 from raftos.state.domains.tasks.spec import MAX_COUNT
+from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
 
@@ -46,3 +47,19 @@ async def test_partly_submitted_array_is_cancelled() -> None:
         [last] = [task async for task in client.tasks.list(limit=1)]
         shown = await client.tasks.show(last.id.partition(".")[0])
         assert shown.states == {"cancelled": MAX_COUNT, "pending": MAX_COUNT}  # The leader cancels the rest.
+
+
+async def test_map_reserves_resources_and_yields_in_the_order_of_its_items() -> None:
+    async def collected(stream):
+        return [each async for each in stream]
+
+    async with AsyncClient() as client:
+        mapping = asyncio.create_task(collected(client.tasks.map(["echo"], ["a", "b"], cpu=2, memory="1GiB")))
+        queued = await until(lambda: collected(client.tasks.list()))
+        for task_id in sorted((each.id for each in queued), reverse=True):
+            await client.tasks.cancel(task_id)
+        first, second = await mapping
+        assert (first.item, second.item) == ("a", "b")
+        assert first.needs == {"cpu": 2000, "memory": 2**30}
+        [[last]] = await collected(client.tasks.attend(first.id))
+        assert last.state == "cancelled"

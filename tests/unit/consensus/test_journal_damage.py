@@ -13,11 +13,12 @@ from zlib import crc32
 
 import pytest
 
-from raftos.consensus.journal import MARK, CorruptJournal, Entry, Journal, Mark
+from raftos.consensus.journal import MARK, CorruptJournal, Entry, Journal, JournalFailed, Mark
 from raftos.consensus.journal.records import (
     BASE,
     END,
     ENTRY,
+    PREAMBLE_BYTES,
     SEGMENT,
     TRUNCATE,
     decode_head,
@@ -321,3 +322,23 @@ def test_renamed_segment_is_corruption() -> None:
     for number in (1, 2, 9):
         with pytest.raises(CorruptJournal, match="does not continue"):
             open_journal(from_image({segment_name(number): content}))
+
+
+def test_undecodable_segment_header_is_not_taken_for_a_torn_one() -> None:
+    [(name, content)] = sample(4096).image.items()
+    content = b"".join([content[:PREAMBLE_BYTES], *encode(SEGMENT, 0, 0, b"no header")])
+    storage = from_image({name: content})
+    with pytest.raises(CorruptJournal):
+        open_journal(storage)
+    assert storage.files[name].content == content
+
+
+def test_misdirected_write_is_not_read_as_another_entry() -> None:
+    storage = ForgetfulStorage()
+    journal = Journal.open(storage, IDENTITY, segment_bytes=4096, cache_bytes=0)
+    fill(journal, 3, b"entry")
+    first, second = (b"".join(encode(ENTRY, index, 1, b"entry")) for index in (1, 2))
+    file = storage.files[segment_name(1)]
+    file.content = file.content.replace(first, second)
+    with pytest.raises(JournalFailed):
+        journal.entries(1)

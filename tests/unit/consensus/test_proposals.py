@@ -299,3 +299,17 @@ def test_renewal_overtakes_queued_writes(name) -> None:
     wire.deliver()
     assert entry_sizes(wire, "a") == [500, 500, 501, *[500] * 7]
     assert list(wire.ended).index("renewal") < list(wire.ended).index(writes[7])
+
+
+def test_queued_proposal_of_a_reconnected_follower_is_appended_once() -> None:
+    wire = Wire()
+    wire.elect("a")
+    for text in "123":
+        wire.propose("a", text)
+    token = wire.propose("b", "4")
+    wire.deliver(no_acknowledgements)
+    wire.unlink("a", "b")
+    wire.link("a", "b")
+    wire.until(lambda: token in wire.ended)
+    assert wire.ended[token] == [request("4")]
+    assert sum(entry_sizes(wire, "a")) == 4

@@ -576,3 +576,30 @@ def test_compacted_log_without_a_snapshot_triggers_one(tmp_path: Path) -> None:
         parts.snapshots.discard(stored.name)
         manager.tick()
         assert parts.snapshots.newest is not None
+
+
+def test_copy_that_an_install_overtakes_is_discarded(tmp_path: Path) -> None:
+    with trimming(tmp_path / "a") as (parts, manager, _):
+        copies, results = [], []
+        manager._copier = lambda path, done: copies.append((parts.machine.copy_to(path), done))
+        manager.request(parts.machine.applied_index, results.append)
+        installed = received(parts, tmp_path / "b", 20)
+        manager._on_downloaded(installed)
+        [(copied, done)] = copies
+        done(copied)
+        assert results == parts.snapshots.all() == [installed]
+        assert not (parts.machine.folder / "copy.sqlite3").exists()
+
+
+def test_request_during_a_copy_gets_the_writes_since(tmp_path: Path) -> None:
+    with trimming(tmp_path / "a") as (parts, manager, _):
+        copies, results, indexes = [], [], []
+        manager._copier = lambda path, done: copies.append((parts.machine.copy_to(path), done))
+        for _ in range(2):
+            test_startup.fill(parts, 3)
+            indexes.append(parts.machine.applied_index)
+            manager.request(indexes[-1], results.append)
+        while copies:
+            copied, done = copies.pop()
+            done(copied)
+        assert [each.header.index for each in results] == indexes

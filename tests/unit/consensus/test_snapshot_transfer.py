@@ -533,3 +533,18 @@ def test_oldest_served_snapshot_limits_compaction(pair: Pair) -> None:
     pair.leader.store.write(header(95), [RAW])
     pair.leader.courier.serve_piece(pair.now, "other", 1, SnapshotWanted(95, 3, 0))
     assert pair.leader.courier.needed_index() == 90
+
+
+def test_download_that_cannot_create_its_file_is_reported(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def create(_name: str) -> None:
+        raise OSError("No space left on device")
+
+    monkeypatch.setattr(pair.follower.storage, "create", create)
+    pair.offer()
+    assert "No space" in pair.follower.failed[pair.stored.header.index].message
+    monkeypatch.undo()
+    pair.offer()
+    pair.carry()
+    assert pair.follower.arrived == [pair.stored]

@@ -200,3 +200,21 @@ def test_upload_replaces_a_damaged_sole_replica(tmp_path, via, size_bytes):
         assert await fs.cat("/second") == await fs.cat("/first") == content
 
     run(tmp_path, scenario)
+
+
+def test_drop_spares_a_file_that_moves_during_the_check(tmp_path, monkeypatch):
+    async def scenario(api, fs):
+        async def log_then_move(path):
+            monkeypatch.undo()
+            history = await fs.log(path)
+            await fs.mv(path, "/moved")
+            await fs.put(path, b"new")
+            return history
+
+        await fs.put("/f", b"lost")
+        lose(api, b"lost")
+        monkeypatch.setattr(fs, "log", log_then_move)
+        assert "/f" not in [each.path for each in await fs.drop_lost()]
+        assert await fs.cat("/f") == b"new"
+
+    run(tmp_path, scenario)

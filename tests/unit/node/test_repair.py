@@ -11,7 +11,7 @@ from raftos.config import save
 from raftos.consensus.journal import FileStorage, scrub
 from raftos.consensus.startup import open_data
 from raftos.errors import StartupError
-from raftos.host.retained import drop_config, restore_config
+from raftos.host.retained import drop_config, restore_config, with_former_settings
 from raftos.node.directory import DataDirectory
 from raftos.node.repair import mounts, steps
 from raftos.node.repair.record import RepairRecord
@@ -141,3 +141,57 @@ async def test_scrub_finds_each_missing_segment_but_no_compacted_one(tmp_path):
         for segment in sorted(tmp_path.iterdir(), reverse=True):
             segment.unlink()
             assert segment.name in await scrub.find_missing(tmp_path, journal)
+
+
+def test_pending_repair_moves_nothing_while_the_disk_is_unmounted(record):
+    record.begin("damaged", "voter", rejoins=False)
+    mounts.MOUNTED.write_text("/dev/root / ext4 rw 0 0\n")
+    with pytest.raises(StartupError, match="unmounted"):
+        finish(record)
+    assert (record.data / "state").exists()
+
+
+def test_repair_that_cannot_be_recorded_is_not_pending(record):
+    (record.config_file.with_suffix(".repairs.new") / "in the way").mkdir(parents=True)
+    with pytest.raises(StartupError):
+        record.begin("damaged", "voter", rejoins=True)
+    assert record.pending is None
+
+
+def test_unreadable_record_permits_no_rejoin_of_an_empty_directory(record):
+    record.config_file.with_suffix(".repairs").write_text("{")
+    shutil.rmtree(record.data)
+    assert "unmounted" in RepairRecord(record.config_file, record.config).obstacle(rejoins=True)
+
+
+def test_rejoin_needs_an_address_and_a_replaceable_configuration(record):
+    hidden = RepairRecord(record.config_file, replace(record.config, advertised_peer_address=""))
+    assert "no peer address" in hidden.obstacle(rejoins=True)
+    point = str(record.config_file).replace(" ", "\\040")
+    mounts.MOUNTED.write_text(f"{mounts.MOUNTED.read_text()}/dev/sdc {point} ext4 rw 0 0\n")
+    assert "cannot be replaced" in record.obstacle(rejoins=True)
+    assert record.obstacle(rejoins=False) is None
+
+
+def test_configuration_of_another_member_is_not_restored(record):
+    record.config_file.unlink()
+    identity = record.data / "identity.json"
+    identity.write_text(identity.read_text().replace("id-n1", "id-n2"))
+    assert not restore_config(record.config_file)
+    assert not record.config_file.exists()
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_rejoined_member_listens_as_before_unless_it_has_moved(record, has_moved):
+    old = record.config
+    new = replace(
+        old,
+        api_address="0.0.0.0:2",
+        peer_address="0.0.0.0:3",
+        advertised_endpoint="http://127.0.0.2:2" if has_moved else old.told_endpoint,
+        advertised_peer_address="127.0.0.2:3" if has_moved else old.told_peer_address,
+    )
+    drop_config(record.config_file, record.data)
+    merged = with_former_settings(new, record.config_file.parent)
+    expected = new if has_moved else old
+    assert (merged.api_address, merged.peer_address) == (expected.api_address, expected.peer_address)

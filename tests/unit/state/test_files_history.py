@@ -6,7 +6,7 @@ from raftos.levels import FOLDER_CONDITION_SINCE
 from raftos.state.domains import files
 from raftos.state.domains.files.losses import versions_with
 from tests.unit.enabling import enabled
-from tests.unit.state.files import chunks_known, hash_of, put, put_many, settle
+from tests.unit.state.files import chunks_known, claim, hash_of, put, put_many, settle
 from tests.unit.state.test_files_parts import read
 
 
@@ -101,3 +101,33 @@ def test_folder_is_not_deleted_if_a_version_is_expected(feeder, level, version, 
     feeder.ok(files.Mkdir("/d/inner"))
     feeder.do(files.Remove("/d", recursive=True, expect_version=version))
     assert len(feeder.ask(files.List()).items) == left
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        (files.Remove("/", recursive=True), "conflict"),
+        (files.Move("/", "/d"), "conflict"),
+        (files.Copy("/f", "/f", 2), "not_found"),
+        (files.Restore("/f", version=2), "not_found"),
+        (files.Commit(bytes(16), "/f", 1, "0" * 64), "conflict"),
+    ],
+    ids=["remove-root", "move-root", "copy-no-version", "restore-no-version", "wrong-size"],
+)
+def test_rejected_command_leaves_the_file_unchanged(cluster, command, code):
+    put(cluster, "/f", "a")
+    claim(cluster, bytes(16), "b")
+    [result] = cluster.do(command)
+    assert result.code == code
+    assert (read(cluster, "/f"), versions(cluster, "/f")) == ("a", [1])
+
+
+def test_drop_spares_a_file_that_left_the_trash_since_the_check(cluster):
+    put(cluster, "/d/f", "a")
+    cluster.ok(files.Remove("/d", recursive=True))
+    drop = drop_of(cluster, "a")
+    [elsewhere] = cluster.do(files.Drop("/f", drop.version, drop.file, drop.deletion))
+    cluster.ok(files.Restore("/d"))
+    [outdated] = cluster.do(drop)
+    assert elsewhere.code == outdated.code == "conflict"
+    assert read(cluster, "/d/f") == "a"

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftos.errors import NotFound
 from raftos.state.domains import files
 from raftos.state.domains.files import purge as purging
 from tests.unit.state import test_files_history
@@ -87,3 +88,11 @@ def test_long_history_takes_several_steps(cluster):
     cluster.do(*[files.Copy("/a", "/f")] * 350)
     assert purge(cluster, "/f") > 3
     assert versions(cluster, "/f") == [350]
+
+
+def test_reader_of_a_purged_version_gets_not_found(history):
+    opened = history.ask(files.Open("/d/live", 1))
+    purge(history, "/d/live")
+    for query in (files.Open("/d/live", 1), files.Segment(opened.content, 0)):
+        with pytest.raises(NotFound):
+            history.ask(query)

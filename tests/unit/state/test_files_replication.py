@@ -73,3 +73,12 @@ def test_queued_folder_may_expire(cluster):
         cluster.ok(command)
     settle(cluster)
     assert chunks_by_copies(cluster) == {3: 1}
+
+
+def test_shared_chunk_keeps_its_higher_replication_factor(cluster):
+    cluster.do(files.Mkdir("/four"), files.Set("/four", copies=4))
+    for folder, text in {"/five": "a", "/four": "ab"}.items():
+        put(cluster, "/f", text)
+        cluster.ok(files.Move("/f", f"{folder}/f"))
+        settle(cluster)
+    assert chunks_by_copies(cluster) == {5: 1, 4: 1}

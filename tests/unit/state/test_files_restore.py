@@ -1,12 +1,13 @@
 """Listing deleted files, and restoring a folder as of a time, with the SDK's code on one state machine."""
 
 import asyncio
+from datetime import UTC, datetime, timedelta
 
 import msgspec
 import pytest
 
 from raftos.client.files.restore import restore_at
-from raftos.errors import NotFound, Unavailable
+from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos.levels import RESTORE_AT_SINCE
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
@@ -235,3 +236,37 @@ def test_old_version_outlasts_a_deletion_with_a_shorter_retention(feeders, remov
     assert read(cluster, "/copy") == "a"
     wait(cluster, HOUR_MS)
     assert not cluster.rows()["file_trash"]
+
+
+def test_folder_does_not_replace_a_newer_file(cluster):
+    cluster.ok(files.Mkdir("/d/e"))
+    at_ms = tick(cluster)
+    cluster.ok(files.Remove("/d", recursive=True))
+    during = restore(cluster, "/d", at_ms, meanwhile=lambda: put(cluster, "/d/e", "a"))
+    after = restore(cluster, "/d", at_ms)
+    assert list(during.skipped.values()) == list(after.skipped.values()) == ["blocked"]
+    assert read(cluster, "/d/e") == "a"
+
+
+def test_old_version_that_is_purged_during_a_restore_is_skipped(cluster):
+    put(cluster, "/f", "a")
+    at_ms = tick(cluster)
+    tick(cluster)
+    put(cluster, "/f", "b")
+    result = restore(cluster, "/", at_ms, meanwhile=lambda: purge(cluster, "/f"))
+    assert result.skipped == {"/f": "not_retained"}
+    assert read(cluster, "/f") == "b"
+
+
+def test_each_form_of_a_time_selects_the_same_version(cluster):
+    now = datetime.now(UTC)
+    for text, hours in {"a": 5, "b": 3, "c": 1}.items():
+        cluster.now_ms = int(now.timestamp() * 1000) - hours * HOUR_MS
+        put(cluster, "/d/f", text)
+    ago = timedelta(hours=2)
+    for number, at in enumerate([ago, now - ago, (now - ago).isoformat(), "2h"]):
+        restore(cluster, "/d", at, f"/{number}")
+        assert read(cluster, f"/{number}/f") == "b"
+    for at in ("soon", now.timestamp(), int(now.timestamp())):
+        with pytest.raises(InvalidInput):
+            restore(cluster, "/d", at)

@@ -101,3 +101,15 @@ def test_earlier_deletion_is_protected_once_the_level_is_enabled(feeders, is_upg
         enabled(cluster.machine)
     wait(cluster, HOUR_MS)
     assert can_restore(cluster, "/team/in/keep/f") == is_upgraded
+
+
+def test_long_history_beside_a_retained_subfolder_expires_in_steps(cluster):
+    team(cluster)
+    cluster.ok(files.Set("/team", keep_ms=HOUR_MS))
+    cluster.do(*[files.Copy("/team/other/f", "/team/log")] * 120)
+    cluster.ok(files.Set("/team", keep_ms=0))
+    cluster.ok(files.Remove("/team", recursive=True))
+    wait(cluster, 2 * HOUR_MS)  # The folder is due before the versions.
+    assert cluster.ask(files.Retained("/")).size_bytes == size_of("k")
+    assert not can_restore(cluster, "/team/log")
+    assert can_restore(cluster, "/team/in/keep/f")
