@@ -79,3 +79,23 @@ async def test_released_chunk_is_collected_after_an_outage_unless_it_is_needed_a
         assert await store.has(chunks) == {NAME}
     finally:
         await store.close()
+
+
+async def test_collection_stops_between_batches_when_sparing_begins(tmp_path, monkeypatch):
+    class Sparing(Others):
+        async def ask(self, query, **options):
+            collector.spared_until_s = time.time() + 3600
+            return await super().ask(query, **options)
+
+    monkeypatch.setattr("raftos.files.gc.BATCH_CHUNKS", 1)
+    store = Store(tmp_path, floor_bytes=0)
+    others = Sparing(WITH_THIS_MEMBER, WITH_THIS_MEMBER)
+    collector = GarbageCollector(store, others, others, 0.0)
+    chunks = {name_of(each): each for each in (b"a", b"b", b"c")}
+    try:
+        await store.keep_small(list(chunks.items()))
+        collector.release(chunks)
+        await collector._work()
+        assert len(await store.has(chunks)) >= 2
+    finally:
+        await store.close()

@@ -18,6 +18,7 @@ from raftos.node.repair.record import RepairRecord
 from raftos.node.repair.watcher import has_taken_a_place
 from raftos.state.domains.members import RemovedMember
 from raftos_cli.dev.faults import flip_journal_bit
+from tests.unit.api import restricted
 from tests.unit.api.harness import members_config
 from tests.unit.consensus import journals
 
@@ -195,3 +196,15 @@ def test_rejoined_member_listens_as_before_unless_it_has_moved(record, has_moved
     merged = with_former_settings(new, record.config_file.parent)
     expected = new if has_moved else old
     assert (merged.api_address, merged.peer_address) == (expected.api_address, expected.peer_address)
+
+
+def test_copy_at_another_address_does_not_replace_its_original(record, tmp_path):
+    copy = RepairRecord(record.config_file, replace(record.config, advertised_peer_address="127.0.0.2:1"))
+
+    async def scenario(api, client):
+        await api.member.register()
+        await steps.Repairer(record)._check_address(client._core)
+        with pytest.raises(StartupError, match="may be a copy"):
+            await steps.Repairer(copy)._check_address(client._core)
+
+    restricted.run(tmp_path / "cluster", scenario)
