@@ -285,6 +285,7 @@ class Batcher:
                 )
             except Exception as error:
                 self._fail(flight, error)
+                self._end(flight)
                 raise
             to_resend = [call for call in batch if call.needs_id or call.was_deferred]
             if served and not to_resend:

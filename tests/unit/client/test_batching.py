@@ -8,8 +8,9 @@ import time
 import pytest
 
 from raftos.client import AsyncClient
+from raftos.client.http import batcher
 from raftos.client.http.batcher import BATCH_BYTES, BATCH_ITEMS, FLIGHTS
-from raftos.errors import InvalidInput, OutcomeUnknown, RaftosError, TooLarge
+from raftos.errors import Fault, InvalidInput, OutcomeUnknown, RaftosError, TooLarge
 from raftos.state.domains.kv import Get, Put
 from tests.unit.client.fake_member import HANG, NO_QUORUM, members
 
@@ -206,3 +207,24 @@ async def test_calls_to_a_distant_member_do_not_queue(stale_reads: int) -> None:
         assert member.batches == [1] * len(calls)
         for call in calls:
             call.cancel()
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+async def test_internal_error_fails_only_its_own_batch(
+    monkeypatch: pytest.MonkeyPatch, is_connected: bool
+) -> None:
+    """On an idle connection a callback handles the response, and otherwise a task."""
+
+    def exhausted(_body: bytes) -> None:
+        raise MemoryError
+
+    asyncio.get_running_loop().set_exception_handler(lambda _loop, _context: None)
+    async with members() as (member,), AsyncClient([member.endpoint]) as client:
+        if is_connected:
+            await client.kv.put("a", "1")
+        for _ in range(FLIGHTS + 1):
+            with monkeypatch.context() as patch:
+                patch.setattr(batcher, "_decode_batch", exhausted)
+                with pytest.raises(Fault, match="MemoryError"):
+                    await client.kv.put("a", "1")
+            await client.kv.put("a", "1")
