@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftos import Client, to_dict
-from raftos.client import contexts
+from raftos.client import AsyncClient, contexts
 from raftos.client.arguments import warn_once
 from raftos.errors import InvalidInput
 from raftos.state.domains import kv
@@ -118,3 +118,12 @@ def test_token_is_in_no_repr_or_error(client):
             Client(*arguments)
         shown.append(raised.value)
     assert not [each for each in (target.token, new.token) if each[-32:] in repr(shown)]
+
+
+async def test_copy_of_an_async_client_shares_its_namespaces(cluster):
+    async with AsyncClient(cluster) as client:
+        assert await client.kv.increment("n") == 1
+        other = copy.copy(client)
+        assert other is not client
+        assert other.kv is client.kv
+        assert await other.kv.increment("n") == 2

@@ -342,3 +342,15 @@ def test_misdirected_write_is_not_read_as_another_entry() -> None:
     file.content = file.content.replace(first, second)
     with pytest.raises(JournalFailed):
         journal.entries(1)
+
+
+@pytest.mark.parametrize("index", [1, 5])
+def test_truncation_into_an_installed_snapshot_is_corruption(index: int) -> None:
+    journal = open_journal(ForgetfulStorage())
+    journal.append(b"a", 1, 1)
+    records = b"".join([*encode(BASE, 5, 1, b""), *encode(TRUNCATE, index, 1, b"\xc0")])
+    image = {segment_name(1): flush(journal).data + records}
+    storage = from_image(image)
+    with pytest.raises(CorruptJournal, match="is inconsistent"):
+        open_journal(storage)
+    assert storage.image() == image

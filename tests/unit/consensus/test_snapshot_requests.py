@@ -1,13 +1,16 @@
 """Requests for a snapshot that outlasts them, or is damaged."""
 
+import asyncio
 import time
 from pathlib import Path
 
 import pytest
 
 from raftos.errors import NotReady
+from raftos.state.machine import CannotApply
 from tests.unit.chunks.test_disk import flip
 from tests.unit.consensus.test_snapshot_manager import Running, run
+from tests.waiting import until
 
 
 def test_retried_and_abandoned_requests_start_no_second_snapshot(tmp_path: Path) -> None:
@@ -43,3 +46,42 @@ def test_request_replaces_a_damaged_snapshot(tmp_path: Path) -> None:
                 snapshots.check(snapshots.newest.name)
 
     run(scenario())
+
+
+async def test_request_fails_while_the_state_cannot_be_saved(tmp_path, monkeypatch) -> None:
+    def full() -> None:
+        raise CannotApply("the disk is full")
+
+    async with Running(tmp_path) as member:
+        await member.write(1)
+        results = []
+        with monkeypatch.context() as patch:
+            patch.setattr(member.parts.machine, "save", full)
+            member.driver.snapshot_manager.request(member.parts.machine.applied_index, results.append)
+        [error] = results
+        assert isinstance(error, NotReady)
+        assert "the disk is full" in error.message
+        with await member.driver.snapshot(time.monotonic() + 30) as held:
+            assert held.index == member.parts.machine.applied_index
+
+
+async def test_older_snapshot_is_offered_until_a_damaged_one_is_replaced(tmp_path) -> None:
+    async with Running(tmp_path) as member:
+        indexes = []
+        for _ in range(2):
+            await member.write(1)
+            with await member.driver.snapshot(time.monotonic() + 30) as held:
+                indexes.append(held.index)
+        older, newer = indexes
+        file = tmp_path / "snapshots" / member.snapshots.newest.name
+        flip(file, file.stat().st_size // 2)
+        manager = member.driver.snapshot_manager
+        copies = []
+        manager._copier = lambda path, done: copies.append((done, member.parts.machine.copy_to(path)))
+        request = asyncio.create_task(member.driver.snapshot(time.monotonic() + 30, newer))
+        await until(lambda: copies)
+        assert manager._replica.core.snapshot[0] == older
+        [(done, copied)] = copies
+        done(copied)
+        with await request as held:
+            assert manager._replica.core.snapshot[0] == held.index >= newer

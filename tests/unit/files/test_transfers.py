@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import io
 import socket
 from contextlib import ExitStack
 
@@ -9,8 +10,11 @@ import pytest
 
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import CHUNK_BYTES, name_of
-from raftos.files import pools, spool, store
+from raftos.chunks.disk import SMALL_BYTES
+from raftos.errors import InvalidInput
+from raftos.files import pools, spool, store, upload
 from raftos.files.pools import BUFFERS, BufferPool
+from raftos.rpc.base import MEMBER
 from tests.unit.api.harness import TOKEN, Peer
 from tests.unit.api.test_content import LONG, URL, run
 from tests.waiting import until
@@ -124,3 +128,61 @@ def test_cancelled_waiter_passes_its_turn_on():
         assert pool.in_use == 0
 
     asyncio.run(scenario())
+
+
+def receive(api, content, size_bytes=None, *, aborts=False):
+    """Upload `content` as /file. With `aborts`, the connection is reset where the stream would end."""
+    stream = io.BytesIO(content)
+
+    async def fill(buffer):
+        read_bytes = stream.readinto(buffer)
+        if aborts and not read_bytes:
+            raise ConnectionResetError
+        return read_bytes
+
+    return api.files.uploads.receive(MEMBER, upload.UploadRequest(path="/file", size_bytes=size_bytes), fill)
+
+
+def test_upload_of_the_wrong_size_stores_no_file(tmp_path):
+    async def scenario(api):
+        for declared_bytes in (10, SMALL_BYTES):
+            for sent_bytes in (declared_bytes - 1, declared_bytes + 1):
+                with pytest.raises(InvalidInput, match=f"received {sent_bytes} bytes"):
+                    await receive(api, bytes(sent_bytes), declared_bytes)
+        assert (await api.get(f"{URL}/file")).status == 404
+
+    run(tmp_path, scenario)
+
+
+def test_aborted_upload_cancels_its_writes_and_returns_its_buffers(tmp_path, monkeypatch):
+    """Two chunks are being written, and the third is not yet claimed."""
+    monkeypatch.setattr(upload, "CLAIM_BATCH", 2)
+    monkeypatch.setattr(upload, "CLAIM_WAIT_S", 60)
+    writes = []
+
+    async def stalled_write(*_chunk):
+        writes.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    async def scenario(api):
+        monkeypatch.setattr(api.files.uploads, "keep", stalled_write)
+        with pytest.raises(ConnectionResetError):
+            async with asyncio.timeout(30):
+                await receive(api, CHUNK * 3, aborts=True)
+        assert [each.cancelled() for each in writes] == [True, True]
+        await until(lambda: held(api) == (0, 0))
+        assert (await api.get(f"{URL}/file")).status == 404
+
+    run(tmp_path, scenario)
+
+
+def test_upload_stores_its_chunks_before_it_waits_for_a_buffer(tmp_path, monkeypatch):
+    monkeypatch.setattr(pools, "BUFFERS", 1)
+    monkeypatch.setattr(upload, "CLAIM_WAIT_S", 60)
+    content = CHUNK + b"rest"
+
+    async def scenario(api):
+        await receive(api, content)
+        assert (await api.get(f"{URL}/file")).body == content
+
+    run(tmp_path, scenario)

@@ -1,25 +1,33 @@
 """When a member may repair itself, and what it keeps."""
 
 import asyncio
+import errno
+import os
 import shutil
-from contextlib import closing
+import time
+from contextlib import closing, nullcontext
 
 import pytest
 from msgspec.structs import replace
 
-from raftos.config import save
+from raftos.config import load, save
 from raftos.consensus.journal import FileStorage, scrub
 from raftos.consensus.startup import open_data
 from raftos.errors import StartupError
+from raftos.host.rejoin import retire
 from raftos.host.retained import drop_config, restore_config, with_former_settings
 from raftos.node.directory import DataDirectory
 from raftos.node.repair import mounts, steps
 from raftos.node.repair.record import RepairRecord
 from raftos.node.repair.watcher import has_taken_a_place
+from raftos.rpc.base import MEMBER
+from raftos.rpc.cluster import REMOVE
+from raftos.state.domains import agents
 from raftos.state.domains.members import RemovedMember
+from raftos.state.space import floor_bytes
 from raftos_cli.dev.faults import flip_journal_bit
 from tests.unit.api import restricted
-from tests.unit.api.harness import members_config
+from tests.unit.api.harness import Api, members_config
 from tests.unit.consensus import journals
 
 
@@ -208,3 +216,57 @@ def test_copy_at_another_address_does_not_replace_its_original(record, tmp_path)
             await steps.Repairer(copy)._check_address(client._core)
 
     restricted.run(tmp_path / "cluster", scenario)
+
+
+def test_scrub_reports_an_io_error_as_damage_and_raises_other_errors(record, monkeypatch):
+    def fail(*_arguments):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(scrub, "CONFIRM_S", 0)
+    monkeypatch.setattr(os, "pread", fail)
+    number = errno.EIO
+    assert "damaged" in scrub.find_damage(record.data / "journal", lambda: None)
+    number = errno.ENOMEM
+    with pytest.raises(OSError, match=os.strerror(number)):
+        scrub.find_damage(record.data / "journal", lambda: None)
+
+
+def test_repair_needs_room_for_a_new_copy(record, monkeypatch):
+    """Only a rejoin also needs room for a snapshot."""
+    disk = shutil.disk_usage(record.data)
+    nearly_full = disk._replace(free=floor_bytes(disk.total) // 4 + 2**21)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: nearly_full)
+    (record.data / "snapshots/large").write_bytes(bytes(2**21))
+    assert "needs 3 MiB" in record.obstacle(rejoins=True)
+    assert record.obstacle(rejoins=False) is None
+
+
+async def test_rejoined_founder_keeps_its_endpoint(record, tmp_path, monkeypatch):
+    record.begin("damaged", "learner", rejoins=True)
+    repair = record.pending
+    repairer = steps.Repairer(record)
+    async with (
+        Api(tmp_path / "cluster", names=["n2", "n3", "n1"]) as api,
+        restricted.client_of(api) as client,
+    ):
+        monkeypatch.setattr(repairer, "_client", lambda: nullcontext(client._core))
+        await repairer._rejoin(repair, repair.new_id, is_resumed=False)
+    rejoined = load(record.config_file)
+    assert rejoined.member_id == repair.new_id
+    assert rejoined.told_endpoint == record.config.voters[0].endpoint
+
+
+async def test_rejoin_sends_no_heartbeat_if_another_agent_has_the_name(tmp_path, monkeypatch):
+    requested = []
+    async with Api(tmp_path) as api, restricted.client_of(api) as client:
+        await api.member.submit(MEMBER, [(None, agents.Register(1, "other", "n2"))], time.monotonic() + 30)
+        assert (await client._core.query(agents.Get("n2"), agents.Agent)).id == "other"
+        ask = client._core.ask
+
+        def recorded(rpc, request):
+            requested.append(rpc)
+            return ask(rpc, request)
+
+        monkeypatch.setattr(client._core, "ask", recorded)
+        await retire(client._core, "id-n2", "n2", ran_here=True)
+    assert requested == [REMOVE]

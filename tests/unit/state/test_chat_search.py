@@ -223,3 +223,8 @@ def test_until_takes_rows_up_to_the_size_limit() -> None:
     assert fulltext.until(10, [(1, 99), (2, 1)]) == [(1, 99)]
     assert fulltext.until(10, [(1, 5), (2, 5), (3, 1)]) == [(1, 5), (2, 5)]
     assert fulltext.until(10, []) == []
+
+
+def test_page_iterates_over_its_results(room: Feeder) -> None:
+    room.do(*(chat.Post(room="r", sender="ann", text=text) for text in ("a fox", "a hen", "the fox")))
+    assert [each.sequence for each in room.ask(Search("fox"))] == [3, 1]

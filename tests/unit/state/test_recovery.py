@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from raftos.levels import RECOVERY_SINCE
 from raftos.state import events, recovery
 from raftos.state.domains import etcd, kv, tasks
 from raftos.state.domains.access import Origin, PutUser, principals
@@ -50,3 +51,14 @@ def test_history_stays_readable_except_from_a_discarded_revision(feeder):
     assert found == ["kv.written", "cluster.resumed"] * 2
     assert [page(since).dropped for since in (0, *written, feeder.machine.revision)] == [0] * 4
     assert [page(since + 1).dropped for since in written] == [written[1] - 1, feeder.machine.revision]
+
+
+@pytest.mark.parametrize("level", [1, RECOVERY_SINCE - 1, RECOVERY_SINCE + 1])
+def test_recovery_raises_an_old_feature_level_only_as_far_as_it_needs(feeder, level):
+    enabled(feeder.machine, level)
+    before = feeder.ok(kv.Put("a", b"1"))["revision"]
+    feeder.apply(recovery.recovery_entry(recovery.EPOCH_MS + YEAR_MS))
+    feeder.reopen()
+    assert feeder.machine.level == max(level, RECOVERY_SINCE)
+    assert feeder.ask(kv.Get("a")).value == b"1"
+    assert feeder.ok(kv.Put("a", b"2"))["revision"] > before + recovery.SKIPPED

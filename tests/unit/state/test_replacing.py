@@ -16,7 +16,7 @@ import pytest
 
 from raftos.errors import NotFound, NotReady, StartupError
 from raftos.levels import LEVEL
-from raftos.state import db_files, storage
+from raftos.state import db_files, snapshot, storage
 from raftos.state.command import Ok, Query, is_ok
 from raftos.state.domain import Domain
 from raftos.state.domains import chat, kv
@@ -382,3 +382,34 @@ def test_concurrent_copies_checkpoints_and_syncs_survive_replacements(ahead: Fee
     behind.reopen()
     assert stands(behind.machine) == stands(ahead.machine)
     assert names(behind.folder) == {"state-15.sqlite3"}
+
+
+@pytest.fixture
+def replace_before(ahead: Feeder, behind: Feeder, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Replaces the state of `behind` just before the next call of a function."""
+    file = incoming(ahead, behind)
+
+    def arrange(module: object, name: str) -> None:
+        original = getattr(module, name)
+
+        def overtaken(*arguments: Any, **options: Any) -> Any:
+            monkeypatch.setattr(module, name, original)
+            behind.machine.replace(file)
+            return original(*arguments, **options)
+
+        monkeypatch.setattr(module, name, overtaken)
+
+    return arrange
+
+
+def test_copy_of_a_replaced_file_is_retried(
+    behind: Feeder, replace_before: Callable[..., None], tmp_path: Path
+) -> None:
+    replace_before(snapshot, "copy_state")
+    assert behind.machine.copy_to(tmp_path / "copy").applied_index == 3
+
+
+def test_sync_of_a_replaced_file_is_retried(behind: Feeder, replace_before: Callable[..., None]) -> None:
+    replace_before(storage, "sync_log")
+    assert behind.machine.sync() == 3
+    assert not behind.machine.sync_trouble
