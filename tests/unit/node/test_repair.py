@@ -264,6 +264,7 @@ async def test_rejoin_sends_no_heartbeat_if_another_agent_has_the_name(tmp_path,
         ask = client._core.ask
 
         def recorded(rpc, request):
+            assert rpc is REMOVE
             requested.append(rpc)
             return ask(rpc, request)
 
