@@ -13,6 +13,11 @@ from pathlib import Path
 FAULT = re.compile(
     r'Traceback \(most recent call last\)|"exception": |a background job failed|Fatal Python error'
 )
+OF_OLD_RELEASES = re.compile(
+    r"Fatal error on SSL protocol.*the handler is closed"  # `raftos/node/logs.py` filters it out.
+    r"|/source/raftos/files/store\.py.*cannot schedule new futures after shutdown"
+)
+"""Harmless tracebacks that this version cannot log, but the releases in upgrade tests can when they stop."""
 SUPERVISOR_LOG = "keeper.log"
 NODE_LINE = re.compile(rb'"event": ".*"level": ".*"timestamp": "')
 UNSEARCHED = {"journal", "chunks", "site-packages", "node_modules", "source", "proc", "sys", "usr"}
@@ -33,7 +38,7 @@ def faults_in(text):
     """Yield each fault: a line of JSON, or the interpreter's report with the lines that follow it."""
     lines = text.splitlines()
     for number, line in enumerate(lines):
-        if FAULT.search(line):
+        if FAULT.search(line) and not OF_OLD_RELEASES.search(line):
             yield line if '"event": ' in line else "\n".join(lines[number : number + CONTEXT_LINES])
 
 

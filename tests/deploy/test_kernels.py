@@ -222,8 +222,6 @@ def test_upgrade_page_has_the_commands_of_the_recipe():
 
 
 def test_nothing_is_lost_in_an_upgrade_power_cuts_a_partition_and_reboots(tmp_path, request):
-    # 0.7.0 can log this traceback when its peer closes a TLS connection. Later versions filter it out.
-    daemon_logs.expect(tmp_path, "SSLProtocol._process_outgoing")
     with running_guests(tmp_path, request.config.cache.mkdir("debian"), PACKAGES) as guests:
         check_separation(guests)
         site = install(guests, tmp_path)
