@@ -120,9 +120,16 @@ class Host:
 
 def cut_power(*hosts):
     """Cut the power of these hosts together, and boot them again."""
-    for step in (Host.fail_disk, Host.turn_off, Host.boot):
-        for host in hosts:
-            step(host)
+    log_sizes = {log: log.stat().st_size for host in hosts for log in host.folder.glob("*.log")}
+    for host in hosts:
+        host.fail_disk()
+    for host in hosts:
+        host.turn_off()
+    # Unlike in a real cut, the daemons briefly outlive their disks, and log the errors.
+    for log, size_bytes in log_sizes.items():
+        os.truncate(log, size_bytes)
+    for host in hosts:
+        host.boot()
 
 
 @contextmanager
