@@ -73,7 +73,11 @@ def _probe(run: Invocation, left_s: float) -> None:
     if run.is_served:
         return
     from raftos.client import Client, contexts
+    from raftos.client.outages import current_wait
 
+    wait = current_wait()
+    if wait is not None and wait.has_begun:  # It outlasts an outage, and reports that itself.
+        return
     endpoints = contexts.resolve(run.endpoints, run.context).endpoints
     if all(map(_refuses, endpoints)):
         if run.chosen_timeout_s is None:

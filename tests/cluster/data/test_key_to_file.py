@@ -14,6 +14,7 @@ import pytest
 from raftos.errors import Compacted
 from raftos.state.domains.kv.types import MAX_VALUE_BYTES
 from raftos.state.events import KEEP_REVISIONS
+from raftos_cli.common.wait_notice import PROBE_AFTER_S
 from raftos_cli.kv.watch import _filled_stdin, watch
 from tests.waiting import wait_until
 from tools.markdown import ROOT
@@ -173,3 +174,22 @@ def test_value_that_fits_no_pipe_is_passed_in_a_file(monkeypatch):
     monkeypatch.setattr("fcntl.fcntl", reject)
     with _filled_stdin(VALUES[0]) as stdin:
         assert stdin.read() == VALUES[0]
+
+
+@pytest.mark.parametrize("idle", [1], indirect=True)
+def test_watch_outlasts_an_outage_that_begins_during_its_first_command(cluster, tmp_path):
+    host = Host(cluster, tmp_path / "host", MANUAL)
+    outage = f"kill -9 {cluster.members[0].pid}; sleep {PROBE_AFTER_S + 1}; touch reloaded"
+    host.program("systemctl", f"[ -e reloaded ] || {{ {outage}; }}")
+    with cluster.client() as client:
+        client.kv.put(KEY, b"first")
+    host.boot()
+    try:
+        wait_until("the command ends", lambda: (host.directory / "reloaded").exists() or host.process.poll())
+        assert host.process.poll() is None
+        cluster.start()
+        with cluster.client() as client:
+            client.kv.put(KEY, b"second")
+        wait_for(b"second", host)
+    finally:
+        host.power_off()
