@@ -339,8 +339,12 @@ class Batcher:
 
     def _fail(self, flight: _Flight, error: Exception) -> None:
         """Fail a batch's calls after an internal error, so that callers need not wait for the deadline."""
+        message = f"internal client error: {error!r}"
         for call in flight.calls:
-            call.fail(Fault(f"internal client error: {error!r}"))
+            if call.may_write:
+                call.fail(OutcomeUnknown(f"{message}; the write may have been applied"))
+            else:
+                call.fail(Fault(message))
 
     def _end(self, flight: _Flight) -> None:
         self._flights.discard(flight)

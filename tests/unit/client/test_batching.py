@@ -225,6 +225,8 @@ async def test_internal_error_fails_only_its_own_batch(
         for _ in range(FLIGHTS + 1):
             with monkeypatch.context() as patch:
                 patch.setattr(batcher, "_decode_batch", exhausted)
-                with pytest.raises(Fault, match="MemoryError"):
+                with pytest.raises(OutcomeUnknown, match="MemoryError"):  # `Fault` means "rolled back".
                     await client.kv.put("a", "1")
+                with pytest.raises(Fault, match="MemoryError"):
+                    await client.kv.get("a")
             await client.kv.put("a", "1")
