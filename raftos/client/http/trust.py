@@ -131,7 +131,13 @@ class Trust:
                 _, writer = await asyncio.open_connection(host, port, ssl=context)
         except OSError as error:
             return not isinstance(error, ssl.SSLCertVerificationError)
-        writer.transport.abort()
+        # An immediate abort would drop the handshake's last message, and the member would log a warning.
+        writer.close()
+        try:
+            with suppress(OSError):
+                await asyncio.wait_for(writer.wait_closed(), NAME_CHECK_TIMEOUT_S)
+        finally:
+            writer.transport.abort()
         return True
 
     def _trust(self, authority: str) -> None:

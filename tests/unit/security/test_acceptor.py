@@ -11,6 +11,7 @@ from typing import cast
 import pytest
 import uvloop
 
+from raftos.client.http.trust import Trust
 from raftos.host.address import can_connect
 from raftos.security import acceptor
 from raftos.security.acceptor import Acceptor, bind
@@ -165,6 +166,17 @@ def test_endpoint_check_of_a_peer_is_not_reported_as_rejected() -> None:
         async with port() as opened:
             assert await can_connect(f"https://127.0.0.1:{opened.number}", 10, trusting(OWN.authorities_pem))
             assert await opened.echoes()  # By now, the server has handled the earlier connection.
+            assert opened.refused == []
+
+    uvloop.run(scenario())
+
+
+def test_name_check_of_a_client_is_not_reported_as_rejected() -> None:
+
+    async def scenario() -> None:
+        async with port() as opened:
+            assert await Trust(authority=OWN.authorities_pem).covers("127.0.0.1", opened.number)
+            assert await opened.echoes()
             assert opened.refused == []
 
     uvloop.run(scenario())
