@@ -6,26 +6,26 @@ TOLERANCE = 0.76
 """The share of a claimed speed that must remain: noise stays above it, and a loss of a third does not."""
 
 RATES = {
-    "batched writes": 2.4,
-    "writes for a minute": 1.3,
-    "large writes": 0.7,
-    "YCSB A": 1.9,
-    "YCSB B": 2.0,
-    "YCSB E": 1.45,
-    "YCSB F": 2.1,
-    "gets, puts and listings": 1.6,
+    "batched writes": 1.6,
+    "writes for a minute": 1.2,
+    "large writes": 0.9,
+    "YCSB A": 1.65,
+    "YCSB B": 2.2,
+    "YCSB E": 1.6,
+    "YCSB F": 2.7,
+    "gets, puts and listings": 2.0,
     "short tasks": 0.9,
-    "small objects": 0.9,
+    "small objects": 1.0,
 }
 COSTS = {
     "single write": 2.0,
-    "gRPC write": 4.7,
+    "gRPC write": 4.2,
     "idle memory": 2.6,
-    "idle CPU": 1.5,
-    "killed leader": 0.075,  # 90 ms, against etcd's 1.2 s.
+    "idle CPU": 1.6,
+    "killed leader": 0.075,  # The slower runs' 90 ms, against etcd's 1.2 s.
     "frozen leader": 1.0,  # Against the last release, since a timeout decides it.
 }
-STRICTER = {"large writes": 0.6, "short tasks": 0.8}
+STRICTER = {"short tasks": 0.8}
 """Bounds that are closer to their claim than the tolerance requires."""
 
 

@@ -147,6 +147,7 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
 GUARDED = {
     "writes, 1 in flight": ("/s", 0.85, 3),
     "writes, 64 in flight": ("/s", 0.85, 3),
+    "writes, 256 in flight": ("/s", 0.85, 3),
     "reads, 64 in flight": ("/s", 0.85, 3),
     "chat posts, 64 in flight": ("/s", 0.85, 3),
     "short tasks": ("/s", 0.85, 3),

@@ -19,6 +19,7 @@ from bench.harness.etcd import Etcd
 from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.network import PEERS
 from bench.harness.raftos_cluster import Raftos
+from bench.steady import wait_until_quiet
 
 LARGE = "-prefix=/large/ -keys=5000 -value-bytes=2048"
 LOADS = (
@@ -41,7 +42,7 @@ def in_turns(rounds: int, *measures: Callable[[], float]) -> list[float]:
     return list(map(median, zip(*([measure() for measure in measures] for _ in range(rounds)), strict=True)))
 
 
-def rows(ours: Run, peer: Run, rounds: int) -> Iterator[Row]:
+def rows(cluster: Raftos, ours: Run, peer: Run, rounds: int) -> Iterator[Row]:
     for run in (ours, peer):
         run("-op=fill")
         run(f"-op=fill {LARGE}")
@@ -53,6 +54,7 @@ def rows(ours: Run, peer: Run, rounds: int) -> Iterator[Row]:
     pages = []
     for keys in (20_000, 200_000):
         ours(f"-op=fill -prefix=/many/ -keys={keys}")
+        wait_until_quiet(cluster)  # Otherwise the CPU time includes the snapshot that the fill caused.
         pages += in_turns(rounds, partial(ours, f"-op=page -prefix=/many/ -keys={keys}"))
     yield Row(
         "500 keys at a past revision, of 200,000 and 20,000", pages[1], "ms", pages[0], 1.1, at_most=True
@@ -75,10 +77,9 @@ def main() -> None:
         leader_config = Path(name) / "raftos/dev/data" / ours.nodes()[0].name / "member.json"
         endpoint = json.loads(leader_config.read_text())["etcd_listen"]
         run_ours = partial(cpu_ms, program, endpoint, ours.pids())
+        run_peer = partial(cpu_ms, program, peer.endpoints[peer.leader()], peer.pids())
         print(HEAD)
-        for row in rows(
-            run_ours, partial(cpu_ms, program, peer.endpoints[peer.leader()], peer.pids()), rounds
-        ):
+        for row in rows(ours, run_ours, run_peer, rounds):
             print(line(row), flush=True)
         checked = subprocess.run(
             ["etcdctl", f"--endpoints={endpoint}", "check", "perf"],
