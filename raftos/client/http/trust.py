@@ -135,7 +135,8 @@ class Trust:
         writer.close()
         try:
             with suppress(OSError):
-                await asyncio.wait_for(writer.wait_closed(), NAME_CHECK_TIMEOUT_S)
+                async with asyncio.timeout(NAME_CHECK_TIMEOUT_S):
+                    await writer.wait_closed()
         finally:
             writer.transport.abort()
         return True
