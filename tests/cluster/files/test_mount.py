@@ -38,7 +38,10 @@ def level(request):
 def cluster(tmp_path_factory, level):
     with running_cluster(tmp_path_factory.mktemp("mount"), 1) as found:
         release = build("d40797c", tmp_path_factory.mktemp("release")) if level < INODES_SINCE else CURRENT
-        with patch("sys.executable", str(release.bin / "python")):
+        with (
+            patch("sys.executable", str(release.bin / "python")),
+            patch("raftos.dev.cluster.DAEMON", "raftos"),  # The release has no separate dev daemon.
+        ):
             found.start()
         yield found
 
