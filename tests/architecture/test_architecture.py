@@ -1,7 +1,7 @@
 """Checks the architecture rules of the source tree, mostly from its syntax trees.
 
 Imports follow the layering, deterministic code uses no clock, only one file imports PySyncObj, and functions
-and files stay short.
+stay short.
 """
 
 from __future__ import annotations
@@ -364,6 +364,21 @@ def test_functions_are_short() -> None:
         if length_lines(node) > LONGEST_FUNCTION_LINES
     ]
     assert not long, "\n".join(long)
+
+
+def test_no_error_is_raised_in_an_except_star_clause() -> None:
+    """Python before 3.11.4, as in Debian 12, wraps it in a group, so no handler for its class catches it."""
+    raised = [
+        f"{short(file)}:{node.lineno}"
+        for file in all_files()
+        if "except*" in (source := file.read_text())
+        for statement in ast.walk(ast.parse(source))
+        if isinstance(statement, ast.TryStar)
+        for handler in statement.handlers
+        for node in ast.walk(handler)
+        if isinstance(node, ast.Raise) and node.exc
+    ]
+    assert raised == []
 
 
 def dotted(node: ast.expr) -> str:

@@ -14,6 +14,7 @@ from raftos.client import AsyncClient
 from raftos.client.sessions.streams import AsyncSessionStream
 from raftos.errors import RaftosError
 from raftos_cli.common.base import Invocation
+from raftos_cli.common.error_groups import first_error
 
 assert sys.platform != "win32"  # For type checkers: there, importing termios has already failed.
 
@@ -32,9 +33,9 @@ async def attach(run: Invocation, session: str) -> None:
     ):
         try:
             await _relay(stream)
-        except* RaftosError as errors:
+        except ExceptionGroup as errors:
             _write(RESET)
-            raise errors.exceptions[0] from None
+            raise first_error(errors) from None
 
 
 async def _relay(stream: AsyncSessionStream) -> None:

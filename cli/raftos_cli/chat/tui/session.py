@@ -35,6 +35,7 @@ from raftos.errors import (
 from raftos.rpc.beacons import Beacon
 from raftos.state.domains.chat import Messages
 from raftos_cli.chat.tui.model import HERE, TYPING, Link, Model, Outgoing, Room
+from raftos_cli.common.error_groups import first_error
 
 PAGE = 100
 RETRY_DELAY_S = 0.5
@@ -87,8 +88,8 @@ class Session:
             async with self._group:
                 for part in (self._follow(ready), self._fetch(), self._send_all(), self._maintain_presence()):
                     self._group.create_task(part)
-        except* RaftosError as errors:
-            raise _first(errors) from None
+        except ExceptionGroup as errors:
+            raise first_error(errors) from None
         finally:
             with suppress(RaftosError, TimeoutError):
                 async with asyncio.timeout(LEAVE_TIMEOUT_S):
@@ -375,8 +376,3 @@ def _seen(people: Sequence[Beacon]) -> list[tuple[str, str]]:
 
 def _topic(room: str) -> str:
     return f"chat/{room}"
-
-
-def _first(errors: ExceptionGroup[RaftosError]) -> RaftosError:
-    error = errors.exceptions[0]
-    return _first(error) if isinstance(error, ExceptionGroup) else error
