@@ -254,6 +254,8 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     shell.ok("login", shell.cluster.members[0].endpoint, "--token", expiring, home=shell.home / "other")
     shell.ok("trigger", "add", "owned", "--cron", "@yearly", "--", "true", home=shell.home / "other")
     shell.ok("quota", "set", "agents.known", "4")
+    with shell.cluster.client() as client:
+        client.backup.record_damage()
     for rule in rules():
         selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
         assert selectors
@@ -262,8 +264,8 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     for panel in json.loads((DEPLOY / "grafana" / "raftos.json").read_text())["panels"]:
         for target in panel["targets"]:
             expect(url, target["expr"].replace("$job", "raftos").replace("$__rate_interval", "1m"))
-    warnings = "RaftosTokenExpiring|RaftosQuotaLow"
-    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 2)
+    warnings = "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged"
+    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 3)
     expect(url, f'absent(ALERTS{{alertname!~"{warnings}"}})')
     for command, alert in (
         (("kill", "4"), 'alertname="RaftosAgentDown", node="n4"'),
