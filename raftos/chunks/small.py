@@ -61,6 +61,8 @@ class Small:
         """Guards lookups, and changes to `_files` and `_damaged`. Only `_thread` changes those."""
         self._files: list[SmallFile] = []
         self._damaged = [DamagedFile(each) for each in folder.glob(f"{DAMAGED_PREFIX}*")]
+        self._last_number = max(self._numbers(), default=0)
+        """Paths are not reused: a `check` of a file that was set aside would open the new file's log."""
         for number in self._numbers():
             try:
                 self._files.insert(0, SmallFile(folder / str(number)))
@@ -127,7 +129,11 @@ class Small:
         raise Missing(f"chunk {name.hex()} is not on this disk")
 
     def check(self, is_stopping: Callable[[], bool] = lambda: False) -> None:
-        """Look for damage that hides chunks from lookups. Reads every file. Raises sqlite3.Error."""
+        """Look for damage that hides chunks from lookups. Reads every file.
+
+        Raises sqlite3.Error for a file that cannot be read, after it has checked the others.
+        """
+        failure: sqlite3.Error | None = None
         for file in list(self._files):
             if is_stopping():
                 return
@@ -135,6 +141,12 @@ class Small:
                 file.check()
             except Damaged as error:
                 self._thread.submit(self._retire, file, error).result()
+            except sqlite3.Error as error:
+                with self._reading:
+                    if file in self._files:  # Otherwise another thread has just set it aside.
+                        failure = error
+        if failure is not None:
+            raise failure
 
     @property
     def needs_maintenance(self) -> bool:
@@ -243,8 +255,10 @@ class Small:
         return sorted(int(entry.name) for entry in self._folder.iterdir() if entry.name.isdecimal())
 
     def _add_file(self) -> SmallFile:
-        folder = self._folder / str(max(self._numbers(), default=0) + 1)
+        number = max([self._last_number, *self._numbers()]) + 1
+        folder = self._folder / str(number)
         create(folder)
+        self._last_number = number
         file = SmallFile(folder)
         with self._reading:
             self._files.insert(0, file)

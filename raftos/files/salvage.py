@@ -44,13 +44,20 @@ class SalvageWorker:
             if not await self._store.run(self._small.maintain, self._store.disk.free_bytes()):
                 break
         if self._repair.misses_small_chunks and self._is_due("integrity"):
-            self._repair.misses_small_chunks = False
             with self._resting_after("integrity"):
-                await self._store.run(self._small.check, lambda: self._store.is_closed)
+                await self._check_integrity()
         if self._known and self._is_due("fsck"):
             with self._resting_after("fsck"):
                 if await self._is_nothing_lost():
                     await self._store.run(self._small.discard_damaged, self._known)
+
+    async def _check_integrity(self) -> None:
+        self._repair.misses_small_chunks = False  # Cleared first, so that a miss during the check counts.
+        try:
+            await self._store.run(self._small.check, lambda: self._store.is_closed)
+        except sqlite3.Error:
+            self._repair.misses_small_chunks = True
+            raise
 
     def _is_due(self, check: str) -> bool:
         return time.monotonic() >= self._due_s.get(check, 0.0)

@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from raftos.chunks import small
-from raftos.chunks.content import name_of
+from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.chunks.disk import Disk
 from raftos.chunks.salvage import PAGE_BYTES
+from raftos.chunks.small_file import SmallFile, create, row_of
 from tests.unit.chunks.test_disk import BUFFERS, make_released_layout, random_bytes, read
 
 CONTENTS = {
@@ -147,14 +148,61 @@ def test_kill_during_a_salvage_loses_nothing(tmp_path, commits):
         assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
 
 
-def test_integrity_check_finds_chunks_that_the_index_hides(tmp_path):
-    file = fill(tmp_path)
+def hide_from_index(file):
     name = list(CONTENTS)[49]
     file.write_bytes(file.read_bytes().replace(name + bytes([50]), name[:-1] + bytes([name[-1] ^ 1, 50])))
+    return name
+
+
+def add_file_with_damaged_chunk(folder):
+    content = random_bytes(100, 1000)
+    create(folder)
+    with closing(SmallFile(folder)) as file:
+        file.put([row_of(name_of(content), content[::-1])])
+    return name_of(content)
+
+
+def test_integrity_check_finds_chunks_that_the_index_hides(tmp_path):
+    name = hide_from_index(fill(tmp_path))
     with opened(tmp_path) as disk:
         assert not disk.has([name])
         disk.small.check()
         assert everything(disk) == CONTENTS
+
+
+def test_integrity_check_continues_after_a_read_sets_a_file_aside(tmp_path):
+    hide_from_index(fill(tmp_path))
+    damaged = add_file_with_damaged_chunk(tmp_path / "small" / "2")
+
+    def read_meanwhile():
+        with pytest.raises((Damaged, Missing)):
+            disk.small.read(damaged)
+        return False
+
+    with opened(tmp_path) as disk:
+        disk.small.check(is_stopping=read_meanwhile)
+        assert everything(disk) == CONTENTS
+
+
+def test_integrity_check_reports_a_disk_error_after_checking_the_other_files(tmp_path):
+    hide_from_index(fill(tmp_path))
+    unreadable = tmp_path / "small" / "2"
+    create(unreadable)
+    with opened(tmp_path) as disk:
+        shutil.rmtree(unreadable)
+        with pytest.raises(sqlite3.Error, match="unable to open"):
+            disk.small.check()
+        assert everything(disk) == CONTENTS
+
+
+def test_new_file_does_not_take_the_path_of_one_that_was_set_aside(tmp_path):
+    first = tmp_path / "small" / "1"
+    damaged = add_file_with_damaged_chunk(first)
+    with opened(tmp_path) as disk:
+        with pytest.raises(Damaged):
+            disk.small.read(damaged)
+        disk.keep_small(list(CONTENTS.items())).result()
+        assert not first.exists()
 
 
 def test_deletes_give_space_back(tmp_path):

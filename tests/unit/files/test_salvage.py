@@ -1,5 +1,7 @@
 """A member finds damaged chunks, and deletes a damaged file only when no stored file needs it."""
 
+import sqlite3
+
 from raftos.chunks.content import name_of
 from raftos.files import salvage
 from raftos.state.domains import files
@@ -29,6 +31,25 @@ def test_damaged_file_stays_until_its_lost_chunk_is_stored_again(tmp_path, monke
         await api.files._salvage.run()
         assert not folder.exists()
         assert [await fs.cat(path) for path in ("/lost", "/intact")] == [content, b"intact"]
+
+    run(tmp_path, scenario)
+
+
+def test_integrity_check_is_repeated_after_a_disk_error(tmp_path, monkeypatch):
+    monkeypatch.setattr(salvage, "CHECK_REST", 0)
+    monkeypatch.setattr("raftos.files.manager.POLL_S", 0.01)
+    checks = []
+
+    def fail_once(is_stopping):
+        checks.append(is_stopping)
+        if len(checks) == 1:
+            raise sqlite3.OperationalError("disk I/O error")
+
+    async def scenario(api, _fs):
+        monkeypatch.setattr(api.files.store.disk.small, "check", fail_once)
+        api.files.repair.misses_small_chunks = True
+        await until(lambda: len(checks) == 2)
+        assert not api.files.repair.misses_small_chunks
 
     run(tmp_path, scenario)
 
