@@ -25,7 +25,13 @@ COSTS = {
     "killed leader": 0.075,  # The slower runs' 90 ms, against etcd's 1.2 s.
     "frozen leader": 1.0,  # Against the last release, since a timeout decides it.
 }
-STRICTER = {"short tasks": 0.8}
+STRICTER = {
+    "batched writes": 1.824,
+    "writes for a minute": 0.988,
+    "YCSB A": 1.444,
+    "short tasks": 0.8,
+    "idle CPU": 1.974,
+}
 """Bounds that are closer to their claim than the tolerance requires."""
 
 
