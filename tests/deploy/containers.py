@@ -24,7 +24,7 @@ ROOT = DEPLOY.parent
 IMAGE = "raftos:0.8.0"
 REGISTRY = "registry.example/raftos"
 LAST_RELEASE = "0.7.0"
-RELEASES = {"0.3.0": "69f7414", LAST_RELEASE: "5eec7b5"}
+RELEASES = {"0.3.0": "69f7414", "0.6.0": "b8464b4", LAST_RELEASE: "5eec7b5"}
 SOURCES = (
     "LICENSE",
     "README.md",

@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -45,8 +45,8 @@ ALIAS = documented_block("alias raftos='kubectl").splitlines()[0]
 
 
 @contextmanager
-def nodes(folder: Path, kept: Path, *, release: str = "", count: int = 3) -> Iterator[Kubernetes]:
-    """Kubernetes nodes that have the image, and optionally a release's, whose chart is in `released`."""
+def nodes(folder: Path, kept: Path, *, releases: Sequence[str] = (), count: int = 3) -> Iterator[Kubernetes]:
+    """Kubernetes nodes that have the image, and those of `releases`, whose charts are in `released/`."""
     if reason := namespaces.cannot():
         pytest.skip(reason)
     tools.install()
@@ -56,18 +56,24 @@ def nodes(folder: Path, kept: Path, *, release: str = "", count: int = 3) -> Ite
     for name in ("engine", "bin"):
         (folder / name).mkdir()
     with engine(folder / "engine", kept) as containers:
-        containers.save(images, *([containers.build_release(release)] if release else []))
+        containers.save(images, *map(containers.build_release, releases))
         containers.extract("/opt/raftos/bin/uv", folder / "bin")
     shutil.copytree(ROOT / "deploy", folder / "deploy")
-    if release:
+    for release in releases:
         chart = f"{RELEASES[release]}:deploy/helm/raftos"
         tools.output(
-            "git", "-C", ROOT, "archive", "--prefix=released/", f"--output={folder}/chart.tar", chart
+            "git",
+            "-C",
+            ROOT,
+            "archive",
+            f"--prefix=released/{release}/",
+            f"--output={folder}/chart.tar",
+            chart,
         )
         tools.output("tar", "-C", folder, "-xf", folder / "chart.tar")
     # All nodes share this host's CPUs, so request less.
     for name in ("members.yaml", "values.yaml"):
-        for file in (*(folder / "deploy").rglob(name), *folder.glob(f"released/{name}")):
+        for file in (*(folder / "deploy").rglob(name), *folder.glob(f"released/*/{name}")):
             file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
     with kubernetes(folder, images, (*VERSIONS, f"docker.io/library/{IMAGE}"), count) as made:
         yield made

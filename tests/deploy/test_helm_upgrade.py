@@ -34,7 +34,7 @@ kubectl patch $pod --subresource=status -p '{"status":{"conditions":[{"type":"Re
 INSTALL_RELEASED = f"""
 kubectl create namespace raftos && kubectl config set-context --current --namespace raftos
 kubectl create secret generic raftos --from-literal=secret=$(openssl rand -hex 32)
-helm install raftos ./released --set image={REGISTRY}:0.3.0,agents=true,{SMALL}
+helm install raftos ./released/0.3.0 --set image={REGISTRY}:0.3.0,agents=true,{SMALL}
 {READY}
 kubectl create secret generic raftos-agent --from-literal=token="$(raftos token create --role agent --ttl 1d)"
 {AGENTS_READY}
@@ -46,7 +46,7 @@ def machines(
     tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
 ) -> Iterator[Kubernetes]:
     kept = request.config.cache.mkdir("debian")
-    with nodes(tmp_path_factory.mktemp("upgrade"), kept, release="0.3.0") as made:
+    with nodes(tmp_path_factory.mktemp("upgrade"), kept, releases=["0.3.0"]) as made:
         yield made
         print(made.tried(DIAGNOSIS).stdout)
 

@@ -1,12 +1,14 @@
 """What platform teams do to a Helm release, in a namespace that enforces the Pod Security level `baseline`.
 
-The release starts with the last released chart and image. A client writes keys and files throughout.
+Revision 1 has the chart and image of 0.6.0, and revision 2 those of the last release. From there on, a client
+writes keys and files throughout.
 """
 
 import json
 
 import pytest
 
+from raftos.levels import LEVEL
 from tests.deploy.containers import LAST_RELEASE
 from tests.deploy.manual import (
     AGENTS_READY,
@@ -22,10 +24,12 @@ from tests.deploy.manual import (
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
 UPGRADE = "helm upgrade raftos deploy/helm/raftos --reuse-values --wait --timeout 10m"
+RELEASED_OPTIONS = f"--wait --timeout 10m --set image.repository={REGISTRY},shareMachines=true"
 INSTALL_RELEASED = f"""
 kubectl create namespace raftos && kubectl config set-context --current --namespace raftos
 kubectl label namespace raftos pod-security.kubernetes.io/enforce=baseline
-helm install raftos ./released --wait --set image.repository={REGISTRY},shareMachines=true
+helm install raftos ./released/0.6.0 {RELEASED_OPTIONS}
+helm upgrade raftos ./released/{LAST_RELEASE} {RELEASED_OPTIONS}
 """
 MAY_STOP = f"{ALIAS}\nraftos status --check-members"
 THREE = ["raftos-0", "raftos-1", "raftos-2"]
@@ -34,7 +38,7 @@ THREE = ["raftos-0", "raftos-1", "raftos-2"]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, request):
     kept = request.config.cache.mkdir("debian")
-    with nodes(tmp_path_factory.mktemp("platform"), kept, release=LAST_RELEASE) as made:
+    with nodes(tmp_path_factory.mktemp("platform"), kept, releases=["0.6.0", LAST_RELEASE]) as made:
         follow(made, None, INSTALL_RELEASED)
         yield made
         print(made.tried(DIAGNOSIS).stdout)
@@ -58,6 +62,7 @@ def member_apart_from_the_writers(cluster):
 
 
 def test_upgrade_from_the_last_release(cluster):
+    assert [each["version"] for each in members(cluster).values()] == [LAST_RELEASE] * 3
     with writing(cluster, "--mixed", "upgrade"):
         follow(cluster, "image.tag=0.8.0", READY)
     assert [each["version"] for each in members(cluster).values()] == ["0.8.0"] * 3
@@ -71,7 +76,7 @@ def test_rollback_from_five_to_three_then_drain(cluster):
         cluster.wait(MAY_STOP, 240)
         five = revision(cluster)
         assert len(members(cluster)) == 5
-        # The released chart's hook removes no member, so it must reject this.
+        # The hook of 0.6.0 removes no member, so it must reject this.
         assert "would end the quorum" in cluster.tried("helm rollback raftos 1").stderr
         cluster.run(f"helm rollback raftos {five}")
         cluster.run(f"helm rollback raftos {three} --wait")
@@ -87,6 +92,18 @@ def test_rollback_from_five_to_three_then_drain(cluster):
         finally:
             cluster.run(f"kubectl uncordon {drained}")
         cluster.wait(f"{READY}\n{MAY_STOP}", 240)
+
+
+def test_rollback_below_the_enabled_level_stops_at_one_member(cluster):
+    current = revision(cluster)
+    assert json.loads(follow(cluster, None, "raftos status -o json"))["level"] == LEVEL
+    with writing(cluster, "--mixed", "downgrade"):
+        cluster.run("helm rollback raftos 2")
+        cluster.wait("kubectl logs raftos-2 --previous | grep 'this version supports up to'", 240)
+        cluster.run("kubectl wait --for=condition=Ready --timeout=5s pod raftos-0 raftos-1")
+        cluster.run(f"helm rollback raftos {current} --wait")
+        cluster.wait(f"{READY}\n{MAY_STOP}", 240)
+    assert [each["version"] for each in members(cluster).values()] == ["0.8.0"] * 3
 
 
 def test_rollout_with_dns_cached_for_90_s(cluster):
