@@ -18,6 +18,11 @@ OF_OLD_RELEASES = re.compile(
     r"|/source/raftos/files/store\.py.*cannot schedule new futures after shutdown"
 )
 """Harmless tracebacks that this version cannot log, but the releases in upgrade tests can when they stop."""
+OF_OLD_GUARD = re.compile(
+    r'Traceback.*\n( .*\n)* .*/source/raftos/agent/supervisor/guard\.py".*<lambda>\n'
+    r"( .*\n)*ProcessLookupError"
+)
+"""In those releases, a guard crashes if it gets SIGTERM just after its supervisor has exited."""
 SUPERVISOR_LOG = "keeper.log"
 NODE_LINE = re.compile(rb'"event": ".*"level": ".*"timestamp": "')
 UNSEARCHED = {"journal", "chunks", "site-packages", "node_modules", "source", "proc", "sys", "usr"}
@@ -38,8 +43,11 @@ def faults_in(text):
     """Yield each fault: a line of JSON, or the interpreter's report with the lines that follow it."""
     lines = text.splitlines()
     for number, line in enumerate(lines):
-        if FAULT.search(line) and not OF_OLD_RELEASES.search(line):
-            yield line if '"event": ' in line else "\n".join(lines[number : number + CONTEXT_LINES])
+        if not FAULT.search(line) or OF_OLD_RELEASES.search(line):
+            continue
+        fault = line if '"event": ' in line else "\n".join(lines[number : number + CONTEXT_LINES])
+        if not OF_OLD_GUARD.match(fault):
+            yield fault
 
 
 def read_text(source, text):
