@@ -122,6 +122,7 @@ class _Plan:
             for name, node in target.nodes.items()
             if delete
             and not (source.has(name, node) or name in target.protected or is_within(name, source.skipped))
+            and not is_within(name, source.vanished)
         ]
         skipped = [Skipped(copy.source_path(name), why) for name, why in source.skipped.items()]
         skipped += [
@@ -143,6 +144,7 @@ class _Plan:
             newer=len(newer),
             updated=len(same.intersection(self._outdated)),
             attributes_kept=copy.can_update,
+            vanished=tuple(map(copy.source_path, sorted(source.vanished & target.nodes.keys()))),
         )
 
     def preview(self) -> Synced:
@@ -180,7 +182,7 @@ class _Plan:
             sent=result.sent + repaired - len(copy.vanished),
             same=result.same - repaired,
             sent_bytes=sent_bytes,
-            vanished=tuple(map(copy.source_path, copy.vanished)),
+            vanished=(*result.vanished, *map(copy.source_path, copy.vanished)),
         )
 
     async def _transfer(self, names: Sequence[str]) -> int:

@@ -33,7 +33,9 @@ class Excludes:
             for sign, listed in (("+", include), ("-", patterns))
             for each in listed
         ]
-        self._rules = [(each[0] == "-", *_compile(each[2:])) for each in signed if each[2:]]
+        self._rules = [
+            (each[0] == "-", *_compile(form)) for each in signed for form in _expand(each[2:]) if form
+        ]
 
     def match(self, name: str, *, is_folder: bool) -> bool:
         """`name` starts with a slash, at the synced directory. Its parents are not checked."""
@@ -41,6 +43,11 @@ class Excludes:
             if (is_folder or not only_folders) and rule.search(name):
                 return excludes
         return False
+
+
+def _expand(pattern: str) -> list[str]:
+    """`dir/***` matches the folder, and also all that `dir/**` matches."""
+    return [pattern, pattern[:-1]] if pattern.endswith("/***") else [pattern]
 
 
 def _compile(pattern: str) -> tuple[re.Pattern[str], bool]:

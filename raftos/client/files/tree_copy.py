@@ -124,6 +124,8 @@ class TreeCopy(ABC, Generic[Result]):
         tree = await scan_remote(self.core, self._remote, excludes, links=self._links, stale=self.stale)
         if not tree.nodes:
             raise NotFound(f"there is no folder {self._remote!r}")
+        if tree.vanished:
+            await self._files.status(self.remote_path(""), stale=self.stale)  # Raises if it is gone too.
         return tree
 
     def key(self, name: str) -> str:

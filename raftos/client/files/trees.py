@@ -58,6 +58,8 @@ class Tree:
         self.protected: set[str] = set()
         """Excluded and skipped entries and their parents, which must not be deleted."""
         self.unreadable: set[str] = set()
+        self.vanished: set[str] = set()
+        """Entries that went missing during the listing. They may only have moved, with the root."""
         self.followed: list[str] = []
         """Links that count as the files they point to."""
 
@@ -147,12 +149,15 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
                 add(name := f"{parent}/{entry.name}", entry)
             except OSError as error:
                 _skip_unreadable(tree, name, error)
+    if tree.vanished:
+        root.stat()  # Raises if the whole directory is gone.
     return tree
 
 
 def _skip_unreadable(tree: Tree, name: str, error: OSError) -> None:
-    if isinstance(error, FileNotFoundError):  # It was deleted after the listing.
+    if isinstance(error, FileNotFoundError):
         tree.nodes.pop(name, None)
+        tree.vanished.add(name)
     else:
         tree.skip(name, f"cannot read it: {error.strerror}")
         tree.unreadable.add(name)
@@ -187,6 +192,7 @@ async def scan_remote(
                     Walk(root + parent or "/", after=after, deep=False), FoundFiles, stale=stale
                 )
             except NotFound:
+                tree.vanished.add(parent)
                 return
             tree.nodes[parent], more = Node(True, page.attributes or Attributes()), page.more
             for each in page.items:
@@ -212,4 +218,4 @@ async def scan_remote(
     while batch := pending[-LISTINGS_AT_ONCE:]:
         del pending[-LISTINGS_AT_ONCE:]
         await asyncio.gather(*map(scan, batch))
-    return tree
+    return Tree() if "" in tree.vanished else tree

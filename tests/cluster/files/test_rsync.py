@@ -38,7 +38,19 @@ def test_checkout_with_a_virtual_environment_survives_a_round_trip(node, tmp_pat
 @pytest.mark.parametrize("pattern", [*PATTERNS.split(), "- *.o", "+ *.o"])
 def test_exclude_matches_rsync(tmp_path, monkeypatch, pattern):
     monkeypatch.chdir(tmp_path)
+    compare_with_rsync([pattern])
+
+
+@pytest.mark.parametrize("pattern", [*PATTERNS.split(), "/a/***", "*/***", "/***"])
+def test_include_matches_rsync(tmp_path, monkeypatch, pattern):
+    monkeypatch.chdir(tmp_path)
+    compare_with_rsync([f"+ {pattern}", "*"])
+    compare_with_rsync([f"+ {pattern}", "+ */", "*"])
+
+
+def compare_with_rsync(patterns):
     write(dict.fromkeys(["x.o", "b", "a/x.o", "a/b/x.o", "c/a/b", "r[1]", "r1", ".git/x", "-"], ""))
-    listed = output(program("rsync", "rsync"), "-rn", "--out-format=/%f", "--exclude", pattern, "./", "copy")
+    options = [f"--exclude={each}" for each in patterns]
+    listed = output(program("rsync", "rsync"), "-rn", "--out-format=/%f", *options, "./", "copy")
     expected = {line for line in listed.splitlines() if line.startswith("/")} - {"/."}
-    assert scan_local(Path(), Excludes([pattern]), follow=True).nodes.keys() - {""} == expected
+    assert scan_local(Path(), Excludes(patterns), follow=True).nodes.keys() - {""} == expected
