@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftos.agent.output import GAP, RETRY_MS, STDERR, STDOUT, Reader, Writer, tail
+from raftos.agent.output import GAP, RETRY_MS, STDERR, STDOUT, Reader, Writer, segments, tail
 from tests.unit.filling import full_disk
 
 MIB = 1024 * 1024
@@ -111,3 +111,41 @@ def test_half_written_piece_becomes_a_gap(tmp_path: Path) -> None:
     writer.close()
     pieces = Reader(tmp_path / "run").read()
     assert [(each.data, each.missing_bytes) for each in pieces] == [(b"one", 0), (b"", 200), (b"two", 0)]
+
+
+def test_segment_that_is_deleted_between_reads_becomes_a_gap(tmp_path: Path) -> None:
+    writer = Writer(tmp_path / "run")
+    for pieces in ([b"read", b"deleted"], [b"kept"]):
+        for piece in pieces:
+            writer.write(STDOUT, piece, 1_000)
+        writer.close()
+    reader = Reader(tmp_path / "run")
+    assert [each.data for each in reader.read(1)] == [b"read"]
+    min((tmp_path / "run").iterdir()).unlink()
+    assert reader.read() == [(4, 0, GAP, b"", 7), (11, 1_000, STDOUT, b"kept", 0)]
+
+
+def test_end_of_a_segment_that_is_rotated_during_a_read_is_no_gap(tmp_path, monkeypatch) -> None:
+    def rotate_then_list(folder):
+        monkeypatch.undo()
+        for piece in (b"two", b"three"):
+            writer.write(STDOUT, piece, 1_000)
+            writer.close()
+        return segments(folder)
+
+    writer = Writer(tmp_path / "run")
+    writer.write(STDOUT, b"one", 1_000)
+    reader = Reader(tmp_path / "run")
+    reader.read()
+    monkeypatch.setattr("raftos.agent.output.segments", rotate_then_list)
+    assert [each.data for each in reader.read()] == [b"two", b"three"]
+
+
+def test_piece_that_a_crash_truncated_is_not_read(tmp_path: Path) -> None:
+    writer = Writer(tmp_path / "run")
+    for piece in (b"whole", b"torn"):
+        writer.write(STDOUT, piece, 1_000)
+    writer.close()
+    [file] = (tmp_path / "run").iterdir()
+    file.write_bytes(file.read_bytes()[:-1])
+    assert text(tmp_path / "run") == b"whole"

@@ -9,6 +9,7 @@ import pytest
 
 from raftos.agent import output_store
 from raftos.agent.output import STDOUT, Writer
+from raftos.agent.output_names import OutputNames
 from raftos.agent.output_store import OutputStore
 from raftos.errors import NotFound
 
@@ -97,3 +98,22 @@ def test_startup_scan_removes_only_old_empty_directories(tmp_path: Path) -> None
         os.utime(tmp_path / run, (0, 0))
     OutputStore(tmp_path).scan()
     assert {each.name for each in tmp_path.iterdir()} == {"old", "new-empty"}
+
+
+def test_evicted_and_missing_output_have_nothing_to_read(tmp_path, monkeypatch):
+    monkeypatch.setattr(output_store, "MIN_BYTES", 1_500)
+    store = OutputStore(tmp_path, spare_bytes=lambda _: -5_000)
+    runs = ("1-1", "2-1", "3-1")
+    for run in runs[:2]:
+        write_output(tmp_path, run, 1_000)
+    for run in runs:
+        store.ended(run)
+    assert [store.has_more(run, 0) for run in runs] == [False, True, False]
+    assert [store.tail(run, 0) for run in runs] == [0, 1_000, 0]
+
+
+def test_damaged_record_of_clusters_lets_no_cluster_overwrite_earlier_output(tmp_path):
+    (tmp_path / "clusters.json").write_bytes(bytes(20))
+    names = OutputNames(tmp_path / "clusters.json")
+    names.switch_to("restored")
+    assert names.of("1-1") != "1-1"

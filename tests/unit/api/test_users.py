@@ -8,6 +8,7 @@ from prometheus_client.core import GaugeMetricFamily
 
 from raftos.agent.accounts import Accounts
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
+from raftos.levels import LEVEL
 from raftos.rpc.users import PASSWORD, ChangePassword
 from raftos.security import keys
 from raftos.state.domains import etcd
@@ -393,5 +394,41 @@ def test_metrics_name_only_readable_services_and_triggers(tmp_path):
         text = (await api.get("/metrics", authorization=f"Bearer {await login_token(api, 'ann')}")).body
         assert (text.count(b"ann--web"), text.count(b"bob--web")) == (2, 0)
         assert (await api.get("/metrics")).body.count(b"--web") == 4
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_purge_spares_similar_rooms_and_the_admins_volume_of_the_same_name(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftos.client.belongings.VOLUME_WAIT_S", 0)
+
+    async def scenario(api, admin):
+        await admin.access.set_policy("rooms", write=["chat:{user}", "chat:{user}--*"])
+        async with user(api, admin, "ann", policies=["personal", "rooms"]) as ann:
+            await ann.services.run("ann--db", ["true"], volumes=["data"])
+        await admin.services.run("db", ["true"], volumes=["data"])
+        for room in ("ann", "ann--notes", "ann-marie", "announcements"):
+            await admin.chat.create(room)
+        for service in ("ann--db", "db"):
+            await admin.services.remove(service)
+        _, own = await admin.volumes.list()
+        await admin.access.remove_user("ann")
+        await admin.access.purge_removed("ann")
+        assert [each.room for each in await admin.chat.rooms()] == ["ann-marie", "announcements"]
+        assert await admin.volumes.list() == [own]
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_user_cannot_purge_before_the_feature_level_allows_it(tmp_path, monkeypatch):
+    async def scenario(api, admin):
+        async with user(api, admin, "ann") as ann:
+            for content in (b"old", b"current"):
+                await ann.files.put("/home/ann/file", content)
+            with monkeypatch.context() as patch:
+                patch.setattr("raftos.member.policy.files.OWN_PURGE_SINCE", LEVEL + 1)
+                await assert_denied([lambda: ann.files.purge("/home/ann")])
+            assert (await ann.files.purge("/home/ann")).size_bytes == 3
 
     run(tmp_path, scenario)

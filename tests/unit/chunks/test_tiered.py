@@ -13,9 +13,10 @@ import pytest
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.cold import ColdTier
 from raftos.chunks.cold_owner import ColdOwner
-from raftos.chunks.content import Damaged, name_of
+from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.chunks.tiered import TieredDisk
-from raftos.errors import NoSpace
+from raftos.common.cold_record import RECORD_FILE
+from raftos.errors import NoSpace, StartupError
 from tests.unit.filling import full_disk
 
 BUFFERS = Buffers(2)
@@ -244,4 +245,62 @@ def test_repair_during_a_read_of_the_damaged_file_is_not_set_aside(disk, tmp_pat
     monkeypatch.setattr(os, "preadv", read_during_repair)
     with pytest.raises(Damaged):
         disk.read(NAME, BUFFERS.take())
+    assert disk.read(NAME, BUFFERS.take()) == CONTENT
+
+
+def test_read_finds_a_chunk_that_is_promoted_between_its_lookups(disk, tmp_path, monkeypatch):
+    def promote_then_read(*arguments):
+        monkeypatch.setattr(disk.cold, "read", read)
+        disk.warm(NAME)
+        return read(*arguments)
+
+    disk.demote(NAME, ALWAYS)
+    read = disk.cold.read
+    monkeypatch.setattr(disk.cold, "read", promote_then_read)
+    assert disk.read(NAME, BUFFERS.take()) == CONTENT
+    assert tiers_of(tmp_path) == ["hot"]
+
+
+def test_repeated_demotion_keeps_the_cold_replica(disk, tmp_path):
+    assert [disk.demote(NAME, ALWAYS) for _ in range(2)] == [len(CONTENT), 0]
+    assert tiers_of(tmp_path) == ["cold"]
+    assert disk.read(NAME, BUFFERS.take()) == CONTENT
+
+
+def test_scan_skips_a_chunk_that_is_deleted_after_the_listing(disk, monkeypatch):
+    def list_then_remove(part):
+        if NAME in (found := names(part)):
+            disk.remove([NAME])
+        return found
+
+    keep(disk, CONTENT[1:])
+    names = disk._large.names
+    monkeypatch.setattr(disk._large, "names", list_then_remove)
+    assert [each.name for each in disk.scan(2)] == [name_of(CONTENT[1:])]
+
+
+def test_drained_tier_does_not_count_as_offline(disk):
+    disk.cold.retire()
+    assert disk.read(NAME, BUFFERS.take()) == CONTENT
+    with pytest.raises(Missing):
+        disk.read(name_of(b"other"), BUFFERS.take())
+
+
+def test_damaged_record_is_not_taken_for_a_drained_tier(disk, tmp_path):
+    disk.demote(NAME, ALWAYS)
+    (tmp_path / "hot" / RECORD_FILE).write_bytes(bytes(20))
+    with pytest.raises(StartupError, match="damaged"):
+        ColdTier(tmp_path / "hot", None, OWNER)
+    assert tiers_of(tmp_path) == ["cold"]
+
+
+def test_directory_with_another_encryption_key_is_left_in_place(disk, tmp_path):
+    def protect(directory):
+        if directory == disk.cold.directory:
+            raise StartupError("it has another key")
+
+    disk.demote(NAME, ALWAYS)
+    (tmp_path / "new").mkdir()
+    successor = ColdTier(tmp_path / "new", str(tmp_path / "cold"), OWNER, protect)
+    assert (successor.is_online, successor.has(NAME)) == (True, False)
     assert disk.read(NAME, BUFFERS.take()) == CONTENT

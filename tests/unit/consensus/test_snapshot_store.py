@@ -25,6 +25,7 @@ from raftos.consensus.snapshots import (
 from raftos.consensus.snapshots import (
     store as store_module,
 )
+from raftos.errors import StartupError
 from tests.simulation.storage import SimulatedStorage
 from tests.unit.consensus.forgetful import ForgetfulStorage, PowerCut, from_image
 
@@ -478,3 +479,28 @@ def test_renaming_on_a_real_disk_keeps_descriptors_with_their_files(tmp_path: Pa
     with pytest.raises(FileNotFoundError):
         storage.read("old", 0, 1)
     storage.close()
+
+
+def fail_with_io_error(*_: object) -> None:
+    raise OSError(errno.EIO, "Input/output error")
+
+
+def test_snapshot_that_cannot_be_deleted_is_deleted_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = open_store(storage := ForgetfulStorage())
+    for index in (1, 2):
+        put(store, index)
+    with monkeypatch.context() as patch:
+        patch.setattr(storage, "remove", fail_with_io_error)
+        with pytest.raises(SnapshotFailed):
+            store.keep(1)
+    assert content(store, 2) == RAW
+    assert open_store(storage).keep(1) == [snapshot_name(1, 2)]
+
+
+def test_read_error_at_startup_discards_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    put(open_store(storage := ForgetfulStorage()), 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(storage, "read", fail_with_io_error)
+        with pytest.raises(StartupError):
+            open_store(storage)
+    assert content(open_store(storage), 1) == RAW

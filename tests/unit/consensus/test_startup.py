@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from raftos import levels
 from raftos.config import Config, Voter
@@ -497,3 +498,27 @@ def test_damaged_state_and_snapshot_raise_startup_error(tmp_path: Path) -> None:
 
 def _full(*_: object) -> None:
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+@pytest.mark.slow
+def test_log_is_not_reset_if_the_snapshot_directory_cannot_be_synced(tmp_path, monkeypatch) -> None:
+    with opened(tmp_path / "a") as parts:
+        fill(parts, 5)
+        snapshot(parts, tmp_path, index=30)
+        monkeypatch.setattr(parts.snapshots._storage, "sync_directory", _full)
+        with pytest.raises(StartupError, match="cannot sync"):
+            open_member(parts.journal, parts.snapshots, tmp_path / "a/state", lambda _: parts.machine)
+        assert (parts.journal.first_index, parts.journal.last_index) == (1, 6)
+
+
+@pytest.mark.slow
+def test_damaged_state_is_kept_if_no_snapshot_can_replace_it(tmp_path: Path) -> None:
+    trimmed(tmp_path / "a")
+    overwrite(state := tmp_path / "a/state/state-1.sqlite3", "requests")
+    [file] = (tmp_path / "a/snapshots").iterdir()
+    file.write_bytes(bytes(100))
+    before = state.read_bytes()
+    with capture_logs() as logs, pytest.raises(StartupError), opened(tmp_path / "a"):
+        pass
+    assert (state.read_bytes(), file.read_bytes()) == (before, bytes(100))
+    assert file.name in [each.get("name") for each in logs]

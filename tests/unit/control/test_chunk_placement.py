@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -189,3 +190,33 @@ def test_members_from_before_a_restore_are_dropped() -> None:
     cluster.settle()
     assert {group.holders for group in cluster.groups.values()} == {("new",)}
     assert set(cluster.stores) == {"new"}
+
+
+def overfull_group() -> tuple[GroupHolders, chunk_placement.Situation]:
+    """A group in the middle of a move, with one more holder than its replication factor."""
+    stores = Cluster(5).stores
+    group = GroupHolders(2, 3, ("m0", "m1", "m2", "m3"), (), 7)
+    return group, chunk_placement.Situation(
+        revision=7,
+        groups=[group],
+        stores=tuple(stores.values()),
+        acted=dict.fromkeys(stores, 7),
+        former={},
+        **dict.fromkeys(("silent", "lacking", "full", "cramped", "starved"), frozenset()),
+    )
+
+
+def test_full_holder_is_dropped_only_after_all_holders_have_reported() -> None:
+    group, situation = overfull_group()
+    starved = replace(situation, starved=frozenset({group.group}), full=frozenset({"m1"}))
+    for unclear in (replace(starved, full=frozenset()), replace(starved, acted={**starved.acted, "m3": 6})):
+        assert chunk_placement._Round(unclear).repair(group) is None
+    placing = chunk_placement._Round(starved).repair(group)
+    assert (placing.holders, placing.former) == (("m0", "m2", "m3"), ("m1",))
+
+
+def test_rebalancing_drops_no_holder_while_one_is_unresponsive() -> None:
+    group, situation = overfull_group()
+    [placing] = chunk_placement._Round(situation).rebalance([group])
+    assert len(placing.holders) == 3
+    assert not list(chunk_placement._Round(replace(situation, silent=frozenset({"m3"}))).rebalance([group]))

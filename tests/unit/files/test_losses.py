@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from raftos.chunks.content import name_of
 from raftos.client import AsyncClient
 from raftos.client.files.chunker import Chunker
-from raftos.errors import Conflict, Unavailable
+from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos.files import repair as keeping
 from raftos.files.pools import BUFFERS
 from raftos.levels import LEVEL
@@ -216,5 +216,31 @@ def test_drop_spares_a_file_that_moves_during_the_check(tmp_path, monkeypatch):
         monkeypatch.setattr(fs, "log", log_then_move)
         assert "/f" not in [each.path for each in await fs.drop_lost()]
         assert await fs.cat("/f") == b"new"
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_nothing_is_dropped_while_a_member_cannot_list_its_chunks(tmp_path, monkeypatch):
+    async def unreadable(_names):
+        raise RaftosError("the disk does not respond")
+
+    async def scenario(api, fs):
+        await fs.put("/f", b"abc")
+        with monkeypatch.context() as patch:
+            patch.setattr(api.files.store, "has", unreadable)
+            with pytest.raises(Unavailable, match="cannot list its chunks"):
+                await fs.drop_lost()
+        assert await fs.cat("/f") == b"abc"
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_lost_chunk_of_no_file_affects_no_version(tmp_path):
+    async def scenario(api, fs):
+        await fs.put("/f", b"abc")
+        assert await api.files.groups.versions_with({name_of(b"other")}) == []
+        assert [each.path for each in await api.files.groups.versions_with({name_of(b"abc")})] == ["/f"]
 
     run(tmp_path, scenario)

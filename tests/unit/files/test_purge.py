@@ -7,7 +7,9 @@ import pytest
 from raftos.chunks.content import name_of
 from raftos.errors import InvalidInput
 from raftos.files import verify
+from raftos.levels import LEVEL
 from raftos.rpc.chunks import VERIFY, VerifyFiles
+from raftos.state.domains import files
 from tests.unit.chunks.test_disk import flip, random_bytes
 from tests.unit.files.test_losses import run
 from tests.waiting import until
@@ -66,5 +68,42 @@ def test_deep_check_names_the_damaged_file(tmp_path, monkeypatch):
         assert [each.path for each in (*found.damaged_replicas, *found.lost)] == ["/large", "/large"]
         with pytest.raises(InvalidInput):
             await fs._core.ask(VERIFY, VerifyFiles("x"))
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_client_continues_a_purge_until_its_last_step(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftos.state.domains.files.purge.STEP_ROWS", 1)
+
+    async def scenario(_api, fs):
+        for path in ("/d/a", "/d/b", "/d2/a"):
+            await fs.put(path, b"old")
+            await fs.put(path, b"current")
+        assert (await fs.purge("/d")).size_bytes == 6
+        assert [await fs.retained_bytes(path) for path in ("/d", "/d2")] == [0, 3]
+        assert await fs.cat("/d/a") == await fs.cat("/d/b") == b"current"
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_file_named_like_the_purge_event_is_not_taken_for_one(tmp_path):
+    async def scenario(api, fs):
+        await fs.put("/files.purged", b"kept")
+        assert [each async for each in api.files.groups.past_events("files.purged")] == []
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_garbage_is_collected_at_a_feature_level_without_fences(tmp_path, monkeypatch):
+    async def scenario(api, fs):
+        names = [name_of(b"kept"), name_of(b"garbage")]
+        await fs.put("/f", b"kept")
+        monkeypatch.setattr(files.Fence, "since", LEVEL + 1)
+        await api.files.store.keep_small([(name_of(b"garbage"), b"garbage")])
+        await api.files.gc.collect(names)
+        assert api.files.store.disk.has(names) == {name_of(b"kept")}
 
     run(tmp_path, scenario)

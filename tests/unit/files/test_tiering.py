@@ -128,3 +128,33 @@ def test_chunk_stays_hot_if_the_cold_disk_is_full(tmp_path, monkeypatch):
         with pytest.raises(NoSpace):
             disk.demote(NAME, ALWAYS)
         assert tiers_of(tmp_path) == ["hot"]
+
+
+@pytest.mark.real_time
+async def test_chunk_that_is_read_stays_cold_until_it_fits(tmp_path):
+    with opened(tmp_path) as disk:
+        keep(disk)
+        disk.demote(NAME, ALWAYS)
+        worker = tiering.TierWorker(disk, 3600, pytest.fail)
+        try:
+            for floor_bytes, tier in ((2**60, "cold"), (0, "hot")):
+                disk.floor_bytes = floor_bytes
+                worker.note_read(NAME)
+                await worker._promote()
+                assert tiers_of(tmp_path) == [tier]
+        finally:
+            await worker.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_crowded_hot_disk_ends_the_pause_between_scans(tmp_path, working, monkeypatch):
+    monkeypatch.setattr(tiering, "SCAN_REST", 10**9)
+    monkeypatch.setattr(ColdTier, "capacity_bytes", 10**9)
+    with opened(tmp_path) as disk:
+        disk.hot_bytes = -1
+        async with working(disk):
+            await until(lambda: disk.hot_bytes >= 0)  # The first scan has found no chunk.
+            keep(disk)
+            monkeypatch.setattr("raftos.chunks.tiered.space_of", lambda _: Space(10**9, 0))
+            await until(lambda: tiers_of(tmp_path) == ["cold"])

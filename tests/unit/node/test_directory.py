@@ -10,7 +10,7 @@ import pytest
 
 from raftos.errors import StartupError
 from raftos.levels import FORMAT
-from raftos.node.directory import DataDirectory, read_secrets
+from raftos.node.directory import REMOVED, DataDirectory, read_secrets
 from tests.unit.api.harness import members_config
 
 SECRET = "00" * 32
@@ -136,3 +136,14 @@ def test_secret_can_come_from_a_named_pipe(tmp_path: Path) -> None:
     pipe.write_text(SECRET)
     reader.join(10)
     assert found == [bytes.fromhex(SECRET)]
+
+
+def test_directory_of_a_removed_member_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
+    config = members_config(tmp_path, ["n1"], "n1")
+    with DataDirectory(config) as directory:
+        directory.claim()
+    (tmp_path / REMOVED).write_text("{}")
+    before = set(tmp_path.rglob("*"))
+    with pytest.raises(StartupError, match="was removed"):
+        DataDirectory(config)
+    assert set(tmp_path.rglob("*")) == before

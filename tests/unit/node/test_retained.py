@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from raftos.errors import StartupError
 from raftos.host import retained
+from tests.unit.api.harness import members_config
 
 SET_ASIDE = ("identity.json", "journal/1", "state/deep/state.sqlite3")
 RETAINED = ("files/chunk", "agent/volumes/a/table")
@@ -52,3 +54,22 @@ def test_link_is_moved_without_its_target(data, tmp_path, link, is_dangling):
     assert (tmp_path / "data.was-old" / link).readlink() == outside
     assert not (data / link).is_symlink()
     assert is_dangling or (outside / "results").exists()
+
+
+def test_encrypted_data_stays_if_its_new_directory_cannot_be_encrypted(data, monkeypatch):
+    def encrypt(_folder, _key_id):
+        raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
+
+    monkeypatch.setattr(retained.fscrypt, "key_id_of", lambda _: b"k" * 16)
+    monkeypatch.setattr(retained.fscrypt, "encrypt", encrypt)
+    with pytest.raises(OSError, match="not supported"):
+        retained.set_aside(data, "old")
+    assert all((data / name).read_text() == name for name in SET_ASIDE)
+    assert not any(data.with_name("data.was-old").iterdir())
+
+
+@pytest.mark.parametrize("content", ["{", "{}"])
+def test_rejoin_does_not_drop_unreadable_storage_settings(tmp_path, content):
+    (tmp_path / retained.SETTINGS_FILE).write_text(content)
+    with pytest.raises(StartupError, match="cannot read"):
+        retained.with_former_settings(members_config(tmp_path, ["n1"], "n1"), tmp_path)

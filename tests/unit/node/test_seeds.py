@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from raftos.config import Start, Voter
-from raftos.errors import Denied, RaftosError, Unreachable
+from raftos.errors import Denied, RaftosError, StartupError, Unreachable
 from raftos.host.retained import MEMBERSHIP
 from raftos.node.bootstrap.decision import Begin, End, Follow, Join, Step, Wait, decide
 from raftos.node.bootstrap.folder import Folder
@@ -186,3 +186,14 @@ def test_reset_of_a_removed_member_resumes_after_a_crash(tmp_path: Path) -> None
         assert [each.name for each in (folder / "data").iterdir()] == ["files"]
         assert (made.is_removed, made.config()) == (False, None)
         assert made.own_id() != old_id
+
+
+@pytest.mark.parametrize("lost", [["member.json"], ["member.json", "data/identity.json"]])
+def test_data_without_a_configuration_is_not_taken_for_a_new_member(tmp_path: Path, lost: list[str]) -> None:
+    folder = member(tmp_path)
+    for name in lost:
+        (tmp_path / name).unlink()
+    before = set(tmp_path.rglob("*"))
+    with pytest.raises(StartupError, match="holds data"):
+        folder.config()
+    assert set(tmp_path.rglob("*")) == before

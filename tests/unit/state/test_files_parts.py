@@ -134,3 +134,15 @@ def test_walk_returns_sorted_names_for_any_prefix_and_cursor(cluster: Feeder, se
             if each.startswith(prefix)
         }
         assert [each.name for each in flat.items] == sorted(each for each in cut if each > after)
+
+
+def test_join_with_too_many_unused_parts_releases_none(cluster: Feeder, monkeypatch) -> None:
+    monkeypatch.setattr("raftos.state.domains.files.apply_multipart.MAX_UNUSED_PARTS", 1)
+    whole = begin(cluster, "/b/x")
+    parts = tuple(add(cluster, whole, number, text) for number, text in enumerate("abc", 1))
+    [rejected] = cluster.do(files.Join(whole, parts[:1]))
+    settle(cluster)
+    assert (chunks_known(cluster), rejected.code) == (set("abc"), "conflict")
+    cluster.ok(files.Join(whole, parts[:2]))
+    settle(cluster)
+    assert chunks_known(cluster) == set("ab")

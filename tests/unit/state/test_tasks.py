@@ -254,3 +254,19 @@ def test_fresh_result_is_retained_even_above_the_task_limit(
 def test_invalid_input_fails_validation_with_a_message(wrong: Any, sentence: str) -> None:
     with pytest.raises(InvalidInput, match=sentence):
         wrong.validate()
+
+
+@pytest.mark.parametrize("step_rows", [2, 3])
+def test_large_array_is_deleted_in_steps(cluster: Feeder, monkeypatch, step_rows: int) -> None:
+    old, waiting = (cluster.ok(Submit(TRUE, count=4))["id"] for _ in range(2))
+    for number in range(1, 5):
+        run(cluster, f"{old}.{number}", exit_code=0, result=b"[1]")
+    monkeypatch.setattr("raftos.state.domains.tasks.lifecycle.MAX_BULK", step_rows)
+    cluster.now_ms += KEEP_MS
+    cluster.do(*cluster.due())
+    assert cluster.machine.tallies["tasks.kept"] > 4
+    cluster.machine.check()
+    settle(cluster)
+    assert cluster.machine.tallies["tasks.kept"] == 4
+    assert [str(row[0]) for row in cluster.rows()["submissions"]] == [waiting]
+    cluster.machine.check()
