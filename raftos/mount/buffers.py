@@ -102,7 +102,9 @@ class BufferDirectory:
 
 
 def _unsent_in(directory: Path) -> dict[Path, str]:
-    pairs = ((marker.with_suffix(".data"), marker) for marker in sorted(directory.glob("*.path")))
+    """Raises OSError. `glob` would hide a failed listing, and the callers delete all other files."""
+    markers = sorted(each for each in directory.iterdir() if each.suffix == ".path")
+    pairs = ((marker.with_suffix(".data"), marker) for marker in markers)
     return {data: marker.read_text("utf-8") for data, marker in pairs if data.exists()}
 
 

@@ -1,6 +1,8 @@
 """A mount's commit whose response is lost, on a real member and without FUSE."""
 
+import os
 from contextlib import closing, suppress
+from functools import partial
 
 import pytest
 
@@ -49,3 +51,29 @@ def test_only_a_mounts_own_leftovers_are_deleted(tmp_path):
         (folder / name).touch()
     left_unsent(tmp_path)
     assert [each.name for each in folder.iterdir()] == ["iris.data"]
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_unsent_file_survives_a_failed_listing(tmp_path, monkeypatch, has_ended):
+    def fail_once(original, path):
+        if str(path) == str(directory.path) and errors:
+            raise errors.pop()
+        return original(path)
+
+    errors = [PermissionError()]
+    directory = BufferDirectory(tmp_path)
+    buffer = directory.create()
+    buffer.write_all(b"the only copy", 0)
+    buffer.mark_unsent("/file")
+    buffer.close()
+    if has_ended:
+        directory.close()
+    for name in ("listdir", "scandir"):
+        monkeypatch.setattr(os, name, partial(fail_once, getattr(os, name)))
+    if has_ended:
+        left_unsent(tmp_path)
+    else:
+        with pytest.raises(PermissionError):
+            directory.close()
+        directory.close()
+    assert [each.read_bytes() for each in left_unsent(tmp_path)] == [b"the only copy"]
