@@ -52,6 +52,24 @@ async def test_path_survives_copies_and_their_deletion_on_one_host(tmp_path, is_
         store.prepare(original[1], None)
 
 
+@pytest.mark.real_time
+async def test_only_a_named_and_unused_volume_is_deleted(tmp_path):
+    for directory in ("unnamed", "used", "unused"):
+        store, _ = copy_on(tmp_path, directory)
+    store.delete(["used"], in_use=["used"])
+    await delete(store, "unused")
+    assert store.deleted == ("unused",)
+    assert {each.read_text() for each in tmp_path.glob("volumes/*/data/copy")} == {"unnamed", "used"}
+
+
+@pytest.mark.parametrize("directory", ["", "..", "db/data"])
+def test_deletion_takes_only_the_name_of_a_volume(tmp_path, directory):
+    store, mount = copy_on(tmp_path, "db")
+    with pytest.raises(ValueError, match="not the name"):
+        store.delete([directory], ())
+    assert (store.path(mount) / "copy").exists()
+
+
 def test_another_host_creates_the_path_at_each_start(tmp_path):
     store, mount = copy_on(tmp_path / "b", "db-1", first := tmp_path / "raftos-a-home/volumes/db-0")
     for _ in range(2):
