@@ -126,9 +126,7 @@ def _copy(
         has_store_key=bool(wanted) and wanted <= exported.keys.keys(),
         suspect=catalog.header.is_disputed,
     )
-    # A damaged manifest is for `verify` to report; it must not stop new backups.
-    sequence = max((each.sequence for each in repository.manifests(problems=[])), default=0) + 1
-    return Manifest(backup, sequence, names, exported.keys)
+    return Manifest(backup, repository.next_sequence(), names, exported.keys)
 
 
 @contextmanager

@@ -50,6 +50,7 @@ def prune(
             for group in by_cluster.values():
                 plan.select(group, Selection(retention))
             plan.spare_readers()
+            repository.confirm(manifests)
             if not dry_run:
                 plan.delete_manifests()
             freed_bytes = _free_packs(repository, index, progress, dry_run=dry_run)

@@ -23,14 +23,19 @@ MAX_UNUSED = 0.25
 def sparse_packs(index: ChunkIndex) -> tuple[dict[str, int], dict[str, int]]:
     """The packs to delete, and those to rewrite, the emptiest first; each with the bytes that this frees.
 
-    A damaged pack stays, because its contents are unknown or may still be recovered.
+    A damaged pack stays, because its contents are unknown or may still be recovered. So does one that
+    was listed but missing when it was read: the index has none of its chunks.
     """
     needed = {
         pack: sum(each.length for each in index.needed_in(pack))
         for pack in index.packs
         if pack not in index.damage.seen
     }
-    unused = {pack: index.packs[pack] for pack, size_bytes in needed.items() if not size_bytes}
+    unused = {
+        pack: index.packs[pack]
+        for pack, size_bytes in needed.items()
+        if not size_bytes and index.in_pack(pack)
+    }
     waste = {
         pack: sum(each.length for each in index.in_pack(pack)) - size_bytes
         for pack, size_bytes in needed.items()

@@ -12,7 +12,7 @@ from contextlib import suppress
 from raftos.backup.catalog import catalog_of
 from raftos.backup.index import ChunkIndex
 from raftos.backup.repack import repack
-from raftos.backup.repository import Repository
+from raftos.backup.repository import Manifest, Repository
 from raftos.backup.results import DamagedBackup, Progress, TargetError
 from raftos.backup.target import BACKUPS
 from raftos.backup.verify import need_chunks, record_losses
@@ -27,7 +27,9 @@ def finish_repair(repository: Repository, index: ChunkIndex, progress: Progress)
     try:
         if not repository.damage.recorded():
             return
-        if not (backups := _damaged_backups(repository, index, progress)):
+        manifests = repository.manifests(problems=[])
+        if not (backups := _damaged_backups(manifests, index, progress)):
+            repository.confirm(manifests)
             for _ in repack(repository, index, list(index.damaged)):
                 progress(0, 0)
         packs = index.damaged.keys() & repository.packs()
@@ -51,11 +53,11 @@ def finish_repair(repository: Repository, index: ChunkIndex, progress: Progress)
         warn("the damage in %s is repaired; check its storage", repository.target)
 
 
-def _damaged_backups(repository: Repository, index: ChunkIndex, progress: Progress) -> set[str]:
+def _damaged_backups(manifests: list[Manifest], index: ChunkIndex, progress: Progress) -> set[str]:
     """Also marks the chunks of all backups as needed."""
-    for manifest in repository.manifests(problems=[]):
+    for manifest in manifests:
         progress(0, 0)
         with suppress(DamagedBackup), catalog_of(index, manifest) as catalog:  # It records a lost state.
             need_chunks(index, manifest, catalog)
             record_losses(index, manifest, catalog.unreadable_versions(index.find))
-    return {name for name in repository.damage.seen if name.startswith(BACKUPS)}
+    return {name for name in index.damage.seen if name.startswith(BACKUPS)}

@@ -144,6 +144,25 @@ class Repository:
                 problems.append(error.message)
         return sorted(found, key=lambda manifest: manifest.sequence)
 
+    def confirm(self, manifests: Sequence[Manifest]) -> None:
+        """Raise TargetError unless a second listing shows exactly these backups, and at least one.
+
+        A writer calls this before it frees chunks: a manifest that was missing for a moment still needs them.
+        """
+        changed = {each.backup.id for each in manifests}.symmetric_difference(self.ids())
+        if changed or not manifests:
+            raise TargetError(
+                f"{BACKUPS}/{min(changed, default='')} appeared in {self.target} or vanished from it during "
+                "the command; nothing was deleted, so check the target and retry"
+            )
+
+    def next_sequence(self) -> int:
+        """A damaged manifest is for `verify` to report; it must not stop new backups."""
+        found = self.manifests(problems=[])
+        if len(found) < len(self.ids()):  # With too low a number, a prune would delete the new backup first.
+            found += self.manifests(problems=[])
+        return max((each.sequence for each in found), default=0) + 1
+
     def _candidates(self) -> list[Manifest]:
         """The manifests to choose from. Raises DamagedBackup if a damaged one may be the newest."""
         problems: list[str] = []
@@ -279,6 +298,9 @@ class Repository:
         """Raises DamagedBackup if this pack is unreadable, and TargetError if the whole target is."""
         try:
             return self.target.read(pack, start, length)
+        except NotFound:  # It was listed, so it may return.
+            self.damage.has_read_errors = True
+            raise
         except TargetError as error:
             self.target.read(CONFIG, 0, 1)
             self.damage.has_read_errors = True
@@ -315,7 +337,7 @@ def open_for_backup(
     if not entries:
         on_new()
     with target.lock():
-        if CONFIG not in target.entries():
+        if not entries and CONFIG not in target.entries():
             config = _Config(FORMAT, None if passphrase is None else new_key(passphrase))
             target.write(CONFIG, msgspec.json.encode(config))
         yield Repository(target, passphrase)
