@@ -13,7 +13,7 @@ from raftos.backup.catalog import catalog_of
 from raftos.backup.index import ChunkIndex
 from raftos.backup.repack import repack
 from raftos.backup.repository import Manifest, Repository
-from raftos.backup.results import DamagedBackup, Progress, TargetError
+from raftos.backup.results import MAX_PATHS, DamagedBackup, Progress, TargetError
 from raftos.backup.target import BACKUPS
 from raftos.backup.verify import need_chunks, record_losses
 from raftos.common.textinput import WARNINGS
@@ -60,4 +60,8 @@ def _damaged_backups(manifests: list[Manifest], index: ChunkIndex, progress: Pro
         with suppress(DamagedBackup), catalog_of(index, manifest) as catalog:  # It records a lost state.
             need_chunks(index, manifest, catalog)
             record_losses(index, manifest, catalog.unreadable_versions(index.find))
-    return {name for name in index.damage.seen if name.startswith(BACKUPS)}
+    damaged = {name for name in index.damage.seen if name.startswith(BACKUPS)}
+    if index.damage.has_read_errors:
+        # A backup that lists only some of what it never had cannot tell whether it needs the unreadable pack.
+        damaged.update(each.name for each in manifests if len(each.backup.missing) >= MAX_PATHS)
+    return damaged

@@ -1,10 +1,11 @@
 """An object that is missing for a moment, as on a mount that reconnects, does not count as deleted."""
 
 import pytest
+from msgspec.structs import replace
 
 from raftos.backup.prune import prune
 from raftos.backup.repository import Repository, open_for_backup
-from raftos.backup.results import DamagedBackup, TargetError
+from raftos.backup.results import MAX_PATHS, DamagedBackup, TargetError
 from raftos.backup.retention import Retention
 from raftos.backup.target import BACKUPS, CONFIG, DirectoryTarget
 from tests.unit.backup.test_damage import FILES, flip, forget, place_of
@@ -95,6 +96,31 @@ def test_repair_that_missed_the_manifests_keeps_the_damaged_pack(client, target,
     assert "has not finished" in caplog.text
     client.backup.create(target)
     assert client.backup.verify(target).ok
+
+
+def test_repair_keeps_an_unreadable_pack_that_a_very_incomplete_backup_may_need(
+    client, target, first, monkeypatch, caplog
+):
+    def read(own, name, *arguments):
+        if name.endswith(pack.name):
+            raise TargetError("Input/output error")
+        return original(own, name, *arguments)
+
+    repository = Repository(DirectoryTarget(target), None)
+    [manifest] = repository.manifests()
+    missing = [f"/lost/{number} (version 1)" for number in range(MAX_PATHS)]
+    repository.write_manifest(replace(manifest, backup=replace(first, complete=False, missing=missing)))
+    pack, _ = place_of(target, FILES["/d/1"])
+    forget(client, monkeypatch, "/d/1")
+    original = DirectoryTarget.read
+    with monkeypatch.context() as failing:
+        failing.setattr(DirectoryTarget, "read", read)
+        client.backup.create(target)
+    assert pack.exists()
+    assert manifest.name in caplog.text
+    client.backup.create(target)
+    assert client.backup.verify(target).ok
+    assert not repository.damage.recorded()
 
 
 def test_backup_does_not_replace_a_key_that_it_missed(target, monkeypatch):
