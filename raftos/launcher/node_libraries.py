@@ -7,6 +7,9 @@ from collections.abc import Iterable
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any
 
+STARTUP_HOOKS = {"sitecustomize", "usercustomize"}
+"""Python itself looks for these, and Debian's Python has the first. No lock would name them."""
+
 
 class NodeLibraries:
     """The last finder of `sys.meta_path`. `paths` are those of the node's Python."""
@@ -17,7 +20,10 @@ class NodeLibraries:
     def find_spec(self, name: str, path: object = None, _target: object = None) -> ModuleSpec | None:
         if path is not None or not (found := PathFinder.find_spec(name, self._paths)):
             return None
-        sys.stderr.write(f"raftos-job: warning: {name} is not in poetry.lock, so it comes from the node\n")
+        if name not in STARTUP_HOOKS:
+            sys.stderr.write(
+                f"raftos-job: warning: {name} is not in poetry.lock, so it comes from the node\n"
+            )
         return found
 
     def find_distributions(self, context: Any = None) -> Iterable[object]:
