@@ -26,6 +26,12 @@ commands, no scheduler answers heartbeats here, and a joined member would be dia
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 EXAMPLES = 5
 """Generated examples per operation."""
+CONFIG = """
+[[operations]]
+include-name = "GET /v1/stores/{hash}"
+checks.not_a_server_error.expected-statuses = ["2xx", "4xx", "503"]
+"""
+"""No member has a chunk with a random hash. Released clients expect 503 for a lost chunk."""
 
 
 def description(port: int) -> Any:
@@ -46,6 +52,7 @@ def description(port: int) -> Any:
 def test_api_conforms_to_its_openapi_document(served: Served, tmp_path: Path, role: Role) -> None:
     file = tmp_path / "openapi.json"
     file.write_text(json.dumps(description(served.port)))
+    (tmp_path / "schemathesis.toml").write_text(CONFIG)
     token = served.do(lambda api: token_of(api, role))
     left_out = [word for path in EXCLUDED for word in ("--exclude-path", path)]
     process = subprocess.run(
