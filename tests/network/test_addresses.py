@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from raftos.agent.teardown import stop_tasks
+from tests import daemon_logs
 from tests.cluster.harness.hosts import RAFTOS
 from tests.network.namespaces import Switch, inside
 from tests.waiting import wait_until
@@ -47,6 +48,8 @@ class Site:
         stop_tasks(self.folder / name / "member/data")
 
     def set_address(self, name, address):
+        # zeroconf warns if it sends an announcement from the address that is gone.
+        daemon_logs.expect(self.folder / f"{name}.log", "5353))): [Errno 101] Network is unreachable")
         ip = ["ip", "-n", self.switch.namespace(name), "addr"]
         subprocess.run([*ip, "flush", "dev", "eth0", "scope", "global"], check=True)
         if address:
