@@ -56,15 +56,16 @@ never falls.
 |       |         | `force` of `tasks.cancel`                                                         |
 |       |         | stored task output outlasts a rotation of the cluster secret                      |
 |       |         | token rotation, the creators of tokens, the results and names of former tokens    |
+| 10    | 0.9.0   |                                                                                   |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-VERSION = "0.8.0"
+VERSION = "0.9.0"
 """The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
 
-LEVEL = 9
+LEVEL = 10
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1

@@ -60,7 +60,7 @@ def cluster(machines: Kubernetes) -> Kubernetes:
     check_unreachable_agent_stops_upgrade(machines)
     with writing(machines):
         machines.run(MARK_AGENT_NOT_READY)
-        follow(machines, "image.tag=0.8.0", f"{READY}\n{AGENTS_READY}")
+        follow(machines, "image.tag=0.9.0", f"{READY}\n{AGENTS_READY}")
     assert machines.run(SECRET) == secret
     return machines
 
@@ -74,7 +74,7 @@ def check_unreachable_agent_stops_upgrade(cluster: Kubernetes) -> None:
     )
     rule = f"OUTPUT -p tcp -d {address} --dport 10250 -j REJECT --reject-with tcp-reset"
     cluster.run(f"iptables -A {rule}")
-    done = cluster.tried(documented_block("image.tag=0.8.0"), cluster.folder)
+    done = cluster.tried(documented_block("image.tag=0.9.0"), cluster.folder)
     cluster.run(f"iptables -D {rule}")
     assert done.returncode != 0
     assert cluster.run(templates) == before
@@ -92,7 +92,7 @@ def check_homes(cluster: Kubernetes) -> None:
 
 def test_upgrade_keeps_homes(cluster: Kubernetes) -> None:
     found = json.loads(follow(cluster, None, "raftos status -o json"))
-    assert {node["version"] for node in found["nodes"]} == {"0.8.0"}
+    assert {node["version"] for node in found["nodes"]} == {"0.9.0"}
     check_homes(cluster)
 
 

@@ -64,8 +64,8 @@ def member_apart_from_the_writers(cluster):
 def test_upgrade_from_the_last_release(cluster):
     assert [each["version"] for each in members(cluster).values()] == [LAST_RELEASE] * 3
     with writing(cluster, "--mixed", "upgrade"):
-        follow(cluster, "image.tag=0.8.0", READY)
-    assert [each["version"] for each in members(cluster).values()] == ["0.8.0"] * 3
+        follow(cluster, "image.tag=0.9.0", READY)
+    assert [each["version"] for each in members(cluster).values()] == ["0.9.0"] * 3
     assert "name: raftos-setup-homes" not in cluster.run("helm get hooks raftos")
 
 
@@ -103,7 +103,7 @@ def test_rollback_below_the_enabled_level_stops_at_one_member(cluster):
         cluster.run("kubectl wait --for=condition=Ready --timeout=5s pod raftos-0 raftos-1")
         cluster.run(f"helm rollback raftos {current} --wait")
         cluster.wait(f"{READY}\n{MAY_STOP}", 240)
-    assert [each["version"] for each in members(cluster).values()] == ["0.8.0"] * 3
+    assert [each["version"] for each in members(cluster).values()] == ["0.9.0"] * 3
 
 
 def test_rollout_with_dns_cached_for_90_s(cluster):

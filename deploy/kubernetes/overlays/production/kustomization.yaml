@@ -6,7 +6,7 @@ resources:
 images:
   - name: raftos
     newName: raftos
-    newTag: 0.8.0
+    newTag: 0.9.0
 # Run `raftos node remove` before scaling down.
 replicas:
   - name: raftos
