@@ -20,7 +20,7 @@ from raftos.state.domains import access, tasks
 from raftos.state.domains.tasks import NUMBER_BITS, Ending, Spec
 from raftos.state.domains.tasks.groups import RestartGroup
 from tests.unit.scheduler.planned import Cluster
-from tests.unit.scheduler.test_fair_share import Team
+from tests.unit.scheduler.team import Team
 
 NODES, CORES, JOBS, HOUR_MS = 25, 4, 400, 3_600_000
 SIZES = {"up to 4 cores": (1, 4), "5 to 31 cores": (5, 31), "32 cores or more": (32, 100)}

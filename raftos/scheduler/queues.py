@@ -11,6 +11,7 @@ import msgspec
 
 from raftos.common.histogram import Histogram
 from raftos.state.domains.tasks import MAX_PRIORITY, NUMBER_BITS, Demand, rank_of
+from raftos.state.domains.tasks.waits import CAPACITY
 
 AGEING_MS = 60_000
 ID_BITS = 63 - NUMBER_BITS
@@ -61,7 +62,7 @@ class Queue(msgspec.Struct, gc=False):
     @property
     def unready_reason(self) -> str:
         """Its reason while it has no task to place."""
-        return self.blocked or (self.avoidance and f"free capacity{self.avoidance}")
+        return self.blocked or (self.avoidance and CAPACITY + self.avoidance)
 
     @property
     def order(self) -> int:

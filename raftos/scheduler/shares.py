@@ -16,7 +16,7 @@ from raftos.levels import TEAMS_SINCE, USAGE_SINCE
 from raftos.state.domains.access import CLUSTER_PRINCIPAL, LIMITED_RESOURCES, Origin, principals
 from raftos.state.domains.access.limits import Limit, limits_of
 from raftos.state.domains.access.policies import grants_of
-from raftos.state.domains.tasks import CORE, NUMBER_BITS, Demand, amount_of
+from raftos.state.domains.tasks import CORE, NUMBER_BITS, Demand, amount_of, waits
 from raftos.state.domains.tasks.metering import DAY_MS
 from raftos.state.domains.tasks.queries import submission_of_task
 from raftos.state.domains.usage import GetUsage, records
@@ -106,7 +106,7 @@ class Share(msgspec.Struct):
         for held, remedy in (
             ({}, "a higher limit"),
             (self.lasting, "its owner's services or sessions to end"),
-            (taken, "its owner's other tasks to end"),
+            (taken, waits.OWNER_TASKS),
         ):
             if names := self.exceeded(demand, held):
                 amount, policy = self.limits[names[0]]

@@ -15,7 +15,7 @@ from raftos.scheduler.queues import Queue
 from raftos.scheduler.search import Budget
 from raftos.scheduler.shares import Holdings, add_needs
 from raftos.scheduler.turns import Turns
-from raftos.state.domains.tasks import NUMBER_BITS
+from raftos.state.domains.tasks import NUMBER_BITS, waits
 
 EXPLAIN_AFTER_MS = 1_000
 MAX_EXPLAINED = 500
@@ -153,7 +153,7 @@ class Explanation:
                 if position <= EXACT_POSITIONS
                 else f"about {round(position, 1 - len(str(position)))}"
             )
-            reason = f"free capacity; its position in the queue is {shown}{queue.avoidance}"
+            reason = f"{waits.CAPACITY}; its position in the queue is {shown}{queue.avoidance}"
             if reservation := self._in_the_way(entry, reserved) or own.get(queue.number):
                 reason += self._describe(reservation, queue)
             if not queue.avoidance and cache.failures.closed_to_next(queue, self._fleet, self._now_ms):

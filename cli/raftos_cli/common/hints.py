@@ -25,6 +25,10 @@ HINTS: dict[str, dict[str, str]] = {
         "raftos kv": "`raftos kv ls` lists the keys",
         "raftos lock": "`raftos lock show` lists the locks that are held",
         "raftos chat": "`raftos chat create ROOM` creates a room, `raftos chat rooms` lists the rooms",
+        "raftos chat send": (
+            "`raftos chat create ROOM` creates a room, `raftos chat rooms` lists the rooms, "
+            "`raftos chat history ROOM` shows the numbers for --reply-to"
+        ),
         "raftos quota": "`raftos quota ls` lists the quotas",
         "raftos node": "`raftos node ls` lists the members",
         "raftos leader": "`raftos node ls` lists the members",
@@ -170,8 +174,6 @@ def hint_for(error: RaftosError, command: str) -> str | None:
     """Return the hint for an error raised by `command`, such as "raftos kv get", or None."""
     if "`raftos " in error.message:
         return None
-    if command.startswith("raftos chat") and error.code == "not_found" and "cannot reply" in error.message:
-        return "`raftos chat history ROOM` shows the messages with their numbers"
     words = command.split()
     places = [" ".join(words[:length]) for length in range(len(words), 0, -1)]
     kinds = [kind for kind in type(error).__mro__ if issubclass(kind, RaftosError)]

@@ -33,7 +33,7 @@ from raftos.rpc.users import GRANTS, GetGrants
 from raftos.state.domains import audit
 from raftos.state.domains.agents import ALL_LIMITS, ENFORCES, PRIVATE_TMP, PRIVATE_UIDS
 from raftos.state.domains.cluster import BackupStatus
-from raftos.state.domains.tasks import SubmissionRow
+from raftos.state.domains.tasks import SubmissionRow, waits
 from raftos.state.domains.tasks.spec import KEEP_MS
 from raftos_cli.common.follow import local_time
 from raftos_cli.common.sizes import counted, listed
@@ -186,9 +186,9 @@ async def _services(core: Core) -> AsyncIterator[Finding]:
 
 async def _triggers(core: Core) -> AsyncIterator[Finding]:
     for each in await AsyncTriggers(core).list(stale=True):
-        waits = each.last.reason if each.last and each.last.state == "pending" else ""
-        if each.failing or (waits and "waits for free capacity" not in waits):
-            text = "; ".join(filter(None, (each.warning, waits and f"its run {waits}")))
+        reason = each.last.reason if each.last and each.last.state == "pending" else ""
+        if each.failing or waits.is_blocked(reason):
+            text = "; ".join(filter(None, (each.warning, reason and f"its run {reason}")))
             remedy = f"see `raftos trigger show {shlex.quote(each.name)}`"
             yield Finding("problem", f"trigger {each.name}", text, remedy)
 
@@ -197,9 +197,7 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
     tasks = AsyncTasks(core)
     pending = await tasks.submissions(state="pending", limit=PAGE, stale=True)
     blocked = [
-        row
-        for row in pending
-        if row.kind not in {"service", "trigger"} and row.waits_for and not _is_in_turn(row.waits_for)
+        row for row in pending if row.kind not in {"service", "trigger"} and waits.is_blocked(row.waits_for)
     ]
     for row in _distinct(blocked)[:MAX_WORK]:
         remedy = f"see `raftos task show {row.id}`; provide what it needs, or cancel it"
@@ -208,7 +206,7 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
         row
         for kind in ("job", "task")
         for row in await tasks.submissions(state="failed", kind=kind, limit=4 * MAX_WORK, stale=True)
-        if "which it waited for" not in (row.reason or "") and not re.fullmatch("flow-[0-9a-f]{16}", row.name)
+        if not waits.is_skipped(row.reason) and not re.fullmatch("flow-[0-9a-f]{16}", row.name)
     ]
     latest = _distinct(sorted(filter(_is_recent, failed), key=lambda row: -row.since_ms))
     for row in [row for row in latest if not await _is_solved(tasks, row)][:MAX_WORK]:
@@ -260,11 +258,6 @@ def _distinct(rows: list[SubmissionRow]) -> list[SubmissionRow]:
     for row in rows:
         firsts.setdefault((row.kind, row.name, row.owner), row)
     return list(firsts.values())
-
-
-def _is_in_turn(waits_for: str) -> bool:
-    """Whether a wait ends without anyone's help."""
-    return waits_for.startswith(("free capacity", "its retry")) or waits_for.endswith(" to succeed")
 
 
 async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:

@@ -15,6 +15,7 @@ import msgspec
 
 from raftos.client import Client
 from raftos.errors import RaftosError, Unavailable
+from raftos.state.domains.tasks import waits
 from raftos.state.domains.tasks.spec import RESULT_DROPPED
 from raftos.state.domains.tasks.types import TaskDetail
 from raftos_cli.common.base import Invocation
@@ -56,7 +57,9 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
 
 
 def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: bool) -> None:
-    if task.waits_for and not (task.state == "running" and task.waits_for.startswith("free capacity")):
+    if task.waits_for and not (
+        task.state == "running" and waits.kind_of(task.waits_for) is waits.Wait.CAPACITY
+    ):
         # A reason that differs only in its numbers is not repeated, and a log gets no more than one.
         kind = re.sub("[0-9]+", "", task.waits_for) if sys.stderr.isatty() else ""
         if kind not in reasons:

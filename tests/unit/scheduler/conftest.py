@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.scheduler.planned import Cluster
+from tests.unit.scheduler.team import Team
 from tests.unit.scheduler.world import World
 
 
@@ -23,3 +24,9 @@ def world(tmp_path):
     made = World(tmp_path)
     yield made
     made.close()
+
+
+@pytest.fixture
+def team(cluster):
+    yield Team(cluster)
+    cluster.machine.check()

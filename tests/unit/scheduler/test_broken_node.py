@@ -7,11 +7,8 @@ import pytest
 from raftos.rpc.agents import Sync
 from raftos.scheduler import placement
 from raftos.state.domains.tasks import NUMBER_MASK, Show, name_of, task_of
-from tests.unit.scheduler import test_preemption
 from tests.unit.scheduler.planned import explain
-from tests.unit.scheduler.test_preemption import end, firm, soft, start, started, stopped
-
-team = test_preemption.team
+from tests.unit.scheduler.team import end, firm, soft, start, started, stopped
 
 
 def simulate(cluster, name, outcome, step_s=1, each_step=lambda _: None):

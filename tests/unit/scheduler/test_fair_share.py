@@ -1,13 +1,11 @@
 """Fair share, the limits of policies, and the reasons of pending tasks, on a real state machine."""
 
-from collections import Counter
 from functools import partial
 
 import pytest
 
-from raftos.levels import LEVEL
-from raftos.scheduler import metrics, placement, shares, stealing, waiting
-from raftos.state.domains import agents, tasks
+from raftos.scheduler import metrics, placement, shares
+from raftos.state.domains import tasks
 from raftos.state.domains.access import (
     AttachPolicy,
     ListPolicies,
@@ -20,96 +18,10 @@ from raftos.state.domains.access import (
 )
 from raftos.state.domains.services import PutService, ScaleService, ServiceSettings
 from raftos.state.domains.sessions import ExtendSession, OpenSession
-from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, Spec, Submit, name_of
+from raftos.state.domains.tasks import NUMBER_BITS, Spec, Submit
 from raftos.state.domains.triggers import PutTrigger, TriggerSource
-from tests.unit.scheduler.planned import TRUE, explain
-
-USERS = ("ann", "bob", "cy")
-ANN = Origin("user:ann")
-
-
-def needing(**needs):
-    return Spec(("true",), needs=needs)
-
-
-class Team:
-    def __init__(self, cluster):
-        self.cluster = cluster
-        cluster.ok(SetPolicy("lab", write=("tasks", "service:")))
-        cluster.do(*(PutUser(user, "user") for user in USERS))
-        cluster.ok(AttachPolicy("lab", "user:ann"))
-
-    def node(self, name="n1", cores=4, labels=(), **capacity):
-        labels = dict.fromkeys(("isolated", *labels), "yes")
-        capacity = {"cpu": cores * 1000, **capacity}
-        self.cluster.ok(agents.Register(1, f"id-{name}", name, capacity=capacity, labels=labels, level=LEVEL))
-
-    def limit(self, policy="lab", **limits):
-        self.cluster.ok(SetLimits(policy, PolicyLimits(**limits)))
-
-    def submit(self, user, spec=TRUE, **options):
-        return self.cluster.submit(spec, origin=Origin(f"user:{user}"), **options)
-
-    def settle(self):
-        """Plan, recall and start as the leader and the agents do, until nothing changes."""
-        cluster = self.cluster
-        for _ in range(5):
-            changes = cluster.cache.changes
-            cluster.round()
-            if recalled := stealing.plan(cluster.cache, cluster.now_ms):
-                cluster.ok(tasks.Recall(1, tuple(recalled)))
-            for task in sorted(cluster.cache.ahead):
-                self._start_if_it_fits(task)
-            if changes == cluster.cache.changes:
-                return self.running()
-        raise AssertionError("the scheduler keeps changing its plan")
-
-    def _start_if_it_fits(self, task):
-        cache = self.cluster.cache
-        place = cache.places[task]
-        node = cache.nodes[place.node]
-        used = sum(cache.queues[each >> NUMBER_BITS].demand.needs["cpu"] for each in node.tasks - cache.ahead)
-        if used + cache.queues[task >> NUMBER_BITS].demand.needs["cpu"] <= node.capacity["cpu"]:
-            self.cluster.ok(tasks.Start(1, (tasks.Starting(place.node, task, place.attempt),)))
-
-    def _running(self):
-        cache = self.cluster.cache
-        return {
-            task: cache.queues[task >> NUMBER_BITS].principal.removeprefix("user:")
-            for task, place in cache.places.items()
-            if place.state == RUNNING
-        }
-
-    def running(self):
-        return Counter(self._running().values())
-
-    def end_one(self, user=None, after_ms=1_000):
-        """End the oldest running task, of one user or of any."""
-        self.cluster.now_ms += after_ms
-        task = next(task for task, owner in self._running().items() if user in {None, owner})
-        place = self.cluster.cache.places[task]
-        usage = tasks.Usage(wall_ms=10**9)
-        self.cluster.end(place.node, name_of(task), place.attempt, exit_code=0, usage=usage)
-        return self.settle()
-
-    def waits_for(self, name):
-        cluster = self.cluster
-        cluster.now_ms += waiting.EXPLAIN_AFTER_MS
-        if explained := explain(cluster.cache, cluster.now_ms):
-            cluster.ok(tasks.Explain(1, tuple(explained)))
-            cluster.cache.note_explained(explained)
-        return cluster.ask(tasks.Show(name)).waits_for
-
-    def rejected(self, command):
-        [result] = self.cluster.do(command)
-        assert result.code == "limit_reached"
-        return result.message
-
-
-@pytest.fixture
-def team(cluster):
-    yield Team(cluster)
-    cluster.machine.check()
+from tests.unit.scheduler.planned import TRUE
+from tests.unit.scheduler.team import ANN, USERS, needing
 
 
 @pytest.mark.parametrize("age_ms", [0, 3_600_000])

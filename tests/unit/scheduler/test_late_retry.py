@@ -7,11 +7,8 @@ import pytest
 from raftos.errors import InvalidInput
 from raftos.state.domains.tasks import ARCHIVE_MS, KEEP_MS, List, ListSubmissions, Retry, Show, Spec, expiry
 from raftos_cli.logs.resolve import resolve_all, resolve_task
-from tests.unit.scheduler import test_preemption
-from tests.unit.scheduler.test_preemption import end, firm, started
+from tests.unit.scheduler.team import end, firm, started
 from tests.unit.state.test_tasks import rejection_code, run, settle
-
-team = test_preemption.team
 
 
 def ended(cluster, exit_code, *spec, **options):

@@ -9,13 +9,10 @@ from raftos.state.domains import ledger, usage
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import Show, Submit
 from tests.unit.api.harness import run
-from tests.unit.scheduler import test_preemption
 from tests.unit.scheduler.task_mix import MINUTE_MS
+from tests.unit.scheduler.team import end, firm, soft, start, started, stopped
 from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted
-from tests.unit.scheduler.test_preemption import end, firm, soft, start, started, stopped
 from tests.waiting import until
-
-team = test_preemption.team
 
 
 @pytest.mark.parametrize(("user", "count"), [("ann", 80), ("bob", 80), ("ann", 1)])

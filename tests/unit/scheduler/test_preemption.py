@@ -1,7 +1,6 @@
 """Preemptible tasks use idle capacity, and give it back to work that goes first."""
 
 import random
-from itertools import chain
 
 import pytest
 from msgspec.structs import replace
@@ -16,47 +15,9 @@ from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.tasks import Cancel, SetDefaults, Show, Spec, name_of, task_of
 from raftos.state.domains.tasks.preemption import Preempt
 from tests.unit.scheduler.task_mix import MINUTE_MS
-from tests.unit.scheduler.test_fair_share import USERS, Team
+from tests.unit.scheduler.team import USERS, end, firm, soft, start, started, stopped
 from tests.unit.scheduler.test_update_room import put, serving
 from tests.unit.state.test_tasks import settle
-
-
-def firm(cores=1, minutes=None, **more):
-    return Spec(("true",), needs={"cpu": cores * 1000}, time_limit_ms=minutes and minutes * MINUTE_MS, **more)
-
-
-def soft(cores=1, **more):
-    return firm(cores, preemptible=True, losses=0, **more)
-
-
-@pytest.fixture
-def team(cluster):
-    yield Team(cluster)
-    cluster.machine.check()
-
-
-def started(cluster):
-    settle(cluster)
-    return sorted(chain(*cluster.round().values()))
-
-
-def stopped(cluster, after_ms=preemption.PREEMPT_AFTER_MS):
-    cluster.now_ms += after_ms
-    return cluster.preempt()
-
-
-def end(cluster, *names, **ending):
-    for name in names:
-        place = cluster.cache.places[task_of(name)]
-        cluster.end(place.node, name, place.attempt, **ending)
-
-
-def start(team, spec, user="ann", **options):
-    """Submit and start, a minute before the next."""
-    name = team.submit(user, spec, **options)
-    assert started(team.cluster)
-    team.cluster.now_ms += MINUTE_MS
-    return name
 
 
 @pytest.mark.parametrize("exit_code", [None, 1, 143])

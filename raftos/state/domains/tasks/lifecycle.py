@@ -71,6 +71,7 @@ from raftos.state.domains.tasks.types import (
     TasksStopping,
     Trim,
 )
+from raftos.state.domains.tasks.waits import failed_dependency
 from raftos.state.features import required_level
 from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
@@ -496,7 +497,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
         for (waiting,) in db.execute(_WAITING, (submission, RELEASED_AT_ONCE)).fetchall():
             db.execute(_DROP_DEPENDENCY, (submission, waiting))
             if unsuccessful or ending:
-                db.execute(_DOOM, (f"{submission}, which it waited for, did not succeed", waiting))
+                db.execute(_DOOM, (failed_dependency(submission), waiting))
                 continue
             db.execute(_RELEASE, (waiting,))
             if take_noted(context.noted) == [0]:

@@ -116,6 +116,12 @@ class SubmissionRow(msgspec.Struct, frozen=True):
     owner: str = ""
     reason: str | None = None
     waits_for: str | None = None
+    blocked: Annotated[bool | msgspec.UnsetType, described("Set if its wait does not end automatically.")] = (
+        msgspec.UNSET
+    )
+    skipped: Annotated[bool | msgspec.UnsetType, described("Set if it failed because of a dependency.")] = (
+        msgspec.UNSET
+    )
 
 
 class SubmissionPage(msgspec.Struct, frozen=True):

@@ -63,6 +63,7 @@ from raftos.state.domains.tasks.types import (
     TaskDetail,
     Usage,
 )
+from raftos.state.domains.tasks.waits import GROUP_STOP, RETRY_BACKOFF, for_dependencies
 from raftos.state.tally import enabled_level
 
 STATES: dict[int, State] = {
@@ -176,9 +177,9 @@ def _task(
     if state == PENDING and waits:
         waits_for = _unfinished(db, number, kept)
     elif state == PENDING and failures == RETRY_REQUESTED:
-        waits_for = "its retry, once its group has stopped"
+        waits_for = GROUP_STOP
     elif state == PENDING:
-        waits_for = explained or ("its retry backoff to end" if failures else None)
+        waits_for = explained or (RETRY_BACKOFF if failures else None)
     has_node = state != PENDING and node is not None
     return TaskDetail(
         id=name_of(task),
@@ -220,7 +221,7 @@ def _attempts(db: sqlite3.Connection, row: tuple[Any, ...], *, has_node: bool) -
 def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str | None:
     """The dependencies that are still awaited; None after a failed one was the last."""
     names = [name for name in kept.after if db.execute(_STILL_AFTER, (int(name), number)).fetchone()]
-    return f"{', '.join(names)} to succeed" if names else None
+    return for_dependencies(names) if names else None
 
 
 def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:

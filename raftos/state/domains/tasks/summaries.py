@@ -12,6 +12,7 @@ import msgspec
 
 from raftos.errors import NotFound
 from raftos.state.command import Answers, Query, described
+from raftos.state.domains.tasks import waits
 from raftos.state.domains.tasks.lifecycle import decode_kept, demand_of, missing, range_of
 from raftos.state.domains.tasks.naming import Candidate, owned_by, search
 from raftos.state.domains.tasks.queries import MAX_COMMAND_CHARACTERS, STATES, show, submission_of
@@ -120,11 +121,23 @@ def list_submissions(
             if len(items) == query.limit or searched == MAX_SEARCHED:
                 return SubmissionPage(items, str((each if isinstance(each, int) else each.number) + 1))
             if isinstance(each, Candidate) and _contains(each, text):
-                task = show(db, Show(str(each.number)))
-                command = shlex.join(task.argv)[:MAX_COMMAND_CHARACTERS]
-                head = (task.id, task.state, task.node, task.since_ms, command, task.states)
-                items.append(SubmissionRow(*head, *each.identity, task.owner, task.reason, task.waits_for))
+                items.append(_row_of(db, each))
     return SubmissionPage(items, None)
+
+
+def _row_of(db: sqlite3.Connection, submission: Candidate) -> SubmissionRow:
+    task = show(db, Show(str(submission.number)))
+    command = shlex.join(task.argv)[:MAX_COMMAND_CHARACTERS]
+    head = (task.id, task.state, task.node, task.since_ms, command, task.states)
+    return SubmissionRow(
+        *head,
+        *submission.identity,
+        task.owner,
+        task.reason,
+        task.waits_for,
+        blocked=waits.is_blocked(task.waits_for) or msgspec.UNSET,
+        skipped=waits.is_skipped(task.reason) or msgspec.UNSET,
+    )
 
 
 def _contains(found: Candidate, text: str) -> bool:

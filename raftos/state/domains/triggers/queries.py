@@ -5,11 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
+import msgspec
 from msgspec.structs import asdict, replace
 
 from raftos.common.cron import next_occurrence
 from raftos.errors import InvalidInput, NotFound
 from raftos.state.clock import wall_of
+from raftos.state.domains.tasks import waits
 from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import TriggerRecord
@@ -30,7 +32,8 @@ def _run(
     db: sqlite3.Connection, record: TriggerRecord, submission: int, time_ms: int, cause: str
 ) -> TriggerRun:
     found = runs.state_of(db, record, submission)
-    return TriggerRun(str(submission), time_ms, cause, found.state, found.reason)
+    is_blocked = found.state == "pending" and waits.is_blocked(found.reason)
+    return TriggerRun(str(submission), time_ms, cause, found.state, found.reason, is_blocked or msgspec.UNSET)
 
 
 def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:

@@ -6,7 +6,7 @@ import sqlite3
 
 from raftos.levels import OLDER_RUNS_SINCE
 from raftos.state.domain import Context
-from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING
+from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING, waits
 from raftos.state.domains.triggers.records import Outcome, TriggerRecord
 from raftos.state.domains.triggers.types import KEPT_RUNS
 
@@ -30,7 +30,7 @@ def state_of(db: sqlite3.Connection, record: TriggerRecord, run: int) -> Outcome
     if ended_ms is None:
         if db.execute(_STARTED, (run,)).fetchone():
             return Outcome("running")
-        return Outcome("pending", waits_for and f"waits for {waits_for}")
+        return Outcome("pending", waits.as_reason(waits_for))
     if not failed:
         return Outcome("cancelled" if cancelled else "succeeded", ended_ms=ended_ms)
     code, reason = db.execute(_FAILURE, (run,)).fetchone() or (None, "")

@@ -154,6 +154,9 @@ class TriggerRun(msgspec.Struct, frozen=True):
     cause: str
     state: str
     reason: str = ""
+    blocked: Annotated[bool | msgspec.UnsetType, described("Set if its wait does not end automatically.")] = (
+        msgspec.UNSET
+    )
 
 
 class Trigger(msgspec.Struct, frozen=True, kw_only=True):

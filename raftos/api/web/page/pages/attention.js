@@ -13,9 +13,6 @@ const DISMISSED = "raftos-dismissed";
 /** Without those that count work which a policy may hide from the user. */
 export const alarmsOf = ({ alarms }) => alarms.filter(({ alarm }) => may("operator") || !UNNAMED[alarm]);
 
-/** Whether a wait ends without anyone's help. */
-const isInTurn = (reason) => /^(waits for )?(free capacity|its retry)| to succeed$/.test(reason);
-const isSkipped = (task) => task.reason?.includes("which it waited for");
 const link = (name, ...place) => html`<a href=${to(...place)}>${name}</a>`;
 /** Renders the `commands` in a message as code. */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
@@ -48,7 +45,7 @@ function serviceProblem({ name, state, healthy, desired, waits_for, failure }) {
 }
 
 function triggerProblem({ name, failing, warning, last }) {
-  const isBlocked = last?.state === "pending" && last.reason && !isInTurn(last.reason);
+  const isBlocked = last?.blocked;
   if (!failing && !isBlocked) return null;
   return {
     kind: "trigger",
@@ -144,7 +141,7 @@ export function Attention({ isHeadingOk }) {
   const triggers = useItems("triggers/list", {}, ["triggers.", "poll"]);
   const pending = useItems("tasks/submissions", { state: "pending", limit: 200 }, "poll");
   const failed = [...useFailed("job"), ...useFailed("task")].filter(
-    (task) => !isSkipped(task) && !/^flow-[0-9a-f]{16}$/.test(task.name),
+    (task) => !task.skipped && !/^flow-[0-9a-f]{16}$/.test(task.name),
   );
   const unsolved = useUnsolved(distinct(failed.sort((a, b) => b.since_ms - a.since_ms)));
   const [dismissed, setDismissed] = useState(localStorage.getItem(DISMISSED)?.split(" ") ?? []);
@@ -153,8 +150,7 @@ export function Attention({ isHeadingOk }) {
     setDismissed([...dismissed, id]);
   };
   const listed = (found) => found.filter((each) => each && !dismissed.includes(each.id)).slice(0, MAX_WORK);
-  const isBlocked = (task) =>
-    !["service", "trigger"].includes(task.kind) && task.waits_for && !isInTurn(task.waits_for);
+  const isBlocked = (task) => task.blocked && !["service", "trigger"].includes(task.kind);
   const work = [
     ...services.map(serviceProblem),
     ...triggers.map(triggerProblem),
