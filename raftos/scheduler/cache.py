@@ -158,13 +158,11 @@ class SchedulerCache:
         for task in tasks:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
-                if task.node and task.not_before_ms:  # Only a failure causes a backoff.
-                    self.failures.note_failure(
-                        self.queues[task.id >> NUMBER_BITS], task.id, task.node, now_ms
-                    )
             else:
                 self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state), task.since_ms)
                 self.places[task.id].is_killed = task.reason == KILLED
+            if task.attempts:
+                self.failures.load(self.queues[task.id >> NUMBER_BITS], task, now_ms)
             self._note_preempted(task.id, task.reason or "")
         for agent in agents:
             self.update_agent(agent)
@@ -307,7 +305,7 @@ class SchedulerCache:
                 if why not in {"recalled", "preempted"} or place.node_fault:
                     self.avoid[task] = place.node
                 if why == "failed":
-                    self.failures.note_failure(self.queues[number], task, place.node, now_ms)
+                    self.failures.note_failure(self.queues[number], task, place, now_ms)
                 self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
             # One log entry can requeue a task and then cancel it, because a task that must run together with
             # it failed. The `ended` event is delivered first, so do not queue such a task again.
@@ -315,6 +313,9 @@ class SchedulerCache:
                 if queue.demand.together or why == "preempted":
                     queue.requeued[task] = None
                 self._wait(task, event["not_before_ms"], now_ms)
+                if why == "retried":
+                    self.failures.forget(queue, task)
+                self.failures.note_queued(task, max(now_ms, event["not_before_ms"]))
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
         self.stats.ended[event["state"]] += len(event["tasks"])
@@ -325,12 +326,7 @@ class SchedulerCache:
             if place is None:
                 self._leave_queue(task)
                 continue
-            own = self.queues[task >> NUMBER_BITS]
-            if event["state"] == "succeeded":
-                self._note_start(place.node, now_ms, failed=False)
-                own.succeeded_on[place.node] = None
-            if self.failures or event["state"] == "failed":
-                self.failures.note_end(own, task, place.node, event["state"], now_ms)
+            self._note_outcome(task, place, event["state"], now_ms)
         if queue := self.queues.get(first >> NUMBER_BITS):
             self._sync(queue)
         if event["state"] != "succeeded":
@@ -340,6 +336,20 @@ class SchedulerCache:
         if not event["open"]:
             self.has_ended = True
             self._drop(int(event["id"]))
+
+    def _note_outcome(self, task: int, place: TaskLocation, state: str, now_ms: int) -> None:
+        queue = self.queues[task >> NUMBER_BITS]
+        if state != "succeeded":
+            if state == "failed":
+                self.failures.note_failure(queue, task, place, now_ms)
+            self.failures.forget(queue, task)
+            return
+        self._note_start(place.node, now_ms, failed=False)
+        queue.succeeded_on[place.node] = None
+        if queue.number in self.failures or place.node in self.failures.evidence:
+            ranks = queue.ranks_of(task)
+            is_last_rank = self.places.keys().isdisjoint(ranks) and self.asleep.isdisjoint(ranks)
+            self.failures.note_success(queue, task, place.node, now_ms, is_last_rank=is_last_rank)
 
     def hold(self, number: int) -> None:
         """Stop placing a submission's tasks during its cancellation, which can span many log entries."""
@@ -361,8 +371,10 @@ class SchedulerCache:
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
         queue = self.queues.get(number)
         if queue is None:
-            principal, is_sensitive, limit_ms, service = self._owner_of(number)
-            queue = Queue(number, demand, principal, since_ms, waits, is_sensitive, limit_ms, service)
+            principal, is_sensitive, limit_ms, service, name, retries = self._owner_of(number)
+            queue = Queue(
+                number, demand, principal, since_ms, waits, is_sensitive, limit_ms, service, name, retries
+            )
             self.queues[number] = queue
             self.stats.sessions += demand.session
             self.shares.add_submission(principal)
@@ -374,6 +386,8 @@ class SchedulerCache:
         """Add a submission to the index if it has tasks ready to place; otherwise remove it."""
         self.stats.waiting_tasks += len(queue.waiting) - queue.counted
         queue.counted = len(queue.waiting)
+        if queue.number in self.failures:
+            self.failures.outdated[queue.number] = None
         may_lack_ranks = queue.demand.together and queue.number in self.unloaded
         if queue.placeable() > 0 and not may_lack_ranks:
             self.ready.changed[queue.number] = queue
@@ -407,15 +421,15 @@ class SchedulerCache:
 
     def release_due(self, now_ms: int) -> None:
         """Requeue the delayed tasks whose earliest start time has passed, and review avoided nodes."""
-        for queue in self.failures.review(self.fleet, self.places, now_ms):
-            self.changes += 1
-            self.ready.remove(queue.number)
-            self._sync(queue)
         while self.resting and self.resting[0][0] <= now_ms:
             _, task = heapq.heappop(self.resting)
             if task in self.asleep:
                 self.changes += 1
                 self._wait(task, 0, now_ms)
+        for queue in self.failures.review(self.fleet, self.places, now_ms):
+            self.changes += 1
+            self.ready.remove(queue.number)
+            self._sync(queue)
 
     def _leave_queue(self, task: int) -> None:
         self.avoid.pop(task, None)

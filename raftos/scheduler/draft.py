@@ -121,7 +121,7 @@ class Draft:
     def place(self, queue: Queue, count: int) -> bool:
         """Place up to `count` tasks of a submission, in whole groups; return whether capacity ran out."""
         goal, is_short = self.count + count, False
-        place = self._place_groups if (queue.demand.together or 1) > 1 else self._place_shares
+        place = self._place_groups if queue.has_groups else self._place_shares
         for is_private in (True, False) if queue.is_sensitive else (False,):
             aside: list[Ranked] = []
             is_short = place(queue, goal, aside, is_private=is_private)
@@ -164,7 +164,7 @@ class Draft:
                 share = (self.pending + len(cache.places)) // len(self.rooms) - len(cache.nodes[name].tasks)
                 batch = tasks[: max(1, min(share, self.rooms[name].count(queue), goal - self.count))]
                 # Tasks that should avoid the nodes of their earlier attempts are placed one by one.
-                has_retry = has_failures and any(map(cache.failures.nodes_of, batch))
+                has_retry = has_failures and any(map(cache.failures.retry_of, batch))
                 given = batch if cache.avoid.keys().isdisjoint(batch) and not has_retry else given
             self.assign(name, queue, given)
             del tasks[: len(given)]
@@ -195,8 +195,10 @@ class Draft:
         last = cache.avoid.get(task)
         failed: Container[str] = ()
         closed: Container[str] = ()
-        if cache.failures:
-            failed = cache.failures.nodes_of(task)
+        tried: Container[str] = ()
+        if cache.failures and (retry := cache.failures.retry_of(task)):
+            failed = retry.failed_on
+            tried = retry.tried
             closed = cache.failures.closed_to(task, cache.fleet, self.now_ms)
         avoided: list[Ranked] = []
         found = None
@@ -208,7 +210,7 @@ class Draft:
             self.visits += 1
             if not room.count(queue) or (is_private and room.labels.get(PRIVATE_UIDS) != "yes"):
                 aside.append(entry)
-            elif name == last or name in failed or name in closed:
+            elif name == last or name in tried or name in closed:
                 avoided.append(entry)
             else:
                 found = name
@@ -216,7 +218,7 @@ class Draft:
             usable = (
                 each.name for each in avoided if each.name not in closed and self._may_reuse(each.name, queue)
             )
-            found = min(usable, key=lambda name: name == last, default=WAITS)
+            found = min(usable, key=lambda name: (name in failed, name == last), default=WAITS)
         for entry in avoided:
             heapq.heappush(self._ranking, entry)
         return found

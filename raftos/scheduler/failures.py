@@ -1,19 +1,22 @@
 """Keeps tasks away from the nodes on which their command fails, such as one that lacks a mount.
 
-A retry waits up to `RETRY_WAIT_MS` for a node on which its task has not failed, if there is one.
+A retry waits for nodes on which its task or group has not failed, if there are any (`retries.py`). Once it
+has succeeded there, a warning names the other nodes.
 
 A node is **suspect** for an array once several of its tasks have failed there in a row. While the array is
 healthy on another node, it **avoids** its suspects: they get no retries, and first attempts only after a
 backoff. One success clears a node.
 
-All of this concerns one submission, so it never affects other work. Groups are left out, because all their
-tasks fail together. A new leader starts from the last node of each pending retry.
+All of this concerns one submission, so it never affects other work. A new leader reads the failed attempts of
+unfinished tasks, and starts each streak from the pending retries.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import NamedTuple
 
 import msgspec
 
@@ -21,9 +24,11 @@ from raftos.rpc.cluster import Alarm
 from raftos.scheduler.fleet import MAX_NAMED, Fleet
 from raftos.scheduler.nodes import TaskLocation
 from raftos.scheduler.queues import Queue
-from raftos.state.domains.tasks import NUMBER_BITS
+from raftos.scheduler.retries import Retry
+from raftos.state.domains.tasks import NUMBER_BITS, PENDING, name_of
+from raftos.state.domains.tasks.lifecycle import PARKED_MS
+from raftos.state.domains.tasks.queries import OpenTask
 
-RETRY_WAIT_MS = 60_000
 SUSPECT_FAILURES = 3
 SUSPECT_FAILURES_AFTER_SUCCESS = 10
 FIRST_BACKOFF_MS = 2 * 60_000
@@ -31,6 +36,11 @@ MAX_BACKOFF_MS = 60 * 60_000
 HEALTHY_MS = 5 * 60_000
 """How long an array counts as healthy after it last ran on a node that is not suspect."""
 REVIEW_MS = 1_000
+MAX_REVIEWED = 200
+"""How many submissions with failures one round of planning reviews."""
+MAX_COMPARED = 8
+"""With more waiting tasks than this, only placement keeps each retry off its nodes."""
+WARNING_MS = 60 * 60_000
 _NONE: frozenset[str] = frozenset()
 
 
@@ -42,17 +52,28 @@ class _Streak(msgspec.Struct):
     until_ms: int = 0
 
 
+class _Evidence(NamedTuple):
+    """A task that failed on a node, and then succeeded elsewhere."""
+
+    task: int
+    principal: str
+    name: str
+    time_ms: int
+
+
 class _History:
     """The failures of one submission."""
 
     def __init__(self, queue: Queue, now_ms: int) -> None:
         self.queue = queue
-        self.demand = queue.demand
-        """As submitted. That of the queue also excludes the nodes in backoff."""
-        self.retries: dict[int, tuple[frozenset[str], int]] = {}
-        """Where each unfinished task has failed, and until when it waits for another node."""
+        self.submitted = msgspec.structs.replace(queue)
+        """Has the original demand. That of `queue` also excludes nodes because of failures."""
+        self.retries: dict[int, Retry] = {}
+        """By unfinished task, or by the first task of a group."""
         self.streaks: dict[str, _Streak] = {}
         self.avoided = _NONE
+        self.resting = _NONE
+        """The avoided nodes that are in backoff."""
         self.healthy_ms = now_ms
 
     def failures_on(self, node: str) -> int:
@@ -62,8 +83,8 @@ class _History:
         limit = SUSPECT_FAILURES_AFTER_SUCCESS if node in self.queue.succeeded_on else SUSPECT_FAILURES
         return self.failures_on(node) >= limit
 
-    def review(self, fleet: Fleet, running: Counter[str], now_ms: int) -> bool:
-        """Decide which nodes to avoid, given its running tasks by node. True if the queue has changed."""
+    def review(self, fleet: Fleet, running: Counter[str], now_ms: int) -> None:
+        """Decide which nodes to avoid, given its running tasks by node."""
         queue = self.queue
         suspects = frozenset(filter(self.is_suspect, self.streaks))
         working = queue.succeeded_on.keys() | {
@@ -73,12 +94,39 @@ class _History:
         if not healthy.isdisjoint(running):
             self.healthy_ms = now_ms
         self.avoided = suspects if healthy and now_ms < self.healthy_ms + HEALTHY_MS else _NONE
-        names = sorted(self.avoided)
-        resting = (name for name in names if now_ms < self.streaks[name].until_ms)
+        self.resting = frozenset(name for name in self.avoided if now_ms < self.streaks[name].until_ms)
+
+    def closed_to(self, task: int, fleet: Fleet, now_ms: int) -> frozenset[str]:
+        ranks = self.queue.ranks_of(task)
+        retry = self.retries.get(ranks.start)
+        if retry is None:
+            return _NONE
+        if now_ms < retry.waits_until_ms(self.queue.retries):
+            closed = retry.failed_on | self.avoided
+            slots = 0
+            for node in fleet.nodes:
+                if node.name not in closed and node.rests_until_ms <= now_ms:
+                    slots += node.emptied.count(self.submitted)
+                    if slots >= len(ranks):
+                        return closed
+        return self.avoided
+
+    def update_queue(self, fleet: Fleet, now_ms: int) -> bool:
+        """Exclude the nodes that none of its next tasks may use, and return whether the queue has changed.
+
+        A waiting retry then takes no turns for those nodes, and reserves only others.
+        """
+        queue = self.queue
+        excluded = self.resting
+        next_tasks = queue.next_group()[:1] if queue.has_groups else queue.waiting  # Groups start in order.
+        if 0 < len(next_tasks) <= MAX_COMPARED:
+            excluded |= frozenset.intersection(*(self.closed_to(task, fleet, now_ms) for task in next_tasks))
         before = queue.demand, queue.avoidance
+        demand = self.submitted.demand
         queue.demand = msgspec.structs.replace(
-            self.demand, exclude_nodes=(*self.demand.exclude_nodes, *resting)
+            demand, exclude_nodes=(*demand.exclude_nodes, *sorted(excluded))
         )
+        names = sorted(self.avoided)
         queue.avoidance = f"; it avoids {_listed(names)}, where its tasks only fail" if names else ""
         return (queue.demand, queue.avoidance) != before
 
@@ -88,16 +136,58 @@ class Failures(dict[int, _History]):
 
     def __init__(self) -> None:
         super().__init__()
+        self.outdated: dict[int, None] = {}
+        """The submissions whose excluded nodes the next review updates."""
+        self.evidence: dict[str, _Evidence] = {}
+        """The latest against each node."""
         self._with_suspects: set[int] = set()
         self._review_ms = 0
 
-    def note_failure(self, queue: Queue, task: int, node: str, now_ms: int) -> None:
-        if (queue.demand.together or 1) > 1:
+    def _open_retry(self, queue: Queue, task: int, now_ms: int) -> Retry:
+        if queue.number not in self:
+            self[queue.number] = _History(queue, now_ms)
+        self.outdated[queue.number] = None
+        return self[queue.number].retries.setdefault(queue.ranks_of(task).start, Retry())
+
+    def retry_of(self, task: int) -> Retry | None:
+        history = self.get(task >> NUMBER_BITS)
+        return history.retries.get(history.queue.ranks_of(task).start) if history else None
+
+    def load(self, queue: Queue, task: OpenTask, now_ms: int) -> None:
+        """Add the stored attempts of a task that has failed before."""
+        retry = self._open_retry(queue, task.id, now_ms)
+        # A lost attempt uses up a retry only in a group.
+        attempts = [each for each in task.attempts if queue.has_groups or not each.is_lost]
+        for each in attempts[: task.failures]:
+            retry.add(each.attempt, each.ended_ms, each.node)
+        retry.failures = max(retry.failures, task.failures)
+        self.note_queued(task.id, max(task.since_ms, task.not_before_ms))
+        if task.state == PENDING and task.node and task.not_before_ms:  # Only a failure causes a backoff.
+            self._extend_streak(queue, task.id, task.node, _NONE, now_ms)
+
+    def note_failure(self, queue: Queue, task: int, place: TaskLocation, now_ms: int) -> None:
+        retry = self._open_retry(queue, task, now_ms)
+        self._extend_streak(queue, task, place.node, retry.failed_on, now_ms)
+        is_first = retry.add(place.attempt, now_ms, place.node)
+        if is_first and place.has_crashed:
+            retry.crashed_on[place.node] = task
+
+    def note_queued(self, task: int, ready_ms: int) -> None:
+        retry = self.retry_of(task)
+        if retry and ready_ms != PARKED_MS:
+            retry.ready_ms = ready_ms
+
+    def forget(self, queue: Queue, task: int) -> None:
+        """Drop the failures of a task and its group."""
+        if queue.number in self:
+            self[queue.number].retries.pop(queue.ranks_of(task).start, None)
+
+    def _extend_streak(
+        self, queue: Queue, task: int, node: str, earlier: frozenset[str], now_ms: int
+    ) -> None:
+        if queue.has_groups:
             return
-        if (history := self.get(queue.number)) is None:
-            history = self[queue.number] = _History(queue, now_ms)
-        earlier = self.nodes_of(task)
-        history.retries[task] = earlier | {node}, now_ms + RETRY_WAIT_MS
+        history = self[queue.number]
         if earlier - {node} and node in queue.succeeded_on:  # The task is at fault, and not its nodes.
             for streak in filter(None, map(history.streaks.get, earlier)):
                 streak.tasks.discard(task)
@@ -111,21 +201,43 @@ class Failures(dict[int, _History]):
                 streak.until_ms = now_ms + streak.backoff_ms
                 self._review_ms = 0
 
-    def note_end(self, queue: Queue, task: int, node: str, state: str, now_ms: int) -> None:
-        if state == "failed":
-            self.note_failure(queue, task, node, now_ms)
+    def note_success(self, queue: Queue, task: int, node: str, now_ms: int, *, is_last_rank: bool) -> None:
+        evidence = self.evidence.get(node)
+        if evidence and (evidence.principal, evidence.name) == (queue.principal, queue.name):
+            del self.evidence[node]
+        retry = self.retry_of(task)
+        if retry and is_last_rank:
+            for name in retry.crashed_on.keys() - queue.succeeded_on.keys():
+                self.evidence[name] = _Evidence(retry.crashed_on[name], queue.principal, queue.name, now_ms)
+            self.forget(queue, task)
         if history := self.get(queue.number):
-            history.retries.pop(task, None)
-            if state == "succeeded":
-                history.healthy_ms = now_ms
-                if history.streaks.pop(node, None) and node in history.avoided:
-                    self._review_ms = 0
+            history.healthy_ms = now_ms
+            if history.streaks.pop(node, None) and node in history.avoided:
+                self._review_ms = 0
 
     def review(self, fleet: Fleet, places: Mapping[int, TaskLocation], now_ms: int) -> list[Queue]:
-        """Update the nodes that arrays avoid, and return the queues that must be indexed again."""
-        if not self._with_suspects or now_ms < self._review_ms:
-            return []
-        self._review_ms = now_ms + REVIEW_MS
+        """Update the nodes that submissions avoid, and return the queues that must be indexed again."""
+        if (self or self.evidence) and now_ms >= self._review_ms:
+            self._review_ms = now_ms + REVIEW_MS
+            self.evidence = {
+                name: each
+                for name, each in self.evidence.items()
+                if name in fleet.names and now_ms < each.time_ms + WARNING_MS
+            }
+            if self._with_suspects:
+                self._review_suspects(fleet, places, now_ms)
+            # Time passes and nodes change, so all submissions take turns.
+            for number in list(islice(self, MAX_REVIEWED)):
+                self[number] = self.pop(number)
+                self.outdated[number] = None
+        changed = []
+        for number in list(islice(self.outdated, MAX_REVIEWED)):
+            del self.outdated[number]
+            if number in self and self[number].update_queue(fleet, now_ms):
+                changed.append(self[number].queue)
+        return changed
+
+    def _review_suspects(self, fleet: Fleet, places: Mapping[int, TaskLocation], now_ms: int) -> None:
         running = {number: Counter[str]() for number in sorted(self._with_suspects) if number in self}
         for task, place in places.items():
             if task >> NUMBER_BITS in running:
@@ -133,23 +245,14 @@ class Failures(dict[int, _History]):
         self._with_suspects = {
             each for each in running if any(map(self[each].is_suspect, self[each].streaks))
         }
-        return [self[each].queue for each in running if self[each].review(fleet, running[each], now_ms)]
-
-    def nodes_of(self, task: int) -> frozenset[str]:
-        """The nodes on which an unfinished task has failed."""
-        history = self.get(task >> NUMBER_BITS)
-        return history.retries[task][0] if history and task in history.retries else _NONE
+        for number, counts in running.items():
+            self[number].review(fleet, counts, now_ms)
+            self.outdated[number] = None
 
     def closed_to(self, task: int, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """The nodes that a retry must not use now, even if no other is free."""
-        if not (failed := self.nodes_of(task)):
-            return _NONE
-        history = self[task >> NUMBER_BITS]
-        closed = failed | history.avoided
-        others = (node for node in fleet.nodes if node.name not in closed and node.rests_until_ms <= now_ms)
-        if now_ms < history.retries[task][1] and any(node.emptied.count(history.queue) for node in others):
-            return closed
-        return history.avoided
+        history = self.get(task >> NUMBER_BITS)
+        return history.closed_to(task, fleet, now_ms) if history else _NONE
 
     def closed_to_next(self, queue: Queue, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """The nodes that a submission or its next task avoids."""
@@ -169,8 +272,15 @@ class Failures(dict[int, _History]):
         for number in sorted(self._with_suspects & self.keys()):
             for node in self[number].avoided:
                 arrays[node].append(str(number))
-        for node, ids in sorted(arrays.items()):
-            problem = f"the tasks of {_listed(ids)} fail on {node} but not elsewhere, so they avoid it"
+        for node in sorted({*arrays, *self.evidence}):
+            if node in arrays:
+                problem = (
+                    f"the tasks of {_listed(arrays[node])} fail on {node} but not elsewhere, so they avoid it"
+                )
+            else:
+                problem = (
+                    f"task {name_of(self.evidence[node].task)} failed on {node}, and then succeeded elsewhere"
+                )
             yield Alarm("TASKS_FAILING", f"{problem}; check its mounts, drivers and programs", node)
 
 

@@ -66,6 +66,7 @@ LONG_MS = 10_000
 The scheduler queues tasks on busy nodes in advance only in proportion to how short they are, so this high
 estimate makes it queue fewer tasks of that submission.
 """
+TIME_LIMIT_EXIT_CODE = 124
 MAX_PART_BYTES = 1024 * 1024
 """Limits the bytes of task results in one command, to half the size of a log entry. Also limits the
 assignments in one heartbeat response, as members relay many responses in one message.
@@ -171,6 +172,7 @@ class HeartbeatTracker:
                 )
                 if not ended.started and ended.reason:
                     self.cache.nodes[name].obstacle = ended.reason
+                self._note_crash(ended)
             starts += [
                 Starting(name, task_of(wanted.task), wanted.attempt, wanted.ports)
                 for wanted in sync.starts
@@ -180,6 +182,12 @@ class HeartbeatTracker:
             commands.append(tasks.Finish(tuple(part), groups=any(map(self._is_unstarted_of_group, part))))
         commands += [tasks.Start(self._term, tuple(part)) for part in _batches(starts)]
         return commands
+
+    def _note_crash(self, ended: Ended) -> None:
+        if ended.exit_code and ended.exit_code != TIME_LIMIT_EXIT_CODE:
+            key = Key(task_of(ended.task), ended.attempt)
+            if self._is_open(key):
+                self.cache.places[key.task].has_crashed = True
 
     def node_of(self, agent_id: str) -> Node:
         name = self.cache.names.get(agent_id)

@@ -38,6 +38,8 @@ class TaskLocation(msgspec.Struct, gc=False):
     """When its time limit will have ended it."""
     is_killed: bool = False
     """Whether it was cancelled by force."""
+    has_crashed: bool = False
+    """Whether the node reported that the command failed within its time limit."""
 
 
 class Reservation(NamedTuple):

@@ -95,7 +95,7 @@ def _spread(draft: Draft, queue: Queue, slots: dict[str, int], count: int) -> No
     for task in islice(draft.waiting(queue), count):
         if not nodes:
             break
-        if task not in draft.cache.avoid and not (failures and failures.nodes_of(task)):
+        if task not in draft.cache.avoid and not (failures and failures.retry_of(task)):
             used, name = heapq.heappop(nodes)
             given[name].append(task)
             if len(given[name]) < slots[name]:

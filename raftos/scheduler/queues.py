@@ -43,6 +43,8 @@ class Queue(msgspec.Struct, gc=False):
     limit_ms: float = math.inf
     """The longest that an attempt can run: its time limit and its stop timeout."""
     service: str = ""
+    name: str = ""
+    retries: int = 0
     waiting: dict[int, None] = {}
     requeued: dict[int, None] = {}
     """Preempted tasks, and those of groups that have returned to the queue. They go first."""
@@ -90,15 +92,22 @@ class Queue(msgspec.Struct, gc=False):
         parallel = self.demand.parallel
         return len(self.waiting) if parallel is None else min(len(self.waiting), parallel - self.under_way)
 
+    @property
+    def has_groups(self) -> bool:
+        return (self.demand.together or 1) > 1
+
+    def ranks_of(self, task: int) -> range:
+        """The tasks of this task's group, or only itself."""
+        together = self.demand.together or 1
+        first = task - rank_of(task, together)
+        return range(first, first + together)
+
     def next_group(self, taken: Container[int] = ()) -> list[int]:
         """The next tasks that must be placed together; empty if all are taken."""
         return next(self.groups(taken), [])
 
     def groups(self, taken: Container[int]) -> Iterator[list[int]]:
         """Yield the pending tasks of each group. Add them to `taken` before asking for the next."""
-        together = self.demand.together or 1
         for task in chain(self.requeued, self.waiting):
             if task in self.waiting and task not in taken:
-                first = task - rank_of(task, together)
-                ranks = range(first, first + together)
-                yield [each for each in ranks if each in self.waiting and each not in taken]
+                yield [each for each in self.ranks_of(task) if each in self.waiting and each not in taken]

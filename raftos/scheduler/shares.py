@@ -18,6 +18,7 @@ from raftos.state.domains.access.limits import Limit, limits_of
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import CORE, NUMBER_BITS, Demand, amount_of, waits
 from raftos.state.domains.tasks.metering import DAY_MS
+from raftos.state.domains.tasks.naming import identity_of
 from raftos.state.domains.tasks.queries import submission_of_task
 from raftos.state.domains.usage import GetUsage, records
 from raftos.state.tally import enabled_level
@@ -34,6 +35,8 @@ class Owner(NamedTuple):
     is_sensitive: bool = False
     limit_ms: float = math.inf
     service: str = ""
+    name: str = ""
+    retries: int = 0
 
 
 def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
@@ -45,6 +48,8 @@ def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
         kept.spec.is_sensitive,
         limit_ms,
         kept.service.name if kept.service else "",
+        identity_of(kept, None).name,
+        kept.spec.retries,
     )
 
 

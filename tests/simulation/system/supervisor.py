@@ -50,6 +50,8 @@ class Supervisor:
 
     def __init__(self, on_start, succeeded):
         self.running = {}
+        self.is_broken = False
+        """Whether every command fails after a second, as without a mount."""
         self._on_start, self._succeeded = on_start, succeeded
         self._events = {}
         self._writer = self._timer = None
@@ -88,7 +90,7 @@ class Supervisor:
         if run not in self._events:
             self.running[run] = command = Command(order, partial(self._exit, run), self._on_start)
             self._events[run] = {"is": "running", "run": run, "pid": 0, "note": order.note}
-            *_, seconds, code = order.argv
+            *_, seconds, code = (1, 1) if self.is_broken else order.argv
             asyncio.get_running_loop().call_later(float(seconds), self._exit, run, int(code))
             self._on_start(command)
         self._send(self._events[run])

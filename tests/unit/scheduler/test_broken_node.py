@@ -84,7 +84,7 @@ def test_array_does_not_wait_forever_for_its_healthy_node(team, cluster):
     array = avoiding(team)
     end(cluster, *map(name_of, list(cluster.cache.nodes["good"].tasks)), exit_code=0)
     start(team, firm(4, where={"node": "good"}), "bob", priority=100)
-    assert simulate(cluster, array, lambda *_: (1, 1), 10)[0] < 600
+    assert simulate(cluster, array, lambda *_: (1, 1), 10)[0] < 3600 + 600  # Last retries wait for an hour.
 
 
 @pytest.mark.parametrize(("nodes", "count", "limit_s"), [(1, 1, 14), (3, 1, 14), (1, 24, 26), (3, 48, 21)])

@@ -273,7 +273,7 @@ def test_task_that_no_longer_fits_its_node_is_recalled(cluster: Cluster) -> None
 def test_a_retry_waits_only_a_minute_for_another_node(cluster: Cluster) -> None:
     """The other node may be busy for hours, while this one would sit idle."""
     cluster.node("n1")
-    name = cluster.submit(Spec(("false",), retries=1))
+    name = cluster.submit(Spec(("false",), retries=2))
     cluster.round()
     cluster.node("n2", cores=1)
     cluster.submit(Spec(("true",), where={"node": "n2"}))

@@ -6,7 +6,7 @@ import shlex
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,6 +19,7 @@ from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import expiry, groups, owners
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
+    PARKED_MS,
     RETRY_REQUESTED,
     Kept,
     decode_kept,
@@ -43,6 +44,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_BULK,
     NUMBER_BITS,
     PENDING,
+    PREEMPTED,
     RUNNING,
     STOPPING,
     SUCCEEDED,
@@ -338,6 +340,13 @@ class OpenSubmission(msgspec.Struct, frozen=True, gc=False):
     demand: Demand
 
 
+class EndedAttempt(NamedTuple):
+    attempt: int
+    node: str
+    ended_ms: int
+    is_lost: bool
+
+
 class OpenTask(msgspec.Struct, frozen=True, gc=False):
     """An unfinished task, as a new leader loads it.
 
@@ -352,6 +361,10 @@ class OpenTask(msgspec.Struct, frozen=True, gc=False):
     not_before_ms: int
     since_ms: int = 0
     reason: str | None = None
+    failures: int = 0
+    """Includes that of a group that is being restarted."""
+    attempts: tuple[EndedAttempt, ...] = ()
+    """If it has failures, its latest attempts that were not preempted, newest first."""
 
 
 _OPEN_SUBMISSIONS = """
@@ -359,8 +372,15 @@ SELECT id, waits OR ending IN (1, 2), created_ms, ifnull(explained, ''), kept FR
 WHERE id BETWEEN ? AND ? AND ended_ms IS NULL
 """
 _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
+_NOT_PREEMPTED = f"ifnull(reason, '') NOT GLOB '{PREEMPTED}*'"
+MAX_LOADED_ATTEMPTS = 10
+_ENDED_ATTEMPTS = f"""
+SELECT attempt, node, ended_ms, lost FROM task_attempts WHERE task = ? AND {_NOT_PREEMPTED}
+ORDER BY attempt DESC LIMIT {MAX_LOADED_ATTEMPTS}
+"""
 _OPEN_TASKS = (
-    "SELECT id, state, attempt, node, not_before_ms, since_ms, reason FROM tasks INDEXED BY tasks_open "
+    "SELECT id, state, attempt, node, not_before_ms, since_ms, reason, "
+    f"failures + (not_before_ms = {PARKED_MS} AND {_NOT_PREEMPTED}) FROM tasks INDEXED BY tasks_open "
     f"WHERE state < {SUCCEEDED} AND state >= ? AND id > ? AND id < ? ORDER BY id LIMIT ?"
 )
 
@@ -389,7 +409,13 @@ def is_ending(db: sqlite3.Connection, submission: int) -> bool:
 def open_tasks(
     db: sqlite3.Connection, min_state: int = PENDING, after: int = 0, limit: int = -1, before: int = 2**63 - 1
 ) -> list[OpenTask]:
-    return [OpenTask(*row) for row in db.execute(_OPEN_TASKS, (min_state, after, before, limit))]
+    tasks = [OpenTask(*row) for row in db.execute(_OPEN_TASKS, (min_state, after, before, limit))]
+    return [_with_attempts(db, task) if task.failures > 0 else task for task in tasks]
+
+
+def _with_attempts(db: sqlite3.Connection, task: OpenTask) -> OpenTask:
+    rows = db.execute(_ENDED_ATTEMPTS, (task.id,))
+    return msgspec.structs.replace(task, attempts=tuple(map(EndedAttempt._make, rows)))
 
 
 class Head(msgspec.Struct, frozen=True):
