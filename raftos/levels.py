@@ -411,6 +411,9 @@ RAW_DIGEST_SINCE = 9
 SECRET_ROTATION_SINCE = 9
 """The former keys of task output are stored, and agents renew the credentials of running tasks."""
 
+FAILURE_OPTIONS_SINCE = 10
+"""A submission can set the delay between retries, and the number of failed tasks that ends it."""
+
 
 def unknown(level: int) -> str:
     """Return the error message if this version does not support feature level `level`; else empty."""

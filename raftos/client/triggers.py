@@ -14,7 +14,7 @@ from typing import Any, Unpack
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.definitions import JOB_OPTIONS, apply_definition, staged
@@ -67,6 +67,8 @@ class TriggerOptions(TaskOptions, total=False):
     losses: int
     preemptible: bool
     exclude_nodes: Sequence[str]
+    retry_delay_s: Duration | None
+    max_failures: int | None
 
 
 def _definition(

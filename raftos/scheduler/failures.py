@@ -208,6 +208,8 @@ class Failures(dict[int, _History]):
         retry = self.retry_of(task)
         if retry and is_last_rank:
             for name in retry.crashed_on.keys() - queue.succeeded_on.keys():
+                if self[queue.number].is_suspect(name):
+                    continue  # The array has its own warning, which ends with it.
                 self.evidence[name] = _Evidence(retry.crashed_on[name], queue.principal, queue.name, now_ms)
             self.forget(queue, task)
         if history := self.get(queue.number):

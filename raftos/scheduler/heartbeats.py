@@ -60,6 +60,8 @@ RETURN_MS = 60_000
 """How much longer a paused attempt waits for its node's first heartbeat to a new leader, or to one that has
 stalled. After an outage, the first members form a quorum before the other hosts are back.
 """
+REPLACED_AFTER_MS = 30_000
+"""How long an unresponsive node keeps its sessions from a new node of the same name. It may be restarting."""
 LONG_MS = 10_000
 """The run time assumed for a task that a node handed back unstarted.
 
@@ -263,9 +265,21 @@ class HeartbeatTracker:
                 f"the previous node named {about.name!r} may still be running its tasks; this node is "
                 "admitted once they are marked lost"
             )
+            self._give_up_sessions(namesake)
             return []
         fields = msgspec.structs.asdict(about)
         return [agents.Register(term=self._term, id=agent_id, holder=holder, **fields)]
+
+    def _give_up_sessions(self, node: Node) -> None:
+        """End the sessions of a node whose successor is waiting for its name, as after a restore.
+
+        A session is never run again, so this cannot cause two concurrent attempts.
+        """
+        if node.alive or self.silent_ms(node.name) < REPLACED_AFTER_MS:
+            return
+        for task in node.tasks:
+            if self.cache.queues[task >> NUMBER_BITS].demand.session:
+                self._given_up.add(Key(task, self.cache.places[task].attempt))
 
     def refuse(self, agent_id: str, reason: str) -> None:
         """Record why an agent's registration was rejected, for its next response."""

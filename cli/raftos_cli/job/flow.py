@@ -13,9 +13,9 @@ from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, json_line, print_table
 from raftos_cli.common.sanitizer import one_line
-from raftos_cli.common.sizes import progress_bar
 from raftos_cli.job.options import Callback, output_dir_option
 from raftos_cli.task.display import age_text
+from raftos_cli.task.exits import ExitGuard, cancel_on_exit_option
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +34,7 @@ def _submit_options(command: Callback) -> Callback:
     wait = click.option(
         "--wait/--detach", default=True, help="Follow the run, or print its id and return.  [default: wait]"
     )
-    return wait(output_dir_option(_otlp_option(command)))
+    return wait(cancel_on_exit_option(output_dir_option(_otlp_option(command))))
 
 
 @click.group(cls=Group, examples="raftos flow run nightly.toml --output-dir out")
@@ -55,8 +55,8 @@ def run_file(run: Invocation, /, file: str, reuse: str | None, **options: Any) -
     Each step gets the results and outputs of the steps that it depends on. Exits 1 unless all succeed.
     """
 
-    def submit(flows: BlockingFlows) -> FlowRun:
-        with progress_bar("Uploading") as progress:
+    def submit(flows: BlockingFlows, guard: ExitGuard) -> FlowRun:
+        with guard.uploading() as progress:
             return flows.submit(file, reuse=reuse, progress=progress)
 
     return _start(run, submit, **options)
@@ -109,7 +109,7 @@ def retry(run: Invocation, /, id: str, **options: Any) -> int:
     run.output.say(
         f"A retry uses the original files; after a change, use `raftos flow run FILE --reuse {id}`."
     )
-    return _start(run, lambda flows: flows.retry(id), **options)
+    return _start(run, lambda flows, _: flows.retry(id), **options)
 
 
 @flow.command(examples="raftos flow resume 5d41402abc4b2a76")
@@ -118,7 +118,7 @@ def retry(run: Invocation, /, id: str, **options: Any) -> int:
 @pass_invocation
 def resume(run: Invocation, /, id: str, **options: Any) -> int:
     """Complete an interrupted submission, and follow the run."""
-    return _start(run, lambda flows: flows.resume(id), **options)
+    return _start(run, lambda flows, _: flows.resume(id), **options)
 
 
 @flow.command(examples="raftos flow show 5d41402abc4b2a76 --output-dir out")
@@ -188,38 +188,38 @@ def ls(run: Invocation) -> None:
 
 def _start(
     run: Invocation,
-    submit: Callable[[BlockingFlows], FlowRun],
+    submit: Callable[[BlockingFlows, ExitGuard], FlowRun],
     wait: bool,
     output_dir: str | None,
     otlp: str | None,
+    cancel_on_exit: bool = False,
 ) -> int:
     from raftos.client.flows.trace import check_export
     from raftos.client.jobs.outputs import check_directory
 
     if not wait and (output_dir or otlp):
         raise InvalidInput("--detach does not wait; give --output-dir and --otlp to `raftos flow show` later")
+    if cancel_on_exit and not wait:
+        raise click.UsageError("Give either --cancel-on-exit or --detach.")
     if output_dir:
         check_directory(output_dir)
     if otlp:
         check_export(otlp)
-    with run.client() as client:
-        started = submit(client.flows)
+    with run.client() as client, ExitGuard(run, client, cancels=cancel_on_exit, kind="flow") as guard:
+        started = submit(client.flows, guard)
         again = f"`raftos flow resume {started.id}`"
+        notice = f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"
+        guard.watch(started.id, notice)
         if not wait:
             waiting = [step.name for step in started.steps if step.state == "unsubmitted"]
             if waiting and not _has_driver(client, started.id):
                 run.output.warn(f"step {waiting[0]} takes its items from a result; {again} must submit it")
             run.output.record(started, started.id, lambda: started.id)
             return 0
-        try:
-            run.output.say(f"Started run {started.id}.")
-            with run.limited_wait(f"run {started.id}", f"flow resume {started.id}"):
-                _follow(run, client.flows, started.id)
-        except KeyboardInterrupt:
-            run.output.warn(
-                f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"
-            )
-            raise
+        run.output.say(f"Started run {started.id}.")
+        with run.limited_wait(f"run {started.id}", f"flow resume {started.id}"):
+            _follow(run, client.flows, started.id)
+        guard.release()
         with run.outlasting():
             done = client.flows.show(started.id)
             _report(run, client.flows, done, output_dir, otlp)

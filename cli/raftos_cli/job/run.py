@@ -12,11 +12,11 @@ from raftos.errors import InvalidInput, NotFound, RaftosError
 from raftos_cli.common.base import Invocation, WaitTimeout, pass_invocation
 from raftos_cli.common.output import Column, print_table, to_json
 from raftos_cli.common.passthrough import Wrapping, words_of
-from raftos_cli.common.sizes import progress_bar
 from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import JOB_OPTIONS, fan_out_of, fan_out_options, job_options, output_dir_option
 from raftos_cli.task.exits import ExitGuard, cancel_on_exit_option
 from raftos_cli.task.items import placeholder_warnings
+from raftos_cli.task.keys import KeyCheck
 from raftos_cli.task.options import submit_arguments, task_options
 from raftos_cli.task.submit import task_id, wait_for_task, warn_of_unknown_node
 
@@ -96,8 +96,10 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
                     client.tasks.show(id)
                 guard.watch(id, CONTINUES.format(id))
                 return _follow(invocation, client, id, rule, output_dir, may_retry=True)
+            key = KeyCheck(client, options["key"])
             job = _submit(invocation, client, script[0] or None, words, arguments, guard)
             guard.watch(job.id, CONTINUES.format(job.id))
+            key.warn_if_repeated(invocation, job.id)
             warn_of_unknown_node(invocation, client, options["node"], options["exclude_node"])
             if options["detach"]:
                 invocation.output.data(job, lambda: job.id)
@@ -124,13 +126,7 @@ def _submit(
     if project := arguments["project"]:
         invocation.output.say(f"Sending {project} without .git, environments, caches and git-ignored files.")
     arguments["after"] = [task_id(client, each, is_change=True) for each in arguments.get("after") or ()]
-    with progress_bar("Uploading") as show:
-
-        def progress(done_bytes: int, total_bytes: int) -> None:
-            guard.abort_if_signalled()
-            if show:
-                show(done_bytes, total_bytes)
-
+    with guard.uploading() as progress:
         return client.jobs.submit(script, words, progress=progress, **arguments)
 
 

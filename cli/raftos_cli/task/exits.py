@@ -1,29 +1,35 @@
-"""What happens to submitted work when INT, TERM or HUP ends the command that waits for it."""
+"""What happens to submitted work when INT, TERM, HUP or a closed pipe ends the command that waits for it."""
 
 from __future__ import annotations
 
+import os
 import signal
+import sys
 import threading
 import time
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 import click
 
 from raftos.common.portable import available_signals
 from raftos.errors import Conflict, OutcomeUnknown, RaftosError
 from raftos_cli.common.base import Invocation
+from raftos_cli.common.sizes import progress_bar
 
 if TYPE_CHECKING:
     from raftos.client import Client
 
 REPEAT_S = 0.5
 """Signals within this time count as one."""
+BROKEN_PIPE = 141
+"""The exit code that a shell reports after SIGPIPE."""
 
 cancel_on_exit_option = click.option(
     "--cancel-on-exit",
     is_flag=True,
-    help="Cancel the work on INT, TERM or HUP, and wait until it has stopped.",
+    help="Cancel the work on INT, TERM, HUP or a closed pipe, and wait until it has stopped.",
 )
 
 
@@ -33,7 +39,10 @@ class ExitGuard:
     If it cancels, the first signal waits for a submission in flight, whose id would otherwise stay unknown.
     """
 
-    def __init__(self, run: Invocation, client: Client, *, cancels: bool) -> None:
+    def __init__(
+        self, run: Invocation, client: Client, *, cancels: bool, kind: Literal["task", "flow"] = "task"
+    ) -> None:
+        self._kind = kind
         self._run = run
         self._client = client
         self._cancels = cancels
@@ -57,10 +66,23 @@ class ExitGuard:
         if self._received:
             raise KeyboardInterrupt
 
-    def abort_if_signalled(self) -> None:
-        """For any thread, while nothing is submitted yet."""
-        if self._received:
-            raise RaftosError("interrupted")
+    def release(self) -> None:
+        """Stop guarding the work, because it has ended."""
+        self._id = None
+        self._cancels = False
+
+    @contextmanager
+    def uploading(self) -> Iterator[Callable[[int, int], None]]:
+        """Yield a callback for any thread, which shows an upload's progress and aborts it after a signal."""
+        with progress_bar("Uploading") as show:
+
+            def progress(done_bytes: int, total_bytes: int) -> None:
+                if self._received:
+                    raise RaftosError("interrupted")
+                if show:
+                    show(done_bytes, total_bytes)
+
+            yield progress
 
     def _on_signal(self, number: int, _: object) -> None:
         self._received.append(number)
@@ -76,8 +98,12 @@ class ExitGuard:
         try:
             if self._received and self._id:
                 self._leave(self._id)
+            elif isinstance(error, BrokenPipeError) and self._id and self._cancels:
+                self._leave_closed_pipe(self._id)
             elif self._received and isinstance(error, OutcomeUnknown):  # The signal would hide this error.
-                self._warn("the work may have been submitted, and is not cancelled; see `raftos task ls`")
+                self._warn(
+                    f"the work may have been submitted, and is not cancelled; see `raftos {self._kind} ls`"
+                )
         finally:
             for number, handler in self._handlers.items():
                 signal.signal(number, handler)
@@ -85,16 +111,32 @@ class ExitGuard:
             signal.raise_signal(self._received[0])
 
     def _leave(self, id: str) -> None:
-        if not self._cancels:
+        if self._cancels:
+            self._cancel(id)
+        else:
             self._warn(self._notice)
+
+    def _leave_closed_pipe(self, id: str) -> None:
+        if self._cancel(id):
             return
+        for stream in (sys.stdout, sys.stderr):
+            try:
+                stream.flush()
+            except BrokenPipeError:  # Another failure at exit would replace the exit code.
+                os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+        raise click.exceptions.Exit(BROKEN_PIPE)
+
+    def _cancel(self, id: str) -> bool:
+        """Cancel the work and wait until it has stopped. Return whether it had succeeded by then."""
+        work = self._client.flows if self._kind == "flow" else self._client.tasks
         try:
             with suppress(Conflict):  # It has ended.
-                self._client.tasks.cancel(id)
+                work.cancel(id)
                 self._warn(f"cancelled {id}; waiting until it has stopped")
-                self._client.tasks.wait(id)
+            return work.wait(id).state == "succeeded"
         except RaftosError as error:
-            self._warn(f"{id} may still run: {error.message}; `raftos task cancel {id}` stops it")
+            self._warn(f"{id} may still run: {error.message}; `raftos {self._kind} cancel {id}` stops it")
+            return False
 
     def _warn(self, message: str) -> None:
         with suppress(OSError):  # The terminal is gone after HUP.

@@ -18,6 +18,7 @@ from raftos_cli.common.streams import FAILED
 from raftos_cli.job.options import keep_logs_option
 from raftos_cli.task.exits import ExitGuard, cancel_on_exit_option
 from raftos_cli.task.items import placeholder_warnings
+from raftos_cli.task.keys import KeyCheck
 from raftos_cli.task.options import TEMPLATE_OPTIONS, submit_arguments, task_options
 
 if TYPE_CHECKING:
@@ -65,12 +66,14 @@ def submit(
             arguments["after"] = [
                 task_id(client, each, is_change=True) for each in arguments.get("after") or ()
             ]
+            key = KeyCheck(client, options["key"])
             submitted = client.tasks.submit(
                 words, **arguments, large_output=wait, keep_logs=options["keep_logs"]
             )
             guard.watch(
                 submitted.id, f"{submitted.id} keeps running; `raftos task cancel {submitted.id}` stops it"
             )
+            key.warn_if_repeated(run, submitted.id)
             warn_of_unknown_node(run, client, options["node"], options["exclude_node"])
             if options["key"] is not None and _differs(client, submitted.id, words, arguments):
                 run.output.warn(

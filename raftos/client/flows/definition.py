@@ -45,7 +45,7 @@ _SHARED_KEYS = ("project", "exclude", "package", "extra", "group")
 """Keys at the top of the file, which are the default of every step."""
 _PLACEMENT = frozenset({
     "needs", "priority", "parallel", "retries", "losses", "preemptible", "exclude_nodes",
-    "time_limit_s", "lost_after_s", "output_limit_bytes",
+    "time_limit_s", "lost_after_s", "output_limit_bytes", "retry_delay_s", "max_failures",
 })  # fmt: skip
 """Arguments that can change without affecting what a successful task returned."""
 

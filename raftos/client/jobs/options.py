@@ -50,6 +50,8 @@ class JobOptions(TypedDict, total=False):
     on_disconnect: OnDisconnect | None
     preemptible: bool | None
     exclude_nodes: Sequence[str]
+    retry_delay_s: Duration | None
+    max_failures: int | None
 
 
 class RunOptions(JobOptions, total=False):

@@ -112,6 +112,8 @@ class AsyncTasks:
         keep_logs: bool = False,
         preemptible: bool | None = None,
         exclude_nodes: Sequence[str] = (),
+        retry_delay_s: Duration | None = None,
+        max_failures: int | None = None,
     ) -> Submitted:
         """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
 
@@ -126,6 +128,8 @@ class AsyncTasks:
         `on_disconnect="pause"` freezes an attempt whose lease ends, so that it can continue after an outage.
         A `preemptible` task may use any idle capacity, and is queued again when other work goes first.
         It never runs on `exclude_nodes`, which needs feature level 9.
+        `retry_delay_s` replaces the backoff between retries. Once `max_failures` tasks of an array have
+        failed, the rest are cancelled. Both need level 10.
         `name` replaces the program's name in lists; it needs feature level 5.
         With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
 

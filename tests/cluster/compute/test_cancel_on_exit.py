@@ -72,3 +72,48 @@ def test_sbatch_lines_are_named_and_not_interpreted(node):
     done = node.cli("run", "job.sh")
     assert (done.exit_code, done.stdout) == (0, "ran\n")
     assert "#SBATCH lines are ignored; use --cpu for -c, --memory for --mem\n" in done.stderr
+
+
+@pytest.mark.parametrize("line", ["run job.sh {}", "task submit --wait {} -- sh $PWD/job.sh 2>&1"])
+def test_closed_pipe_cancels_the_work(node, line):
+    write({"job.sh": "while echo more; do sleep 0.1; done"})
+    pipeline = f"set -o pipefail; raftos {line.format('--cancel-on-exit')} | head -1"
+    with node.client() as client, started(node, "bash", "-c", pipeline) as shell:
+        assert shell.wait(60) == 141
+        assert not unfinished(client)
+
+
+@pytest.mark.parametrize("options", [(), ("--cancel-on-exit",)])
+def test_signal_cancels_a_flow_or_names_it(node, options):
+    write({"f.toml": '[steps.a]\ncommand = ["sleep", "99"]\n[steps.b]\ncommand = ["true"]\nafter = ["a"]'})
+    with node.client() as client, started(node, "raftos", "flow", "run", "f.toml", *options) as command:
+        run = command.stderr.readline().split()[-1].rstrip(".")
+        wait_until("it runs", lambda: any(client.tasks.list(state="running")), 60)
+        command.terminate()
+        assert command.wait(60) == -signal.SIGTERM
+        assert (f"raftos flow cancel {run}" in command.stderr.read()) == (not options)
+        assert len(unfinished(client)) == (0 if options else 2)
+        client.flows.cancel(run)
+        client.flows.wait(run)
+
+
+@pytest.mark.parametrize("line", ["run job.sh --detach --key job", "task submit --key task -- sleep 99"])
+def test_repeated_key_is_reported(node, line):
+    write({"job.sh": "sleep 99"})
+    first = node.cli(*line.split())
+    task = first.stdout.strip()
+    assert "already" not in first.stderr
+    second = node.cli(*line.split())
+    assert second.stdout == first.stdout
+    assert f"already submitted as {task} at " in second.stderr
+    with node.client() as client:
+        client.tasks.cancel(task)
+        client.tasks.wait(task)
+    assert f"raftos task retry {task}" in node.cli(*line.split()).stderr
+
+
+def test_array_stops_at_its_failure_limit(node):
+    line = "task submit --wait --count 50 --parallel 1 --max-failures 2 -- false"
+    assert node.cli(*line.split()).exit_code == 1
+    with node.client() as client:
+        assert client.tasks.submissions(limit=1)[0].states["failed"] == 2

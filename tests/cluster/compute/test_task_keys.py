@@ -25,4 +25,5 @@ def test_key_of_another_token_is_named_only_if_its_task_is_visible(tmp_path):
             restricted = admin.access.create_token("user", name="ann", policies=["personal"]).token
         assert not stderr_of(old, "k")
         assert "of 'old' also has the key 'k'" in stderr_of(new, "k")
-        assert not stderr_of(old, "k") + stderr_of(new, "k2") + stderr_of(restricted, "k")
+        assert "also has the key" not in stderr_of(old, "k")
+    assert not stderr_of(new, "k2") + stderr_of(restricted, "k")

@@ -99,7 +99,7 @@ def test_submissions_are_checked(raftos, cluster):
         assert not list(client.tasks.list())
     submit = ("task", "submit", "--key", "k", "--each", "-", "--")
     name = raftos(*submit, "echo", "{}", stdin=BOM_UTF8 + b"a\r\n").stdout.strip()
-    assert raftos(*submit, "echo", "{}", stdin=b"a").stderr == ""
+    assert "different" not in raftos(*submit, "echo", "{}", stdin=b"a").stderr
     assert "different" in raftos(*submit, "echo", "{}", stdin=b"b").stderr
     assert "different" in raftos(*submit, "cat", "{}", stdin=b"a").stderr
     assert "--placeholders" in raftos(*submit, "echo", "{.}", stdin=b"a").stderr

@@ -131,3 +131,13 @@ def test_node_stays_open_and_only_the_same_work_clears_its_warning(team, cluster
     assert cluster.round() == {"bad": [task]}
     end(cluster, task, exit_code=0)
     assert warned(cluster) == nodes
+
+
+def test_warning_of_an_array_ends_with_it(team, cluster):
+    fail_beside_a_busy_node(team, firm(retries=1), count=4)
+    end_all(cluster, "good", 0)
+    assert nodes_after(cluster, 0.1) == ["good"]
+    cluster.now_ms += 1_000
+    assert warned(cluster) == ["bad"]
+    end_all(cluster, "good", 0)
+    assert not warned(cluster)

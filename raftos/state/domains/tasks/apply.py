@@ -210,12 +210,12 @@ def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> R
     if count and (rejected := check_limits(db, kept, count, context)):
         return rejected
     db.execute(_GROW, (count, command.more, context.time_ms, number))
-    if not count:
-        if not left and not command.more:
-            context.emit(TasksEnded(command.id, [], "succeeded", 0))
-        return Ok(Submitted(command.id, before))
-    _add_tasks(db, number, before + 1, count, command.items, context)
-    context.emit(TasksSubmitted(str(number), before + 1, count, bool(waits), demand_of(kept)))
+    if count:
+        _add_tasks(db, number, before + 1, count, command.items, context)
+        context.emit(TasksSubmitted(str(number), before + 1, count, bool(waits), demand_of(kept)))
+    elif not left and not command.more:
+        context.emit(TasksEnded(command.id, [], "succeeded", 0))
+    Ended(db, context).cancel_at_failure_limit(number)
     return Ok(Submitted(command.id, before + count))
 
 

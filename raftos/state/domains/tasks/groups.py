@@ -13,7 +13,7 @@ from typing import Annotated, ClassVar, Literal, NamedTuple
 from raftos.levels import GROUPS_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
-from raftos.state.domains.tasks.lifecycle import PARKED_MS, RETRY_REQUESTED, end_some, pause_ms
+from raftos.state.domains.tasks.lifecycle import PARKED_MS, RETRY_REQUESTED, end_some, retry_delay_ms
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -95,7 +95,7 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
             why = "retried"
         elif any((rank.reason or "").startswith(PREEMPTED) for rank in ranks):
             why = "preempted"
-        not_before_ms = now_ms + pause_ms(first, failures) if why == "failed" else 0
+        not_before_ms = now_ms + retry_delay_ms(db, first, failures) if why == "failed" else 0
         db.execute(_FORGET, (first,))
         db.execute(_RELEASE, (now_ms, not_before_ms, failures + (why != "preempted"), first, last))
         db.execute(

@@ -242,7 +242,7 @@ class Ended:
         """Whether a gang (tasks scheduled together) also fails when one of its tasks could not be started."""
         self._others = 0
         """The number of tasks that the current command has cancelled because another task of their gang
-        (tasks scheduled together) failed.
+        (tasks scheduled together) or array failed.
         """
 
     def note(self, task: int, state: int) -> None:
@@ -284,7 +284,7 @@ class Ended:
             self._lose(item, may_rerun=losses < max_losses)
         elif failures < retries:
             self._store_attempt(item, lost=False)
-            pause = pause_ms(item.task, failures)
+            pause = retry_delay_ms(self._db, item.task, failures)
             self._requeue(item, self._context.time_ms + pause, "failed", failed=1, lost=0)
         else:
             self._close(item, FAILED, lost=False)
@@ -361,6 +361,38 @@ class Ended:
             self._ended.items(), take_noted(context.noted), strict=True
         ):
             context.emit(TasksEnded(str(submission), [name_of(task) for task in tasks], _ENDS[state], left))
+        for submission, state in self._ended:
+            if state == FAILED:
+                self.cancel_at_failure_limit(submission)
+
+    def cancel_at_failure_limit(self, submission: int) -> None:
+        """Cancel an array that has reached its `max_failures`."""
+        open_tasks, growing, ending, _, ended_ms = self._db.execute(_FIND, (submission,)).fetchone()
+        # A growing array must first get all its tasks, or a retry would succeed without the rest.
+        if growing or ending or ended_ms is not None:
+            return
+        reason = _failure_limit_reason(self._db, submission)
+        if reason and self._others < MAX_BULK:
+            cancelled, stopping, _ = cancel_submission(
+                self._db, submission, open_tasks, reason, self._context
+            )
+            self._others += cancelled + stopping
+        elif reason:  # This command has changed enough rows, so `tasks.settle` cancels them.
+            self._db.execute(_ENDING, (CANCELLING, self._context.time_ms, submission))
+
+
+def _failure_limit_reason(db: sqlite3.Connection, submission: int) -> str:
+    """Return the `reason` for cancelling an array that has reached its `max_failures`; else empty."""
+    failed, blob = db.execute("SELECT failed, kept FROM submissions WHERE id = ?", (submission,)).fetchone()
+    limit = decode_kept(blob).spec.max_failures
+    return f"its array reached --max-failures {limit}" if limit and failed >= limit else ""
+
+
+def retry_delay_ms(db: sqlite3.Connection, task: int, failures: int) -> int:
+    """Return the delay that the task's submission has set, or else the backoff."""
+    [blob] = db.execute(_KEPT, (task >> NUMBER_BITS,)).fetchone()
+    delay_ms = decode_kept(blob).spec.retry_delay_ms
+    return pause_ms(task, failures) if delay_ms is None else delay_ms
 
 
 def pause_ms(task: int, failures: int) -> int:
@@ -487,7 +519,8 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
         return missing(str(submission))
     _, _, ending, unsuccessful, ended_ms = row
     if ending in {CANCELLING, DOOMED}:
-        state, reason = CANCELLED, "cancelled"
+        state = CANCELLED
+        reason = _failure_limit_reason(db, submission) or "cancelled"
         if ending == DOOMED:
             state, reason = FAILED, db.execute(_EXPLAINED, (submission,)).fetchone()[0]
         first = submission << NUMBER_BITS

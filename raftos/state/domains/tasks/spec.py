@@ -21,6 +21,7 @@ from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import (
     CONTAINERS_SINCE,
     EXCLUDED_NODES_SINCE,
+    FAILURE_OPTIONS_SINCE,
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
     PAUSE_SINCE,
@@ -260,6 +261,16 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("The names of nodes on which it must not run.", maxItems=MAX_NAMES),
         since(EXCLUDED_NODES_SINCE),
     ] = ()
+    retry_delay_ms: Annotated[
+        int | None,
+        described("A fixed delay before each retry, instead of the backoff.", minimum=0),
+        since(FAILURE_OPTIONS_SINCE),
+    ] = None
+    max_failures: Annotated[
+        int | None,
+        described("Once this many tasks of a fully submitted array have failed, cancel the rest.", minimum=1),
+        since(FAILURE_OPTIONS_SINCE),
+    ] = None
 
     @property
     def has_launcher_token(self) -> bool:
@@ -309,9 +320,9 @@ def without_hints(spec: Spec, level: int = TASKS_SINCE) -> Spec:
 
 
 def agent_spec(spec: Spec, level: int = TASKS_SINCE) -> Spec:
-    """Return the spec for a node of feature level `level`. Only the scheduler needs `exclude_nodes`."""
-    if spec.exclude_nodes:
-        spec = msgspec.structs.replace(spec, exclude_nodes=())
+    """Return the spec for a node of feature level `level`, without the options that only members need."""
+    if spec.exclude_nodes or spec.max_failures or spec.retry_delay_ms is not None:
+        spec = msgspec.structs.replace(spec, exclude_nodes=(), max_failures=None, retry_delay_ms=None)
     return without_hints(spec, level)
 
 
@@ -357,8 +368,16 @@ def check_spec(spec: Spec) -> None:
         check_number("lost_after_ms", spec.lost_after_ms, 1, MAX_TIME_MS)
     if spec.output_limit_bytes is not None:
         check_number("output_limit_bytes", spec.output_limit_bytes, DEFAULT_OUTPUT_BYTES, MAX_OUTPUT_BYTES)
+    _check_failure_options(spec)
+
+
+def _check_failure_options(spec: Spec) -> None:
     check_number("retries", spec.retries, 0, MAX_RETRIES)
     check_number("losses", spec.losses, 0, MAX_RETRIES)
+    if spec.retry_delay_ms is not None:
+        check_number("retry_delay_ms", spec.retry_delay_ms, 0, MAX_TIME_MS)
+    if spec.max_failures is not None:
+        check_number("max_failures", spec.max_failures, 1, MAX_ARRAY)
 
 
 def check_id(name: str, *, whole: bool = False) -> None:
