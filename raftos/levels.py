@@ -56,7 +56,7 @@ never falls.
 |       |         | `force` of `tasks.cancel`                                                         |
 |       |         | stored task output outlasts a rotation of the cluster secret                      |
 |       |         | token rotation, the creators of tokens, the results and names of former tokens    |
-| 10    | 0.9.0   |                                                                                   |
+| 10    | 0.9.0   | `retry_delay_ms` and `max_failures` of tasks                                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
