@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable
@@ -59,9 +60,15 @@ class TokenFile:
             self._on_rejected()
         found = read_token(self._path)
         if found == self.token:
-            self._wait_until = self._wait_until or time.monotonic() + REPLACEMENT_WAIT_S
-            return has_worked and time.monotonic() < self._wait_until
+            return self._awaits_replacement() and has_worked
+        if not found and not os.access(self._path, os.R_OK):
+            return self._awaits_replacement()
         if found:
             self.token = found
             self._wait_until = None
         return True
+
+    def _awaits_replacement(self) -> bool:
+        """Start the wait for a new token if necessary, and return whether it has time left."""
+        self._wait_until = self._wait_until or time.monotonic() + REPLACEMENT_WAIT_S
+        return time.monotonic() < self._wait_until

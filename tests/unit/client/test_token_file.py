@@ -52,13 +52,16 @@ def test_calls_and_watches_continue_while_the_file_is_rewritten(tmp_path, file, 
     run(tmp_path, scenario)
 
 
-def test_revoked_token_is_reported(tmp_path, file, monkeypatch):
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_revoked_token_is_reported(tmp_path, file, monkeypatch, is_deleted):
     monkeypatch.setattr(token_file, "REPLACEMENT_WAIT_S", 0.1)
 
     async def scenario(api, admin):
         made = await admin.access.create_token("user")
         file.write_text(made.token)
         async with client_of(api, None) as client, client.kv.watch("a") as watch:
+            if is_deleted:
+                file.unlink()
             await admin.access.revoke_token(made.id)
             for call in (lambda: anext(watch), lambda: client.kv.put("a", "1"), client.access.whoami):
                 with pytest.raises(Unauthorized):
@@ -73,3 +76,12 @@ def test_new_client_waits_for_a_token_that_is_being_written(file, monkeypatch):
     file.touch()
     monkeypatch.setattr(token_file.time, "sleep", lambda _: file.write_text(contents.pop()))
     assert contexts.environment_token() == token
+
+
+def test_file_may_be_missing_briefly(file):
+    new = f"raftos_plain_a_{'b' * 32}"
+    source = token_file.TokenFile(str(file), "old")
+    assert source.reread(has_worked=False)
+    file.write_text(new)
+    assert source.reread(has_worked=False)
+    assert source.token == new
