@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 from raftos import aliases
 
 if TYPE_CHECKING:
-    from raftos.client import AsyncClient, Client, to_dict
+    from raftos.client import AsyncClient, Client, Compare, TxnDelete, TxnPut, to_dict
 
-__all__ = ["AsyncClient", "Client", "to_dict"]
+__all__ = ["AsyncClient", "Client", "Compare", "TxnDelete", "TxnPut", "to_dict"]
 
 aliases.install()
 

@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 import raftos.client
+from raftos import Compare, TxnDelete, TxnPut
 from raftos.client import AsyncClient
 from raftos.testing import Cluster
 
@@ -40,9 +41,32 @@ def reference() -> str:
     structs = sorted(
         (kind for kind in met if issubclass(kind, msgspec.Struct)), key=lambda kind: kind.__name__
     )
+    parts += _argument_types()
     parts += ["### Return types\n", *map(_struct_part, structs)]
     parts += _class_part("Cluster", Cluster, _cluster_introduction(), {})
     return "\n".join(parts)
+
+
+def _argument_types() -> Iterator[str]:
+    yield "### Argument types\n"
+    yield "Import the parts of a transaction with `from raftos import Compare, TxnDelete, TxnPut`.\n"
+    yield from map(_struct_part, (Compare, TxnPut, TxnDelete))
+    yield "Options are keyword arguments, and all are optional.\n"
+    for kind in _option_types():
+        hints = _hints(kind)
+        names = ", ".join(f"`{name}`: `{_shown(hint)}`" for name, hint in hints.items())
+        yield f"**`{kind.__name__}`** ({names}). {_line(kind.__doc__)}\n"
+
+
+def _option_types() -> Kinds:
+    """Return the typed dictionaries that the namespaces' methods take as `**options`."""
+    kinds: Kinds = {}
+    for _, namespace, _ in _namespaces():
+        for method in filter(inspect.isfunction, vars(namespace).values()):
+            for hint in _hints(method).values():
+                if typing.get_origin(hint) is typing.Unpack:
+                    kinds[typing.get_args(hint)[0]] = None
+    return kinds
 
 
 def _cluster_introduction() -> str:

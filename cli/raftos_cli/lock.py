@@ -8,13 +8,15 @@ token, which the script passes to `renew` and `release`. The token also fences w
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos.errors import Conflict
+from raftos.errors import Conflict, RaftosError
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, yes_option
+from raftos_cli.common.follow import keep_trying_option
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.passthrough import Wrapping, words_of
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from raftos.client.lock import Holding, Renewed
 
 TTL_S = 15.0
+ANNOUNCE_TIMEOUT_S = 1.0
 HELD_SHARE = 5 / 6
 """The fraction of a --once-per period for which the lock is held; below 1 to allow for clock skew."""
 
@@ -83,6 +86,7 @@ ttl_option = click.option(
     metavar="DURATION",
     help="Run CMD once per period across the cluster, 2s to 37d.",
 )
+@keep_trying_option
 @pass_invocation
 @click.pass_context
 def acquire(
@@ -93,6 +97,8 @@ def acquire(
     wait: float | None,
     owner: str | None,
     period: float | None,
+    *,
+    keep_trying: bool = False,
 ) -> int:
     """Acquire the lock NAME. Exits 4 if another client holds it.
 
@@ -107,20 +113,26 @@ def acquire(
     """
     words = words_of(ctx)
     if period is not None:
-        if not words or (ttl, wait) != (None, None):
+        if not words or (ttl, wait) != (None, None) or keep_trying:
             raise click.UsageError(
-                "--once-per needs a CMD after --, and cannot be combined with --ttl or --wait."
+                "--once-per needs a CMD after --, and cannot be combined with --ttl, --wait or --keep-trying."
             )
         from raftos_cli.lock_run import run_once
 
         return run_once(run, words, name, ttl_s=period * HELD_SHARE, owner=owner)
     ttl = ttl or TTL_S
+    if keep_trying and wait != 0:
+        run.is_served = True  # The wait reports an outage itself.
+        _announce_holder(run, name)
     if words:
         from raftos_cli.lock_run import hold
 
-        return hold(run, words, name, ttl_s=ttl, wait_s=wait, owner=owner)
+        return hold(run, words, name, ttl_s=ttl, wait_s=wait, owner=owner, keep_trying=keep_trying)
     with run.client() as client:
-        holding = _acquire(run, client, name, ttl, wait, owner)
+        if keep_trying:
+            holding = client.lock.acquire(name, ttl_s=ttl, wait_s=wait, owner=owner, keep_trying=True)
+        else:
+            holding = _acquire(run, client, name, ttl, wait, owner)
     run.output.data(holding, lambda: _format_lease(holding))
     return 0
 
@@ -206,6 +218,13 @@ def _without_token(name: str) -> click.UsageError:
     return click.UsageError(
         f"Give the --token that `raftos lock acquire` printed; `raftos lock show {name}` shows it."
     )
+
+
+def _announce_holder(run: Invocation, name: str) -> None:
+    """Print the lock's holder, if it has one and the cluster responds promptly."""
+    with suppress(RaftosError), run.client(ANNOUNCE_TIMEOUT_S) as client:
+        held = client.lock.show(name)
+        run.output.say(f"waiting: lock {name!r} is held by {held.owner!r} with token {held.token}")
 
 
 def _acquire(

@@ -58,13 +58,18 @@ def hold(
     ttl_s: float,
     wait_s: float | None,
     owner: str | None,
+    keep_trying: bool = False,
 ) -> int:
     """Run the command `words` while holding the lock, and return the exit code."""
 
     async def holding() -> int:
         endpoints = list(run.endpoints) or None
         async with AsyncClient(endpoints, run.context, timeout_s=run.timeout_s) as client:
-            lock = await _acquire(run, client, name, ttl_s, wait_s, owner)
+            if keep_trying:
+                lock = client.lock(name, ttl_s=ttl_s, wait_s=wait_s, owner=owner, keep_trying=True)
+                await lock.acquire()
+            else:
+                lock = await _acquire(run, client, name, ttl_s, wait_s, owner)
             run.is_served = True
             try:
                 return await _run(lock, words, run, ttl_s)

@@ -11,8 +11,9 @@ if TYPE_CHECKING:
     from raftos.client.aio import AsyncClient
     from raftos.client.results import to_dict
     from raftos.client.sync import Client
+    from raftos.state.domains.kv import Compare, TxnDelete, TxnPut
 
-__all__ = ["AsyncClient", "Client", "to_dict"]
+__all__ = ["AsyncClient", "Client", "Compare", "TxnDelete", "TxnPut", "to_dict"]
 
 
 if not TYPE_CHECKING:  # Type checkers would accept every name.
@@ -27,6 +28,10 @@ if not TYPE_CHECKING:  # Type checkers would accept every name.
                 from raftos.client.sync import Client
 
                 return Client
+            case "Compare" | "TxnDelete" | "TxnPut":
+                from raftos.state.domains import kv
+
+                return getattr(kv, name)
             case "to_dict":
                 from raftos.client.results import to_dict
 

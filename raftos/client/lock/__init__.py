@@ -98,7 +98,14 @@ class AsyncLock:
     """
 
     def __init__(
-        self, tenures: Tenures, name: str, *, ttl_s: float, wait_s: float | None, owner: str | None
+        self,
+        tenures: Tenures,
+        name: str,
+        *,
+        ttl_s: float,
+        wait_s: float | None,
+        owner: str | None,
+        keep_trying: bool = False,
     ) -> None:
         check(name, ttl_s, wait_s)
         self.name = name
@@ -107,6 +114,7 @@ class AsyncLock:
         self._holder = _holder(owner, os.getpid())
         self._ttl_s = ttl_s
         self._wait_s = wait_s
+        self._keep_trying = keep_trying
         self._busy = False
         self._ends_s = 0.0
         self._lost_because: str | None = None
@@ -155,7 +163,9 @@ class AsyncLock:
             )
         self._busy = True
         try:
-            lease = await self._tenures.win(self.name, self._holder, ttl_s=self._ttl_s, wait_s=self._wait_s)
+            lease = await self._tenures.win(
+                self.name, self._holder, ttl_s=self._ttl_s, wait_s=self._wait_s, keep_trying=self._keep_trying
+            )
         # Reset the lock's state on any error or cancellation, so that the caller can try again.
         except BaseException:
             self._busy = False
@@ -252,10 +262,12 @@ class Tenures:
         """In a forked child, drop the parent's background tasks that renew and release locks."""
         self._held, self._withdrawals = {}, set()
 
-    async def win(self, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None) -> Lease:
+    async def win(
+        self, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None, keep_trying: bool = False
+    ) -> Lease:
         """Acquire the lock. If the outcome is unknown, raise and release the lock in the background."""
         claimant = msgspec.structs.replace(holder, claim=secrets.token_hex(8))
-        claim = Claim(self.leases, name, claimant, ttl_s=ttl_s, wait_s=wait_s)
+        claim = Claim(self.leases, name, claimant, ttl_s=ttl_s, wait_s=wait_s, keep_trying=keep_trying)
         try:
             return await claim.win()
         except BaseException:  # After an error or cancellation, the request may still have acquired the lock.
@@ -290,15 +302,22 @@ class AsyncLocks:
         self._tenures = Tenures(self._leases)
 
     def __call__(
-        self, name: str, *, ttl_s: Duration = TTL_S, wait_s: Duration | None = None, owner: str | None = None
+        self,
+        name: str,
+        *,
+        ttl_s: Duration = TTL_S,
+        wait_s: Duration | None = None,
+        owner: str | None = None,
+        keep_trying: bool = False,
     ) -> AsyncLock:
         """Return the named lock, for use with `async with`.
 
         `name` is 1 to 500 bytes without control characters. The lease lasts `ttl_s` seconds (1 second to 31
         days) and is renewed in the background. It bounds both the wait for a crashed holder and the outage
         that a holder survives, so make it longer than an election. Entering waits up to `wait_s` seconds: 0
-        tries once, None waits indefinitely. `owner` names the holder and defaults to USER@HOST. Raises
-        InvalidInput; entering raises as `AsyncLock.acquire` does.
+        tries once, None waits indefinitely. With `keep_trying`, it also waits for a cluster that is
+        unavailable at the start. `owner` names the holder and defaults to USER@HOST. Raises InvalidInput;
+        entering raises as `AsyncLock.acquire` does.
         """
         return AsyncLock(
             self._tenures,
@@ -306,10 +325,17 @@ class AsyncLocks:
             ttl_s=seconds("ttl_s", ttl_s),
             wait_s=optional_seconds("wait_s", wait_s),
             owner=owner,
+            keep_trying=keep_trying,
         )
 
     async def acquire(
-        self, name: str, *, ttl_s: Duration = TTL_S, wait_s: Duration | None = None, owner: str | None = None
+        self,
+        name: str,
+        *,
+        ttl_s: Duration = TTL_S,
+        wait_s: Duration | None = None,
+        owner: str | None = None,
+        keep_trying: bool = False,
     ) -> Holding:
         """Acquire a lock for `ttl_s` seconds without automatic renewal.
 
@@ -320,7 +346,7 @@ class AsyncLocks:
         wait_s = optional_seconds("wait_s", wait_s)
         check(name, ttl_s, wait_s)
         holder = _holder(owner, None)
-        lease = await self._tenures.win(name, holder, ttl_s=ttl_s, wait_s=wait_s)
+        lease = await self._tenures.win(name, holder, ttl_s=ttl_s, wait_s=wait_s, keep_trying=keep_trying)
         return Holding(name, lease.token, holder.owner, holder.host, holder.pid, _left_s(lease.ends_s))
 
     async def renew(self, name: str, token: int, *, ttl_s: Duration = TTL_S) -> Renewed:
@@ -447,13 +473,19 @@ class BlockingLocks(Blocking):
     list = blocking(AsyncLocks.list)
 
     def __call__(
-        self, name: str, *, ttl_s: Duration = TTL_S, wait_s: Duration | None = None, owner: str | None = None
+        self,
+        name: str,
+        *,
+        ttl_s: Duration = TTL_S,
+        wait_s: Duration | None = None,
+        owner: str | None = None,
+        keep_trying: bool = False,
     ) -> BlockingLock:
         """Return the named lock, for use in a `with` block.
 
         Arguments and errors are those of `AsyncLocks.__call__`.
         """
-        lock = self._verbs(name, ttl_s=ttl_s, wait_s=wait_s, owner=owner)
+        lock = self._verbs(name, ttl_s=ttl_s, wait_s=wait_s, owner=owner, keep_trying=keep_trying)
         return BlockingLock(self._background, lock)
 
 

@@ -11,7 +11,7 @@ can win repeatedly.
 | held by another client       | wait; after the timeout, raise Conflict, which names the holder       |
 | held by this claim           | an earlier unconfirmed attempt succeeded: renew the lease and use it  |
 | unknown outcome              | the claim is in doubt: read the lock and retry until the timeout      |
-| the cluster is unavailable   | raise on the first attempt; otherwise retry until the timeout         |
+| the cluster is unavailable   | retry until the timeout; the first attempt only with `keep_trying`    |
 
 Each claim has a unique id, which is stored in the lock. A claim that ends in doubt, through a lost response
 or cancellation, is withdrawn: the lock is released if this claim holds it. If that fails, the lock expires
@@ -98,14 +98,22 @@ class Claim:
     """One acquisition of the lock `name` by `holder`, which waits up to `wait_s` seconds (None: forever)."""
 
     def __init__(
-        self, leases: Leases, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None
+        self,
+        leases: Leases,
+        name: str,
+        holder: Holder,
+        *,
+        ttl_s: float,
+        wait_s: float | None,
+        keep_trying: bool = False,
     ) -> None:
         self._leases = leases
         self._name = name
         self._holder = holder
         self._ttl_s = ttl_s
         self._deadline_s = float("inf") if wait_s is None else now_s() + wait_s
-        self._is_waiting = self._was_late = False
+        self._is_waiting = keep_trying
+        self._was_late = False
         self._taking: asyncio.Future[int] | None = None
         self.in_doubt = False
         """Whether an attempt may have acquired the lock without a confirmation."""
@@ -114,8 +122,8 @@ class Claim:
         """Acquire the lock as soon as it is free, and return the lease.
 
         Raises Conflict if it is still held at the timeout, and Unavailable if the cluster is unavailable on
-        the first attempt or at the timeout. The lock is then not acquired, unless the error is
-        OutcomeUnknown.
+        the first attempt (without `keep_trying`) or at the timeout. The lock is then not acquired, unless the
+        error is OutcomeUnknown.
         """
         wait = Wait()
         while True:
