@@ -1,10 +1,15 @@
 // The retained events, newest first, loaded a page at a time.
 
-import { Command, Empty, html, useEffect, useFilter, useState } from "../lib.js";
-import { lines, on, pastEvents } from "../live.js";
-import { Line } from "./overview.js";
+import { leaderChanges, merged, withoutRepeatedStates } from "../activity.js";
+import { Command, Empty, computed, html, useEffect, useFilter, useState } from "../lib.js";
+import { history, lines, on, pastEvents } from "../live.js";
+import { Line, named } from "./overview.js";
 
 const GATHER_MS = 500, MAX_LIVE = 20_000;
+
+// A signal ignores an equal string, so the page is not rendered again for each load sample.
+const electionsJson = computed(() => JSON.stringify(leaderChanges(history.value)));
+const elections = computed(() => JSON.parse(electionsJson.value));
 
 /** Past and live events, oldest first. After a gap, or too many live events, it starts again at the latest page. */
 function useEvents() {
@@ -39,7 +44,9 @@ function useEvents() {
 
 export function Events() {
   const [topic, setTopic] = useFilter("event"), { events, problem, busy, more } = useEvents();
-  const shown = lines([], topic ? events.filter((event) => JSON.stringify(event).includes(topic)) : events).reverse();
+  const matching = (all) => (topic ? all.filter((event) => JSON.stringify(event).includes(topic)) : all);
+  const known = topic ? matching(events) : withoutRepeatedStates(events, named);
+  const shown = merged(lines([], known), matching(elections.value)).reverse();
   return html`
     <section class="card">
       <header><h1>Events</h1><input id="find" class="filter" type="search" placeholder="Filter …" aria-label="Filter events" value=${topic} onInput=${(event) => setTopic(event.target.value)} /></header>
@@ -48,5 +55,5 @@ export function Events() {
       ${problem && html`<p class="problem">${problem}</p>`}
       ${more && html`<button class="quiet wide" disabled=${busy} onClick=${more}>${busy ? "Loading …" : "Show older events"}</button>`}
     </section>
-    <p class="hint">All retained and new events: <${Command}>raftos events --since 0 -f<//></p>`;
+    <p class="hint">Changes of leader are shown for 15 minutes. All retained and new events: <${Command}>raftos events --since 0 -f<//></p>`;
 }

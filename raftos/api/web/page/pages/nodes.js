@@ -10,6 +10,13 @@ const { compare } = new Intl.Collator("en", { numeric: true });
 const BUILT_IN =
   /^(launcher(_v\d+)?|uv|cli|arch|tmux|enforces|memory_limit|disk_encrypted|private_uids|volume_root)$/;
 
+const isLost = (state) => state === "down" || state === "unreachable";
+
+function stateOf({ state, agent, leaving }) {
+  const text = [state, agent?.draining && "draining", leaving && "leaving"].filter(Boolean).join(", ");
+  return isLost(state) ? html`<b class="problem">${text}</b>` : text;
+}
+
 export const Nodes = ({ rest }) => (rest[0] ? html`<${Node} rest=${rest} />` : html`<${List} />`);
 
 function List() {
@@ -20,9 +27,9 @@ function List() {
   const nodes = status.value?.nodes.map((node) => ({ ...node, agent: byName.get(node.name) }));
   const free =
     (resource) =>
-    ({ name, agent }) => {
+    ({ name, agent, state }) => {
       const total = agent?.capacity[resource];
-      if (!total || !reserved) return null;
+      if (!total || !reserved || isLost(state)) return null;
       const left = Math.max(0, total - (reserved[name]?.[resource] ?? 0));
       return `${resource === "cpu" ? left / 1000 : amount(resource, left)} of ${amount(resource, total)}`;
     };
@@ -31,8 +38,7 @@ function List() {
   const columns = {
     Node: ({ name }) => html`<a href=${to("nodes", name)}>${name}</a>`,
     Role: (node) => node.role,
-    State: (node) =>
-      [node.state, node.agent?.draining && "draining", node.leaving && "leaving"].filter(Boolean).join(", "),
+    State: stateOf,
     "Free CPU": free("cpu"),
     "Free memory": free("memory"),
     "Free GPUs": free("gpu"),

@@ -1,5 +1,6 @@
 // The answer to "is all well?", in words first; then who carries what; then what happened.
 
+import { leaderChanges, merged, withoutRepeatedStates } from "../activity.js";
 import { Command, Empty, Icon, Loading, ago, bytes, date, html, number, percent, shell, to, useInView, useState } from "../lib.js";
 import { command, feed, history, may, status, useAnswer } from "../live.js";
 import { Figure, Lane, Pointer, Spark, processor, shares, span } from "../lanes.js";
@@ -130,7 +131,7 @@ function TaskLink({ id }) {
 }
 const task = (event) => html`<${TaskLink} id=${event.tasks?.at(-1) ?? event.id} />`;
 const object = (page, event) => html`<a href=${to(page, event.name)}>${event.name}</a>`;
-const named = (event) => status.value?.nodes.find((node) => node.id === event.id)?.name ?? event.id;
+export const named = (event) => status.value?.nodes.find((node) => node.id === event.id)?.name ?? event.id;
 
 const SENTENCES = {
   "kv.written": (event) => many(event, html`${key(event)} written, version ${event.version}`, (count) => html`${count} keys written, last ${key(event)}`),
@@ -140,6 +141,7 @@ const SENTENCES = {
   "chat.redacted": (event) => html`a message in ${room(event)} redacted`,
   "chat.created": (event) => html`room ${room(event)} opened`,
   "members.marked": (event) => html`<b>${named(event)}</b> ${event.state === "down" ? "went down" : "is back"}`,
+  "leader.changed": (event) => html`<b>${event.name}</b> became the leader`,
   "kv.locked": (event) => many(event, html`lock <b>${event.name}</b> taken`, (count) => `${count} locks acquired`),
   "kv.unlocked": (event) => many(event, html`lock <b>${event.name}</b> ${event.expired ? "expired" : "released"}`, (count) => `${count} locks released`),
   "files.written": (event) => many(event, html`${file(event.path)} written, version ${event.version}`, (count) => html`${count} files written, last ${file(event.path)}`),
@@ -162,7 +164,7 @@ const SENTENCES = {
   "services.changed": (event) => many(event, html`service ${object("services", event)} changed`, (count) => html`service ${object("services", event)} changed ${count} times`),
   "cluster.enabled": (event) => `feature level ${event.level} enabled`,
 };
-const ICONS = { kv: "keys", chat: "chat", members: "nodes", agents: "nodes", tasks: "tasks", files: "files", services: "services", triggers: "triggers" };
+const ICONS = { kv: "keys", chat: "chat", leader: "crown", members: "nodes", agents: "nodes", tasks: "tasks", files: "files", services: "services", triggers: "triggers" };
 
 export const Line = ({ event }) => html`
   <li class=${event.state === "down" || event.state === "failed" ? "bad" : ""}>
@@ -172,7 +174,7 @@ export const Line = ({ event }) => html`
   </li>`;
 
 function Activity() {
-  const lines = feed.value.slice(-10).reverse();
+  const lines = merged(withoutRepeatedStates(feed.value, named), leaderChanges(history.value)).slice(-10).reverse();
   return html`
     <section class="card">
       <header><h2>Activity</h2><a class="quiet" href="#/events">All events</a></header>

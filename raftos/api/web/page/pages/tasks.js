@@ -28,14 +28,24 @@ function Row({ task, chosen }) {
       <small>${task.node ?? ""} ${ago(task.since_ms)}</small></a></li>`;
 }
 
+const isOpen = (task) => OPEN.has(task.state);
+
+/** For example, "service, 1 instance, 3 ended". */
+function countInstances(tasks) {
+  const open = tasks.filter(isOpen).length;
+  const ended = tasks.length - open;
+  const instances = `${open} ${open === 1 ? "instance" : "instances"}`;
+  return ["service", open && instances, ended && `${ended} ended`].filter(Boolean).join(", ");
+}
+
 /** Each row is a task, or the instances of a service. */
 const COLUMNS = {
   Name: ([task]) => html`<a href=${to("tasks", task.id)}><b>${task.name}</b></a>`,
-  Task: ([task, ...others]) => (others.length ? `service, ${others.length + 1} instances` : `${task.kind} ${task.id}`),
+  Task: ([task, ...others]) => (others.length ? countInstances([task, ...others]) : `${task.kind} ${task.id}`),
   State: ([task]) => html`<span class="count"><i class=${`state ${task.state}`}></i>${task.state}</span> <small>${detailOf(task)}</small>`,
   Command: ([task]) => html`<code>${ownCommand(task.command)}</code>`,
   Owner: ([task]) => task.owner,
-  Node: (tasks) => [...new Set(tasks.map((task) => task.node))].filter(Boolean).join(", ") || null,
+  Node: (tasks) => [...new Set((tasks.some(isOpen) ? tasks.filter(isOpen) : tasks).map((task) => task.node))].filter(Boolean).join(", ") || null,
   Since: ([task]) => html`<time>${ago(task.since_ms)}</time>`,
 };
 
@@ -46,12 +56,13 @@ export function Rows({ items, chosen, isTable }) {
     const key = task.kind === "service" ? `service ${task.name}` : task.id;
     groups.set(key, [...groups.get(key) ?? [], task]);
   }
+  for (const tasks of groups.values()) tasks.sort((a, b) => isOpen(b) - isOpen(a)); // The first gives the group's state.
   if (isTable) return html`<${Table} columns=${COLUMNS} items=${[...groups.values()]} />`;
   const rows = (tasks) => tasks.map((task) => html`<${Row} key=${task.id} task=${task} chosen=${chosen} />`);
   return html`
     <ul class="rows tasks">${[...groups].map(([key, tasks]) => (tasks[0].kind !== "service" ? rows(tasks) : html`
       <li key=${key}><details open=${groups.size === 1 || undefined}>
-        <summary><${State} state=${tasks[0].state} /> <b>${tasks[0].name}</b> <small>service, ${tasks.length} ${tasks.length === 1 ? "instance" : "instances"}</small></summary>
+        <summary><${State} state=${tasks[0].state} /> <b>${tasks[0].name}</b> <small>${countInstances(tasks)}</small></summary>
         <ul class="rows">${rows(tasks)}</ul></details></li>`))}</ul>`;
 }
 
