@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import click
@@ -13,8 +15,13 @@ from raftos_cli.common.output import one_line
 
 if TYPE_CHECKING:
     from raftos.client.events import Event
+    from raftos.client.following import Bookmark
 
 DEFAULT_SINCE = -20
+PLACEMENT = "files.placed"
+"""A node that leaves or returns causes dozens of these events, which would hide all others."""
+LOOKBACK = -1000
+"""Where the search for the last other events starts."""
 
 
 @click.command(
@@ -60,21 +67,45 @@ def events(
 
     Each line has the revision, time, type, subject and other fields; in JSON it is one object. With --follow
     it runs until interrupted, and fails over to another member without losing, reordering or repeating
-    events.
+    events. A terminal shows files.placed only with --topic or -o json.
     """
     from raftos.client.following import Bookmark
 
     give_up_s = None if follow else run.timeout_s
+    hides_placement = sys.stdout.isatty() and not (topics or prefix or run.output.as_json)
+    looks_back = hides_placement and since == DEFAULT_SINCE
+    if looks_back:
+        since = LOOKBACK
     with run.client() as client, run.outlasting(has_begun=keep_trying):
-        for item in read_since(
+        items = read_since(
             run,
             lambda revision: client.events(topics, prefix=prefix, since=revision, give_up_s=give_up_s),
             since or Time(0),
-        ):
+        )
+        if hides_placement:
+            items = (item for item in items if isinstance(item, Bookmark) or item.type != PLACEMENT)
+        if looks_back:
+            items = _from_last_revisions(items, -DEFAULT_SINCE)
+        for item in items:
             if not isinstance(item, Bookmark):
                 _print(run, item)
             elif not follow:
                 return
+
+
+def _from_last_revisions(items: Iterator[Event | Bookmark], count: int) -> Iterator[Event | Bookmark]:
+    """Skip all but the last `count` revisions of the past, which ends at the first bookmark."""
+    from raftos.client.following import Bookmark
+
+    past: dict[int, list[Event]] = {}
+    for item in items:
+        if isinstance(item, Bookmark):
+            for revision in list(past)[-count:]:
+                yield from past[revision]
+            yield item
+            break
+        past.setdefault(item.revision, []).append(item)
+    yield from items
 
 
 def _print(run: Invocation, event: Event) -> None:
