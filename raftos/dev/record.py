@@ -6,6 +6,7 @@ import msgspec
 
 from raftos.host.address import MemberAddress
 
+RECORD = "cluster.json"
 FORMAT = 1
 
 

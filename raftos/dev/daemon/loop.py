@@ -128,10 +128,11 @@ class PartitionedLoop(uvloop.Loop):
 
 
 def _caller_crosses(sock: socket.socket) -> Crosses:
-    caller_port = 0
+    own = sock.getsockname()
+    caller = (own[0], 0)
     with suppress(OSError):  # The caller has already reset the connection.
-        caller_port = sock.getpeername()[1]
-    return partial(FarSide.is_caller, caller_port=caller_port, own_port=sock.getsockname()[1])
+        caller = sock.getpeername()
+    return partial(FarSide.is_caller, caller=caller, own=own)
 
 
 def _has_hung_up(sock: socket.socket) -> bool:
