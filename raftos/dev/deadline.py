@@ -11,6 +11,7 @@ import psutil
 from raftos.common.progress import OnPhase, Phase
 from raftos.dev.cluster import DevCluster
 from raftos.dev.record import Member
+from raftos.state.db_files import COPY_NAME
 
 SAMPLE_S = 1.0
 BUSY_BYTES_PER_S = 256 * 1024
@@ -37,8 +38,15 @@ class Deadline:
             for member in awaited:
                 if self._newly_read_bytes(member) >= busy_bytes:
                     self.at_s = now_s + self._timeout_s
-                    self._on_phase(Phase(f"{member.name} is reading data", self._read_bytes[member.name]))
+                    self._on_phase(self._phase_of(member))
         return now_s > self.at_s
+
+    def _phase_of(self, member: Member) -> Phase:
+        """Describe a member's reads. Before its first snapshot, they are mostly Python's imports."""
+        data = self._cluster.home(member).data
+        if any(data.glob("snapshots/*")) or (data / "state" / COPY_NAME).exists():
+            return Phase(f"{member.name} is reading data", self._read_bytes[member.name])
+        return Phase(f"{member.name} is starting")
 
     def _newly_read_bytes(self, member: Member) -> int:
         with suppress(psutil.Error, AttributeError):  # It has exited, or the kernel does not count I/O.

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 PROBE_TIMEOUT_S = 0.5
 HANDSHAKE_TIMEOUT_S = 5.0
 """A starting member can be slow to accept, and logs a handshake that its client abandoned as rejected."""
+STATUS_TIMEOUT_S = 3.0
+"""A status waits for the reports of unresponsive members."""
 EXIT_CHECK_S = 0.5
 """How often to check for exited members while none of those awaited listens yet."""
 LAGGARDS_S = 3.0
@@ -86,6 +88,17 @@ def is_ready(cluster: DevCluster, member: Member, timeout_s: float = PROBE_TIMEO
     return probe(cluster, member, "/readyz", timeout_s=timeout_s) is not None
 
 
+class Liveness(msgspec.Struct, frozen=True):
+    """The field used from the `/livez` response."""
+
+    starting: bool = False
+
+
+def _has_started(cluster: DevCluster, member: Member) -> bool:
+    body = probe(cluster, member, "/livez")
+    return body is not None and not msgspec.json.decode(body, type=Liveness).starting
+
+
 class Leader(msgspec.Struct, frozen=True):
     """The fields used from the `/v1/leader` response."""
 
@@ -99,6 +112,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     role: str | None
     state: str
     applied_index: int | None
+    trouble: str | None = None
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -357,7 +371,7 @@ def wait_until_back(
     Returns False if it runs but does not catch up, as without a quorum. Raises StartupError, NotReady.
     """
     deadline = Deadline(cluster, timeout_s, on_phase)
-    while (body := probe(cluster, member, "/livez")) is None or b"starting" in body:
+    while not _has_started(cluster, member):
         require_alive(cluster, member)
         if deadline.has_passed([member]):
             raise NotReady(f"{member.name} is running but did not respond within {timeout_s:g} s")
@@ -388,12 +402,22 @@ def working_for(cluster: DevCluster, member: Member) -> Iterator[Member]:
 
     A member that cannot install a snapshot reads it at each retry, which is no progress.
     """
-    reason = probe(cluster, member, "/readyz", status=NotReady.http_status) or b""
-    if b"cannot be installed" not in reason and not is_ready(cluster, member):
+    if not is_ready(cluster, member) and not _reports_trouble(cluster, member):
         for each in cluster.active:
             copy = cluster.home(each).folder / "data" / "state" / COPY_NAME
             if each.name == member.name or copy.exists():
                 yield each
+
+
+def _reports_trouble(cluster: DevCluster, member: Member) -> bool:
+    """Whether the member reports an error, according to the first other member that responds."""
+    observers = [each for each in reachable_from(cluster, member) if each.name != member.name]
+    for observer in observers:
+        body = probe(cluster, observer, "/v1/status", timeout_s=STATUS_TIMEOUT_S)
+        if body is not None:
+            nodes = msgspec.json.decode(body, type=Status).nodes
+            return any(node.trouble for node in nodes if node.id == member.id)
+    return False
 
 
 def has_caught_up(cluster: DevCluster, member: Member) -> bool:
