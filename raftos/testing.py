@@ -1,7 +1,8 @@
 """A private cluster of real members for an application's tests: `with Cluster() as cluster:`.
 
 It is a dev cluster in a temporary `RAFTOS_HOME`. Inside the block, that variable replaces all other `RAFTOS_`
-variables, so `Client()`, `raftos://` URLs and the CLI in subprocesses reach only this cluster.
+variables, so `Client()`, `raftos://` URLs and the CLI in subprocesses reach only this cluster. Tasks get
+an empty `RAFTOS_HOME`: as in production, they reach the cluster only with `access`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from typing import Any, Self, TypeVar
 
 from raftos.client import Client
 from raftos.client.arguments import Duration, seconds
+from raftos.common.local_cluster import EMPTY_IN_TESTS, TEST_HOME_VARIABLE
+from raftos.common.textinput import warn
 from raftos.dev import startup
 from raftos.dev.cluster import POLL_S, DevCluster
 from raftos.dev.place import DEFAULT, LEADER, MAX_MEMBERS, Place
@@ -28,10 +31,6 @@ from raftos.errors import InvalidInput, NotReady, StartupError
 
 _WATCHDOG = 'read _ || { "$0" -c "from raftos.testing import _stop_abandoned as s; s()" && rm -r "$1"; }'
 """Stops the members if the test process dies."""
-_EMPTY = dict.fromkeys(
-    ("RAFTOS_CONTEXT", "RAFTOS_ENDPOINTS", "RAFTOS_SECRET_FILE", "RAFTOS_TOKEN", "RAFTOS_TOKEN_FILE"), ""
-)
-"""If these were unset, an application's `load_dotenv` would fill in its real cluster."""
 
 Value = TypeVar("Value")
 
@@ -85,13 +84,15 @@ class Cluster:
         self.members = [f"n{number}" for number in range(1, size + 1)]
         self._timeout_s, self._stack = seconds("timeout_s", timeout_s), ExitStack()
         self._started: DevCluster | None = None
+        self._paused_leaders: list[str] = []
         self._report: Report
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
             home = tempfile.mkdtemp(prefix="raftos-")
             stack.callback(shutil.rmtree, home, ignore_errors=True)
-            stack.enter_context(_variables(_EMPTY | {"RAFTOS_HOME": home}))
+            homes = {"RAFTOS_HOME": home, TEST_HOME_VARIABLE: f"{home}/tasks"}
+            stack.enter_context(_variables(EMPTY_IN_TESTS | homes))
             (place := Place(DEFAULT)).folder.mkdir()
             self._started = dev = DevCluster.create(place.directory(None), len(self.members))
             place.register(dev)
@@ -137,6 +138,12 @@ class Cluster:
 
     def _node(self, name: str) -> Member:
         return self._nodes([name])[name]
+
+    def _node_to_revive(self, name: str) -> Member:
+        node = self._node(name)
+        if name == LEADER and (warning := self._dev.wrong_leader_warning(node)):
+            warn(warning)
+        return node
 
     def _nodes(self, names: Sequence[str]) -> dict[str, Member]:
         """Look up nodes by name, or as `leader`."""
@@ -184,11 +191,12 @@ class Cluster:
         """Wait until a running member leads a majority, and return its name."""
         return startup.wait_for_leader(self._dev, self._timeout_s).name
 
-    def kill(self, member: str) -> None:
-        """Kill only a node's daemon, with SIGKILL. Its tasks keep running, and its data stays."""
+    def kill(self, member: str) -> str:
+        """Kill only a node's daemon, with SIGKILL, and return its name. Its tasks and its data stay."""
         node = self._node(member)
         self._dev.kill([node])
         self._report.add_fault(f"kill {node.name}")
+        return node.name
 
     def crash(self, node: str) -> str:
         """Kill a node with its supervisor, tasks and services, and return its name. Its data stays."""
@@ -215,21 +223,29 @@ class Cluster:
         self._dev.heal()
         self._report.add_fault("heal")
 
-    def pause(self, member: str) -> None:
-        """Freeze a node's daemon with SIGSTOP."""
+    def pause(self, member: str) -> str:
+        """Freeze a node's daemon with SIGSTOP, and return its name."""
         node = self._node(member)
         self._dev.pause(node)
         self._report.add_fault(f"pause {node.name}")
+        if member == LEADER:
+            self._paused_leaders.append(node.name)
+        return node.name
 
     def resume(self, member: str) -> None:
-        """Continue a paused node."""
-        node = self._node(member)
+        """Continue a paused node. After `pause("leader")`, `leader` means the node that it froze."""
+        dev = self._dev
+        paused = {each.name for each in dev.members if dev.state(each) == "paused"}
+        self._paused_leaders = [name for name in self._paused_leaders if name in paused]
+        if member == LEADER and self._paused_leaders:
+            member = self._paused_leaders.pop()
+        node = self._node_to_revive(member)
         self._dev.resume(node)
         self._report.add_fault(f"resume {node.name}")
 
     def restart(self, member: str) -> None:
         """Start a node again with its data. If a member reaches a quorum, wait until it has caught up."""
-        name = self._node(member).name
+        name = self._node_to_revive(member).name
         dev = self._dev
         node = dev.named(name)
         self._report.add_fault(f"restart {name}")

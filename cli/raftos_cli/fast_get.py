@@ -19,6 +19,7 @@ from raftos.common.home import home
 TIMEOUT_S = 1.0
 PLAIN = "http://"
 DISABLING_VARIABLES = (
+    "RAFTOS_DEV_ENDPOINTS",
     "RAFTOS_ENDPOINTS",
     "RAFTOS_TOKEN",
     "RAFTOS_TOKEN_FILE",

@@ -22,6 +22,7 @@ import msgspec
 from raftos.agent.stream import READ_BYTES, UNREAD_S, Stream
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import End, Ended, Running, SupervisorClient, connect, decode_event
+from raftos.common.local_cluster import task_variables
 from raftos.errors import LimitReached, NotFound, Unavailable
 from raftos.rpc.machines import Execute, Execution, Read, Write, Written
 from raftos.rpc.sessions import TerminalSize
@@ -44,6 +45,9 @@ class Session(Stream):
 
     async def begin(self, order: Order, size: TerminalSize | None = None) -> None:
         """Have the supervisor start the command, on a terminal if `size` is given. Raises OSError."""
+        if not order.within:  # Otherwise it inherits a task's variables.
+            defaults = task_variables(is_own_user=order.user is None and order.uid is None)
+            order = order._replace(environment=defaults | order.environment)
         message = msgspec.json.encode({"do": "start", "order": order._asdict()}) + b"\n"
         with ExitStack() as on_failure, ExitStack() as always:
             stdin, self._input = os.openpty()[::-1] if size else os.pipe()

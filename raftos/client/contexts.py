@@ -18,6 +18,7 @@ A client created from a context keeps it up to date (`learn`): the endpoints whe
 the CA certificates when the cluster secret is rotated.
 
 The current context is the one named by `RAFTOS_CONTEXT`, or else the one selected with `raftos context use`.
+In a task of a local cluster, only that cluster's contexts can be the selected one.
 An empty variable counts as unset.
 """
 
@@ -36,6 +37,7 @@ from raftos.client import secret_auth
 from raftos.client.http.token_file import read_when_written
 from raftos.common.durable import write_json
 from raftos.common.home import home
+from raftos.common.local_cluster import ENDPOINTS_VARIABLE
 from raftos.common.portable import lock_file, unlock_file
 from raftos.common.redaction import Confidential, redacted
 from raftos.common.textinput import read_text
@@ -46,6 +48,9 @@ MAX_CONTEXTS_BYTES = 64 << 20
 _TOKEN = re.compile("[A-Za-z0-9._-]+")
 _SCHEMES = {"http", "https"}
 NO_CLUSTER = "no cluster is configured; start one with `raftos dev start`, or name a member with --endpoint"
+NO_ACCESS = (
+    'no cluster is configured in this task; submit it with `--access user`, or access="user" in Python'
+)
 
 
 class Context(Confidential, frozen=True):
@@ -124,7 +129,21 @@ def _is_protected(file: Path) -> bool:
 
 def current(known: Contexts) -> str | None:
     """Return the name of the current context. RAFTOS_CONTEXT may name one that does not exist."""
-    return os.environ.get("RAFTOS_CONTEXT") or known.current
+    return os.environ.get("RAFTOS_CONTEXT") or _selected(known)
+
+
+def _selected(known: Contexts) -> str | None:
+    """Return the user's choice. A local cluster's task gets a context of that cluster, or none."""
+    local_endpoints = os.environ.get(ENDPOINTS_VARIABLE)
+    if not local_endpoints or os.environ.get("RAFTOS_HOME"):
+        return known.current
+    members = set(local_endpoints.split(","))
+    local_names = [
+        name for name, context in known.contexts.items() if members.intersection(context.endpoints)
+    ]
+    if known.current in local_names:
+        return known.current
+    return local_names[0] if local_names else None
 
 
 def put(name: str, context: Context, *, use: bool = True) -> None:
@@ -213,7 +232,7 @@ def resolve(
     if addresses:
         return Target(_normalize(addresses), token, authority=authority, context=origin, token_file=file)
     if chosen is None:
-        raise InvalidInput(NO_CLUSTER)
+        raise InvalidInput(NO_ACCESS if os.environ.get("RAFTOS_TASK_ID") else NO_CLUSTER)
     return Target(
         _normalize(chosen.endpoints), token, chosen.cluster, authority, origin, chosen.members, file
     )

@@ -38,12 +38,14 @@ import psutil
 
 from raftos.client import contexts
 from raftos.common.durable import DRAFT, write_file, write_json
+from raftos.common.local_cluster import ENDPOINTS_VARIABLE
 from raftos.common.mounts import require_no_mount
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import load
 from raftos.dev import partitions
 from raftos.dev.partitions import Partition
 from raftos.dev.record import FORMAT, Member, Record
+from raftos.dev.record import RECORD as RECORD
 from raftos.errors import Conflict, InvalidInput, NotFound, NotReady, StartupError
 from raftos.host.home import Home, make_private_folder
 from raftos.host.ports import hold_port
@@ -55,7 +57,6 @@ State = Literal["running", "paused", "dead", "removed"]
 
 BACKUP_SECRETS = ("RAFTOS_BACKUP_PASSPHRASE", "AWS_")
 DAEMON = "raftos.dev.daemon"
-RECORD = "cluster.json"
 SECRET_BYTES = 32
 HEX = re.compile(rb"[0-9a-f]{0,64}")
 """Matches a secret file, including a partially written one."""
@@ -362,6 +363,14 @@ class DevCluster:
     def living(self) -> list[Member]:
         return [member for member in self.members if self.process(member) is not None]
 
+    def wrong_leader_warning(self, leader: Member) -> str | None:
+        """Return a warning for a restart or resume of `leader` that may have meant a former leader."""
+        stopped = [each for each in self.active if self.state(each) != "running"]
+        if not stopped:
+            return None
+        states = " and ".join(f"{each.name} stays {self.state(each)}" for each in stopped)
+        return f"`leader` now means {leader.name}, so {states}; use a member's name to bring it back"
+
     def spawn(self, member: Member) -> None:
         """Start a member's daemon in a new session, and record it. Raises StartupError."""
         with defer_signals():
@@ -370,6 +379,9 @@ class DevCluster:
     def _spawn(self, member: Member) -> None:
         home = self.home(member)
         command = [sys.executable, "-m", DAEMON, "--config", str(home.config_file)]
+        # Tasks can read a member's environment in /proc, and `backup restore` has secrets there.
+        variables = {name: value for name, value in os.environ.items() if not name.startswith(BACKUP_SECRETS)}
+        variables[ENDPOINTS_VARIABLE] = ",".join(each.endpoint for each in self.members)
         try:
             with home.private(home.log_file).open("ab") as log:
                 child = subprocess.Popen(
@@ -378,8 +390,7 @@ class DevCluster:
                     stdout=log,
                     stderr=log,
                     cwd=home.folder,
-                    # Tasks can read a member's environment in /proc, and `backup restore` has secrets there.
-                    env={k: v for k, v in os.environ.items() if not k.startswith(BACKUP_SECRETS)},
+                    env=variables,
                     start_new_session=True,
                 )
         except OSError as error:

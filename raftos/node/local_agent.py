@@ -34,6 +34,7 @@ from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.background import Jobs
+from raftos.common.local_cluster import task_variables
 from raftos.config import AgentConfig, Config, storage_id, task_directories
 from raftos.encryption import fscrypt
 from raftos.errors import StartupError
@@ -152,7 +153,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         user=user,
         work=work,
         volumes=volumes,
-        task_env=inherited_variables(gpus) | config.task_env,
+        task_env=inherited_variables(gpus) | task_variables(is_own_user=user is None) | config.task_env,
         memory_bytes=config.task_memory_bytes or None,
         max_processes=config.task_max_processes or None,
         private_tmp=config.task_private_tmp,

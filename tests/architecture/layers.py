@@ -6,7 +6,7 @@ FOUNDATION = {
     "common.cold_record", "common.cron", "common.documents", "config", "config.env", "common.durable",
     "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
-    "common.mounts", "common.part_files",
+    "common.mounts", "common.part_files", "common.local_cluster",
 }  # fmt: skip
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
@@ -22,7 +22,7 @@ MAY_IMPORT = {
     "package": {"aliases", "client", "errors"},
     "mount": {"client", "rpc", "errors", *VOCABULARY},
     "fsspec": {"client", "state.domains", "errors"},
-    "testing": {"dev", "client", "errors"},
+    "testing": {"dev", "client", "common.local_cluster", "common.textinput", "errors"},
     "dev.daemon": {"__main__", "dev", "agent.supervisor", "agent.teardown", "errors"},
     "dev": {
         "host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION,
@@ -39,7 +39,7 @@ MAY_IMPORT = {
         "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
         "security.keys",
         "common.durable", "levels", "config", "common.system", "errors", "backup.cipher", "launcher.eviction",
-        "common.mounts",
+        "common.mounts", "common.local_cluster",
     },
     "client": {
         "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.unused",
@@ -154,6 +154,7 @@ MAY_IMPORT = {
     "common.histogram": set(),
     "common.fair_queue": {"common.histogram", "errors"},
     "common.home": set(),
+    "common.local_cluster": set(),
     "common.mounts": set(),
     "common.timers": set(),
     "common.limits": set(),  # Every part may import it.

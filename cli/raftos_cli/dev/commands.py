@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.common.progress import OnPhase
-from raftos.dev.place import MAX_MEMBERS, check_not_running
+from raftos.dev.place import LEADER, MAX_MEMBERS, check_not_running
 from raftos.errors import InvalidInput, NotFound, StartupError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.current_context import announcing_context
@@ -248,6 +248,8 @@ def restart(run: Invocation, number: Node) -> None:
 
     with locked_cluster(run) as cluster:
         member = find_node(run, cluster, number)
+        if number == LEADER and (warning := cluster.wrong_leader_warning(member)):
+            run.output.warn(warning)
         with start_timeout(run) as timeout:
             caught_up = startup.restart(cluster, member, *timeout)
     outcome = "is back" if caught_up else "is running, but has not caught up yet"
