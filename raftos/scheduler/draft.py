@@ -16,6 +16,7 @@ from functools import cached_property
 from itertools import chain, groupby, islice
 
 from raftos.scheduler.cache import SchedulerCache
+from raftos.scheduler.failures import MAX_SKIPPED
 from raftos.scheduler.fit import Room
 from raftos.scheduler.index import Page
 from raftos.scheduler.nodes import Ranked, can_take
@@ -28,8 +29,6 @@ from raftos.state.domains.tasks.assign_new import NewTask
 
 WAITS = ""
 """Returned instead of a node name when the task fits only on nodes that it avoids."""
-MAX_SKIPPED = 32
-"""How many such tasks of a submission one turn passes over."""
 
 
 class Draft:

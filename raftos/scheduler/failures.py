@@ -38,6 +38,8 @@ HEALTHY_MS = 5 * 60_000
 REVIEW_MS = 1_000
 MAX_REVIEWED = 200
 """How many submissions with failures one round of planning reviews."""
+MAX_SKIPPED = 32
+"""How many retries that wait for other nodes one turn of a submission passes over."""
 MAX_COMPARED = 8
 """With more waiting tasks than this, only placement keeps each retry off its nodes."""
 WARNING_MS = 60 * 60_000
@@ -110,6 +112,16 @@ class _History:
                     if slots >= len(ranks):
                         return closed
         return self.avoided
+
+    def defer_retries(self, fleet: Fleet, now_ms: int) -> None:
+        """Move waiting retries to the end of their array, if placement would not get past them."""
+        waiting = self.queue.waiting
+        if len(waiting) <= MAX_SKIPPED or self.queue.has_groups:
+            return
+        first_tasks = list(islice(waiting, MAX_SKIPPED))
+        if all(self.closed_to(task, fleet, now_ms) - self.avoided for task in first_tasks):
+            for task in first_tasks:
+                waiting[task] = waiting.pop(task)
 
     def update_queue(self, fleet: Fleet, now_ms: int) -> bool:
         """Exclude the nodes that none of its next tasks may use, and return whether the queue has changed.
@@ -231,6 +243,7 @@ class Failures(dict[int, _History]):
             # Time passes and nodes change, so all submissions take turns.
             for number in list(islice(self, MAX_REVIEWED)):
                 self[number] = self.pop(number)
+                self[number].defer_retries(fleet, now_ms)
                 self.outdated[number] = None
         changed = []
         for number in list(islice(self.outdated, MAX_REVIEWED)):

@@ -141,3 +141,18 @@ def test_warning_of_an_array_ends_with_it(team, cluster):
     assert warned(cluster) == ["bad"]
     end_all(cluster, "good", 0)
     assert not warned(cluster)
+
+
+def test_many_waiting_retries_do_not_hold_up_their_array(team, cluster):
+    team.node("busy")
+    start(team, firm(4))
+    team.node("free", 70)
+    start(team, firm(retries=1), count=80)
+    end_all(cluster, "free", 1)
+    cluster.now_ms += MINUTE_MS
+    cluster.change_leader()  # It loads the retries first.
+    fresh = []
+    for _ in range(5):
+        cluster.now_ms += 1_000
+        fresh += started(cluster)
+    assert len(fresh) == 10
