@@ -96,7 +96,8 @@ services:
       retries: 3
       start_period: 60s
     restart: unless-stopped
-    stop_grace_period: 30s
+    # The drain, and time for tasks to stop and for jobs to upload their checkpoints.
+    stop_grace_period: 360s
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]

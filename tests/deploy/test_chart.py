@@ -8,6 +8,8 @@ import subprocess
 import pytest
 import yaml
 
+from raftos.agent.shutdown import EXIT_S
+from raftos.agent.supervisor.run import GRACE_S, STORE_S
 from raftos.config.env import read_overrides
 from raftos.node.hostnames import dns_forms
 from tests.deploy import manifests
@@ -47,6 +49,14 @@ def test_image_is_a_string_or_a_map(values, image):
 def test_agent_image_inherits_what_it_does_not_set(values, image):
     (agents,) = (each for each in parsed(chart(f"agents=true,{values}")) if each["kind"] == "DaemonSet")
     assert container(agents)["image"] == image
+
+
+@pytest.mark.parametrize("drain_s", [0, 600])
+def test_agents_grace_period_covers_a_checkpoints_upload(drain_s):
+    rendered = parsed(chart(f"agents=true,agent.drainSeconds={drain_s}"))
+    (agents,) = (each for each in rendered if each["kind"] == "DaemonSet")
+    grace_s = agents["spec"]["template"]["spec"]["terminationGracePeriodSeconds"]
+    assert grace_s >= drain_s + GRACE_S + STORE_S + EXIT_S
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ spec:
       serviceAccountName: raftos
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # RAFTOS_DRAIN_TIMEOUT_S, and time to exit.
-      terminationGracePeriodSeconds: 70
+      # RAFTOS_DRAIN_TIMEOUT_S, 10 s for tasks to stop, 300 s for jobs to upload their checkpoints, and 30 s to exit.
+      terminationGracePeriodSeconds: 400
       securityContext:
         seccompProfile:
           type: RuntimeDefault

@@ -20,7 +20,8 @@ spec:
       {{- include "raftos.podMetadata" (list . $agent "agent") | nindent 6 }}
     spec:
       {{- include "raftos.pod" (list . $agent "agent") | nindent 6 }}
-      terminationGracePeriodSeconds: {{ add $drain 10 }}
+      # The drain, 10 s for tasks to stop, 300 s for jobs to upload their checkpoints, and 30 s to exit.
+      terminationGracePeriodSeconds: {{ add $drain 340 }}
       securityContext:
         {{- include "raftos.override" (list "raftos.agentPodSecurity" $agent.podSecurityContext) | nindent 8 }}
       containers:
