@@ -32,7 +32,7 @@ from raftos.agent.volumes import VolumeStore
 from raftos.common.background import failing
 from raftos.common.timers import coalesced
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
-from raftos.launcher.layout import V3_LABEL
+from raftos.launcher.layout import V3_LABEL, V4_LABEL
 from raftos.levels import (
     AGENT_HOLDERS_SINCE,
     AGENT_LEVELS_SINCE,
@@ -331,7 +331,8 @@ class Heartbeats:
         detected = job_labels | self._settings.capabilities
         # The newest label must not displace one that a node at the limit has always had.
         for name, value in sorted(
-            detected.items(), key=lambda each: (each[0] == VOLUME_ROOT, each[0] == V3_LABEL)
+            detected.items(),
+            key=lambda each: (each[0] == V4_LABEL, each[0] == VOLUME_ROOT, each[0] == V3_LABEL),
         ):
             if len(labels) < MAX_NAMES:
                 labels.setdefault(name, value)

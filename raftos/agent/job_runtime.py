@@ -44,6 +44,7 @@ class JobRuntime:
             layout.LAUNCHER_LABEL: "yes" if self._python else problem,
             layout.V2_LABEL: "yes",
             layout.V3_LABEL: "yes",
+            layout.V4_LABEL: "yes",
             layout.UV_LABEL: "yes" if self._uv else "no",
             layout.CLI_LABEL: "yes" if self._cli else "no",
             "arch": os.uname().machine,

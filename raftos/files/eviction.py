@@ -1,21 +1,57 @@
-"""Chooses the copies of task output (`task_output.py`) that give way to other files in a full quota."""
+"""Chooses the spare checkpoints and copies of task output that give way in a full quota."""
 
 import sqlite3
 
+from raftos.files.spares import find_spares
 from raftos.launcher.layout import JOBS_FOLDER, LOGS_FOLDER
 from raftos.state.domains.files import List, Policy, queries
 from raftos.state.domains.files.tree import find, rules_of
 
 
 def to_evict(path: str, size_bytes: int, db: sqlite3.Connection) -> list[str] | None:
-    """The oldest copies that are in an upload's way. None if no copies can be the cause of a rejection."""
-    folder = "/".join([*path.split("/")[:3], LOGS_FOLDER])
-    is_job_file = path.startswith(f"{JOBS_FOLDER}/") and not path.startswith(folder)
-    if not (is_job_file and (spot := find(db, folder)).folder):
+    """The paths that are in an upload's way, spares first. None if none can be the cause of a rejection."""
+    root = "/".join(path.split("/")[:3])
+    logs = f"{root}/{LOGS_FOLDER}"
+    if not path.startswith(f"{JOBS_FOLDER}/") or path.startswith(logs):
         return None
-    room, left, chosen = queries.policy(db, Policy(path)).room_bytes, spot.folder.size_bytes, []
-    if room is None or room >= size_bytes:
+    room = queries.policy(db, Policy(path)).room_bytes
+    if room is None:
+        return [] if find(db, logs).folder else None
+    if room >= size_bytes:
         return []
+    full_folder = _innermost_full_folder(db, path, size_bytes - room)
+    spares = {name: size for name, size in find_spares(db, root).items() if name.startswith(full_folder)}
+    left = sum(spares.values())
+    if room + left < size_bytes:
+        copies = _oldest_copies(db, logs, size_bytes - left, room)
+        return None if copies is None else [*spares, *copies]
+    chosen = []
+    for name, size in reversed(spares.items()):
+        if room < size_bytes + left:  # Concurrent uploads need room too.
+            chosen.append(name)
+            room += size
+            left -= size
+    return chosen
+
+
+def _innermost_full_folder(db: sqlite3.Connection, path: str, missing_bytes: int) -> str:
+    """The innermost folder whose quota rejects an upload, with a trailing slash."""
+    chain = find(db, path).chain
+    needed_bytes = (rules_of(chain).room_bytes or 0) + missing_bytes
+    depths = [
+        at
+        for at, folder in enumerate(chain)
+        if folder.quota_bytes is not None and folder.size_bytes + needed_bytes > folder.quota_bytes
+    ]
+    return "/".join(path.split("/")[: max(depths, default=len(chain)) + 1]) + "/"
+
+
+def _oldest_copies(db: sqlite3.Connection, folder: str, size_bytes: int, room: int) -> list[str] | None:
+    spot = find(db, folder)
+    if spot.folder is None:
+        return None
+    left = spot.folder.size_bytes
+    chosen = []
     if room + left < size_bytes or (above := rules_of(spot.chain).room_bytes) is None or room < above:
         return None  # It is too large anyway, or the full quota does not count the copies.
     copies = [each for each in queries.list_folder(db, List(folder)).items if each.name.isdecimal()]

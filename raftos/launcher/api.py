@@ -29,6 +29,8 @@ CONNECT_S = 3.0
 SILENCE_S = 30.0
 PAUSE_S = 0.1
 BLOCK_BYTES = 1 << 20
+NO_ROOM = "limit_reached"
+"""The error code of a full quota."""
 _CONTENT = "/v1/files/content"
 _CHANGED = "it changed during the upload; stop all processes that write outputs before the job exits"
 _CERTIFICATE = "(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----"

@@ -10,13 +10,15 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from raftos.launcher import layout
-from raftos.launcher.api import Api, JobError
+from raftos.launcher import descendants, layout
+from raftos.launcher.api import NO_ROOM, Api, JobError
 from raftos.launcher.checkpoint import Checkpoint
 from raftos.launcher.environment import install_packages, is_met_by_node, virtual_environment
 from raftos.launcher.fallback import add_node_libraries, differences
@@ -25,6 +27,7 @@ from raftos.launcher.outputs import store_logs, store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
 from raftos.launcher.project import extract_project, link_files
 from raftos.launcher.steps import fetch_step
+from raftos.launcher.task_store import TaskStore
 
 LOGS_RETRY_S = 10.0
 MAX_RESULT_BYTES = 64 * 1024
@@ -50,19 +53,14 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     work, output, logs = (
         result.with_name(name) for name in (layout.WORK_FOLDER, layout.OUTPUT_FOLDER, "logs")
     )
-    has_plain_logs = manifest["keep_logs"] and _wants_plain_logs()
+    has_plain_logs = manifest["keep_logs"] and _is_enabled(layout.PLAIN_LOGS_VARIABLE, default=True)
     if manifest["keep_logs"]:
         result.with_name(layout.LOGS_MARKER).touch()
     for directory in (work, output, logs):
         directory.mkdir(exist_ok=True)  # Secret files are there already.
     if in_container:  # The image may run as any user. The host's users cannot enter the parent.
         output.chmod(0o777)
-    env.update({"RAFTOS_OUTPUT": str(output), "RAFTOS_JOB_ROOT": root})
-    if not os.access(env["HOME"], os.W_OK):  # As for `nobody`. Caches then last for one attempt.
-        env["HOME"] = str(result.parent)
-    env["PATH"] += f":{Path(sys.executable).parent}"  # Finds `raftos` in the daemon's virtual environment.
-    if "RAFTOS_TASK_HEAD_ADDRESS" not in env:
-        env.update(_group_of_one())
+    _set_variables(root, output)
     tree = work
     if "directory" in manifest:
         tree = result.with_name("workspace")
@@ -72,8 +70,9 @@ def launch(manifest_path: str, argv: list[str]) -> int:
         _fetch_steps(api, staged, root, json.loads(after), work / layout.STEPS_FOLDER)
     if reused := env.pop(layout.REUSED_VARIABLE, None):
         env.update(_position_among_all(staged.read_json(reused)))
-    task, number = layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"])
-    checkpoint = Checkpoint(api, result.with_name("checkpoint"), task, number)
+    store = TaskStore(api, layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"]))
+    resumes_outputs = _is_enabled(layout.RESUME_OUTPUTS_VARIABLE, default=False)
+    checkpoint = Checkpoint(store, result.with_name("checkpoint"), output, resumes_outputs=resumes_outputs)
     with ExitStack() as stack:
         _prepare_environment(stack, staged, manifest, tree, work)
         if not in_container:
@@ -81,27 +80,70 @@ def launch(manifest_path: str, argv: list[str]) -> int:
             checkpoint.start()
         before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
-        code, was_stopped = run_program(argv, work, logs if has_plain_logs else None, checkpoint.writers)
+        code, was_stopped = run_program(argv, work, logs if has_plain_logs else None, checkpoint.ending)
+    if code != 0 and not checkpoint.is_empty:
+        descendants.kill_all()  # As after a plain task's exit. A helper's log would prevent the copy.
     checkpoint.stop(store=was_stopped or code != 0)
-    attempt = f"{task}/{number}"
+    attempt = store.attempt_folder
+    is_lost = was_stopped and result.with_name(layout.LOST_MARKER).exists()
     try:
-        if code == 0:
+        if code == 0 and not is_lost:
             warn_about_leftovers(work, before)
-            _store_outputs(api, result, attempt, is_step=bool(after), was_stopped=was_stopped)
+            upload = partial(
+                _store_outputs, api, result, attempt, is_step=bool(after), was_stopped=was_stopped
+            )
+            _finish(store, checkpoint, upload, was_stopped=was_stopped)
     finally:  # The outputs get the room in a quota first.
         store_logs(Api(token, LOGS_RETRY_S), logs, attempt, follow_links=not in_container)
     return code if code >= 0 else 128 - code
 
 
-def _wants_plain_logs() -> bool:
-    value = os.environ.get(layout.PLAIN_LOGS_VARIABLE, "true")
+def _set_variables(root: str, output: Path) -> None:
+    env = os.environ
+    env.update({"RAFTOS_OUTPUT": str(output), "RAFTOS_JOB_ROOT": root})
+    if not os.access(env["HOME"], os.W_OK):  # As for `nobody`. Caches then last for one attempt.
+        env["HOME"] = str(output.parent)
+    env["PATH"] += f":{Path(sys.executable).parent}"  # Finds `raftos` in the daemon's virtual environment.
+    if "RAFTOS_TASK_HEAD_ADDRESS" not in env:
+        env.update(_group_of_one())
+
+
+def _is_enabled(variable: str, *, default: bool) -> bool:
+    value = os.environ.get(variable, str(default))
     if value.lower() not in {"true", "1", "false", "0"}:
-        raise JobError(f"{layout.PLAIN_LOGS_VARIABLE} must be true or false, not {value!r}")
+        raise JobError(f"{variable} must be true or false, not {value!r}")
     return value.lower() in {"true", "1"}
+
+
+def _finish(
+    store: TaskStore, checkpoint: Checkpoint, upload: Callable[[], None], *, was_stopped: bool
+) -> None:
+    """Upload the outputs of a program that exited 0. If they do not fit, store its checkpoint and fail."""
+    store.delete_old_outputs()
+    if was_stopped:  # The attempt may count as failed, so the spare stays if it can.
+        store.with_room(upload)
+        return
+    store.delete_spare()
+    try:
+        upload()
+    except JobError as error:
+        if error.code != NO_ROOM or checkpoint.is_empty:
+            raise
+        descendants.kill_all()
+        if checkpoint.store_last():
+            raise
+        store.delete_own_outputs()  # The checkpoint gets the room first.
+        if not checkpoint.store_last() and checkpoint.resumes_outputs:
+            checkpoint.store_last(omit_outputs=True)
+        upload()
+        store.delete_spare()
 
 
 def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_stopped: bool) -> None:
     follow_links = layout.CONTAINER_VARIABLE not in os.environ
+    if was_stopped and listing_of(result.with_name(layout.OUTPUT_FOLDER)):
+        # The next attempt deletes them, which must free their space.
+        api.command("files/mkdir", path=f"{attempt}/output", keep_ms=0)
     store_tree(api, result.with_name(layout.OUTPUT_FOLDER), f"{attempt}/output", follow_links=follow_links)
     if is_step and was_stopped:
         api.upload(f"{attempt}/{layout.STOPPED_FILE}", BytesIO())

@@ -10,7 +10,7 @@ from io import BytesIO
 from pathlib import Path
 
 from raftos.launcher import layout
-from raftos.launcher.api import Api, JobError, UnreachableError
+from raftos.launcher.api import NO_ROOM, Api, JobError, UnreachableError
 from raftos.launcher.files import Listing, for_each, listing_of
 
 SHOWN_NAMES = 5
@@ -23,6 +23,7 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
     A container's links must not be followed, because they would name the host's files.
     """
     modes, problems = layout.Modes(executable=[], directories=[]), list[str]()
+    codes: set[str] = set()
     if not follow_links and directory.is_symlink():
         raise JobError(f"the {directory.name} directory is a link, which a container cannot store")
 
@@ -45,13 +46,16 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
             raise
         except (JobError, OSError, UnicodeError) as error:
             problems.append(f"{name!r}: {error}")
+            codes.add(error.code if isinstance(error, JobError) else "")
 
     os.scandir(directory).close()  # Raises OSError if the program removed it.
     for_each(store, [directory / name for name in listing_of(directory)])
     if any(modes.values()):
         api.upload(f"{folder}{layout.MODES_SUFFIX}", BytesIO(json.dumps(modes).encode()))
     if problems:
-        raise JobError(f"stored all outputs except: {_some(problems, '; ')}")
+        raise JobError(
+            f"stored all outputs except: {_some(problems, '; ')}", NO_ROOM if NO_ROOM in codes else ""
+        )
 
 
 def store_logs(api: Api, directory: Path, folder: str, *, follow_links: bool) -> None:

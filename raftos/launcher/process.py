@@ -16,8 +16,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import IO
 
-from raftos.launcher import descendants, layout
-from raftos.launcher.writers import Writers
+from raftos.launcher import descendants, layout, memory
+from raftos.launcher.ending import Ending
 
 POLL_S = 0.2
 DRAIN_S = 1.0
@@ -25,7 +25,7 @@ DRAIN_S = 1.0
 FORWARDED = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 
-def run_program(argv: list[str], directory: Path, logs: Path | None, writers: Writers) -> tuple[int, bool]:
+def run_program(argv: list[str], directory: Path, logs: Path | None, ending: Ending) -> tuple[int, bool]:
     """Return the exit code, or the negative number of the fatal signal, and whether the stop signal came."""
     stop_signal, is_main_only = map(
         int, os.environ.pop(layout.STOP_VARIABLE, f"{signal.SIGTERM:d} 0").split()
@@ -39,12 +39,16 @@ def run_program(argv: list[str], directory: Path, logs: Path | None, writers: Wr
     except OSError as error:
         sys.stderr.write(f"cannot run {argv[0]} on this node: {error.strerror}\n")
         return 127 if isinstance(error, FileNotFoundError) else 126, False
-    program = _Program(process, writers, signals, stop_signal, is_main_only=bool(is_main_only))
+    program = _Program(process, ending, signals, stop_signal, is_main_only=bool(is_main_only))
     with process, _Output(process, logs) as output:
         while not program.has_ended():
             output.copy(POLL_S if program.is_stopped else None, signals)
+        code = process.returncode
+        if memory.has_exceeded_limit(Path(os.environ["RAFTOS_RESULT"]).parent.name):
+            ending.note_memory_kill()
+            code = code or -signal.SIGKILL
         output.drain()
-    return process.returncode, program.is_stopped
+    return code, program.is_stopped
 
 
 def _signal_pipe(*numbers: int) -> int:
@@ -60,14 +64,14 @@ class _Program:
     def __init__(
         self,
         main: subprocess.Popen[bytes],
-        writers: Writers,
+        ending: Ending,
         signals: int,
         stop_signal: int,
         *,
         is_main_only: bool,
     ) -> None:
         self._main = main
-        self._writers = writers
+        self._ending = ending
         self._signals = signals
         self._stop_signal = stop_signal
         self._is_main_only = is_main_only
@@ -97,7 +101,7 @@ class _Program:
                 if not (pid or had_signals):
                     return True
                 if pid and (is_main or self.is_stopped):
-                    self._writers.note_exit(pid, code, is_main=is_main)
+                    self._ending.note_exit(pid, code, is_main=is_main)
         return False
 
     def _handle_signals(self) -> bool:
@@ -113,12 +117,15 @@ class _Program:
 
     def _stop(self) -> None:
         marker = Path(os.environ["RAFTOS_RESULT"]).with_name(layout.RELAY_MARKER)
-        is_relayed = self._is_main_only or (marker.exists() and not self.is_stopped)
-        with descendants.frozen() as processes:
-            if not self.is_stopped:
-                self._writers.note_stop(self._stop_signal, is_exact=is_relayed)
-            if is_relayed:
-                self._send([each.pid for each in processes if self._is_target(each)])
+        if not self.is_stopped:
+            handlers = {each.pid for each in descendants.find() if each.handles(self._stop_signal)}
+            is_shell = descendants.is_shell(self._main.pid)
+            self._ending.note_stop(self._stop_signal, handlers, is_main_a_shell=is_shell)
+        if self._is_main_only:
+            if self._main.returncode is None:
+                self._send([self._main.pid])
+        elif marker.exists() and not self.is_stopped:
+            self._send([-os.getpgrp()])
         self.is_stopped = True
 
     def _is_target(self, process: descendants.Descendant) -> bool:
@@ -131,14 +138,13 @@ class _Program:
             for each in descendants.find()
             if each.parent == os.getpid() and not self._is_target(each)
         }
-        if new := orphans - self._signalled:
-            with descendants.frozen():
-                self._send(list(new))
+        self._send(list(orphans - self._signalled))
 
     def _send(self, pids: list[int]) -> None:
-        self._writers.note_recipients(pids, self._stop_signal)
+        """Send the stop signal as the supervisor does for a plain task."""
         self._signalled.update(pids)
         descendants.send(pids, self._stop_signal)
+        descendants.send(pids, signal.SIGCONT)
 
 
 class _Output(ExitStack):

@@ -49,6 +49,7 @@ CONTINUES = "job {0} continues; `raftos run --attach {0}` follows it again"
 @click.argument("script", nargs=-1, type=click.Path(readable=False))
 @job_options
 @output_dir_option
+@click.option("--resume-outputs", is_flag=True, help="Restore $RAFTOS_OUTPUT together with the checkpoint.")
 @click.option("-d", "--detach", is_flag=True, help="Print the job's id and return at once.")
 @click.option("--attach", metavar="NAME|ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
@@ -137,6 +138,7 @@ def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, 
     if arguments["items"] and not options["placeholders"]:
         for warning in placeholder_warnings(words, options["replace"]):
             invocation.output.warn(warning)
+    arguments["resume_outputs"] = options.get("resume_outputs", False)
     return {**arguments, **{name: options[name] for name in JOB_OPTIONS}, "large_output": True}
 
 

@@ -230,6 +230,7 @@ def _cancelled_line(id: str, done: Cancelled) -> str:
 )
 @task_argument
 @retry_options
+@click.option("--from-spare", is_flag=True, help="Resume a job from the checkpoint before its newest one.")
 @pass_invocation
 def retry(
     run: Invocation,
@@ -237,6 +238,8 @@ def retry(
     cpu: int | None = None,
     memory: int | None = None,
     time_limit: float | None = None,
+    *,
+    from_spare: bool = False,
 ) -> None:
     """Retry failed or cancelled tasks. Exits 4 if there are none.
 
@@ -245,7 +248,8 @@ def retry(
     needs = {name: amount for name, amount in (("cpu", cpu), ("memory", memory)) if amount is not None}
     with run.client() as client:
         id = task_id(client, id, is_change=True)
-        done = client.tasks.retry(id, needs=needs, time_limit_s=time_limit)
+        retry_tasks = client.jobs.retry_from_spare if from_spare else client.tasks.retry
+        done = retry_tasks(id, needs=needs, time_limit_s=time_limit)
     run.output.data(done, lambda: f"{id}: {done.count} to run again")
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from raftos.launcher.layout import BUSY_FILE, OUTPUTS_MISSING
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sanitizer import one_line, sanitize_json
 from raftos_cli.common.sizes import amount_text, readable_size
@@ -120,6 +121,7 @@ def description(
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
         "preemptible": "yes" if found.preemptible else "no",
         "checkpoint": checkpoint and _checkpoint_text(checkpoint),
+        "outputs": OUTPUTS_MISSING if checkpoint and checkpoint.outputs_discarded else None,
         "not on": " ".join(found.exclude_nodes or ()) or None,
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,
         "environment": " ".join(found.env) or None,
@@ -143,9 +145,13 @@ def _checkpoint_text(checkpoint: StoredCheckpoint) -> str:
     if checkpoint.attempt:
         age = age_text(time.time() * 1000 - checkpoint.stored_ms)
         text = f"{readable_size(checkpoint.size_bytes)} from attempt {checkpoint.attempt}, {age} old"
+    if checkpoint.spare_attempt:
+        text += f"; a spare from attempt {checkpoint.spare_attempt}"
     if lost := checkpoint.lost_attempts:
         noun = "attempt" if len(lost) == 1 else "attempts"
         text += f"; {noun} {', '.join(map(str, lost))} ended without storing a last one"
+    if checkpoint.busy_file:
+        text += f"; {BUSY_FILE.format(checkpoint.busy_file)}"
     return text
 
 

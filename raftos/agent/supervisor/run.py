@@ -372,7 +372,12 @@ class Run:
         # Kill all of the command's processes: with cgroup v1, the kernel's OOM killer kills only one.
         elif is_over or self.group.oom_cause() == "limit":
             self._reason = self._reason or "memory_limit"
-            self._kill()
+            if self.order.store_s and sizes.get(self.pid, 0) <= limit:
+                self._kill_s = min(self._kill_s, now_s)
+                self._kill_main_s = min(self._kill_main_s, now_s + self.order.store_s)
+                self._kill_all_but_main()  # The launcher stores a checkpoint that is at rest.
+            else:
+                self._kill()
 
     def _count_memory_kills(self, now_s: float, kills: int = 0) -> None:
         """Add the kernel's new kills to the supervisor's `kills`. A re-enabled controller counts from 0."""

@@ -16,13 +16,13 @@ from typing import Any, Unpack, cast
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, Needs, normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.fanout import FanOut, Merge, Need, Reply, Tally
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
-from raftos.client.jobs.checkpoints import StoredCheckpoint, find_checkpoint
+from raftos.client.jobs.checkpoints import StoredCheckpoint, find_checkpoint, spares_in_place
 from raftos.client.jobs.options import JobOptions, RunOptions
 from raftos.client.jobs.outputs import check_directory, download_outputs, has_outputs
 from raftos.client.jobs.package import Package
@@ -34,7 +34,7 @@ from raftos.client.tasks import AsyncTasks
 from raftos.errors import Conflict, Denied, InvalidInput
 from raftos.launcher import layout
 from raftos.state.domains.tasks.spec import RESULT_DROPPED, Spec
-from raftos.state.domains.tasks.types import Submitted, TaskDetail
+from raftos.state.domains.tasks.types import Retried, Submitted, TaskDetail
 
 
 class Gathered(msgspec.Struct, frozen=True):
@@ -112,6 +112,7 @@ class AsyncJobs:
         package: str | None = None,
         extras: Sequence[str] = (),
         groups: Sequence[str] = (),
+        resume_outputs: bool = False,
         progress: Progress | None = None,
         **options: Unpack[JobOptions],
     ) -> Submitted:
@@ -119,7 +120,8 @@ class AsyncJobs:
 
         `project` is a directory that is sent as git sees it, and in whose environment the job runs. `module`
         runs instead of a script. `exclude` has rsync patterns for files to leave out. `package`, `extras`
-        and `groups` select what to install, as in `uv run`.
+        and `groups` select what to install, as in `uv run`. With `resume_outputs`, a later attempt gets
+        `$RAFTOS_OUTPUT` back with its checkpoint.
 
         `options` are those of `tasks.submit`, except `cwd`. An input that one of `items` names goes only to
         that item's task. `progress` counts uploaded bytes. Raises InvalidInput before anything is submitted,
@@ -127,6 +129,8 @@ class AsyncJobs:
         """
         if script is None and module is None:
             raise InvalidInput("give a script or a module")
+        if resume_outputs:
+            options["env"] = {**(options.get("env") or {}), layout.RESUME_OUTPUTS_VARIABLE: "true"}
         items = cast("Sequence[str] | None", options.get("items"))  # `normalized` has converted them.
         job = await asyncio.to_thread(
             Package, script, args, inputs, items=items, keep_logs=keep_logs,
@@ -191,10 +195,32 @@ class AsyncJobs:
         is_job = len(shown.argv) > 1 and shown.argv[0] == layout.PROGRAM
         return await find_checkpoint(self._files, shown) if is_job else None
 
+    async def retry_from_spare(
+        self,
+        task: str,
+        *,
+        cpu: float | str | None = None,
+        memory: int | str | None = None,
+        needs: Needs | None = None,
+        time_limit_s: Duration | None = None,
+    ) -> Retried:
+        """Like `tasks.retry`, but each task resumes from the checkpoint before its newest one.
+
+        Raises Conflict, and changes nothing, if one of them has no such spare.
+        """
+        root = await self._root_of(task)
+        shown = await self._tasks.show(task)
+        tasks = [each async for each in self._tasks.list(submission=task)] if shown.states else [shown]
+        ended = [each for each in tasks if each.state in {"failed", "cancelled"}]
+        if not ended:
+            raise Conflict(f"task {task} has not failed and was not cancelled, so there is nothing to retry")
+        async with spares_in_place(self._files, root, ended):
+            return await self._tasks.retry(task, needs=needs, time_limit_s=time_limit_s)
+
     async def _root_of(self, job: str) -> str:
         argv = (await self._tasks.show(job)).argv
         if len(argv) < 2 or argv[0] != layout.PROGRAM:
-            raise InvalidInput(f"task {job} is not a job, so it has no stored outputs")
+            raise InvalidInput(f"task {job} is not a job, so it has no stored outputs or checkpoints")
         return layout.root_of(argv[1])
 
     async def gather(
@@ -227,6 +253,7 @@ class BlockingJobs(Blocking):
     stage = blocking(AsyncJobs.stage)
     submit = blocking(AsyncJobs.submit)
     checkpoint = blocking(AsyncJobs.checkpoint)
+    retry_from_spare = blocking(AsyncJobs.retry_from_spare)
     run = blocking(AsyncJobs.run)
     fetch = blocking(AsyncJobs.fetch)
     folder = blocking(AsyncJobs.folder)

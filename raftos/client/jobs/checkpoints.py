@@ -1,53 +1,119 @@
-"""Finds a task's stored checkpoint, from the folders that its launchers have left."""
+"""Finds a task's stored checkpoints from the folders that its launchers have left, and selects the spare."""
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import NamedTuple
+from urllib.parse import unquote
 
 import msgspec
 
 from raftos.client.files import AsyncFiles
 from raftos.client.tasks.output import WINDOW, gather
-from raftos.errors import NotFound
+from raftos.errors import Conflict, NotFound
 from raftos.launcher import layout
-from raftos.state.domains.tasks.types import TaskDetail
+from raftos.state.domains.files.types import Entry
+from raftos.state.domains.tasks.types import Task, TaskDetail
+
+Folders = dict[int, dict[str, Entry]]
+"""The entries of each attempt's checkpoint folder, by name."""
 
 
 class StoredCheckpoint(msgspec.Struct):
     """The checkpoint that a task's next attempt would get; `attempt` is None if none is stored.
 
-    `lost_attempts` ended without storing their last checkpoint, or on a node before 0.8.0.
+    `lost_attempts` ended without storing their last checkpoint, or on a node before 0.8.0. `spare_attempt`
+    stored the previous checkpoint. In the latest attempt, `busy_file` prevents the periodic copy, and
+    `outputs_discarded` says that it resumed without the outputs of an earlier one.
     """
 
     attempt: int | None = None
     size_bytes: int = 0
     stored_ms: int = 0
     lost_attempts: list[int] = []
+    spare_attempt: int | None = None
+    busy_file: str | None = None
+    outputs_discarded: bool = False
+
+
+class _Archive(NamedTuple):
+    attempt: int
+    entry: Entry
 
 
 async def find_checkpoint(files: AsyncFiles, task: TaskDetail) -> StoredCheckpoint | None:
-    folder = layout.task_folder(layout.root_of(task.argv[1]), task.id)
+    root = layout.root_of(task.argv[1])
+    folders = await _read_folders(files, root, task)
+    if not folders:
+        return None
     found = StoredCheckpoint()
-    with_folder: set[int] = set()
-    complete: set[int] = set()
+    newest, spare = _newest_and_spare(folders)
+    if newest:
+        found = StoredCheckpoint(newest.attempt, newest.entry.size_bytes, newest.entry.modified_ms)
+    if spare:
+        found.spare_attempt = spare.attempt
+    complete = {attempt for attempt, entries in folders.items() if layout.FINAL_MARKER in entries}
+    if task.state in {"assigned", "running", "succeeded"}:
+        complete.add(task.attempt)
+    found.lost_attempts = [each for each in range(min(folders), task.attempt + 1) if each not in complete]
+    latest = max(folders)
+    found.outputs_discarded = layout.MISSING_MARKER in folders[latest]
+    if layout.BUSY_MARKER in folders[latest]:
+        with suppress(NotFound):
+            async for entry in files.ls(f"{_folder(root, task, latest)}/{layout.BUSY_MARKER}"):
+                found.busy_file = unquote(entry.name)
+    return found
+
+
+@asynccontextmanager
+async def spares_in_place(
+    files: AsyncFiles, root: str, tasks: Sequence[Task | TaskDetail]
+) -> AsyncIterator[None]:
+    """Make each task's spare its newest checkpoint, and undo that if the block fails. Raises Conflict."""
+    renames = []
+    for task in tasks:
+        newest, spare = _newest_and_spare(await _read_folders(files, root, task))
+        if newest and not spare:
+            raise Conflict(f"task {task.id} has no spare checkpoint; a plain retry resumes from its only one")
+        if newest:
+            renames.append((_folder(root, task, newest.attempt), newest.entry.name, layout.REJECTED_FILE))
+        if spare and spare.entry.name != layout.CHECKPOINT_FILE:
+            renames.append((_folder(root, task, spare.attempt), spare.entry.name, layout.CHECKPOINT_FILE))
+    if not renames:
+        raise Conflict(f"task {tasks[0].id} has no checkpoint; a plain retry starts it from scratch")
+    async with AsyncExitStack() as undo:
+        for folder, old, new in renames:
+            await files.mv(f"{folder}/{old}", f"{folder}/{new}")
+            undo.push_async_callback(files.mv, f"{folder}/{new}", f"{folder}/{old}")
+        yield
+        undo.pop_all()
+
+
+def _folder(root: str, task: Task | TaskDetail, attempt: int) -> str:
+    return f"{layout.task_folder(root, task.id)}/{attempt}/{layout.CHECKPOINT_FOLDER}"
+
+
+async def _read_folders(files: AsyncFiles, root: str, task: Task | TaskDetail) -> Folders:
+    folders: Folders = {}
 
     async def read(attempt: int) -> None:
         with suppress(NotFound):
-            async for entry in files.ls(f"{folder}/{attempt}/{layout.CHECKPOINT_FOLDER}"):
-                if entry.name == layout.FINAL_MARKER:
-                    complete.add(attempt)
-                elif entry.name == layout.CHECKPOINT_FILE and attempt > (found.attempt or 0):
-                    found.attempt = attempt
-                    found.size_bytes = entry.size_bytes
-                    found.stored_ms = entry.modified_ms
-            with_folder.add(attempt)
+            folders[attempt] = {entry.name: entry async for entry in files.ls(_folder(root, task, attempt))}
 
     attempts = range(1, task.attempt + 1)
     for at in range(0, len(attempts), WINDOW):
         await gather(map(read, attempts[at : at + WINDOW]))
-    if not with_folder:
-        return None
-    if task.state in {"assigned", "running", "succeeded"}:
-        complete.add(task.attempt)
-    found.lost_attempts = [each for each in attempts if each >= min(with_folder) and each not in complete]
-    return found
+    return folders
+
+
+def _newest_and_spare(folders: Folders) -> tuple[_Archive | None, _Archive | None]:
+    archives = [
+        _Archive(attempt, folders[attempt][name])
+        for attempt in sorted(folders, reverse=True)
+        for name in (layout.CHECKPOINT_FILE, layout.SPARE_FILE)
+        if name in folders[attempt]
+    ]
+    newest = next((each for each in archives if each.entry.name == layout.CHECKPOINT_FILE), None)
+    spare = next((each for each in archives if each is not newest), None)
+    return newest, spare

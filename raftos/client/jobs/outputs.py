@@ -12,8 +12,16 @@ import msgspec
 from raftos.client.files import AsyncFiles
 from raftos.client.files.local_names import LocalNames
 from raftos.client.tasks.output import WINDOW, gather
+from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
-from raftos.launcher.layout import FAILED, MODES_SUFFIX, Modes
+from raftos.launcher.layout import (
+    CHECKPOINT_FOLDER,
+    FAILED,
+    MISSING_MARKER,
+    MODES_SUFFIX,
+    OUTPUTS_MISSING,
+    Modes,
+)
 from raftos.state.domains.tasks.types import Task
 
 SHOWN_PROBLEMS = 10
@@ -119,7 +127,26 @@ async def download_outputs(
             target.chmod((mode := target.stat().st_mode) | (mode & 0o444) >> 2)
         for name in empty:
             destinations.make_directory(name)
+    await _warn_of_discarded(files, attempts)
     if problems:
         more = f"; and {len(problems) - SHOWN_PROBLEMS} more" if len(problems) > SHOWN_PROBLEMS else ""
         raise type(problems[0])("; ".join(each.message for each in problems[:SHOWN_PROBLEMS]) + more)
     return fetched
+
+
+async def _warn_of_discarded(files: AsyncFiles, attempts: Mapping[str, str]) -> None:
+    """Warn of the tasks that resumed without the outputs of an earlier attempt."""
+
+    async def if_marked(task: str) -> str | None:
+        with suppress(NotFound):
+            await files.status(f"{attempts[task]}/{CHECKPOINT_FOLDER}/{MISSING_MARKER}")
+            return task
+        return None
+
+    retried = [task for task, folder in attempts.items() if not folder.endswith("/1")]
+    marked: list[str] = []
+    for at in range(0, len(retried), WINDOW):
+        marked += filter(None, await gather(map(if_marked, retried[at : at + WINDOW])))
+    if marked:
+        more = f" and {len(marked) - 1:,} more" if len(marked) > 1 else ""
+        warn(f"task {marked[0]}{more}: {OUTPUTS_MISSING}")

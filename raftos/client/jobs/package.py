@@ -119,6 +119,10 @@ class Package:
             or {LOCK, layout.UV_OPTIONS_FILE} <= self._manifest["environment"].keys()
         ):
             labels.append(layout.V3_LABEL)
+        if str(base.env.get(layout.RESUME_OUTPUTS_VARIABLE, "false")).lower() not in {"false", "0"}:
+            if base.image is not None:
+                raise InvalidInput("a container has no checkpoint, so its outputs cannot resume")
+            labels.append(layout.V4_LABEL)
         spec = msgspec.structs.replace(
             base,
             argv=(layout.PROGRAM, f"{folder}/{self.sha256}", *self.command),

@@ -28,7 +28,9 @@ AUDITED = {"login", *(name for name, each in REQUESTS.items() if each.audited)}
 LASTING = {name for name, each in REQUESTS.items() if each.lasting}
 NEEDS_PASSWORD_LOGIN = {name for name, each in REQUESTS.items() if each.needs_password}
 
-LAUNCHER = frozenset({"files.open", "files.commit", "files.commit_many", "files.mkdir", "files.remove"})
+LAUNCHER = frozenset(
+    {"files.open", "files.commit", "files.commit_many", "files.copy", "files.mkdir", "files.remove"}
+)
 STEP_LAUNCHER = LAUNCHER | {"files.stat", "files.list", "tasks.show"}
 """What the token of a job launcher may send, and that of a flow's step that depends on others."""
 

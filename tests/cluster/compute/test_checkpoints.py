@@ -1,10 +1,12 @@
 """`$RAFTOS_CHECKPOINT` on real daemons."""
 
 import json
+from pathlib import Path
 
 import pytest
 
-from tests.trees import write
+from raftos.errors import InvalidInput
+from tests.trees import read, write
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), pytest.mark.usefixtures("project")]
@@ -40,6 +42,8 @@ def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):
     assert (ran.exit_code, json.loads(ran.stdout)["result"]) == (0, 7)
 
 
+INTERVAL = "RAFTOS_CHECKPOINT_INTERVAL_S"
+BUSY_LOG = 'while :; do echo; sleep 0.02; done > "$RAFTOS_CHECKPOINT/run é.log"'
 SAVER = """
 import os, pathlib, signal, sys, time
 
@@ -51,18 +55,31 @@ def save(*_):
     sys.exit(1)
 
 def hang(*_):
-    state.write_text("0")
+    state.write_text("2")
     time.sleep(99)
 
+def write_on(*_):
+    while True:
+        state.write_text("0")
+        time.sleep(0.01)
+
 match sys.argv[1]:
-    case "saves" | "hangs":
-        signal.signal(signal.SIGTERM, save if sys.argv[1] == "saves" else hang)
+    case "saves":
+        signal.signal(signal.SIGTERM, save)
+    case "hangs":
+        signal.signal(signal.SIGTERM, hang)
+    case "saves-too-slowly":
+        signal.signal(signal.SIGTERM, write_on)
     case "has-saved":
         state.write_text("2")
         time.sleep(1)
     case "is-writing":
-        file = state.open("w")
-        time.sleep(1)
+        print("ready")
+        write_on()
+    case "grows":
+        state.write_text("2")
+        time.sleep(3)
+        ballast = b"x" * (200 << 20)
 print("ready")
 time.sleep(99)
 """
@@ -78,7 +95,7 @@ def start_second_attempt(node, client, line, *options):
         esac
     """
     write({"job.sh": script, "saver.py": SAVER})
-    words = ("--input", "saver.py", "--retries", "1", "--stop-timeout", "3s", "--detach", *options)
+    words = ("--input", "saver.py", "--retries", "1", "--stop-timeout", "4s", "--detach", *options)
     job = node.cli("run", "job.sh", *words).stdout.strip()
     wait_until("it is ready", lambda: any(b"ready" in each.data for each in client.tasks.logs(job)), 60)
     return job
@@ -94,8 +111,9 @@ def start_second_attempt(node, client, line, *options):
         ("(trap '' TERM; sleep 99) & python3 saver.py saves", "all", 2),
         ("python3 saver.py has-saved", "all", 2),
         ("python3 saver.py is-writing", "all", 1),
-        ("trap : TERM; python3 saver.py is-writing", "all", 1),
-        ("python3 saver.py hangs", "all", 1),
+        ("python3 saver.py hangs", "all", 2),
+        ("python3 saver.py saves-too-slowly", "all", 1),
+        (f"{BUSY_LOG} & python3 saver.py saves", "all", 2),
     ],
 )
 def test_stop_stores_what_any_process_saved_but_no_cut_write(node, line, target, resumed):
@@ -107,8 +125,7 @@ def test_stop_stores_what_any_process_saved_but_no_cut_write(node, line, target,
         client.tasks.retry(job)
         assert client.tasks.wait(job).result == resumed
         assert (shown["attempt"], shown["lost_attempts"]) == (resumed, [2] if resumed == 1 else [])
-        stored = (f"{client.jobs.folder(job)}/{job}/{each}/checkpoint/files.tar" for each in (1, 2))
-        assert sum(map(bool, map(client.files.version, stored))) == 1
+        assert client.jobs.checkpoint(job).spare_attempt is None
 
 
 def test_upload_may_outlast_the_stop_timeout(node):
@@ -130,3 +147,159 @@ def test_full_quota_costs_only_the_new_checkpoint(node):
         assert "attempt 2 ended without storing" in node.cli("task", "show", job).stdout
         client.tasks.retry(job)
         assert client.tasks.wait(job).result == 1
+
+
+@pytest.mark.parametrize(
+    ("line", "resumed"),
+    [
+        ("python3 saver.py grows", 2),
+        ("python3 saver.py grows; sleep 99", 2),
+        (f"{BUSY_LOG} & python3 saver.py grows", 1),
+    ],
+)
+def test_memory_kill_keeps_only_a_checkpoint_at_rest(node, line, resumed):
+    with node.client() as client:
+        job = start_second_attempt(node, client, f"echo ready; {line}", "--memory", "128MiB")
+        assert "more memory" in client.tasks.wait(job).reason
+        client.tasks.retry(job)
+        assert client.tasks.wait(job).result == resumed
+
+
+def test_failure_beside_a_busy_log_stores_the_checkpoint(node):
+    line = "cd $RAFTOS_CHECKPOINT; while :; do echo; done > log & echo 2 > state; echo ready; sleep 0.2"
+    with node.client() as client:
+        job = start_second_attempt(node, client, line)
+        client.tasks.wait(job)
+        client.tasks.retry(job)
+        assert client.tasks.wait(job).result == 2
+
+
+def test_busy_file_is_named(node):
+    with node.client() as client:
+        job = start_second_attempt(node, client, f"echo ready; {BUSY_LOG}", "--env", f"{INTERVAL}=1")
+        wait_until("it is shown", lambda: "'run é.log' keeps" in node.cli("task", "show", job).stdout)
+        client.tasks.cancel(job)
+        client.tasks.wait(job)
+        assert "'run é.log' keeps" in b"".join(each.data for each in client.tasks.logs(job)).decode()
+
+
+def test_retry_starts_from_an_earlier_attempts_spare(node):
+    with node.client() as client:
+        job = start_second_attempt(node, client, "python3 saver.py saves")
+        assert node.cli("task", "retry", job, "--from-spare").exit_code == 4
+        client.tasks.cancel(job)
+        client.tasks.wait(job)
+        before = client.jobs.checkpoint(job)
+        with pytest.raises(InvalidInput):
+            client.jobs.retry_from_spare(job, time_limit_s=0)
+        assert client.jobs.checkpoint(job) == before
+        assert "a spare from attempt 1" in node.cli("task", "show", job).stdout
+        assert node.cli("task", "retry", job, "--from-spare", "--memory", "1GiB").exit_code == 0
+        assert client.tasks.wait(job).result == 1
+        assert node.cli("fs", "tree", client.jobs.folder(job)).stdout.count(".tar") == 1
+
+
+def test_periodic_copy_is_the_spare_of_each_task_of_an_array(node):
+    script = """
+        cd $RAFTOS_CHECKPOINT; cp state $RAFTOS_RESULT && exit
+        trap 'echo torn > state; exit 1' TERM
+        echo 1$RAFTOS_TASK_INDEX > state; sleep 99 & wait
+    """
+    write({"job.sh": script})
+    with node.client() as client:
+        job = client.jobs.submit("job.sh", count=2, cpu=0.1, access="none", env={INTERVAL: "1"}).id
+
+        def are_stored():
+            found = [client.jobs.checkpoint(f"{job}.{each}") for each in (1, 2)]
+            return all(each and each.attempt for each in found)
+
+        wait_until("both have a checkpoint", are_stored)
+        client.tasks.cancel(job)
+        client.tasks.wait(job)
+        client.jobs.retry_from_spare(job, cpu=0.2)
+        assert client.jobs.gather(job, merge="list").value == [10, 11]
+
+
+def submit_with_quota(client, script, quota_bytes, **options):
+    gate = Path("go").absolute()
+    write({"job.sh": f"until [ -e {gate} ]; do sleep 0.1; done\n{script}"})
+    job = client.jobs.submit("job.sh", access="none", **options).id
+    client.files.mkdir(client.jobs.folder(job))
+    client.files.set(client.jobs.folder(job), quota_bytes=quota_bytes)
+    gate.touch()
+    return job
+
+
+def test_room_for_two_is_enough_beside_the_outputs_of_stopped_attempts(node):
+    script = """
+        echo $RAFTOS_TASK_ATTEMPT >> $RAFTOS_CHECKPOINT/attempts
+        head -c 1000000 /dev/urandom | tee $RAFTOS_OUTPUT/model > $RAFTOS_CHECKPOINT/model
+        trap 'exit 0' TERM
+        [ $RAFTOS_TASK_ATTEMPT = 4 ] || { sleep 99 & wait; }
+        wc -l < $RAFTOS_CHECKPOINT/attempts > $RAFTOS_RESULT
+    """
+    with node.client() as client:
+        done = client.tasks.wait(submit_with_quota(client, script, 2_100_000, retries=3, time_limit_s=5))
+        assert done.state == "succeeded"
+        assert done.result == 4
+
+
+@pytest.mark.parametrize("resume_outputs", [False, True])
+def test_checkpoint_is_stored_if_the_outputs_do_not_fit(node, resume_outputs):
+    script = """
+        [ -e $RAFTOS_CHECKPOINT/model ] && exit
+        head -c 500000 /dev/urandom > $RAFTOS_CHECKPOINT/model
+        for n in 1 2 3 4; do head -c 300000 /dev/urandom > $RAFTOS_OUTPUT/$n; done
+    """
+    with node.client() as client:
+        job = submit_with_quota(client, script, 1_000_000, resume_outputs=resume_outputs)
+        assert client.tasks.wait(job).exit_code == 125
+        assert len(client.jobs.fetch(job, "out")) == 1
+        assert node.cli("task", "retry", job, "--from-spare").exit_code == 4
+        client.tasks.retry(job)
+        assert client.tasks.wait(job).state == "succeeded"
+        assert client.jobs.checkpoint(job).outputs_discarded
+
+
+def test_pair_that_does_not_fit_leaves_the_previous_one(node):
+    script = """
+        echo $RAFTOS_TASK_ATTEMPT >> $RAFTOS_CHECKPOINT/attempts
+        cp $RAFTOS_CHECKPOINT/attempts $RAFTOS_OUTPUT/$RAFTOS_TASK_ATTEMPT
+        [ $RAFTOS_TASK_ATTEMPT = 2 ] && head -c 2M /dev/urandom > $RAFTOS_OUTPUT/large
+        [ $RAFTOS_TASK_ATTEMPT = 3 ]
+    """
+    with node.client() as client:
+        job = submit_with_quota(client, script, 1_000_000, resume_outputs=True, retries=2)
+        client.tasks.wait(job)
+        client.jobs.fetch(job, "out")
+    assert read("out") == {"1": "1\n", "3": "1\n3\n"}
+
+
+@pytest.mark.parametrize("flags", [[], ["--resume-outputs"]])
+def test_outputs_resume_or_their_loss_is_reported(node, flags):
+    script = """
+        echo $RAFTOS_TASK_ATTEMPT | tee $RAFTOS_CHECKPOINT/step > $RAFTOS_RESULT
+        [ $RAFTOS_TASK_ATTEMPT = 2 ] || echo $RAFTOS_TASK_ATTEMPT >> $RAFTOS_OUTPUT/rows
+        [ $RAFTOS_TASK_ATTEMPT = 3 ]
+    """
+    write({"job.sh": script})
+    job = node.cli("run", "job.sh", "--retries", "2", "--detach", *flags).stdout.strip()
+    ran = node.cli("run", "--attach", job, "--merge", "sum", "--output-dir", "out")
+    assert read("out") == {"rows": "1\n3\n" if flags else "3\n"}
+    assert ("discarded" in ran.stderr) == (not flags)
+    assert ("discarded" in node.cli("task", "show", job).stdout) == (not flags)
+
+
+def test_spare_gives_way_to_another_tasks_outputs(node):
+    script = f"""
+        [ $RAFTOS_TASK_INDEX = 0 ] && head -c 1000000 /dev/urandom > $RAFTOS_CHECKPOINT/model && exit 1
+        until [ -e {Path("failed").absolute()} ]; do sleep 0.1; done
+        for n in $(seq 20); do head -c 50000 /dev/urandom > $RAFTOS_OUTPUT/$n; done
+    """
+    with node.client() as client:
+        job = submit_with_quota(client, script, 2_100_000, count=2, cpu=0.1, retries=1)
+        client.tasks.wait(f"{job}.1")
+        assert client.jobs.checkpoint(f"{job}.1").spare_attempt == 1
+        Path("failed").touch()
+        assert client.tasks.wait(f"{job}.2").state == "succeeded"
+        assert client.jobs.checkpoint(f"{job}.1").attempt == 2

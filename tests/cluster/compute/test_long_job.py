@@ -89,7 +89,7 @@ def test_result_is_that_of_an_undisturbed_run(clock):
             client.tasks.wait(client.tasks.submit(["true"], where={"node": "n2"}, cpu=cores).id, timeout_s=60)
             steps.append(first_step(attempt))
         assert steps == sorted(set(steps)), "a preemption lost progress"
-        assert raftos(f"fs tree {folder}").count("files.tar") == 1
+        assert raftos(f"fs tree {folder}").count(".tar") == 2
         cluster.crash("n2")
         cluster.restart("n2")
         assert "more memory" in client.tasks.wait(job, timeout_s=120).reason

@@ -1,4 +1,4 @@
-"""Which copies of task output are deleted for an upload in a full quota."""
+"""Which spare checkpoints and copies of task output are deleted for an upload in a full quota."""
 
 from contextlib import closing
 
@@ -21,3 +21,30 @@ def test_eviction_takes_the_oldest_copies_until_there_is_room(tmp_path, upload, 
         feeder.ok(files.Set("/.jobs/ann", quota_bytes=size_of("aaa")))
         chosen = to_evict("/.jobs/ann/runs/result", size_of(upload), feeder.machine._db)
         assert chosen == [f"/.jobs/ann/logs/{task}" for task in evicted]
+
+
+SPARES = ["7/7.1/9/checkpoint/files.tar", "7/7.2/1/checkpoint/spare.tar", "8/8/2/checkpoint/rejected.tar"]
+KEPT = [
+    "7/7.1/10/checkpoint/files.tar",
+    "7/7.2/1/checkpoint/files.tar",
+    "7/7.3/1/checkpoint/spare.tar",
+    "7/7.3/1/checkpoint/rejected.tar",
+    "7/7.2/1/output/spare.tar",
+    "8/8/1/checkpoint/files.tar",
+]
+
+
+@pytest.mark.parametrize(
+    ("full_folder", "upload", "evicted"),
+    [("", "xyz", SPARES), ("", "wxyz", []), ("/7", "xy", SPARES[:2]), ("/7", "xyz", [])],
+)
+def test_spares_give_way_but_no_newest_checkpoint(tmp_path, full_folder, upload, evicted):
+    runs = "/.jobs/ann/runs"
+    with closing(Feeder(tmp_path)) as feeder:
+        enabled(feeder.machine)
+        for name in SPARES + KEPT:
+            put(feeder, f"{runs}/{name}", "a")
+        count = sum(f"/{name}".startswith(full_folder) for name in SPARES + KEPT)
+        feeder.ok(files.Set(runs + full_folder, quota_bytes=count * size_of("a")))
+        chosen = to_evict(f"{runs}/7/7.4/1/output/a", size_of(upload), feeder.machine._db)
+        assert sorted(chosen or []) == [f"{runs}/{name}" for name in evicted]

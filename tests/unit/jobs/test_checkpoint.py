@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from raftos.launcher.api import JobError
-from raftos.launcher.checkpoint import Checkpoint, _unpack
+from raftos.launcher import archive
+from raftos.launcher.api import NO_ROOM, JobError
+from raftos.launcher.checkpoint import Checkpoint
+from raftos.launcher.task_store import TaskStore
+from tests.trees import read, write
 
 pytestmark = pytest.mark.usefixtures("project")
 
@@ -22,7 +25,7 @@ def test_entry_outside_the_directory_is_rejected(name):
         tar.addfile(tarfile.TarInfo(name))
     Path("checkpoint").mkdir()
     with pytest.raises(JobError, match="outside"):
-        _unpack(Path("files.tar"), Path("checkpoint"))
+        archive.unpack(Path("files.tar"), Path("checkpoint"), Path("output"))
     assert not Path("outside").exists()
 
 
@@ -36,16 +39,17 @@ class FileStore:
 
     def upload(self, path, file):
         if self.is_full:
-            raise JobError("the quota is used up")
+            raise JobError("the quota is used up", NO_ROOM)
         self.files[path] = file.read()
 
     def command(self, name, path, **_):
         if name == "files/remove":
-            del self.files[path]
+            self.files.pop(path, None)
 
 
 def start_attempt(store, number):
-    checkpoint = Checkpoint(store, Path(str(number)).absolute(), "/task", number)
+    directory = Path(str(number)).absolute()
+    checkpoint = Checkpoint(TaskStore(store, "/task", number), directory, Path("out"), resumes_outputs=False)
     checkpoint.start()
     return checkpoint
 
@@ -75,4 +79,52 @@ def test_previous_checkpoint_is_deleted_only_after_a_whole_upload(monkeypatch, f
 
     start_attempt(store, 3).stop(store=False)
     assert Path("3/sub/state").read_text() == ("first" if fault else "second")
-    assert len(store.files) == 1
+    assert len(store.files) == (1 if fault else 2)
+
+
+def pack_and_restore():
+    """Copy `saved` and `out` through an archive to `saved2` and `out2`."""
+    archive.pack(Path("saved"), Path("files.tar"))
+    archive.append_outputs(Path("files.tar"), Path("out").absolute(), are_missing=False)
+    Path("out").rename("gone")
+    Path("saved2").mkdir()
+    archive.unpack(Path("files.tar"), Path("saved2"), Path("out2").absolute())
+
+
+@pytest.mark.parametrize("size_bytes", [0, 7168, 7680, 7681, 8704, 10240])
+def test_outputs_are_found_behind_a_checkpoint_of_any_size(size_bytes):
+    write({"saved/state": "x" * size_bytes, "out/a/é b": "1", "out/missing": ""})
+    os.link("saved/state", "saved/twin")
+    pack_and_restore()
+    assert read("out2") == read("gone")
+    assert read("saved2") == read("saved")
+
+
+def test_released_launchers_see_only_the_checkpoint():
+    write({"saved/state": "1", "out/a": "1"})
+    pack_and_restore()
+    with tarfile.open("files.tar", "r:") as tar:
+        assert tar.getnames() == ["state"]
+
+
+def test_linked_outputs_outlive_their_attempts_directory():
+    write({"saved/state": "1", "out/a": "2", "work/b": "3"})
+    Path("out/inner").symlink_to(Path("out/a").absolute())
+    Path("out/outer").symlink_to(Path("work/b").absolute())
+    pack_and_restore()
+    Path("work/b").unlink()
+    assert read("out2") == {"a": "2", "inner": "2", "outer": "3"}
+
+
+def test_outputs_that_shrink_or_move_during_the_copy_are_kept(monkeypatch):
+    def change_then_send(*arguments):
+        if Path("out/b").exists():
+            Path("out/b").rename("out/c")
+            Path("out/a").write_text("new")
+        return sendfile(*arguments)
+
+    sendfile = os.sendfile
+    monkeypatch.setattr(os, "sendfile", change_then_send)
+    write({"saved/state": "1", "out/a": "old and long", "out/b": "2"})
+    pack_and_restore()
+    assert read("out2") == {"a": "new", "c": "2"}

@@ -1,0 +1,109 @@
+"""A task's folder in the file store: its newest checkpoint, the spare, and what earlier attempts have left.
+
+A checkpoint is one file, so an interrupted upload leaves the previous one. Each attempt writes only to its
+own folder, and the highest attempt wins, so one that lost its lease cannot overwrite its successor's.
+The spare is the checkpoint before the newest: an earlier attempt's, or `SPARE_FILE` within one attempt.
+The launcher's token cannot list folders, so it deletes every path that may exist.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.launcher import layout
+from raftos.launcher.api import NO_ROOM, Api, JobError
+
+
+class TaskStore:
+    """All methods raise JobError, except those that delete."""
+
+    def __init__(self, api: Api, task_folder: str, attempt: int) -> None:
+        self._api = api
+        self._task_folder = task_folder
+        self._attempt = attempt
+        self._newest: str | None = None
+        self._spares: list[str] = []
+        self._old_outputs = [f"{task_folder}/{each}/{layout.OUTPUT_FOLDER}" for each in range(1, attempt)]
+        self.attempt_folder = f"{task_folder}/{attempt}"
+
+    def download_newest(self, archive: Path) -> bool:
+        """Download the newest checkpoint of the earlier attempts, and return whether there is one."""
+        for attempt in range(self._attempt - 1, 0, -1):
+            path = self._path(attempt, layout.CHECKPOINT_FILE)
+            with archive.open("wb") as file:
+                if not self._api.download_if_any(path, file):
+                    continue
+            self._newest = path
+            self._spares = [
+                *(self._path(each, layout.CHECKPOINT_FILE) for each in range(1, attempt)),
+                *(self._path(each, layout.SPARE_FILE) for each in range(1, attempt + 1)),
+                *(self._path(each, layout.REJECTED_FILE) for each in range(attempt, self._attempt)),
+            ]
+            return True
+        return False
+
+    def upload(self, archive: Path) -> None:
+        """Store a checkpoint. The newest one so far becomes the spare, if there is room for it."""
+        path = self._path(self._attempt, layout.CHECKPOINT_FILE)
+        self._make_folder()
+        self.delete_spare()
+        if self._newest == path:
+            spare = self._path(self._attempt, layout.SPARE_FILE)
+            with suppress(JobError):  # The quota is full, or a member before 0.9.0 denies it.
+                self._api.command("files/copy", path=path, to=spare)
+                self._spares.append(spare)
+        with archive.open("rb", buffering=0) as file:
+            self.with_room(lambda: self._api.upload(path, file))
+        if self._newest and self._newest != path:
+            self._spares.append(self._newest)
+        self._newest = path
+
+    def with_room(self, store: Callable[[], None]) -> None:
+        """Call `store`. While the quota is full, delete what gives way, and call it again."""
+        for paths in filter(None, (self._old_outputs, self._spares)):
+            try:
+                return store()
+            except JobError as error:
+                if error.code != NO_ROOM:
+                    raise
+            self._delete(paths)
+        return store()
+
+    def delete_spare(self) -> None:
+        self._delete(self._spares)
+
+    def delete_old_outputs(self) -> None:
+        self._delete(self._old_outputs)
+
+    def delete_own_outputs(self) -> None:
+        self._delete([f"{self.attempt_folder}/{layout.OUTPUT_FOLDER}"])
+
+    def mark(self, marker: str | None) -> None:
+        """Leave a note for `task show`. Without a marker, it only says that this attempt had a checkpoint."""
+        self._make_folder()
+        if marker:
+            self._api.command("files/mkdir", path=self._path(self._attempt, marker))
+
+    def delete_marker(self, marker: str) -> None:
+        self._delete([self._path(self._attempt, marker)])
+
+    def _make_folder(self) -> None:
+        """Create this attempt's checkpoint folder, without old versions, which would fill the disks."""
+        self._api.command("files/mkdir", path=f"{self.attempt_folder}/{layout.CHECKPOINT_FOLDER}", keep_ms=0)
+
+    def _path(self, attempt: int, name: str) -> str:
+        return f"{self._task_folder}/{attempt}/{layout.CHECKPOINT_FOLDER}/{name}"
+
+    def _delete(self, paths: list[str]) -> None:
+        """Delete paths and take them off the list. After a failure, the rest stays for the next call."""
+        while paths:
+            try:
+                self._api.command("files/remove", path=paths[-1], recursive=True)
+            except JobError as error:
+                if error.code != "not_found":
+                    sys.stderr.write(f"{layout.PROGRAM}: warning: cannot delete {paths[-1]}: {error}\n")
+                    return
+            paths.pop()

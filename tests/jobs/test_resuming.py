@@ -1,0 +1,152 @@
+"""Real programs resume after each kind of stop, and end as an undisturbed run does.
+
+`TEST_RELEASE=COMMIT` runs the table on that release's daemon and launcher instead, for comparison.
+"""
+
+import os
+import re
+import sys
+import time
+from contextlib import chdir
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from raftos.client import Client
+from raftos.dev.place import DEFAULT, Place
+from tests.compat.releases import CURRENT, build
+from tests.trees import read
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(600)
+
+RELEASE = os.environ.get("TEST_RELEASE")
+PROGRAMS = {
+    "shell": "exec sh loop.sh",
+    "pool": "python3 pool.py; exit",
+    "threads": "python3 threads.py | cat",
+    "asyncio": "exec python3 event_loop.py",
+    "sqlite": "exec python3 database.py",
+    "torch": 'exec torchrun --master-addr 127.0.0.1 --master-port "$RAFTOS_TASK_PORT_TORCH" training.py',
+}
+RESUMED_STEPS = {"preemption": 25, "crash": 20, "time-limit": 25, "memory": 20}
+"""The programs save on the stop signal in step 25, and otherwise last in step 20."""
+TIME_LIMIT_S = 60
+WAIT_S = 180
+COPY_S = 8
+"""Several intervals of the periodic copy, so that it has what the programs saved last."""
+
+
+class Outcome(NamedTuple):
+    first_step: int
+    result: Any
+    outputs: dict[str, str]
+
+
+class Node:
+    """A cluster of one member, which runs all programs side by side."""
+
+    def __init__(self, installation, home, client):
+        self._installation = installation
+        self._home = home
+        self._client = client
+
+    def run_all(self, event, directory):
+        jobs = {name: self._submit(name, event, directory) for name in PROGRAMS}
+        if event:
+            wait_until(
+                "all are held", lambda: all((directory / job).exists() for job in jobs.values()), WAIT_S
+            )
+            time.sleep(COPY_S)
+            self._disturb(event, directory)
+        return {name: self._outcome(job, directory / name) for name, job in jobs.items()}
+
+    def _submit(self, name, event, directory):
+        script = directory / f"{name}.sh"
+        script.write_text(PROGRAMS[name])
+        memory_bytes = 2 << 30 if name == "torch" else 200 << 20
+        env = {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "GLOO_SOCKET_IFNAME": "lo",
+            "MEMORY_BYTES": memory_bytes,
+            "RAFTOS_CHECKPOINT_INTERVAL_S": 1,
+        }
+        return self._client.jobs.submit(
+            script,
+            inputs=list(Path(__file__).with_name("resuming").glob("*.*")),
+            env=env | ({"GATES": str(directory)} if event else {}),
+            cpu=0.1,
+            memory=memory_bytes,
+            ports=["torch"],
+            priority=10,
+            preemptible=True,
+            retries=1,
+            lost_after_s=20,
+            time_limit_s=TIME_LIMIT_S if event == "time-limit" else None,
+            resume_outputs=not RELEASE,
+        ).id
+
+    def _disturb(self, event, directory):
+        if event == "preemption":
+            self._client.tasks.submit(["true"], cpu=self._client.machines.show("n1").capacity["cpu"] / 1000)
+        elif event == "memory":
+            (directory / "grow").touch()
+        elif event == "crash":
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setenv("RAFTOS_HOME", str(self._home))
+                dev = Place(DEFAULT).current()
+            dev.crash(dev.members[0])
+            self._installation.cli("dev", "restart", "1", home=self._home)
+
+    def _outcome(self, job, directory):
+        done = self._client.tasks.wait(job, timeout_s=WAIT_S)
+        log = b"".join(each.data for each in self._client.tasks.logs(job)).decode()
+        assert done.state == "succeeded", log
+        self._client.jobs.fetch(job, directory)
+        return Outcome(int(re.findall(r"start (\d+)", log)[-1]), done.result, read(directory))
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    installation = build(RELEASE, tmp_path_factory.mktemp("release")) if RELEASE else CURRENT
+    home = tmp_path_factory.mktemp("home")
+    with pytest.MonkeyPatch.context() as patch, chdir(home):
+        patch.setenv("RAFTOS_HOME", str(home))
+        installation.cli("dev", "start", "--nodes", "1", "--detach", home=home)
+        try:
+            with Client() as client:
+                yield Node(installation, home, client)
+        finally:
+            installation.cli("dev", "stop", home=home)
+
+
+@pytest.fixture(scope="module")
+def undisturbed(node, tmp_path_factory):
+    return node.run_all(None, tmp_path_factory.mktemp("undisturbed"))
+
+
+@pytest.fixture(scope="module", params=RESUMED_STEPS)
+def event(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def disturbed(node, event, tmp_path_factory):
+    return node.run_all(event, tmp_path_factory.mktemp(event))
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_result_is_that_of_an_undisturbed_run(undisturbed, disturbed, program):
+    assert disturbed[program].result == undisturbed[program].result
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_outputs_are_those_of_an_undisturbed_run(undisturbed, disturbed, program):
+    assert len(undisturbed[program].outputs) == 41
+    assert disturbed[program].outputs == undisturbed[program].outputs
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_program_resumes_from_its_last_save(disturbed, event, program):
+    assert disturbed[program].first_step == RESUMED_STEPS[event]

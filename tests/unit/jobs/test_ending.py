@@ -1,0 +1,162 @@
+"""Whether the launcher stores a checkpoint after it has stopped real processes."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from raftos.launcher import ending
+from raftos.launcher.layout import RELAY_MARKER
+
+LAUNCHER = """
+import pathlib, sys
+from raftos.launcher import ending
+from raftos.launcher.process import run_program
+
+ending.SETTLE_S = ending.REST_S = 600  # The directory counts as changing, however slow the host is.
+directory = pathlib.Path(sys.argv[1])
+ended = ending.Ending(directory)
+run_program(sys.argv[2:], directory, None, ended)
+print(ended.doubt() or "whole")
+"""
+PROGRAM = """
+import os, signal, subprocess, sys, time
+
+def save(*_):
+    if mode == "kills-orphan":
+        os.kill(helper, signal.SIGKILL)
+        while os.path.exists(f"/proc/{helper}"):
+            time.sleep(0.01)
+    with open("state", "w") as file:
+        file.write("2")
+    if mode == "crashes":
+        while os.getppid() == shell:  # It could still collect the status, and so hide the crash.
+            time.sleep(0.01)
+        os.kill(os.getpid(), signal.SIGKILL)
+    if mode == "kills-helper":
+        os.kill(helper, signal.SIGKILL)
+    os._exit(143 if mode == "kills-helper" else 0)
+
+def fork():
+    if not (pid := os.fork()):
+        time.sleep(30)
+        os._exit(0)
+    return pid
+
+shell = os.getppid()
+match mode := sys.argv[1]:
+    case "forks":
+        log = open("log", "w")
+        fork()
+    case "kills-helper":
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        helper = fork()
+    case "kills-orphan":
+        helper = int(subprocess.check_output("trap '' TERM; sleep 30 >/dev/null & echo $!", shell=True))
+    case "has-tee":
+        tee = subprocess.Popen(["tee", "log"], stdin=subprocess.PIPE)
+        while not os.path.exists("log"):
+            time.sleep(0.01)
+    case "has-writer":
+        shard = open("shard", "w")
+        subprocess.Popen(["sleep", "30"], stdout=shard)
+    case "has-tracker":
+        from multiprocessing import resource_tracker
+        resource_tracker.ensure_running()
+        print("ready", flush=True)
+        time.sleep(30)
+    case "writes":
+        state = open("state", "wb", buffering=0)
+        print("ready", flush=True)
+        while state.write(b"x"):
+            time.sleep(0.0001)
+signal.signal(signal.SIGTERM, save)
+print("ready", flush=True)
+for _ in range(300):
+    time.sleep(0.1)
+"""
+
+
+@pytest.mark.parametrize(
+    ("line", "is_whole"),
+    [
+        ('exec "$@" forks', True),
+        ('timeout 30 "$@" forks; exit', True),
+        ('exec "$@" kills-helper', True),
+        ('exec "$@" kills-orphan', True),
+        ('exec "$@" has-tee', True),
+        ('exec 2>log; "$@" saves; exit', True),
+        ('exec "$@" has-writer', True),
+        ('"$@" kills-helper; exit', True),
+        ('exec 9>lock; flock 9; "$@" saves; exit', True),
+        ('exec "$@" writes', False),
+        ('"$@" has-tracker; exit', False),
+        ('"$@" crashes; exit', False),
+        ('timeout 30 "$@" writes; exit', False),
+    ],
+)
+def test_stop_keeps_a_saved_checkpoint_but_no_cut_one(tmp_path, line, is_whole):
+    directory = tmp_path / "checkpoint"
+    directory.mkdir()
+    (tmp_path / RELAY_MARKER).mkdir()
+    program = ["sh", "-c", line, "sh", sys.executable, "-Sc", PROGRAM]
+    with subprocess.Popen(
+        [sys.executable, "-c", LAUNCHER, directory, *program],
+        env=os.environ | {"RAFTOS_RESULT": str(tmp_path / "result")},
+        stdout=subprocess.PIPE,
+        text=True,
+        process_group=0,
+    ) as launcher:
+        assert launcher.stdout.readline() == "ready\n"
+        launcher.terminate()
+        verdict = launcher.communicate(timeout=30)[0]
+    assert (verdict == "whole\n") == is_whole, verdict
+
+
+MAIN = 1
+HANDLER = 2
+HELPER = 3
+TERM = -signal.SIGTERM
+KILL = -signal.SIGKILL
+
+
+@pytest.mark.parametrize(
+    ("main", "events", "is_stored"),
+    [
+        ("python", ["stop", "write", 9, (MAIN, KILL)], True),
+        ("python", ["stop", 9, "write", 1, (MAIN, KILL)], False),
+        ("python", ["write", (MAIN, KILL), 9], False),
+        ("python", ["write", 1, "stop", (MAIN, TERM)], True),
+        ("python", ["write", 1, "stop", "write", (MAIN, TERM)], True),
+        ("python", ["write", "stop", (MAIN, TERM), (HANDLER, 0)], False),
+        ("python", ["write", "stop", (MAIN, TERM), 9, (HELPER, KILL)], False),
+        ("python", ["write", "stop", (HANDLER, TERM), 1, "write", (MAIN, TERM)], True),
+        ("python", ["stop", (MAIN, 1), "write", (HANDLER, KILL)], True),
+        ("shell", ["write", (MAIN, 137)], False),
+        ("shell", ["write", "stop", (MAIN, TERM), (HANDLER, 0)], True),
+        ("shell", ["stop", (MAIN, TERM), "write", 9, (HANDLER, KILL)], True),
+        ("shell", ["stop", (MAIN, TERM), (HANDLER, 0), "write", (HELPER, KILL)], True),
+        ("shell", ["stop", (MAIN, 1), "write", (HANDLER, KILL)], False),
+    ],
+    ids=str,
+)
+def test_rule_follows_the_exits_and_the_last_change(tmp_path, monkeypatch, main, events, is_stored):
+    now_s = time.time() + 60
+    monkeypatch.setattr(ending, "time", SimpleNamespace(time=lambda: now_s))
+    ended = ending.Ending(tmp_path)
+    for event in events:
+        match event:
+            case "write":
+                now_s += 0.01
+                os.utime(tmp_path, (now_s, now_s))
+            case "stop":
+                ended.note_stop(signal.SIGTERM, {HANDLER}, is_main_a_shell=main == "shell")
+            case (pid, code):
+                ended.note_exit(pid, code, is_main=pid == MAIN)
+            case rest_s:
+                now_s += rest_s
+    assert (not ended.doubt()) == is_stored
