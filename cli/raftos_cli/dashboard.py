@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 import click
 
@@ -19,6 +18,7 @@ from raftos.errors import Unreachable
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 
 if TYPE_CHECKING:
+    from raftos.client.http.endpoints import Endpoint
     from raftos.client.http.trust import Trust
 
 LOOPBACK = "127.0.0.1"
@@ -32,6 +32,7 @@ _FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\nConnection: close
     len(_ANOTHER_HOST),
     _ANOTHER_HOST,
 )
+_QUORUM_LOST = b"\r\nRaftos-Quorum: lost\r\n"
 _HOST = re.compile(rb"(?im)^host:[ \t]*([^\r]*?)[ \t]*\r\n")
 _CONNECTION = re.compile(rb"(?im)^connection:[^\r]*\r\n")
 _ORIGIN = re.compile(rb"(?im)^origin: *http:")
@@ -93,15 +94,24 @@ async def _run_proxy(run: Invocation, endpoints: list[str], fragment: str, *, on
     port = server.sockets[0].getsockname()[1]
     _show(run, f"http://{LOOPBACK}:{port}{fragment}", only_print=only_print)
     run.output.remark("The dashboard is available while this command runs; Ctrl-C stops it.")
-    await server.serve_forever()
+    async with aclosing(relay):
+        await server.serve_forever()
 
 
 class Relay:
-    """A proxy that opens one member connection per request, trying the last reachable member first."""
+    """A proxy that opens one member connection per request, and chooses the member as the SDK does."""
 
     def __init__(self, endpoints: list[str], trust: Trust) -> None:
-        self._endpoints = endpoints
+        from raftos.client.http.pool import Pool
+
+        self._pool = Pool(endpoints, "", trust)
+        self._leaving: asyncio.Task[None] | None = None
         self._trust = trust
+
+    async def aclose(self) -> None:
+        if self._leaving is not None:
+            self._leaving.cancel()
+        await self._pool.close()
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Forward one browser request and its response, until either side disconnects."""
@@ -112,13 +122,14 @@ class Relay:
             if [each.lower() for each in _HOST.findall(head)] not in _allowed_hosts(port):
                 writer.write(_FORBIDDEN)
                 return
-            responses, upstream = await self._connect()
+            endpoint, responses, upstream = await self._connect()
             # Rewrite Origin to https: the member rejects any origin but its own, and serves TLS.
             head = _ORIGIN.sub(b"Origin: https:", _CONNECTION.sub(b"", head))
             upstream.write(head[:-2] + b"Connection: close\r\n\r\n")
             sending = asyncio.create_task(_copy(reader, upstream))
             try:
                 response_head = await responses.readuntil(b"\r\n\r\n")
+                self._record_response(endpoint, response_head)
                 writer.write(_SECURE.sub(rb"\1", response_head))
                 await _copy(responses, writer)
             finally:
@@ -135,16 +146,25 @@ class Relay:
                     with suppress(OSError):
                         each.close()
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        for endpoint in list(self._endpoints):
-            parts = urlsplit(endpoint)
-            host, port = parts.hostname or "", parts.port or 443
+    def _record_response(self, endpoint: Endpoint, head: bytes) -> None:
+        endpoint.has_quorum = _QUORUM_LOST not in head
+        self._pool.record_outcome(endpoint, None)
+        if not endpoint.has_quorum and (self._leaving is None or self._leaving.done()):
+            self._leaving = asyncio.create_task(self._pool.leave_minority())
+
+    async def _connect(self) -> tuple[Endpoint, asyncio.StreamReader, asyncio.StreamWriter]:
+        for _ in self._pool:
+            endpoint = self._pool.pick()
+            host = endpoint.address.host
+            port = endpoint.address.port or 443
             with suppress(OSError, TimeoutError):
                 async with asyncio.timeout(CONNECT_S):
                     context = await self._trust.context(host, port)
-                    return await asyncio.open_connection(host, port, ssl=context, limit=MAX_HEAD_BYTES)
-            self._endpoints.remove(endpoint)
-            self._endpoints.append(endpoint)
+                    reader, writer = await asyncio.open_connection(
+                        host, port, ssl=context, limit=MAX_HEAD_BYTES
+                    )
+                    return endpoint, reader, writer
+            self._pool.record_outcome(endpoint, Unreachable(f"{endpoint.address.url} cannot be reached"))
         raise Unreachable("no member is reachable")
 
 

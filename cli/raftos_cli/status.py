@@ -1,7 +1,8 @@
 """`raftos status`: shows the whole cluster in one table.
 
-Any member responds, even without a quorum, and marks the members that it cannot reach. If none responds, the
-known endpoints are listed as `unreachable`, so that the JSON keeps its shape, and the exit code is 5.
+It shows the view of a member in the majority if the client reaches one. Without a quorum, any member
+responds, and marks the members that it cannot reach. If none responds, the known endpoints are listed as
+`unreachable`, so that the JSON keeps its shape, and the exit code is 5.
 
 `--watch` keeps refreshing through outages. On a terminal it redraws the alternate screen, and leaves the last
 status on the main screen. In a pipe each status follows a line with the time; in JSON each is one line.
@@ -180,6 +181,7 @@ def _unreachable(run: Invocation) -> Value:
         "level": None,
         "warnings": [],
         "blockers": [{"kind": "member", "message": "no member responds", "node": None}],
+        "member": None,
     }
 
 
@@ -189,6 +191,8 @@ def status_lines(value: Value) -> list[str]:
         f"cluster {value['cluster']}, leader {value['leader'] or '-'}, "
         f"term {value['term']}, commit index {value['commit_index']}"
     )
+    if value.get("member"):
+        title += f", as seen by {value['member']}"
     above = [] if value["term"] is None else [one_line(title), ""]
     nodes = sorted(value["nodes"], key=node_order)
     agents, below = [node for node in nodes if node["role"] == "agent"], []

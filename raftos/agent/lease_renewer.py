@@ -33,7 +33,6 @@ from raftos.agent.supervisor.run import boot_s
 from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Here, Running, connect, decode_event
 from raftos.client.contexts import Target
 from raftos.client.core import Core
-from raftos.client.http.pool import Request
 from raftos.common.durable import write_json
 from raftos.errors import UNDECODABLE, RaftosError
 from raftos.levels import AGENT_HOLDERS_SINCE
@@ -167,7 +166,7 @@ class LeaseRenewer:
 
 async def _keep_alive(core: Core) -> None:
     with suppress(RaftosError):
-        await core.request(Request("GET", "/livez"), bytes)
+        await core.find_majority()
 
 
 async def stand_in(folder: Path, part: Part) -> None:

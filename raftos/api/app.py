@@ -4,7 +4,7 @@
         -> admission (503) -> handler
 
 Every error is rendered in one JSON format. Every response carries the cluster time, from which clients
-generate their request ids.
+generate their request ids, and says if this member is cut off, so that clients look for another.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from raftos.api.auth import Gate
 from raftos.api.cookies import BrowserLogins
 from raftos.api.fast_path import FastPath
 from raftos.api.http.connection import NODE_ROUTES, Request
-from raftos.api.http.requests import deadline
-from raftos.api.http.responses import MethodNotAllowed, Response, error_response, time_headers
+from raftos.api.http.requests import MEMBERS, deadline
+from raftos.api.http.responses import QUORUM_LOST, MethodNotAllowed, Response, error_response, time_headers
 from raftos.api.openapi import OpenApi
 from raftos.api.routes import dashboard, domains, rpc, swagger
 from raftos.api.routes.access import AuthorityRoute, KeysRoute
@@ -79,9 +79,6 @@ themselves.
 """
 IDENTIFY_S = 1.0
 """Timeout for catching up with the log when a request has a token that this member does not know yet."""
-
-MEMBERS = b"raftos-members"
-"""Request header that asks for all members' endpoints in the response, so that clients track membership."""
 
 PROBES = frozenset({"/livez", "/readyz"})
 """Routes exempt from the Host and Origin checks: orchestrators probe any address, and nothing is revealed."""
@@ -231,6 +228,8 @@ class App:
         response.headers += time_headers(
             self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
         )
+        if self._member.cut_off_reason():
+            response.headers += QUORUM_LOST
         route = pattern if pattern in self.routes else "unknown"
         self._metrics.observe(route, response.status, time.perf_counter() - started)
         return response

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 from raftos.api.auth import token_of
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Response, error_response, json_response
+from raftos.api.http.responses import QUORUM_LOST, Response, error_response, json_response
 from raftos.api.routes.access import AuthorityRoute
 from raftos.api.routes.health import livez
 from raftos.errors import NotReady, RaftosError, Unauthorized
@@ -50,7 +50,9 @@ class BootstrapApp:
 
     async def _answer(self, request: Request) -> Response:
         if request.path == "/livez":
-            return await livez(request)
+            response = await livez(request)
+            response.headers += QUORUM_LOST
+            return response
         if request.path == "/authority.pem":
             return await self._authority(request)
         if request.path == SEED.route:

@@ -188,6 +188,17 @@ def learn(target: Target, change: Callable[[Context], Context]) -> None:
         _change(learnt, waits=False)
 
 
+def saved_endpoints(target: Target) -> tuple[str, ...]:
+    """Return the endpoints that the target's context has now; none unless it still has the same token."""
+    try:
+        context = load().contexts.get(target.context)
+        if context is None or keys.pinned(context.token, target.authority) != target.token:
+            return ()
+        return _normalize(context.endpoints)
+    except InvalidInput:
+        return ()
+
+
 def saved_trust(target: Target) -> tuple[str, str]:
     """The CAs and the pin that the context or token file now has for the target's token; empty if none."""
     own = keys.read(target.token)

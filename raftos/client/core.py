@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -21,7 +21,7 @@ import msgspec
 
 from raftos.client import at_fork
 from raftos.client.arguments import WrongType
-from raftos.client.contexts import Context, Target, learn, saved_trust
+from raftos.client.contexts import Context, Target, learn, saved_endpoints, saved_trust
 from raftos.client.http.batcher import Batcher
 from raftos.client.http.bulk import Reply
 from raftos.client.http.connection import Answer, Broken, Silent
@@ -31,6 +31,7 @@ from raftos.client.http.task_token import own_task_token
 from raftos.client.http.token_file import TokenFile
 from raftos.client.http.trust import Trust
 from raftos.client.outages import current_wait
+from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import InvalidInput, RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read, task_in
@@ -50,6 +51,8 @@ DEFAULT_ATTEMPT_TIMEOUT_S = _Default(1.0)
 """The timeout at one member, after which the call fails over. It grows with that member's latency."""
 LONG_ATTEMPT_S = 3.0
 """An RPC whose attempts may take longer gets a watchdog."""
+REREAD_CONTEXT_S = 2.0
+"""While no member is reachable, how often the saved context is checked for new ones."""
 
 Value = TypeVar("Value")
 Decode = type[Value] | Callable[[msgspec.Raw], Value]
@@ -111,7 +114,8 @@ class Core:
         self._renewal_batcher: Batcher
         self._followers: WeakSet[Closable] = WeakSet()
         self._context_updates: set[asyncio.Task[None]] = set()
-        """Background tasks that are updating the saved context."""
+        """Background tasks that are updating or reading the saved context."""
+        self._reread_due_s = 0.0
         if target.context:
             self.trust.on_change = self._save_authority
         at_fork.tell(self, Core._forked)
@@ -188,6 +192,14 @@ class Core:
         await self._with_failover(self._pool.synchronize, attempts)
         return self._pool.clock.mint()
 
+    async def find_majority(self) -> None:
+        """Prefer a member that responds, and has a quorum if any does. Raises RaftosError.
+
+        Call it before a request that cannot fail over, or has no time to.
+        """
+        await self.request(Request("GET", "/livez"), bytes)
+        await self._pool.leave_minority()
+
     async def transfer(
         self,
         attempt: Callable[[Exchange], Awaitable[Value]],
@@ -204,13 +216,18 @@ class Core:
         pool = self.open_pool()
         if writes and len(pool) > 1:
             may_be_offline = time.monotonic() > pool.pick().answered_at + self.attempt_timeout_s
-            if may_be_offline:
-                await self.request(Request("GET", "/livez"), bytes)  # Fail over while that is still safe.
+            if may_be_offline or not pool.pick().has_quorum:
+                await self.find_majority()  # Fail over while that is still safe.
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=bool(writes))
 
-        def send(endpoint: Endpoint, _timeout_s: float) -> Awaitable[Value]:
+        def send(endpoint: Endpoint, timeout_s: float) -> Awaitable[Value]:
             probe_s = self.timeout_s / 2 if writes else self._attempt_timeout_at(endpoint)
-            return attempt(partial(pool.exchange, endpoint, watch=pool.watchdog(endpoint, probe_s)))
+            watch = pool.watchdog(endpoint, probe_s)
+            # Another search for a missing chunk is no progress, so it ends at the deadline.
+            patience_s = timeout_s if attempts.missing else PATIENCE_S
+            return attempt(
+                partial(pool.exchange, endpoint, watch=watch, timeout_s=timeout_s, patience_s=patience_s)
+            )
 
         return await self._with_failover(
             send, attempts, self.timeout_s, progress=progress, is_final=is_final, writes=writes
@@ -249,6 +266,7 @@ class Core:
                 return response
             if progress() > progress_before:
                 attempts.deadline = time.monotonic() + self.timeout_s
+                attempts.missing = ""
                 failures = 0
             failures += 1
             with suppress(TimeoutError):
@@ -308,8 +326,7 @@ class Core:
         self._update_context(lambda context: msgspec.structs.replace(context, authority=authority))
 
     def _on_members(self, answering: str, members: list[str]) -> None:
-        """Add the reported members to the pool, and save them in the context for later clients."""
-        self._pool.add_members(members)
+        """Save the reported members in the context, for later clients."""
         if self._notify_members:
             self._notify_members()
         elif tuple(members) != self._target.members or answering != self._target.endpoints[0]:
@@ -317,7 +334,19 @@ class Core:
 
     def _update_context(self, change: Callable[[Context], Context]) -> None:
         """Apply `change` to this client's saved context in the background."""
-        task = asyncio.create_task(self._save_context(change))
+        self._in_background(self._save_context(change))
+
+    def _on_stranded(self) -> None:
+        """Look for new members in the context, where another client may have saved them."""
+        if self._target.context and self._target.cluster and time.monotonic() >= self._reread_due_s:
+            self._reread_due_s = time.monotonic() + REREAD_CONTEXT_S
+            self._in_background(self._add_saved_members())
+
+    async def _add_saved_members(self) -> None:
+        self._pool.add_members(await asyncio.to_thread(saved_endpoints, self._target))
+
+    def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
         self._context_updates.add(task)
         task.add_done_callback(self._context_updates.discard)
 
@@ -339,7 +368,12 @@ class Core:
         follows = self._notify_members or (self._target.context and self._target.cluster)
         on_members = self._on_members if follows else None
         self._pool = Pool(
-            self._target.endpoints, self._target.token, self.trust, on_members, self._token_file
+            self._target.endpoints,
+            self._target.token,
+            self.trust,
+            on_members,
+            self._token_file,
+            self._on_stranded,
         )
         self._default_batcher = self._batcher(self._attempt_timeout_at)
         self._stale_batcher = self._batcher(self._attempt_timeout_at)

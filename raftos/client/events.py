@@ -103,6 +103,13 @@ class _End(msgspec.Struct, frozen=True):
     error: ErrorBody
 
 
+class _Membership(msgspec.Struct, frozen=True):
+    """The part of a bookmark that is meant for the connection pool."""
+
+    endpoints: str = ""
+
+
+_decode_membership = msgspec.json.Decoder(_Membership).decode
 _decode_fields = msgspec.json.Decoder(dict[str, Any]).decode
 _decode_bookmark = msgspec.json.Decoder(Bookmark).decode
 _decode_end = msgspec.json.Decoder(_End).decode
@@ -117,10 +124,13 @@ class EventDecoder:
         self._unfinished: list[Event] = []
         self.end: RaftosError | None = None
         """The error with which the member ended the stream, if it has."""
+        self.members = ""
+        """The members' endpoints, separated by spaces, if the last piece reported them."""
 
     def feed(self, piece: bytes) -> list[Event | Bookmark]:
         """Return the events and bookmarks that `piece` completes. Raises Broken for malformed data."""
         items: list[Event | Bookmark] = []
+        self.members = ""
         try:
             for message in self._parser.feed(piece):
                 self._read(message, items)
@@ -132,6 +142,7 @@ class EventDecoder:
         match message.event:
             case "bookmark":
                 items.append(_decode_bookmark(message.data))
+                self.members = _decode_membership(message.data).endpoints or self.members
             case "end":
                 self.end = error_from(_decode_end(message.data).error)
             case _:
@@ -168,6 +179,8 @@ class EventSource(Generic[Value]):
         self._search: Attempts | None = None
         """The failed attempts and the deadline of the current reconnect; None while connected."""
         self._failures = 0
+        self._was_rejected = False
+        """Whether the last member works, but cannot take this stream, so that any other is worth a try."""
         self._report_at = math.inf
         """When the current reconnect has taken so long that it is an outage."""
 
@@ -216,7 +229,7 @@ class EventSource(Generic[Value]):
         pool = self._core.open_pool()
         self._begin_search(self._subscription.give_up_s)
         path = self._subscription.path(self._position)
-        self._endpoint = pool.rotate()
+        self._endpoint = pool.rotate() if self._was_rejected else pool.pick_for_stream()
         timeout_s = min(self._core.attempt_timeout_s, self._remaining_s())
         self._stream = await pool.stream(self._endpoint, path, timeout_s)
         self._decoder = EventDecoder(self._endpoint.address.url)
@@ -230,7 +243,10 @@ class EventSource(Generic[Value]):
         if not piece:
             raise Broken("the member closed the stream unexpectedly")
         self._received_at = time.monotonic()
-        return self._decoder.feed(piece)
+        items = self._decoder.feed(piece)
+        if self._decoder.members and self._endpoint is not None:
+            self._core.open_pool().learn_members(self._endpoint, self._decoder.members)
+        return items
 
     def _accept(self, items: Sequence[Event | Bookmark]) -> list[News[Value]]:
         """Advance the position and return the new items, dropping events that were already received."""
@@ -257,6 +273,7 @@ class EventSource(Generic[Value]):
             raise error
         pool, search = self._core.open_pool(), self._begin_search(self._subscription.give_up_s)
         pool.record_outcome(self._endpoint, error)
+        self._was_rejected = not error.retryable
         search.record_failure(error)
         self._failures += 1
         if self._failures == 1:

@@ -125,6 +125,8 @@ class SnapshotSource:
             # Probe first, so that the pool prefers a responsive member and the download does not wait for a
             # hung one.
             await self._core.request(Request("GET", "/livez" if self._stale else "/readyz"), bytes)
+            if not self._stale:
+                await pool.leave_minority()
             known = [pool.pick(), *(pool.rotate() for _ in range(len(pool)))]
             if not (usable := [each for each in known if each.address.url not in self._damaged]):
                 break

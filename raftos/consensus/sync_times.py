@@ -26,7 +26,7 @@ class SyncTimes:
         self._began_at = time.monotonic()
 
     def end(self) -> None:
-        took_s = self._running_s()
+        took_s = self.running_s()
         self._began_at = None
         self.count += 1
         self.total_s += took_s
@@ -36,12 +36,12 @@ class SyncTimes:
     def slow_ms(self) -> int:
         """The longest recent sync, including one in progress, if the disk is slow; otherwise 0."""
         durations_s = [took_s for _, took_s in self._recent()]
-        durations_s.append(self._running_s())
+        durations_s.append(self.running_s())
         if sum(durations_s) < SLOW_TOTAL_S:
             return 0
         return round(1000 * max(durations_s))
 
-    def _running_s(self) -> float:
+    def running_s(self) -> float:
         began_at = self._began_at
         return 0.0 if began_at is None else time.monotonic() - began_at
 

@@ -13,7 +13,7 @@ no two in one zone while another zone has none. So adding or removing a member m
 
 The grace period is 10 s plus 1 s per GB on the fullest member, so that a restart moves no data. A replaced
 member becomes a **former** holder, and still serves the group's chunks until it has none left. A member that
-is short of space gets no groups from rebalancing.
+is short of space gets no groups from rebalancing. One whose disk hangs counts as silent.
 """
 
 from __future__ import annotations
@@ -156,7 +156,9 @@ def _silent_ms(view: View, member: str) -> int:
     """How long a member has been unresponsive, counted from this leader's election at the earliest."""
     known = view.members.get(member)
     heard_ms_ago = known.heard_ms_ago if known else None
-    return view.leading_ms if heard_ms_ago is None else min(heard_ms_ago, view.leading_ms)
+    if heard_ms_ago is None:
+        return view.leading_ms
+    return min(max(heard_ms_ago, view.hung_ms.get(member, 0)), view.leading_ms)
 
 
 def _is_gone(view: View, member: str) -> bool:

@@ -53,6 +53,8 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     """The placement groups that have been assigned replica nodes."""
     reports: Mapping[str, StoreReport] = {}
     """The chunk store reports from the leader's last poll, by member id."""
+    hung_ms: Mapping[str, int] = {}
+    """For how long each member had been waiting for its disk at that poll."""
 
 
 class LastHeard:

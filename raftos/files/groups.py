@@ -106,6 +106,14 @@ class Groups:
             await self._member.submit_own(files.Fence(), time.monotonic() + TIMEOUT_S)
         return is_needed
 
+    def unlinked(self) -> set[str]:
+        """The ids of the other members to which this one has no connection."""
+        status = self._member.consensus.status()
+        return {*status.voters, *status.learners} - {*status.connected, status.member_id}
+
+    def is_cut_off(self) -> bool:
+        return self._member.cut_off_reason() is not None
+
     def only_chunk(self, piece: files.Piece) -> bytes | None:
         """The chunk hash of a piece of a file, if the piece has exactly one chunk. Raises NotReady."""
         return self._member.read_now(lambda db: only_chunk(db, piece))
@@ -189,7 +197,7 @@ async def choose(groups: Groups, copies: int, own_id: str = "") -> int:
     """
     table = await groups.placed()
     known = await groups.ask(members.List())
-    down = {member.id for member in known.items if member.state == "down"}
+    down = {member.id for member in known.items if member.state == "down"} | groups.unlinked()
     candidates = [table[number] for number in files.groups_of(copies)]
     free = groups.room.free_bytes()
     max_free_bytes = max(free.values(), default=0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 
 import msgspec
 
@@ -16,6 +17,7 @@ from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.contexts import Target
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.client.http.trust import Trust
+from raftos.client.http.watchdog import abort_if_hung
 from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable, Unreachable
 from raftos.files.groups import Groups
 from raftos.files.store import Store
@@ -108,13 +110,23 @@ class Peers:
         with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             headers = f"{CLIENT_READ}: 1\r\n" if for_client else ""
+            watch = partial(
+                abort_if_hung, pool.pick().address.url, partial(self._is_hung, member, pool), ASK_S
+            )
             async with pool.exchange(
-                pool.pick(), "GET", path, headers=headers, patience_s=TRANSFER_TIMEOUT_S
+                pool.pick(), "GET", path, headers=headers, patience_s=TRANSFER_TIMEOUT_S, watch=watch
             ) as reply:
                 content = buffer[: await reply.fill(buffer)]
         if await self._store.name_of(content) != name:
             raise Damaged(f"chunk {name.hex()} from {member} does not match its hash")
         return content
+
+    async def _is_hung(self, member: str, pool: Pool) -> bool:
+        """Whether to stop waiting for a member. It may have the only replica, so a pause is no cause."""
+        if await pool.is_live(pool.pick()):
+            return not pool.pick().has_quorum and not self._groups.is_cut_off()
+        record = self._roster.records().get(member)
+        return record is not None and record.state == "down"
 
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
         """Read those of these small chunks that a member has, as many as fit in one response."""
@@ -157,7 +169,8 @@ class Peers:
         now = time.monotonic()
         found = [each for each in dict.fromkeys(candidates) if each != self.own_id]
         found = found[turn % len(found) :] + found[: turn % len(found)] if found else []
-        found.sort(key=lambda member: self._avoided.get(member, 0.0) > now)
+        unlinked = self._groups.unlinked()
+        found.sort(key=lambda member: member in unlinked or self._avoided.get(member, 0.0) > now)
         return [self.own_id, *found] if self.own_id in candidates else found
 
     async def everyone(self) -> list[str]:

@@ -259,6 +259,12 @@ class Member:
             return f"this member is catching up: {behind} entries are not applied yet"
         return None
 
+    def cut_off_reason(self) -> str | None:
+        """Return why this member is no working part of a majority, so that clients should leave it."""
+        if self.reads.is_disk_hung():
+            return "this member's disk hangs"
+        return self.not_ready()
+
     def report(self) -> Report:
         """Build this member's health report."""
         status = self.consensus.status()
@@ -283,6 +289,7 @@ class Member:
             lagging=dict(self.monitor.lag_tracker.lagging),
             store=self.report_store(),
             slow_sync_ms=self.consensus.sync_times().slow_ms(),
+            syncing_ms=int(1000 * self.consensus.sync_times().running_s()),
             restore_problem=self.restore_problem(),
             machines=self._machines(is_leader=status.role == Role.LEADER),
             secret_key=self._secret_key_problem(),

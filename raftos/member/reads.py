@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal, TypeVar, TypeVarTuple
 
-from raftos.consensus.base import Consensus
+from raftos.consensus.base import Consensus, Role
 from raftos.errors import RaftosError
 from raftos.member.admission import SCANS, AdmissionControl
 from raftos.member.health.trust import StateTrust
@@ -33,6 +33,8 @@ APPLY_POLL_S = 0.01
 """How often a finished scan checks whether a background apply has ended, for which there is no event."""
 APPLY_GRACE_MS = 15_000
 """How much longer clients wait for bulk work than for a leader. Every member has that work to do."""
+HUNG_SYNC_S = 5.0
+"""A follower whose journal sync has taken this long sends its clients to other members."""
 
 Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
@@ -142,6 +144,11 @@ class StateReads:
         grace_ms = APPLY_GRACE_MS if is_busy else 0
         return max(0, self.age_ms() - grace_ms)
 
+    def is_disk_hung(self) -> bool:
+        """Whether this follower waits for its disk. It then learns of no commit, and only seems current."""
+        is_hung = self._consensus.sync_times().running_s() > HUNG_SYNC_S
+        return is_hung and self._consensus.status().role != Role.LEADER
+
     def age_ms(self) -> int:
         """Return the time since this member was last in contact with a leader and had applied all entries."""
         self._update_freshness(0)
@@ -189,7 +196,8 @@ class StateReads:
         return result
 
     def _update_freshness(self, _applied_index: int) -> None:
-        self._freshness.observe(self._consensus.status(), time.monotonic())
+        if not self.is_disk_hung():
+            self._freshness.observe(self._consensus.status(), time.monotonic())
 
     def close(self) -> None:
         self._thread.shutdown(cancel_futures=True)

@@ -24,6 +24,7 @@ from raftos.agent.lease_renewer import AUTHORITY_FILE, save_endpoints
 from raftos.agent.load_sampler import SAMPLE_INTERVAL_S, LoadSampler
 from raftos.agent.router import NodeRouter
 from raftos.agent.shutdown import is_node_ending, stop_remaining_tasks, stop_slow_tasks
+from raftos.client.cluster_status import shows_quorum
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.background import Jobs
@@ -158,6 +159,8 @@ class SavedAccess:
                 await self._replace_credential()
                 status = await self._core.ask(STATUS, ShowStatus())
                 members = {node.endpoint for node in status.nodes if node.role != "agent" and node.endpoint}
+                if not shows_quorum(status):  # A minority may not know the newest members.
+                    members |= self._endpoints
                 # The endpoint that has responded stays as the last choice: the advertised ones may not work.
                 pool = self._core.open_pool()
                 found = {*members, pool.pick().address.url} if members else self._endpoints

@@ -224,7 +224,7 @@ class Background:
         is_held = False
         if upgrade.plan(view):
             is_held = await self._member.upgrades.is_held()
-        return msgspec.structs.replace(view, is_level_held=is_held)
+        return msgspec.structs.replace(view, is_level_held=is_held, hung_ms=self._member.monitor.hung_ms())
 
     async def _cached_query(self, query: Query) -> Any:
         """Reuse the result of a scan until the state changes. It must not depend on the time or on keys."""

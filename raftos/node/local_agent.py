@@ -84,6 +84,7 @@ class LocalAgent:
             msgspec.structs.replace(access, endpoints=(endpoint, *others)),
             timeout_s=HEARTBEAT_TIMEOUT_S,
             attempt_timeout_s=HEARTBEAT_TIMEOUT_S,
+            on_members=lambda: None,  # It also fails over to the members that joined later.
         )
         # The process that renews task leases while this member is down tries the other members first.
         renewer_access = msgspec.structs.replace(access, endpoints=(*others, endpoint))

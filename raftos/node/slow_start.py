@@ -16,7 +16,7 @@ import structlog
 import uvloop
 
 from raftos.api.http.connection import Request
-from raftos.api.http.responses import Response, error_response, json_response
+from raftos.api.http.responses import QUORUM_LOST, Response, error_response, json_response
 from raftos.api.server import Server
 from raftos.common.progress import StallTimer, WorkMeter
 from raftos.errors import NotReady
@@ -41,7 +41,9 @@ class _StartingSite:
         if self._timer.has_expired(self._work.position):
             return error_response(NotReady("this member's start makes no progress; check its disk"))
         if request.path == "/livez":
-            return json_response({"alive": True, "starting": True})
+            response = json_response({"alive": True, "starting": True})
+            response.headers += QUORUM_LOST
+            return response
         return error_response(NotReady("this member is starting: it is opening its data"))
 
     def close(self) -> None:

@@ -143,6 +143,9 @@ class Status(msgspec.Struct, frozen=True):
         list[Blocker] | None,
         described("Why no further member may stop now; empty if one may. Null from versions before 0.7.0."),
     ] = None
+    member: Annotated[
+        str | None, described("The name of the member whose view this is. Null from versions before 0.9.0.")
+    ] = None
 
 
 STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")

@@ -166,6 +166,18 @@ def test_dashboard_fails_over_to_another_member(page: Page, used: Path) -> None:
     printed(f"raftos dev restart {number}", used)
 
 
+def test_dashboard_leaves_a_member_that_is_cut_off(page: Page, used: Path) -> None:
+    at(page, "keys/greeting")
+    number = number_of(used, page.url)
+    printed(f"raftos dev partition {number}", used)
+    try:
+        page.get_by_text(f"n{number} is unresponsive; the cluster is available").first.wait_for()
+        assert number_of(used, page.url) != number
+        page.get_by_label("Value").wait_for()
+    finally:
+        printed("raftos dev heal", used)
+
+
 def test_dashboard_is_read_only_without_quorum_and_keeps_input(page: Page, used: Path) -> None:
     """The rejected text stays in the form, and can be saved once the members are back."""
     at(page, "keys/greeting")

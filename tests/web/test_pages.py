@@ -4,7 +4,6 @@ import json
 import re
 import shlex
 import subprocess
-import uuid
 from unittest.mock import ANY
 from urllib.parse import quote
 
@@ -223,10 +222,9 @@ def test_retried_save_does_not_hide_a_newer_value(page, home):
     page.get_by_label("Value").fill("mine")
 
     def commit_with_unknown_outcome(route):
-        request_id = str(uuid.UUID(f"{now_ms:012x}70008{1:015x}"))  # Version 7, in cluster time.
-        assert route.fetch(post_data={**route.request.post_data_json, "request_id": request_id}).ok
+        assert route.fetch().ok
         printed("raftos kv put raced newer", home)
-        route.fulfill(status=504, json={"error": {"message": f"outcome unknown (request_id {request_id})"}})
+        route.fulfill(status=504, json={"error": {"code": "outcome_unknown", "message": "outcome unknown"}})
 
     page.route("**/kv/put", commit_with_unknown_outcome, times=1)
     save = page.get_by_role("button", name="Save")

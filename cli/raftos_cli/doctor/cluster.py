@@ -15,7 +15,7 @@ import msgspec
 
 from raftos.client import contexts
 from raftos.client.backup import AsyncBackup
-from raftos.client.cluster_status import fetch_status
+from raftos.client.cluster_status import fetch_status, has_cut_links, shows_quorum
 from raftos.client.core import Core
 from raftos.client.flows.records import ACTIVE, Record
 from raftos.client.kv import AsyncKv
@@ -110,9 +110,12 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
 def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
     alive = sum(node.state == "alive" for node in status.nodes)
     text = f"{status.cluster}: {alive} of {counted(len(status.nodes), 'node')} alive"
+    if status.member:
+        text += f" as seen by {status.member}"
     has_quorum = status.leader and all(alarm.alarm != "NO_QUORUM" for alarm in status.alarms)
     if not has_quorum:
-        yield Finding("problem", "cluster", f"{text}, and no quorum", "start a majority of the members")
+        remedy = "start a majority of the members, or check the network between them"
+        yield Finding("problem", "cluster", f"{text}, and no quorum", remedy)
     else:
         yield Finding("ok", "cluster", f"{text}, leader {status.leader}")
     if (voters := sum(node.role in {"leader", "follower"} for node in status.nodes)) > MAX_VOTERS:
@@ -121,6 +124,8 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
     for node in status.nodes:
         if node.state in {"down", "unreachable"}:
             remedy = f"start it, or if its host is gone run `raftos node remove {shlex.quote(node.name)}`"
+            if has_cut_links(status) or not shows_quorum(status):  # It may work, on the other side.
+                remedy = "start it, or check the network"
             yield Finding("problem", f"node {node.name}", f"it is {node.state}", remedy)
     for alarm in (*status.alarms, *status.warnings):
         if alarm.alarm not in {"DOWN", "BACKUP_DAMAGED"}:  # These have findings of their own.

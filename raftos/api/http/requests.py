@@ -14,6 +14,8 @@ _MAX_DIGITS = 10
 
 A number this long already exceeds the timeout limit, and `int` raises on thousands of digits.
 """
+MEMBERS = b"raftos-members"
+"""Request header that asks for all members' endpoints in the response, so that clients track membership."""
 
 
 def content_type(request: Request, *allowed: str) -> str:

@@ -98,6 +98,10 @@ def retry_header(error: RaftosError) -> str:
     return ""
 
 
+QUORUM_LOST = "Raftos-Quorum: lost\r\n"
+"""The header with which a member tells its clients to look for a better one."""
+
+
 def time_headers(time_ms: int, ahead_ms: int) -> str:
     """Return headers with the cluster's replicated clock and, if nonzero, the wall clocks' lead over it."""
     ahead = f"Raftos-Ahead-Ms: {ahead_ms}\r\n" if ahead_ms else ""

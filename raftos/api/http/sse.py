@@ -149,12 +149,16 @@ def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:
     return b"".join(parts)
 
 
-def bookmark(revision: int, member: str, age_ms: int) -> bytes:
+def bookmark(revision: int, member: str, age_ms: int, endpoints: str = "") -> bytes:
     """Render a progress event: all events up to `revision` were sent.
 
-    `age_ms` is the time since the member was last known to be up to date.
+    `age_ms` is the time since the member was last known to be up to date. `endpoints` are those of all
+    members, separated by spaces.
     """
-    data = encode_json({"revision": revision, "member": member, "age_ms": age_ms})
+    fields = {"revision": revision, "member": member, "age_ms": age_ms}
+    if endpoints:
+        fields["endpoints"] = endpoints
+    data = encode_json(fields)
     return b"event: bookmark\nid: %d\ndata: %b\n\n" % (revision, data)
 
 

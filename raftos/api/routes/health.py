@@ -13,9 +13,15 @@ from raftos.errors import NotReady
 from raftos.files.manager import Files
 from raftos.member.member import Member
 
+_CROSS_ORIGIN = "Access-Control-Allow-Origin: *\r\nAccess-Control-Expose-Headers: Raftos-Quorum\r\n"
+"""The dashboard of a member that is cut off asks the others whether they have a quorum."""
 
-async def livez(_request: Request) -> Response:
-    return json_response({"alive": True})
+
+async def livez(request: Request) -> Response:
+    response = json_response({"alive": True})
+    if b"origin" in request.headers:
+        response.headers += _CROSS_ORIGIN
+    return response
 
 
 class Readyz:

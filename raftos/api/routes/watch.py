@@ -20,6 +20,8 @@ larger blocks.
 **Slow watchers** block no others: a watcher whose buffer is full is disconnected, and resumes from its last
 id.
 
+**Members.** A watcher that asks gets the members' endpoints in its first bookmark, and after each change.
+
 **Logins.** When a login ends, its streams are closed shortly afterwards.
 """
 
@@ -35,7 +37,7 @@ import msgspec
 
 from raftos.api.http import codec, compat_locks, sse
 from raftos.api.http.connection import Request, chunk
-from raftos.api.http.requests import deadline
+from raftos.api.http.requests import MEMBERS, deadline
 from raftos.api.http.responses import Outlet, StreamResponse
 from raftos.api.routes.domains import consistency_of
 from raftos.common.background import Jobs
@@ -74,6 +76,7 @@ class WatchOptions(msgspec.Struct, frozen=True):
     since: int | None = None
     stale: bool = False
     gzip: bool = False
+    wants_members: bool = False
 
 
 class Watcher(msgspec.Struct, eq=False):
@@ -119,6 +122,9 @@ class Streams:
         self._paused_until = 0.0
         self._lost_at: float | None = None
         self._ticker: Jobs | None = None
+        self._endpoints = ""
+        self._endpoints_index = -1
+        """The applied index at which `_endpoints` were read."""
         self._credentials_changed = False
         self._refreshed: dict[Identity, Identity] = {}
         """The watchers' identities as of the last change of credentials, which may expire earlier."""
@@ -240,11 +246,12 @@ class Streams:
         # Send pending events to the existing watchers before adding the new watcher, which has already read
         # those events from storage.
         self._render()
+        self._announce_members()
         self._schedule()
         group = self._groups.setdefault((watcher.wish.wanted, watcher.wish.gzip), Group())
         group.watchers.add(watcher)
         self._member.machine.tells_contents |= watcher.wish.wanted.values
-        watcher.send(self._bookmark())
+        watcher.send(self._bookmark(self._endpoints if watcher.wish.wants_members else ""))
 
     def _leave(self, watcher: Watcher) -> None:
         self._watchers.discard(watcher)
@@ -363,13 +370,28 @@ class Streams:
         self._check_leader(now)
         self._check_access()
         self._render()  # Send pending events before any progress event that covers them.
+        self._announce_members()
         for (_, gzip), group in self._groups.items():
             if group.last_sent_at <= now - IDLE_S:
                 self._enqueue(group, self._bookmark(), gzip=gzip)
         self._schedule()
 
+    def _announce_members(self) -> None:
+        """Queue a bookmark with the members' endpoints if they have changed. No event may be pending."""
+        if self._endpoints_index == self._member.machine.applied_index:
+            return
+        self._endpoints_index = self._member.machine.applied_index
+        endpoints = " ".join(self._member.roster.endpoints())
+        if endpoints == self._endpoints:
+            return
+        self._endpoints = endpoints
+        data = self._bookmark(endpoints)
+        for (_, gzip), group in self._groups.items():
+            block = chunk(sse.deflate(data) if gzip else data)
+            self._deliveries += [(watcher, block) for watcher in group.watchers if watcher.wish.wants_members]
+
     def _check_leader(self, now: float) -> None:
-        reason = self._member.not_ready()
+        reason = self._member.cut_off_reason()
         if self._member.lost is not None:
             for watcher in self._watchers:
                 watcher.end(NotReady(self._member.lost))
@@ -417,9 +439,9 @@ class Streams:
             raise NotReady("this login has new grants; resume from the last id")
         return current
 
-    def _bookmark(self) -> bytes:
+    def _bookmark(self, endpoints: str = "") -> bytes:
         member = self._member
-        return sse.bookmark(member.machine.revision, member.config.name, member.reads.age_ms())
+        return sse.bookmark(member.machine.revision, member.config.name, member.reads.age_ms(), endpoints)
 
 
 def parse_watch_options(request: Request) -> WatchOptions:
@@ -443,6 +465,7 @@ def parse_watch_options(request: Request) -> WatchOptions:
         stale,
         # Do not gzip streams with values: compressing a large value would block the event loop.
         values == "false" and "gzip" in (request.header(b"accept-encoding") or ""),
+        MEMBERS in request.headers,
     )
 
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
+from raftos.client.cluster_status import fetch_majority_view
 from raftos.client.core import Core
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
 from raftos.rpc.chunks import PATIENCE_S, READ, Contained, ReadStore
-from raftos.rpc.cluster import STATUS, ShowStatus
 from raftos.state.domains import files, members
 
 PROBE_S = 2.0
@@ -83,8 +83,8 @@ class ChunkReader:
             except (Denied, Unauthorized):
                 raise
             except RaftosError:
-                # Fails over to a live member, or raises: an outage is not a missing chunk.
-                await self._core.ask(STATUS, ShowStatus())
+                # Fails over to the majority, or raises: an outage is not a missing chunk.
+                await fetch_majority_view(self._core)
         return {}
 
     async def close(self) -> None:

@@ -63,7 +63,8 @@ class Answer(msgspec.Struct, frozen=True):
     """A response: its status, body, content type, and the member's cluster time in milliseconds.
 
     `ahead_ms` is how far wall-clock time is ahead of cluster time. `members` lists the endpoints of all
-    members, separated by spaces, if the request asked for them.
+    members, separated by spaces, if the request asked for them. `has_quorum` is false if the member says that
+    it has lost its quorum.
     """
 
     status: int
@@ -72,6 +73,7 @@ class Answer(msgspec.Struct, frozen=True):
     time_ms: int | None
     ahead_ms: int = 0
     members: str = ""
+    has_quorum: bool = True
 
 
 def parse_simple_response(data: bytes) -> Answer | None:
@@ -89,7 +91,8 @@ def parse_simple_response(data: bytes) -> Answer | None:
     content_type = _field(head, b"\r\ncontent-type: ").decode("latin-1")
     ahead = _field(head, b"\r\nraftos-ahead-ms: ")
     members = _field(head, b"\r\nraftos-members: ").decode("latin-1")
-    return Answer(200, data[end + 4 :], content_type, *_parse_times(stamp, ahead), members)
+    has_quorum = b"\r\nraftos-quorum: lost" not in head
+    return Answer(200, data[end + 4 :], content_type, *_parse_times(stamp, ahead), members, has_quorum)
 
 
 def _parse_times(stamp: bytes, ahead: bytes) -> tuple[int | None, int]:
@@ -211,6 +214,7 @@ class Connection(asyncio.Protocol):
             self._headers.get(b"content-type", b"").decode("latin-1"),
             *_parse_times(stamp, self._headers.get(b"raftos-ahead-ms", b"")),
             self._headers.get(b"raftos-members", b"").decode("latin-1"),
+            self._headers.get(b"raftos-quorum") != b"lost",
         )
 
 

@@ -1,9 +1,15 @@
 """Chooses the member for the next request.
 
-The member that responded most recently is preferred; if none has, the first listed. A member that fails is
-**set aside** for a while: it is used only if all members are set aside, earliest expiry first. As a result, a
-client cycles through the members while there is no leader, and otherwise stays with one. Streams are
-long-lived, so they are spread round-robin instead, from a random start.
+A client stays with the member that responded most recently; at first, with the first listed. A member whose
+last attempt failed ranks behind all others, oldest failure first, so that a minority cannot hold a client.
+Only a response from a member with a quorum clears its failure: it serves stale reads without one.
+
+After a timeout, or a failure at a member without a quorum, a **survey** probes the others in parallel. That
+saves an attempt at each further member of the minority. Streams are long-lived, so they are spread
+round-robin over the members that have not failed recently, from a random start.
+
+A member that fails is also **set aside** for a while. It is then used only if all members are set aside,
+earliest expiry first, and after a backoff:
 
     failure                           set aside for
     unavailable (503, 504)            50 ms: another member may know the new leader
@@ -18,9 +24,10 @@ three times as long as that member's recent responses did.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from urllib.parse import urlsplit
 
 from raftos.client.http.connection import Address, Foreign
@@ -31,6 +38,10 @@ UNAVAILABLE_S = 0.05
 BROKEN_S = 0.1
 GONE_S = 3.0
 PROBE_EVERY_S = 0.5
+SURVEY_WAIT_S = 0.1
+"""How long a retry waits for a survey, which a frozen member prolongs."""
+STREAM_AVOID_S = 60.0
+"""How long new streams avoid a member after its failure."""
 LATENCY_VALID_S = 10.0
 MAX_ATTEMPT_S = 6.0
 
@@ -38,7 +49,16 @@ MAX_ATTEMPT_S = 6.0
 class Endpoint:
     """One member's address and recent health. Times are monotonic seconds."""
 
-    __slots__ = ("_latency_s", "_measured_at", "address", "answered_at", "aside_until", "probe")
+    __slots__ = (
+        "_latency_s",
+        "_measured_at",
+        "address",
+        "answered_at",
+        "aside_until",
+        "failed_at",
+        "has_quorum",
+        "probe",
+    )
 
     def __init__(self, url: str, trust: Trust | None = None) -> None:
         parts = urlsplit(url)
@@ -46,6 +66,9 @@ class Endpoint:
         self.address = Address(url, parts.netloc, parts.hostname or "", parts.port or 0, trust)
         self.answered_at = 0.0
         self.aside_until = 0.0
+        self.failed_at = -math.inf
+        self.has_quorum = True
+        """False if its last response said so. Members before 0.9.0 never do."""
         self.probe: asyncio.Task[None] | None = None
         self._latency_s = self._measured_at = 0.0
 
@@ -84,10 +107,15 @@ class Endpoints:
         self._clock = clock
         self._foreign: set[Address] = set()
         self._checks: dict[Endpoint, asyncio.Task[bool]] = {}
+        self._survey: asyncio.Task[list[Endpoint]] | None = None
+        self._surveyed_at = -math.inf
         self._turn = random.randrange(len(self._known))  # noqa: S311 - spreading load, not secrets
 
     def __len__(self) -> int:
         return len(self._known)
+
+    def __iter__(self) -> Iterator[Endpoint]:
+        return iter(self._known)
 
     def add(self, urls: Sequence[str]) -> None:
         """Append the URLs that are not yet in the member list."""
@@ -106,11 +134,19 @@ class Endpoints:
         now = self._clock()
         ready = [endpoint for endpoint in self._known if endpoint.aside_until <= now]
         if ready:
-            return max(ready, key=lambda endpoint: endpoint.answered_at)
+            return min(ready, key=lambda endpoint: (endpoint.failed_at, -endpoint.answered_at))
         return min(self._known, key=lambda endpoint: endpoint.aside_until)
 
+    def pick_for_stream(self) -> Endpoint:
+        failed_before = self._clock() - STREAM_AVOID_S
+        for _ in self._known:
+            endpoint = self.rotate()
+            if endpoint.failed_at < failed_before:
+                return endpoint
+        return self.pick()
+
     def rotate(self) -> Endpoint:
-        """Return the next member round-robin, to spread streams; skip members that failed recently."""
+        """Return the next member round-robin; skip those that are set aside."""
         self._turn += 1
         at = self._turn % len(self._known)
         now = self._clock()
@@ -124,12 +160,18 @@ class Endpoints:
         now = self._clock()
         return any(endpoint.aside_until <= now for endpoint in self._known)
 
+    def are_all_gone(self) -> bool:
+        """Whether every member is unreachable, or has timed out."""
+        return all(endpoint.aside_until > self._clock() + BROKEN_S for endpoint in self._known)
+
     def has_responded(self) -> bool:
         return any(endpoint.answered_at for endpoint in self._known)
 
     def mark_responsive(self, endpoint: Endpoint) -> None:
         endpoint.answered_at = self._clock()
         endpoint.aside_until = 0.0
+        if endpoint.has_quorum:
+            endpoint.failed_at = -math.inf
         if self._foreign:
             self._foreign.discard(endpoint.address)
 
@@ -147,7 +189,10 @@ class Endpoints:
         return error
 
     def is_hung(self, endpoint: Endpoint, probe_s: float) -> Awaitable[bool]:
-        """Whether a member fails probes for `probe_s` while another responds. Callers share one check."""
+        """Whether a member is silent, or has no quorum, for `probe_s` while another does better.
+
+        Callers share one check.
+        """
         if endpoint not in self._checks:
             self._checks[endpoint] = asyncio.create_task(self._check(endpoint, probe_s))
             self._checks[endpoint].add_done_callback(lambda _: self._checks.pop(endpoint))
@@ -155,23 +200,58 @@ class Endpoints:
 
     async def _check(self, endpoint: Endpoint, probe_s: float) -> bool:
         started_at = self._clock()
-        while not await self._is_live(endpoint) and endpoint.answered_at < started_at:
+        while True:
+            is_live = await self._is_live(endpoint) or endpoint.answered_at >= started_at
+            if is_live and endpoint.has_quorum:
+                break
             if self._clock() + BROKEN_S >= started_at + probe_s:
-                for other in sorted(self._known, key=lambda each: each.aside_until):
-                    if other is not endpoint and await self._is_live(other):
-                        return True
+                others = await self.survey(endpoint)
+                if any(other.has_quorum or not is_live for other in others):
+                    return True
                 break
             await asyncio.sleep(UNAVAILABLE_S)
         await asyncio.sleep(PROBE_EVERY_S)  # Limits the rate of probes, however many requests wait.
         return False
 
+    async def survey(self, failed: Endpoint) -> list[Endpoint]:
+        """Probe and rank all members but one, and return those that respond."""
+        began_at = self._clock()
+        live = []
+
+        async def probe(endpoint: Endpoint) -> None:
+            if await self._is_live(endpoint):
+                live.append(endpoint)
+            if endpoint in live and endpoint.has_quorum:
+                # Its failure stays, or two members that only pass probes could hold the client.
+                endpoint.answered_at = max(endpoint.answered_at, began_at)
+            else:
+                endpoint.failed_at = self._clock()
+
+        await asyncio.gather(*(probe(endpoint) for endpoint in self._known if endpoint is not failed))
+        return live
+
+    def start_survey(self, failed: Endpoint) -> None:
+        """Survey in the background, unless there is no choice to make or a survey is recent."""
+        is_running = self._survey is not None and not self._survey.done()
+        is_recent = self._clock() < self._surveyed_at + PROBE_EVERY_S
+        if len(self._known) > 2 and not is_running and not is_recent:
+            self._surveyed_at = self._clock()
+            self._survey = asyncio.create_task(self.survey(failed))
+
+    async def wait_for_survey(self) -> None:
+        left_s = self._surveyed_at + SURVEY_WAIT_S - self._clock()
+        if self._survey is not None and left_s > 0:
+            await asyncio.wait([self._survey], timeout=left_s)
+
     def set_aside(self, endpoint: Endpoint, duration_s: float) -> None:
+        endpoint.failed_at = self._clock()
         endpoint.aside_until = self._clock() + duration_s
         if duration_s >= GONE_S and (endpoint.probe is None or endpoint.probe.done()):
             endpoint.probe = asyncio.create_task(self._probe(endpoint))
 
     async def close(self) -> None:
-        probes = (*(each.probe for each in self._known if each.probe is not None), *self._checks.values())
+        tasks = (*(each.probe for each in self._known), *self._checks.values(), self._survey)
+        probes = [task for task in tasks if task is not None]
         for probe in probes:
             probe.cancel()
         await asyncio.gather(*probes, return_exceptions=True)

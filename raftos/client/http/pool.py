@@ -12,7 +12,7 @@ import math
 import random
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
@@ -53,6 +53,7 @@ from raftos.errors import (
     RaftosError,
     RateLimited,
     Unauthorized,
+    Unavailable,
     Unreachable,
     error_for,
 )
@@ -168,6 +169,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     throttled: RateLimited | Overloaded | None = None
     """The last error from a member, if it asked the client to slow down."""
     rejection: RaftosError | None = None
+    missing: str = ""
+    """What a working member could not get, such as a chunk. It says more than other members' failures."""
 
     def record_failure(self, error: RaftosError) -> None:
         if isinstance(error, Foreign):
@@ -175,6 +178,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         if not isinstance(error, Unreachable):
             self.throttled = error if isinstance(error, RateLimited | Overloaded) else None
         self.last_trouble = error.message
+        if type(error) is Unavailable:
+            self.missing = error.message
         self.reached |= not isinstance(error, Unreachable)
         if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited):
             self.maybe_applied = True
@@ -205,7 +210,7 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
             )
         if self.throttled is not None:
             return type(self.throttled)(self.throttled.message)
-        last = _quoted(self.last_trouble)
+        last = _quoted(self.missing or self.last_trouble)
         if self.reached or in_flight:
             unchanged = "; nothing was changed" if self.may_write else ""
             return NoQuorum(f"the cluster did not serve the request {when}{last}{unchanged}")
@@ -221,8 +226,9 @@ def _quoted(error: str) -> str:
 class Pool:
     """All endpoints of one cluster and the connections to them.
 
-    `on_members(url, members)` is called when the member at `url` reports the endpoints of all members: with
-    the first response, after a member was unreachable, and when they have changed.
+    `on_members(url, members)` is called when the member at `url` reports the endpoints of all members, and
+    has a quorum: with the first response, after a failover, and when they have changed. `on_stranded` is
+    called while no member is reachable.
     """
 
     def __init__(
@@ -232,7 +238,9 @@ class Pool:
         trust: Trust,
         on_members: Callable[[str, list[str]], None] | None = None,
         token_file: TokenFile | None = None,
+        on_stranded: Callable[[], None] | None = None,
     ) -> None:
+        self._on_stranded = on_stranded
         self._token_file = token_file
         self._has_streamed = False
         self.clock = ClusterClock()
@@ -241,7 +249,7 @@ class Pool:
         self._task_token = own_task_token(token)
         self._on_members = on_members
         self._members, self._members_due_s = "", 0.0 if on_members else math.inf
-        self._endpoints = Endpoints(endpoints, self._is_live, trust=trust)
+        self._endpoints = Endpoints(endpoints, self.is_live, trust=trust)
         self._is_overloaded = False
         self._dialling = Dialer(self._endpoints.mark_foreign)
         self._connections = Connections(self._dialling)
@@ -250,6 +258,9 @@ class Pool:
     def __len__(self) -> int:
         """The number of known members."""
         return len(self._endpoints)
+
+    def __iter__(self) -> Iterator[Endpoint]:
+        return iter(self._endpoints)
 
     def set_members(self, urls: Sequence[str]) -> None:
         """Replace the member list."""
@@ -263,8 +274,21 @@ class Pool:
         """Return the member most likely to respond now."""
         return self._endpoints.pick()
 
+    def pick_for_stream(self) -> Endpoint:
+        """Return the next member round-robin that has not failed recently, to spread long-lived streams."""
+        return self._endpoints.pick_for_stream()
+
+    async def leave_minority(self) -> None:
+        """If the preferred member has reported a lost quorum, prefer one that has a quorum."""
+        endpoint = self.pick()
+        if endpoint.has_quorum:
+            return
+        others = await self._endpoints.survey(endpoint)
+        if any(other.has_quorum for other in others):
+            self._endpoints.set_aside(endpoint, 0.0)
+
     def watchdog(self, endpoint: Endpoint, probe_s: float) -> Watch:
-        """Return a `watch` for `send` or `exchange` that ends the attempt if the member hangs."""
+        """Return a `watch` for `send` or `exchange` that leaves a member that hangs or is cut off."""
         is_hung = partial(self._endpoints.is_hung, endpoint, probe_s)
         return (
             partial(abort_if_hung, endpoint.address.url, is_hung, probe_s) if len(self) > 1 else nullcontext
@@ -318,14 +342,26 @@ class Pool:
         return self._connections.begin(endpoint.address, head + request.body, timeout_s, end)
 
     def _process_response(self, answer: Answer, endpoint: Endpoint, head: bytes) -> Answer | RaftosError:
-        if answer.time_ms is not None:
+        endpoint.has_quorum = answer.has_quorum
+        # A member without a quorum may have missed any amount of cluster time.
+        if answer.time_ms is not None and (answer.has_quorum or not self.clock.is_synchronized):
             self.clock.observe(answer.time_ms, answer.ahead_ms)
-        if answer.members and self._on_members:
-            self._members_due_s = time.monotonic() + MEMBERS_VALID_S
-            if answer.members != self._members:
-                self._members = answer.members
-                self._on_members(endpoint.address.url, answer.members.split())
+        if answer.members:
+            self.learn_members(endpoint, answer.members)
         return answer if answer.status == 200 else self._error(answer, endpoint, head)
+
+    def learn_members(self, endpoint: Endpoint, members: str) -> None:
+        """Add the endpoints that a member has reported, separated by spaces, unless the list is fixed."""
+        if self._on_members is None:
+            return
+        if members != self._members:
+            self.add_members(members.split())
+        if not endpoint.has_quorum:  # Its list may be outdated.
+            return
+        self._members_due_s = time.monotonic() + MEMBERS_VALID_S
+        if members != self._members:
+            self._members = members
+            self._on_members(endpoint.address.url, members.split())
 
     def _error(self, answer: Answer, endpoint: Endpoint, head: bytes) -> RaftosError:
         """Without TLS, only an unknown token shows that a host may belong to another cluster."""
@@ -352,13 +388,16 @@ class Pool:
         return error
 
     def rotate(self) -> Endpoint:
-        """Return the next member round-robin, to spread long-lived streams."""
+        """Return the next member round-robin."""
         return self._endpoints.rotate()
 
     async def stream(self, endpoint: Endpoint, path: str, timeout_s: float) -> Stream:
         """Make one attempt to open a streaming response on one member. Raises the errors of `send`."""
+        if self._on_members:
+            self._members_due_s = 0.0  # An event stream reports changes only if its request asks.
         head = self._head(endpoint.address, Request("GET", path), timeout_s, _STREAM_HEADERS)
         status, stream = await open_stream(self._dialling, endpoint.address, head, timeout_s)
+        endpoint.has_quorum = stream.header(b"raftos-quorum") != "lost"
         if status == 200:
             self._has_streamed = True
             return stream
@@ -377,14 +416,17 @@ class Pool:
         *,
         headers: str = "",
         patience_s: float = PATIENCE_S,
+        timeout_s: float | None = None,
         watch: Watch = nullcontext,
     ) -> AsyncIterator[Reply]:
         """Make one attempt with a large request or response body, and yield the 200 or 206 reply.
 
         `headers` are complete lines, each ending in CRLF. `body` must not change until the reply arrives. The
         reply's body is read only by `Reply.fill`. Raises the errors of `send`, also after `patience_s`
-        without progress.
+        without progress. For a GET, `timeout_s` limits the member's wait for a quorum.
         """
+        if timeout_s is not None and method == "GET":
+            headers += _timeout_header(timeout_s)
         address = endpoint.address
         if self._task_token:
             self._identity = _identity_of(str(self._task_token.current()))
@@ -393,6 +435,7 @@ class Pool:
             f"Content-Length: {len(body)}\r\n{headers}\r\n"
         ).encode("ascii")
         async with self._bulk.exchange(address, head, body, patience_s, watch) as reply:
+            endpoint.has_quorum = reply.headers.get("raftos-quorum") != "lost"
             if reply.status not in {200, 206}:
                 raise _retryable_if_stopping(self._error(await reply.answer(), endpoint, head), path)
             yield reply
@@ -404,14 +447,21 @@ class Pool:
             self._endpoints.mark_responsive(endpoint)
         elif trouble.retryable:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
-            if self._on_members and isinstance(trouble, Unreachable):
-                self._members, self._members_due_s = "", 0.0
+            is_cut_off = not endpoint.has_quorum and not isinstance(trouble, Unreachable)
+            if is_cut_off or isinstance(trouble, Silent):
+                self._endpoints.start_survey(endpoint)
+            if self._on_members and (is_cut_off or isinstance(trouble, Unreachable)):
+                self._members = ""
+                self._members_due_s = 0.0
+            if self._on_stranded and self._endpoints.are_all_gone():
+                self._on_stranded()
 
     async def back_off(self, failures: int, longest_s: float = LONGEST_PAUSE_S) -> None:
         """Back off exponentially after `failures` failed attempts, unless a member is ready to be tried.
 
         All members share one log, so after an overload the client always backs off, and for longer.
         """
+        await self._endpoints.wait_for_survey()
         if self._is_overloaded:
             failures, longest_s = failures + 2, max(longest_s, OVERLOAD_PAUSE_S)
         if self._is_overloaded or not self._endpoints.any_ready():
@@ -427,22 +477,26 @@ class Pool:
     def _head(self, address: Address, request: Request, timeout_s: float, more: str = "") -> bytes:
         if self._task_token:
             self._identity = _identity_of(str(self._task_token.current()))
-        # Give the member 80 % of the timeout, so that the caller gets its "no quorum" error instead of a less
-        # informative client timeout.
         return (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"{_ASK_MEMBERS if time.monotonic() >= self._members_due_s else ''}"
             f"Content-Type: {request.content_type}\r\nContent-Length: "
             f"{len(request.body)}\r\n"
-            f"Raftos-Timeout-Ms: {min(max(1, int(timeout_s * 800)), LONGEST_TIMEOUT_MS)}\r\n{more}\r\n"
+            f"{_timeout_header(timeout_s)}{more}\r\n"
         ).encode("ascii")
 
-    async def _is_live(self, endpoint: Endpoint) -> bool:
+    async def is_live(self, endpoint: Endpoint) -> bool:
+        """Probe a member, which also updates its `has_quorum`."""
         try:
             await self.send(endpoint, Request("GET", "/livez"), PROBE_TIMEOUT_S)
         except RaftosError:
             return False
         return True
+
+
+def _timeout_header(timeout_s: float) -> str:
+    """Give the member 80 % of the timeout: its "no quorum" error says more than a client timeout."""
+    return f"Raftos-Timeout-Ms: {min(max(1, int(timeout_s * 800)), LONGEST_TIMEOUT_MS)}\r\n"
 
 
 def _identity_of(token: str) -> str:

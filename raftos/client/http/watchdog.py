@@ -1,7 +1,8 @@
-"""Ends a long request early if its member hangs.
+"""Ends a long request early if its member hangs, or is cut off from the majority.
 
 Silence alone proves nothing, because the member may be working or the link may be full. A request is aborted
-only if its connection moves no bytes, its member does not respond to a probe, and another member does.
+only if its connection moves no bytes, and probes show that its member is silent or has no quorum, while
+another member does better.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def abort_if_hung(
         yield
     except Broken as error:
         if watching.done() and not watching.cancelled() and watching.result():
-            raise Silent(f"{url} has stopped responding") from error
+            raise Silent(f"{url} has stopped responding, or has lost its quorum") from error
         raise
     finally:
         watching.cancel()

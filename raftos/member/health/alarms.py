@@ -126,6 +126,16 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     def name(self, member_id: str) -> str:
         return self.names.get(member_id, member_id)
 
+    def running(self) -> set[str]:
+        """Return the ids of the members that respond, or have a link to one that does."""
+        return set(self.readings).union(*(report.linked for _, report in self.reports()))
+
+    def may_be_gone(self, member_id: str) -> bool:
+        """Whether a leader and a majority respond, and none of them has a link to the member."""
+        has_leader = any(report.leader_id in self.readings for _, report in self.reports())
+        has_majority = 2 * len(self.readings.keys() & set(self.voters)) > len(self.voters)
+        return has_leader and has_majority and member_id not in self.running()
+
     def reports(self) -> Iterator[tuple[str, Report]]:
         """Return (member name, report) pairs, sorted by name."""
         found = [(self.name(member_id), reading.report) for member_id, reading in self.readings.items()]
@@ -149,8 +159,8 @@ def warnings(inputs: AlarmInputs) -> list[Alarm]:
 
 
 def _cut_links(inputs: AlarmInputs) -> Iterable[Alarm]:
-    """Name the running members that have no link. One that responds, or has another link, is running."""
-    running = set(inputs.readings).union(*(report.linked for _, report in inputs.reports()))
+    """Name the running members that have no link."""
+    running = inputs.running()
     for name, report in inputs.reports():
         for peer in sorted(running.intersection(report.unlinked)):
             pair = " and ".join(sorted((name, inputs.name(peer))))
@@ -235,20 +245,23 @@ def _quorum(inputs: AlarmInputs) -> Iterable[Alarm]:
     majority = voters // 2 + 1
     if reached < majority:
         message = (
-            f"{reached} of {voters} voters can be reached, and a quorum needs {majority}: writes are "
-            "unavailable"
+            f"{reached} of {voters} voters can be reached from {inputs.config.name}, and a quorum needs "
+            f"{majority}: writes are unavailable there"
         )
-        yield Alarm(NO_QUORUM, f"{message}; start the others")
+        yield Alarm(NO_QUORUM, f"{message}; start the others, or check the network")
     elif reached == majority < voters:
         message = f"{reached} of {voters} voters can be reached: one more failure stops all writes"
-        missing = sorted(inputs.name(each) for each in inputs.voters if each not in inputs.readings)
-        remedy = f"if a host is gone, add another and run `raftos node remove {missing[0]}`"
-        yield Alarm(NO_SPARE, f"{message}; start {' and '.join(missing)}; {remedy}")
+        missing = sorted((each for each in inputs.voters if each not in inputs.readings), key=inputs.name)
+        remedy = "if they are running, check the network"
+        if inputs.may_be_gone(missing[0]):
+            remedy = f"if a host is gone, add another and run `raftos node remove {inputs.name(missing[0])}`"
+        yield Alarm(NO_SPARE, f"{message}; start {' and '.join(map(inputs.name, missing))}; {remedy}")
 
 
 def _down(inputs: AlarmInputs) -> Iterable[Alarm]:
-    for name in sorted(inputs.name(each) for each in inputs.down if each not in inputs.readings):
-        yield Alarm(DOWN, "the member is not responding; start it, or remove it from the cluster", name)
+    for member_id in sorted(set(inputs.down) - inputs.readings.keys(), key=inputs.name):
+        remedy = "remove it from the cluster" if inputs.may_be_gone(member_id) else "check the network"
+        yield Alarm(DOWN, f"the member is not responding; start it, or {remedy}", inputs.name(member_id))
 
 
 def _starts(inputs: AlarmInputs) -> Iterable[Alarm]:

@@ -117,6 +117,12 @@ class ClusterMonitor:
         found = {each: reading.report.store for each, reading in self.lag_tracker.readings.items()}
         return {each: store for each, store in {**found, own: own_store}.items() if store}
 
+    def hung_ms(self) -> dict[str, int]:
+        """On the leader, return for how long each member's journal sync had run at the last poll."""
+        return {
+            member_id: reading.report.syncing_ms for member_id, reading in self.lag_tracker.readings.items()
+        }
+
     # Status and alarms.
 
     async def status(self, agents: Iterable[Agent], *, with_blockers: bool = True) -> Status:
@@ -168,6 +174,7 @@ class ClusterMonitor:
             warnings=warnings(inputs),
             level=self._machine.level,
             blockers=blockers(inputs, self.member_ids(), placement) if with_blockers else None,
+            member=self._config.name,
         )
 
     async def temporary_blockers(self) -> tuple[dict[str, Report], list[Blocker]]:

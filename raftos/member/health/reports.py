@@ -86,6 +86,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """The commands and queries per second of the member's busiest principals."""
     slow_sync_ms: int = 0
     """The longest recent journal sync if the disk is slow, otherwise 0."""
+    syncing_ms: int = 0
+    """For how long the current journal sync has run."""
     is_copy: bool = False
     """Whether its state comes from an unverified snapshot. Older versions do not know."""
     journal_damage: str | None = None

@@ -255,6 +255,7 @@ class Bootstrapper:
             attempt_timeout_s=CALL_S,
         )
         try:
+            await core.find_majority()
             for other in (await core.ask(MEMBERS, ShowMembers())).items:
                 if other.name == self._start.name and other.id != self._own_id:
                     if not await self._is_gone(core, other):

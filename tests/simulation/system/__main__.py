@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import importlib
 import os
 import secrets
 import sys
@@ -11,6 +12,11 @@ import traceback
 from tests import virtual_time
 
 COMMAND = "python -m tests.simulation.system"
+MODES = {
+    "--copies": ("copies", "copy and move nodes, instead of other faults"),
+    "--liveness": ("liveness.seeds", "never heal some members, and check that clients are served meanwhile"),
+}
+"""By flag, the module with `run_seed`, and the help."""
 
 
 def main() -> int:
@@ -19,17 +25,18 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds to run")
     parser.add_argument("--fresh", action="store_true", help="start at a random seed")
     parser.add_argument("--trace", action="store_true", help="print the faults and the daemons' logs")
-    parser.add_argument("--copies", action="store_true", help="copy and move nodes, instead of other faults")
+    modes = parser.add_mutually_exclusive_group()
+    for flag, (_, description) in MODES.items():
+        modes.add_argument(flag, dest="mode", action="store_const", const=flag, help=description)
     arguments = parser.parse_args()
     if arguments.seeds < 1:
         parser.error("--seeds must be at least 1")
     if os.environ.get("PYTHONHASHSEED") != "0":  # The order of sets depends on it.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
     virtual_time.install()
-    from tests.simulation.system import copies, seeds
-
-    run_seed = (copies if arguments.copies else seeds).run_seed
-    command = COMMAND + " --copies" * arguments.copies
+    module = MODES[arguments.mode][0] if arguments.mode else "seeds"
+    run_seed = importlib.import_module(f"tests.simulation.system.{module}").run_seed
+    command = f"{COMMAND} {arguments.mode}" if arguments.mode else COMMAND
     first, failed = secrets.randbits(32) if arguments.fresh else arguments.seed, 0
     for seed in range(first, first + arguments.seeds):
         try:

@@ -19,6 +19,8 @@ class Disk:
     def __init__(self, folder: Path):
         self.path = folder / "0"
         self.path.mkdir(parents=True)
+        self.is_full = False
+        """Whether writes to the journal and of large chunks fail, and no space is reported."""
         self._synced = {}
         """By inode: a file's content, or the inode of each of a directory's entries and if it is one too."""
 

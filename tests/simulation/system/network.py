@@ -91,6 +91,8 @@ class Endpoint(asyncio.Transport):
         self._network, self.process, self.port = network, process, port
         self.peer = self._protocol = self._timer = None
         self._incoming = deque()
+        self.moved_bytes = 0
+        """Stands in for the kernel's counters of a connection."""
         self._is_paused = self._is_closed = False
         network.endpoints[self] = None
 
@@ -152,6 +154,8 @@ class Endpoint(asyncio.Transport):
         self._schedule()
 
     def _deliver(self, due_s, item):
+        self.moved_bytes += len(item)
+        self.peer.moved_bytes += len(item)
         if item is RESET:
             self.end(RESET, _reset_error())
         elif item is EOF:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import os
 import random
@@ -25,6 +26,7 @@ from raftos.agent.settings import Settings
 from raftos.agent.supervisor_client import SupervisorClient
 from raftos.api.http.connection import Connection
 from raftos.api.routes.watch import Watcher
+from raftos.client.http import watchdog
 from raftos.client.http.batcher import _Flight
 from raftos.consensus import disk, driver
 from raftos.consensus.links import transport
@@ -38,6 +40,7 @@ from tests.simulation.system import supervisor
 NODE_CPU = 2 * CORE
 BLOCKS = 2**24
 FILESYSTEM = os.statvfs_result((4096, 4096, *[BLOCKS] * 6, 0, 255))
+FULL_FILESYSTEM = os.statvfs_result((4096, 4096, BLOCKS, 0, 0, *[BLOCKS] * 3, 0, 255))
 
 
 @contextmanager
@@ -117,6 +120,11 @@ def _host(runtime):
             runtime.current.wait_for_sync()
             runtime.current.host.disk.sync(Path(f"/proc/self/fd/{descriptor}"))
 
+    def write_unless_full(*arguments, write=os.pwrite):
+        if runtime.current.host.disk.is_full:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return write(*arguments)
+
     def settings_of(config, data, endpoint, _access):
         about = About(
             config.name, endpoint, "simulated", {"cpu": NODE_CPU}, {ISOLATED: "yes", **config.labels}
@@ -134,7 +142,9 @@ def _host(runtime):
     yield time, "thread_time", lambda: 0.0
     yield os, "fsync", sync
     yield os, "fdatasync", sync
-    yield os, "statvfs", lambda _path: FILESYSTEM
+    yield os, "statvfs", lambda _path: FULL_FILESYSTEM if runtime.current.host.disk.is_full else FILESYSTEM
+    yield os, "pwrite", write_unless_full
+    yield watchdog, "_traffic", lambda endpoint: b"%d" % endpoint.moved_bytes
     yield transport, "bind", runtime.network.bind
     yield SupervisorClient, "_connect", supervisor.connect
     yield PortReservations, "reserve", lambda _, names: {name: random.choice(PORTS) for name in names}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import aclosing
 
 import pytest
 
 from raftos.client.http.trust import Trust
 from raftos_cli.dashboard import Relay
+from tests.ports import free_port
 
 
 @pytest.mark.parametrize(
@@ -22,9 +24,10 @@ from raftos_cli.dashboard import Relay
     ],
 )
 async def test_proxy_rejects_foreign_host_headers(hosts: list[str], status: bytes) -> None:
-    """An accepted request gets 502, because the proxy has no members here."""
-    server = await asyncio.start_server(Relay([], Trust()).serve, "127.0.0.1", 0)
-    async with server:
+    """An accepted request gets 502, because the proxy reaches no member here."""
+    relay = Relay([f"https://127.0.0.1:{free_port()}"], Trust(pin="a" * 26))
+    server = await asyncio.start_server(relay.serve, "127.0.0.1", 0)
+    async with server, aclosing(relay):
         port = server.sockets[0].getsockname()[1]
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         lines = "".join(f"Host: {host.format(port=port)}\r\n" for host in hosts)

@@ -40,6 +40,9 @@ export class Refused extends Error {
   }
 }
 
+const saysCutOff = (response) => response.headers.get("raftos-quorum") === "lost";
+
+let isCutOff = false; // whether the member that sent the last status has lost its quorum
 let offsetMs = 0;
 /** The members' wall clock in milliseconds, which the times in responses refer to. */
 export const clusterWallMs = () => Date.now() - skew.value;
@@ -67,6 +70,7 @@ export async function ask(path, options = {}) {
     headers: { ...credential(), ...(body === undefined ? {} : { "Content-Type": "application/json" }), ...headers },
     signal: aborted ? AbortSignal.any([aborted, limit]) : limit,
   });
+  if (path === "/v1/status") isCutOff = saysCutOff(answer);
   const now = Number(answer.headers.get("raftos-time"));
   if (now) offsetMs = Number(answer.headers.get("raftos-ahead-ms"));
   if (now && Math.abs(clusterWallMs() - wallOf(now)) > 1500) skew.value = Date.now() - wallOf(now);
@@ -205,6 +209,7 @@ document.addEventListener("visibilitychange", () => {
 });
 
 async function poll(aborted) {
+  let wasCutOff = false;
   while (!aborted.aborted) {
     try {
       const since_ms = history.value.times.at(-1);
@@ -219,6 +224,8 @@ async function poll(aborted) {
         me.value || ask("/v1/whoami").then((who) => { me.value = who; }),
       ]);
       await renewCode(status.value);
+      if (isCutOff && wasCutOff) await moveToMajority(); // One such response may come from an election.
+      wasCutOff = isCutOff;
       if (!document.hidden) for (const [topic, heard] of listeners) if (topic === "poll") heard();
     } catch (error) {
       if (aborted.aborted || error.status === 401) return;
@@ -269,26 +276,49 @@ addEventListener("input", ({ target }) => {
 });
 
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
-function mayLeave() {
+function mayLeave(problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
   if (!outbox.value.length && ![...editedFields].some(isUnsaved)) return true;
-  staysForInput ||= !confirm(`${via.value} is not responding. Continue on another member and discard your unsaved input?`);
-  if (staysForInput) trouble.value = `${via.value} is not responding. Copy your unsaved input, then open another page to continue`;
+  staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
+  if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
 }
 
-/** The member that served this page is gone: go on at the first other one that answers, at the same place. */
-async function moveOn() {
+function otherEndpoints() {
   const nodes = status.value?.nodes ?? [];
   // A proxy that changes the scheme, such as `raftos dashboard` with TLS, fails over by itself.
-  const others = nodes.filter((node) => node.name !== via.value && node.endpoint?.startsWith(location.protocol)).map((node) => node.endpoint);
+  return nodes.filter((node) => node.name !== via.value && node.endpoint?.startsWith(location.protocol)).map((node) => node.endpoint);
+}
+
+function moveTo(endpoint, problem) {
+  if (mayLeave(problem)) location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`);
+}
+
+/** The endpoint of the first other member that reports a quorum, or null. */
+function findMajority() {
+  const probes = otherEndpoints().map(async (endpoint) => {
+    const response = await fetch(`${endpoint}/livez`, { signal: AbortSignal.timeout(1500) });
+    if (saysCutOff(response)) throw new Error("no quorum");
+    return endpoint;
+  });
+  return Promise.any(probes).catch(() => null);
+}
+
+async function moveToMajority() {
+  const next = await findMajority();
+  if (next) moveTo(next, "has lost its quorum");
+}
+
+/** The member that served this page is gone: continue at another, with a quorum if possible, at the same place. */
+async function moveOn() {
+  const others = otherEndpoints();
   if (!others.length) return;
   try {
-    const next = await Promise.any(others.map(async (endpoint) => {
+    const next = await findMajority() ?? await Promise.any(others.map(async (endpoint) => {
       await fetch(`${endpoint}/livez`, { mode: "no-cors", signal: AbortSignal.timeout(1500) });
       return endpoint;
     }));
-    if (mayLeave()) location.replace(`${next}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`);
+    moveTo(next, "is not responding");
   } catch {
     trouble.value = "No member is reachable";
   }
@@ -304,6 +334,8 @@ export function on(topic, heard) {
   for (const each of added) listeners.add(each);
   return () => added.forEach((each) => listeners.delete(each));
 }
+
+const isOldBookmark = (message) => message.event === "bookmark" && JSON.parse(message.data).age_ms > SILENT_MS;
 
 async function stream(aborted) {
   while (!aborted.aborted) {
@@ -327,6 +359,8 @@ async function stream(aborted) {
       for await (const messages of read(answer)) {
         alive();
         take(messages);
+        // Behind a proxy, the status may already come from a member of the majority.
+        if (!isCutOff && messages.some(isOldBookmark)) silence.abort();
       }
     } catch { /* The status says what is wrong. */ }
     clearTimeout(timer);

@@ -1,7 +1,7 @@
 // Keys and held locks: browsed by folder, changed without overwriting anybody.
 
 import { Command, Empty, Icon, Back, Said, Split, bytes, clock, html, lasted, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
-import { clusterWallMs, command, may, on, query, useAnswer } from "../live.js";
+import { clusterWallMs, command, may, newRequestId, on, query, useAnswer } from "../live.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
 const ABSENT = { version: 0 };
@@ -132,7 +132,7 @@ function Key({ name, folder, fresh }) {
   const save = async (event) => {
     event.preventDefault();
     const ttl_ms = known?.expires_ms ? Math.max(MIN_TTL_MS, known.expires_ms - clusterWallMs()) : null;
-    const wanted = request.current ?? { key: isNew ? key : name, value: text, expect_version: known?.version ?? 0, ttl_ms };
+    const wanted = request.current ?? { key: isNew ? key : name, value: text, expect_version: known?.version ?? 0, ttl_ms, request_id: newRequestId() };
     setSaving(true);
     setSaid(null);
     try {
@@ -141,8 +141,7 @@ function Key({ name, folder, fresh }) {
       if (isNew) location.hash = to("keys", key);
       else await verify(done);
     } catch (error) {
-      const request_id = error.message.match(/request_id ([0-9a-f-]{36})/)?.[1];
-      request.current = request_id ? { ...wanted, request_id } : null;
+      request.current = error.code === "outcome_unknown" ? wanted : null;
       setSaid({ bad: error.message });
     }
     setSaving(false);

@@ -17,7 +17,7 @@ export function verdict(now) {
   if (spare < 0) {
     return {
       level: "bad", title: "Read-only: no quorum",
-      text: `${names} ${silent.length === 1 ? "does" : "do"} not respond. Writes wait until ${majority} of ${voters.length} members are back; nothing is lost.`,
+      text: `${names} ${silent.length === 1 ? "does" : "do"} not respond to ${now.member ?? "this member"}. Writes wait until ${majority} of ${voters.length} members are back; nothing is lost.`,
     };
   }
   if (!now.leader) return { level: "bad", title: "Electing a leader", text: "Writes wait for a moment." };

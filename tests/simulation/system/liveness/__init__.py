@@ -1,0 +1,1 @@
+"""The liveness mode: faults that never heal, and the progress that clients must make meanwhile."""
