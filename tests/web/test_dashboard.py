@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -171,7 +172,7 @@ def test_dashboard_leaves_a_member_that_is_cut_off(page: Page, used: Path) -> No
     number = number_of(used, page.url)
     printed(f"raftos dev partition {number}", used)
     try:
-        page.get_by_text(f"n{number} is unresponsive; the cluster is available").first.wait_for()
+        page.get_by_text(re.compile(f"live, via n[^{number}]")).wait_for()
         assert number_of(used, page.url) != number
         page.get_by_label("Value").wait_for()
     finally:

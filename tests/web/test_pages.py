@@ -215,9 +215,7 @@ def test_phone_has_legend_menu_dates_and_sign_out(page, home):
 
 
 def test_retried_save_does_not_hide_a_newer_value(page, home):
-    with page.expect_response("**/kv/put") as first:
-        call(page, "command", "kv/put", key="raced", value="first")
-    now_ms = int(first.value.headers["raftos-time"])
+    call(page, "command", "kv/put", key="raced", value="first")
     visit(page, "keys/raced")
     page.get_by_label("Value").fill("mine")
 
