@@ -213,7 +213,9 @@ class _Round:
         """The replica nodes with one full member replaced, if another member has free space."""
         situation = self._situation
         full = [member for member in ranked if member in holders and member in situation.full]
-        if not full or not self._have_acted(group):
+        # A member whose journal is full too cannot learn of a placement, so it is not waited for.
+        with_room = [member for member in group.holders if member not in situation.full]
+        if not full or not all(self._has_acted(member, group) for member in with_room):
             return holders
         rest = [member for member in holders if member != full[-1]]
         if len(rest) >= group.copies:

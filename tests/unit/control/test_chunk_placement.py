@@ -215,6 +215,13 @@ def test_full_holder_is_dropped_only_after_all_holders_have_reported() -> None:
     assert (placing.holders, placing.former) == (("m0", "m2", "m3"), ("m1",))
 
 
+def test_full_holder_is_dropped_although_it_cannot_apply_the_placement() -> None:
+    group, situation = overfull_group()
+    acted = {**situation.acted, "m1": 0}
+    starved = replace(situation, starved=frozenset({group.group}), full=frozenset({"m1"}), acted=acted)
+    assert chunk_placement._Round(starved).repair(group).former == ("m1",)
+
+
 def test_rebalancing_drops_no_holder_while_one_is_unresponsive() -> None:
     group, situation = overfull_group()
     [placing] = chunk_placement._Round(situation).rebalance([group])
