@@ -206,17 +206,24 @@ class Api(threading.local):
         if scheme != "https":  # A frozen member accepts connections. With TLS, the handshake detects it.
             with closing(connection):
                 connection.request("GET", "/livez")
-                connection.getresponse().read()
+                self._read_probe(connection)
         connection.connect()
         connection.sock.settimeout(SILENCE_S)
         return connection
+
+    def _read_probe(self, connection: HTTPConnection) -> bytes:
+        """Return a probe's response. A member without a quorum is skipped, or it would hold the request."""
+        with connection.getresponse() as response:
+            if response.getheader("Raftos-Quorum") == "lost" and len(self._endpoints) > 1:
+                raise ConnectionError(f"{self._endpoints[0]} has no quorum")
+            return response.read(1 << 16)
 
     def _trust(self, address: str) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         with closing(HTTPSConnection(address, timeout=CONNECT_S, context=context)) as unverified:
             unverified.request("GET", "/authority.pem")
-            offered = unverified.getresponse().read(1 << 16).decode("latin-1")
+            offered = self._read_probe(unverified).decode("latin-1")
         for certificate in re.findall(_CERTIFICATE, offered):
             fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).digest()[:16]
             if base64.b32encode(fingerprint).decode().rstrip("=").lower() == self._token.split("_")[1]:

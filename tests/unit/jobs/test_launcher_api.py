@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -36,6 +38,20 @@ async def test_frozen_member_gets_only_a_probe(monkeypatch):
             await asyncio.gather(*handlers, return_exceptions=True)
         with frozen.accept()[0] as connection:
             assert connection.recv(1024).startswith(b"GET /livez ")
+
+
+async def test_member_without_a_quorum_is_skipped(monkeypatch):
+    async def respond(ending, reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n" + ending)
+
+    cut_off = await asyncio.start_server(partial(respond, b"Raftos-Quorum: lost\r\n\r\n1"), "127.0.0.1", 0)
+    working = await asyncio.start_server(partial(respond, b"\r\n2"), "127.0.0.1", 0)
+    async with cut_off, working:
+        urls = [f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}" for server in (cut_off, working)]
+        monkeypatch.setenv("RAFTOS_ENDPOINTS", ",".join(urls))
+        assert await asyncio.to_thread(api.Api("token").query, "status") == 2
 
 
 def test_pause_does_not_use_up_the_retries(monkeypatch):
