@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
-from raftos.errors import Denied, NotFound, Unreachable
+from raftos.errors import Denied, InvalidInput, NotFound, Unreachable
 from raftos.security import keys
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, read_line, yes_option
@@ -64,6 +64,7 @@ def login(
     It becomes the current context. A token identifies its cluster. Without a token, you are asked to verify
     the pin of the cluster's certificate.
     """
+    _check_host(host)
     if user is None:
         credential = given_token(token, token_file)
         access = _target(endpoint_of(host, tls=credential.pin != keys.PLAIN), str(credential))
@@ -76,6 +77,13 @@ def login(
         {"name": me.name, "role": me.role, "cluster": me.cluster, "context": chosen}, lambda: None
     )
     run.output.say(f"You are {me.name}, with the role {me.role}, in the cluster {me.cluster!r}.")
+
+
+def _check_host(host: str) -> None:
+    try:
+        _ = urlsplit(endpoint_of(host, tls=True)).port
+    except ValueError:
+        raise InvalidInput("HOST must be the address of one member, such as db1 or db1:4001") from None
 
 
 def _target(endpoint: str, token: str, authority: str = "") -> Target:
