@@ -253,7 +253,7 @@ class App:
             token = self._logins.token_of(request)
             who = self._member.credentials.identify(token)
             if who is None:
-                who = await self._member.identify(token, time.monotonic() + IDENTIFY_S)
+                who = await self._member.identify(token, self._identify_deadline(request))
             request.who = who
             # Audit entries include the client's address, except for viewers and users.
             if who.role not in {"viewer", "user"}:
@@ -273,6 +273,14 @@ class App:
         if request.who.role and not _goes_first(request):
             await self._wait_for_turn(request)
         return handler
+
+    def _identify_deadline(self, request: Request) -> float:
+        """Return when to stop waiting for a new token to reach this member."""
+        latest = time.monotonic() + IDENTIFY_S
+        if not self._member.cut_off_reason():
+            return latest
+        # Respond before the client times out, so that it knows that nothing was applied.
+        return min(latest, deadline(request, self._member.config.request_timeout_ms))
 
     async def _wait_for_turn(self, request: Request) -> None:
         began_s = time.monotonic()

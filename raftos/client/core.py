@@ -190,6 +190,9 @@ class Core:
         self._enter()
         attempts = Attempts(deadline=time.monotonic() + self.timeout_s, may_write=False)
         await self._with_failover(self._pool.synchronize, attempts)
+        if not self._pool.clock.is_synchronized and not self._pool.pick().has_quorum:
+            await self._pool.leave_minority()  # Its time may be so old that the majority rejects the id.
+            await self._with_failover(self._pool.synchronize, attempts)
         return self._pool.clock.mint()
 
     async def find_majority(self) -> None:

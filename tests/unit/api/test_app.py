@@ -14,6 +14,7 @@ from raftos.api import server
 from raftos.api.app import OPEN_ROUTES
 from raftos.api.routes.domains import path_of
 from raftos.consensus.configuration import Configuration, Peer, Standing
+from raftos.security.keys import administrator
 from raftos.state.command import format_request_id, new_request_id
 from raftos.state.domains.table import COMMANDS, OFFERED
 from tests.unit.api.harness import Api, run
@@ -442,5 +443,18 @@ def test_buffered_request_bodies_are_bounded(tmp_path: Path, monkeypatch: pytest
         assert (await api.get("/v1/kv/list")).status == 200
         for peer in (answered, *strangers):
             peer.writer.close()
+
+    run(tmp_path, scenario)
+
+
+def test_lookup_of_an_unknown_token_ends_at_the_request_timeout(tmp_path: Path) -> None:
+    """After a later response, the client would report an unknown outcome for a write that never began."""
+
+    async def scenario(api: Api) -> None:
+        headers = {"authorization": f"Bearer {administrator(bytes(32))}", "raftos-timeout-ms": "50"}
+        api.cluster.delay_s = 0.2
+        assert (await api.get("/v1/status", **headers)).code == "unauthorized"
+        api.consensus.trouble = "the disk is full"
+        assert (await api.get("/v1/status", **headers)).code == "no_quorum"
 
     run(tmp_path, scenario)

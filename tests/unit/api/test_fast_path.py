@@ -144,3 +144,14 @@ def test_headers_authenticated_before_a_clear_are_not_cached(tmp_path: Path) -> 
         assert len(api.app.repeated) == 0
 
     serve(tmp_path, scenario)
+
+
+def test_fast_path_reports_a_lost_quorum(tmp_path: Path) -> None:
+
+    async def scenario(api: Api, peers: list[Peer]) -> None:
+        [peer] = peers
+        assert "raftos-quorum" not in (await exchange(peer, put(api, "a"))).headers
+        api.cluster.cut("id-n1")
+        assert (await exchange(peer, put(api, "b"))).headers.get("raftos-quorum") == "lost"
+
+    serve(tmp_path, scenario)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from raftos.client import AsyncClient
 from raftos.client.http.pool import ClusterClock
 from raftos.state.command import created_ms, format_request_id, parse_request_id
 
@@ -27,3 +28,12 @@ def test_response_timestamp_sets_the_clock() -> None:
 def test_two_clients_generate_different_ids() -> None:
     one, other = ClusterClock(), ClusterClock()
     assert one.mint()[6:] != other.mint()[6:]
+
+
+async def test_request_id_has_the_time_of_the_majority(cluster, memory_cluster) -> None:
+    """A member that restarts behind a partition has missed the time for which it was down."""
+    memory_cluster.cut("n1")
+    memory_cluster.members["n1"].behind_ms = 3_600_000
+    earliest_ms = memory_cluster.members["n2"].cluster_time_ms() - 60_000
+    async with AsyncClient(cluster) as client:
+        assert created_ms(await client._core.new_request_id()) > earliest_ms
