@@ -77,7 +77,7 @@ def test_array_is_one_row_and_filter_searches_past_the_first_page(page):
 def test_events_page_back_to_an_old_failure(page):
     task = submit(page, "false")
     visit(page, "events")
-    failure = page.get_by_text(f"task {task} failed")
+    failure = page.get_by_text(re.compile(f"task (false )?{task} failed"))  # The name loads later.
     expect(failure).to_be_visible()
     page.evaluate("""async () => {
         const { command } = await import("/page/live.js");
