@@ -24,7 +24,7 @@ import msgspec
 from bench import growth, release, steady
 from bench.claims import bound
 from bench.compute.tasks import measured
-from bench.consensus import distance
+from bench.consensus import distance, partitions
 from bench.data import jetstream, mixed, value_sizes
 from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
@@ -313,6 +313,7 @@ PARTS = {
     "chat": chat,
     "jetstream": lambda folders, plan: jetstream.rows(folders.fresh, plan.rounds, 2 * plan.load_seconds),
     "failovers": failovers,
+    "partitions": lambda _folders, _plan: partitions.rows(),
     "starts": cold_starts,
     "footprints": footprints,
     "growth": lambda folders, plan: growth.rows(folders.fresh, 10 * plan.keys),
@@ -324,6 +325,7 @@ PARTS = {
 }
 MAIN_PARTS = ("minute", "mixed", "snapshots", "footprints", "release")
 WITHOUT_ETCD = {
+    "partitions",
     "release",
     "snapshots",
     "jetstream",
