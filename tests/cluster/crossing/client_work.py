@@ -29,6 +29,11 @@ def only_in_outage(event, allowed):
     return [allowed] if event.loses_quorum else []
 
 
+def upload_options(event):
+    """A chunk that has lost its write quorum waits for new replicas, within the guarantees' bound."""
+    return "--timeout 25" if event.loses_two_replicas else ""
+
+
 class LockHolder(Work):
     """A second client waits for the same lock."""
 
@@ -106,7 +111,7 @@ class Upload(Work):
     def start(self):
         self.path = f"/home/ann/{self.name}"
         self.digest = hashlib.sha256()
-        self.command = self.spawn(f"fs put - {self.path}", stdin=subprocess.PIPE)
+        self.command = self.spawn(f"fs put - {self.path} {upload_options(self.event)}", stdin=subprocess.PIPE)
         self.repeat(self._feed, 0.5)
 
     def _feed(self, _):
@@ -150,7 +155,9 @@ class Mount(FileWriter):
         self.directory = self.folder / "mounted"
         self.directory.mkdir()
         self.client.files.mkdir(f"/home/ann/{self.name}")
-        self.command = self.spawn(f"fs mount /home/ann/{self.name} {self.directory}")
+        self.command = self.spawn(
+            f"fs mount /home/ann/{self.name} {self.directory} {upload_options(self.event)}"
+        )
         wait_until("it is mounted", lambda: "Mounted" in self.command.errors.read_text(), 90)
         self.write_files()
 

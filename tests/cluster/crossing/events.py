@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from raftos.levels import LEVEL
 from tests.cluster.crossing.broken_node import broken_node
 from tests.cluster.crossing.compute_work import Training
+from tests.cluster.crossing.packet_filter import first_two_cut_off, prepare_sides
 from tests.cluster.crossing.secret_rotation import rotated_secret
 from tests.cluster.crossing.token_events import (
     expired_token,
@@ -24,6 +25,7 @@ CHECK_MEMBERS = "status --check-members"
 class Event:
     happen: Callable
     loses_quorum: bool = False
+    loses_two_replicas: bool = False
     prepare: Callable | None = None
     """It is called like `happen`, before the work starts."""
 
@@ -55,7 +57,7 @@ def partition(site, row):
 
 
 def minute_without_quorum(site, row):
-    lost = row.random.sample(site.members, 2)
+    lost = row.random.sample(site.members, site.size // 2 + 1)
     for name in lost:
         site.admin(f"dev crash {name}")
     time.sleep(60)
@@ -75,7 +77,7 @@ def _restart_all(site, row, members):
 
 
 def rolling_restart(site, row):
-    _restart_all(site, row, row.random.sample(site.members, 3))
+    _restart_all(site, row, row.random.sample(site.members, site.size))
 
 
 def upgrade(site, row):
@@ -117,6 +119,8 @@ def preemption(site, row):
 
 
 UPGRADE = Event(upgrade)
+TWO_CUT_OFF = Event(first_two_cut_off, loses_two_replicas=True, prepare=prepare_sides)
+"""It needs five members."""
 EVENTS = (
     Event(crashed_leader),
     Event(crashed_agent),

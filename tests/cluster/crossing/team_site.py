@@ -1,4 +1,4 @@
-"""A team's cluster: three members with TLS, two isolated agents, an admin and the ordinary user ann.
+"""A team's cluster: members with TLS, two isolated agents, an admin and the ordinary user ann.
 
 It is a local cluster, so its faults are the public ones of `raftos dev`. The public fixture itself can start
 neither an older release nor enrolled agents. Needs root.
@@ -37,7 +37,10 @@ dev.spawn(next(each for each in dev.machines if each.name == sys.argv[2]))
 
 
 class Site:
-    def __init__(self, folder, programs, installation):
+    def __init__(self, folder, programs, installation, size=3, namespace=None):
+        self.size = size
+        self.namespace = namespace
+        """The name of its network namespace, if it has one for a packet filter."""
         self.folder = folder
         self.programs = programs
         """The directory of a `raftos` that tasks can run."""
@@ -67,10 +70,10 @@ class Site:
             clean["RAFTOS_ENDPOINTS"] = ",".join(self.dev.endpoints)
         return clean | {"RAFTOS_HOME": str(self.folder / who), "PATH": f"{CURRENT.bin}:{os.defpath}"}
 
-    def run(self, who, line, stdin="", *, check=True):
+    def run(self, who, line, stdin="", *, check=True, gid=None):
         done = subprocess.run(
             ["raftos", *shlex.split(line)], env=self.environment(who), cwd=self.folder, input=stdin,
-            capture_output=True, check=False, timeout=300, text=True,
+            capture_output=True, check=False, timeout=300, text=True, group=gid,
         )  # fmt: skip
         assert done.returncode == 0 or not check, (line, done.stdout, done.stderr)
         return done
@@ -85,7 +88,7 @@ class Site:
         return Client(self.dev.endpoints, token=self.run(who, "token show").stdout.strip(), **options)
 
     def set_up(self):
-        self._run_dev(f"start --tls --etcd --detach --data-dir {self.folder / 'nodes'}")
+        self._run_dev(f"start --nodes {self.size} --tls --etcd --detach --data-dir {self.folder / 'nodes'}")
         for _ in range(2):
             self._add_agent()
         for line in filter(None, (SET_UP + SHARE).splitlines()):
