@@ -29,7 +29,7 @@ from raftos.rpc.cluster import (
 )
 
 ROUND_S = 1.5
-"""The timeout of the parallel round. A member waits 0.3 s for the peers that it cannot reach."""
+"""The least timeout of the parallel round. A member waits 0.3 s for the peers that it cannot reach."""
 
 
 async def fetch_status(core: Core) -> Status:
@@ -56,7 +56,8 @@ async def fetch_majority_view(core: Core) -> Status:
         await asyncio.wait([first], timeout=core.attempt_timeout_s)
         if first.done() and _is_best_view(first.result(), pool.pick()):
             return first.result()
-        views = await _ask_all(pool, min(ROUND_S, core.timeout_s)) if len(pool) > 1 else []
+        round_s = min(max(ROUND_S, core.attempt_timeout_s), core.timeout_s)
+        views = await _ask_all(pool, round_s) if len(pool) > 1 else []
         if not views:
             return await first
         if first.done() and first.exception() is None:
