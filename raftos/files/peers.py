@@ -126,7 +126,8 @@ class Peers:
         if await pool.is_live(pool.pick()):
             return not pool.pick().has_quorum and not self._groups.is_cut_off()
         record = self._roster.records().get(member)
-        return record is not None and record.state == "down"
+        is_down = record is not None and record.state == "down"
+        return is_down or member in self._groups.unlinked()
 
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
         """Read those of these small chunks that a member has, as many as fit in one response."""

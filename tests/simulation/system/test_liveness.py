@@ -55,6 +55,24 @@ def test_no_view_advises_removing_a_member_behind_a_bridge():
 
 
 @pytest.mark.slow
+def test_download_leaves_a_member_that_reaches_the_leader_but_no_replica():
+    async def scenario(cluster):
+        near, far = cluster.followers()
+        content = cluster.random.randbytes(LARGE_BYTES)
+        async with cluster.client(far) as writer, cluster.client(near, cluster.leader()) as reader:
+            await writer.files.mkdir("/d")
+            await writer.files.set("/d", copies=1)
+            await writer.files.put("/d/a", content)
+            assert durable_replicas(cluster, content) == [far]
+            await reader.files.cat("/d/a")  # This leaves an idle connection between the two.
+            with cluster.network.delayed([near], [far]), cluster.network.delayed([far], [near]):
+                await asyncio.sleep(10)
+                assert await reader.files.cat("/d/a") == content
+
+    simulate(scenario)
+
+
+@pytest.mark.slow
 def test_known_contents_can_be_uploaded_while_two_of_their_replicas_hang():
     """The chunk stays in its placement group, so the upload cannot choose a healthy one."""
 
