@@ -32,8 +32,9 @@ PROGRAMS = {
 }
 RESUMED_STEPS = {"preemption": 25, "crash": 20, "time-limit": 25, "memory": 20}
 """The programs save on the stop signal in step 25, and otherwise last in step 20."""
-TIME_LIMIT_S = 60
-WAIT_S = 180
+TIME_LIMIT_S = 150
+"""It also limits the second attempt, and PyTorch can take over a minute to start on a busy host."""
+WAIT_S = 330
 COPY_S = 8
 """Several intervals of the periodic copy, so that it has what the programs saved last."""
 
