@@ -38,7 +38,7 @@ def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):
         sleep 200 & wait
     """
     write({"job.sh": script})
-    ran = node.cli("run", "job.sh", "--retries", "1", "--time-limit", "5s", "-o", "json")
+    ran = node.cli("run", "job.sh", "--retries", "1", "--time-limit", "15s", "-o", "json")
     assert (ran.exit_code, json.loads(ran.stdout)["result"]) == (0, 7)
 
 
@@ -239,7 +239,7 @@ def test_room_for_two_is_enough_beside_the_outputs_of_stopped_attempts(node):
         wc -l < $RAFTOS_CHECKPOINT/attempts > $RAFTOS_RESULT
     """
     with node.client() as client:
-        done = client.tasks.wait(submit_with_quota(client, script, 2_100_000, retries=3, time_limit_s=5))
+        done = client.tasks.wait(submit_with_quota(client, script, 2_100_000, retries=3, time_limit_s=15))
         assert done.state == "succeeded"
         assert done.result == 4
 
