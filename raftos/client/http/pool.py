@@ -84,6 +84,8 @@ _UNKNOWN_REQUEST = {
     "invalid": re.compile(r"invalid value '([\w.]+)' in `(?:command|query)\.type`"),
 }
 """By error code, the messages with which older members reject an unknown route, command or query."""
+_UNKNOWN_OPTION = re.compile(r"unknown field `\w+` in `(?:\S+\.)?spec`")
+"""How an older member rejects a task option. It stays an InvalidInput, which released programs may catch."""
 _UNKNOWN_TOKEN = ("send a token of this cluster", "too many failed authentication attempts")
 """The starts of the errors for an unknown token. Before 0.8.0, the second followed a burst."""
 _LOGINS = (b"POST /v1/login ", b"POST /v1/login/enter ")
@@ -527,7 +529,10 @@ def error_from(body: ErrorBody) -> RaftosError:
     if (pattern := _UNKNOWN_REQUEST.get(body.code)) and (unknown := pattern.match(body.message)):
         message = f"this member's version does not support {unknown[1]}; upgrade all members"
         return NotEnabled(message, leader=body.leader)
-    error = error_for(body.code, body.message, body.leader)
+    message = body.message
+    if _UNKNOWN_OPTION.fullmatch(message):
+        message += ": this member's version does not support that option; upgrade all members"
+    error = error_for(body.code, message, body.leader)
     if body.retryable and not error.retryable:
         return OutcomeUnknown(body.message, leader=body.leader)
     if body.code == NodeDown.code and not body.retryable:

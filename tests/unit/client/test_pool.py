@@ -1,11 +1,14 @@
-"""The client's estimate of cluster time, and the request ids generated from it."""
+"""The client's estimate of cluster time, the request ids generated from it, and older members' errors."""
 
 from __future__ import annotations
 
 import time
 
+import pytest
+
 from raftos.client import AsyncClient
-from raftos.client.http.pool import ClusterClock
+from raftos.client.http.pool import ClusterClock, error_from
+from raftos.errors import ErrorBody, InvalidInput
 from raftos.state.command import created_ms, format_request_id, parse_request_id
 
 
@@ -37,3 +40,17 @@ async def test_request_id_has_the_time_of_the_majority(cluster, memory_cluster) 
     earliest_ms = memory_cluster.members["n2"].cluster_time_ms() - 60_000
     async with AsyncClient(cluster) as client:
         assert created_ms(await client._core.new_request_id()) > earliest_ms
+
+
+@pytest.mark.parametrize(
+    ("message", "advises_upgrade"),
+    [
+        ("unknown field `max_failures` in `command.spec`", True),
+        ("unknown field `retry_delay_ms` in `spec`", True),
+        ("missing field `argv` in `command.spec`", False),
+    ],
+)
+def test_task_option_that_a_member_lacks_advises_an_upgrade(message: str, advises_upgrade: bool) -> None:
+    error = error_from(ErrorBody(code="invalid", message=message, retryable=False))
+    assert type(error) is InvalidInput
+    assert ("upgrade all members" in error.message) == advises_upgrade
