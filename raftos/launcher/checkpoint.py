@@ -159,7 +159,7 @@ class Checkpoint:
             archive.append_outputs(
                 self._archive, self._output if with_outputs else None, are_missing=are_missing
             )
-            self._store.upload(self._archive)
+            self._store.upload(self._archive, keep_spare=listing == self._stored)
             self._stored = listing
             self._stored_outputs = outputs
         finally:

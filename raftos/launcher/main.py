@@ -123,9 +123,8 @@ def _finish(
     if was_stopped:  # The attempt may count as failed, so the spare stays if it can.
         store.with_room(upload)
         return
-    store.delete_spare()
     try:
-        upload()
+        store.with_room(upload)
     except JobError as error:
         if error.code != NO_ROOM or checkpoint.is_empty:
             raise
@@ -136,7 +135,7 @@ def _finish(
         if not checkpoint.store_last() and checkpoint.resumes_outputs:
             checkpoint.store_last(omit_outputs=True)
         upload()
-        store.delete_spare()
+    store.delete_spare()
 
 
 def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_stopped: bool) -> None:

@@ -26,7 +26,12 @@ class TaskStore:
         self._attempt = attempt
         self._newest: str | None = None
         self._spares: list[str] = []
-        self._old_outputs = [f"{task_folder}/{each}/{layout.OUTPUT_FOLDER}" for each in range(1, attempt)]
+        # Deleted from the end: a step's result goes first, because it says that the outputs are complete.
+        self._old_outputs = [
+            f"{task_folder}/{each}/{name}"
+            for each in range(1, attempt)
+            for name in (layout.OUTPUT_FOLDER, layout.RESULT_FILE)
+        ]
         self.attempt_folder = f"{task_folder}/{attempt}"
 
     def download_newest(self, archive: Path) -> bool:
@@ -45,12 +50,13 @@ class TaskStore:
             return True
         return False
 
-    def upload(self, archive: Path) -> None:
-        """Store a checkpoint. The newest one so far becomes the spare, if there is room for it."""
+    def upload(self, archive: Path, *, keep_spare: bool) -> None:
+        """Store a checkpoint. Unless `keep_spare`, the newest one so far becomes the spare, if it fits."""
         path = self._path(self._attempt, layout.CHECKPOINT_FILE)
         self._make_folder()
-        self.delete_spare()
-        if self._newest == path:
+        if not keep_spare:
+            self.delete_spare()
+        if self._newest == path and not keep_spare:
             spare = self._path(self._attempt, layout.SPARE_FILE)
             with suppress(JobError):  # The quota is full, or a member before 0.9.0 denies it.
                 self._api.command("files/copy", path=path, to=spare)

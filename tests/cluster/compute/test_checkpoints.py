@@ -220,6 +220,18 @@ def test_periodic_copy_is_the_spare_of_each_task_of_an_array(node):
         assert client.jobs.gather(job, merge="list").value == [10, 11]
 
 
+def test_spare_stays_if_an_output_fails_the_job(node):
+    script = """
+        echo $RAFTOS_TASK_ATTEMPT > $RAFTOS_CHECKPOINT/state
+        [ $RAFTOS_TASK_ATTEMPT = 3 ] && mkfifo $RAFTOS_OUTPUT/pipe
+    """
+    write({"job.sh": script})
+    with node.client() as client:
+        job = client.jobs.submit("job.sh", retries=2).id
+        assert client.tasks.wait(job).exit_code == 125
+        assert client.jobs.checkpoint(job).spare_attempt == 1
+
+
 def submit_with_quota(client, script, quota_bytes, **options):
     gate = Path("go").absolute()
     write({"job.sh": f"until [ -e {gate} ]; do sleep 0.1; done\n{script}"})

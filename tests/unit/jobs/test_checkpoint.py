@@ -42,14 +42,18 @@ class FileStore:
             raise JobError("the quota is used up", NO_ROOM)
         self.files[path] = file.read()
 
-    def command(self, name, path, **_):
+    def command(self, name, path, to=None, **_):
+        if name == "files/copy":
+            self.files[to] = self.files[path]
         if name == "files/remove":
             self.files.pop(path, None)
 
 
-def start_attempt(store, number):
+def start_attempt(store, number, *, resumes_outputs=False):
     directory = Path(str(number)).absolute()
-    checkpoint = Checkpoint(TaskStore(store, "/task", number), directory, Path("out"), resumes_outputs=False)
+    checkpoint = Checkpoint(
+        TaskStore(store, "/task", number), directory, Path("out"), resumes_outputs=resumes_outputs
+    )
     checkpoint.start()
     return checkpoint
 
@@ -80,6 +84,27 @@ def test_previous_checkpoint_is_deleted_only_after_a_whole_upload(monkeypatch, f
     start_attempt(store, 3).stop(store=False)
     assert Path("3/sub/state").read_text() == ("first" if fault else "second")
     assert len(store.files) == (1 if fault else 2)
+
+
+def test_new_outputs_alone_do_not_replace_the_spare():
+    store = FileStore()
+    checkpoint = start_attempt(store, 1, resumes_outputs=True)
+    for change in ({"1/state": "good", "out/log": "1"}, {"1/state": "damaged"}, {"out/log": "1, failed"}):
+        write(change)
+        checkpoint.stop(store=True)
+
+    for name in ("files", "spare"):
+        Path("copy.tar").write_bytes(store.files[f"/task/1/checkpoint/{name}.tar"])
+        archive.unpack(Path("copy.tar"), Path(name), Path(name, "out"))
+    assert read("files") == {"state": "damaged", "out/log": "1, failed"}
+    assert read("spare") == {"state": "good", "out/log": "1"}
+
+
+def test_step_does_not_look_complete_once_its_outputs_are_deleted():
+    store = FileStore()
+    store.files = {"/task/1/output": b"", "/task/1/result.json": b"null"}
+    TaskStore(store, "/task", 2).delete_old_outputs()
+    assert not store.files
 
 
 def pack_and_restore():
