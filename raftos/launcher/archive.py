@@ -9,13 +9,16 @@ from __future__ import annotations
 import math
 import os
 import shutil
+import sys
 import tarfile
 import tempfile
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from raftos.launcher.api import JobError
 from raftos.launcher.files import listing_of
+from raftos.launcher.layout import PROGRAM
 
 OUTPUT_ENTRY = "output"
 MISSING_ENTRY = "missing"
@@ -29,7 +32,7 @@ def pack(directory: Path, archive: Path) -> None:
             tar.add(entry, entry.name)
 
 
-def append_outputs(archive: Path, output: Path | None, *, are_missing: bool) -> None:
+def append_outputs(archive: Path, output: Path | None, checkpoint: Path, *, are_missing: bool) -> None:
     """Append the second archive, if it has any entry. The program may be changing `output`."""
     if not (output or are_missing):
         return
@@ -37,7 +40,7 @@ def append_outputs(archive: Path, output: Path | None, *, are_missing: bool) -> 
         if are_missing:
             _add_directory(tar, MISSING_ENTRY)
         if output:
-            _add_outputs(tar, output)
+            _add_outputs(tar, output, checkpoint)
 
 
 def unpack(archive: Path, directory: Path, output: Path) -> bool:
@@ -62,33 +65,43 @@ def _add_directory(tar: tarfile.TarFile, name: str) -> None:
     tar.addfile(member)
 
 
-def _add_outputs(tar: tarfile.TarFile, output: Path) -> None:
+def _add_outputs(tar: tarfile.TarFile, output: Path, checkpoint: Path) -> None:
     _add_directory(tar, OUTPUT_ENTRY)
     added: set[str] = set()
     for _ in range(COPY_ROUNDS):  # A later round finds what was renamed during the previous one.
         for name in sorted(listing_of(output).keys() - added):
             with suppress(FileNotFoundError, NotADirectoryError):
-                _add_output(tar, output, name)
+                _add_output(tar, output, checkpoint, name)
                 added.add(name)
 
 
-def _add_output(tar: tarfile.TarFile, output: Path, name: str) -> None:
+def _add_output(tar: tarfile.TarFile, output: Path, checkpoint: Path, name: str) -> None:
     path = output / name
     entry = f"{OUTPUT_ENTRY}/{name}"
     if path.is_symlink():
-        target = Path(os.path.realpath(path))
-        is_inside = target.is_relative_to(output.resolve())
+        named = path.parent / path.readlink()
+        target = Path(os.path.realpath(named.parent), named.name)  # It may be a link that the job moves on.
+        is_inside = target.is_relative_to(output.resolve()) or target.is_relative_to(checkpoint.resolve())
         if is_inside or not target.is_file():
             member = tar.gettarinfo(path, entry)
             if is_inside:  # The next attempt's directory has another path.
                 member.linkname = os.path.relpath(target, path.parent.resolve())
             tar.addfile(member)
             return
+        _warn_of_copy(name)
     if path.is_dir():
         os.scandir(path).close()  # Raises OSError where `listing_of` has skipped its entries.
         _add_directory(tar, entry)
     elif path.is_file():
         _add_changing_file(tar, path, entry, output.parent)
+
+
+@cache
+def _warn_of_copy(name: str) -> None:
+    sys.stderr.write(
+        f"{PROGRAM}: warning: the output {name!r} is a link, but would resume as a copy; "
+        "create it in every attempt, as with `ln -sf`\n"
+    )
 
 
 def _add_changing_file(tar: tarfile.TarFile, path: Path, entry: str, scratch: Path) -> None:

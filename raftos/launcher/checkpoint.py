@@ -157,7 +157,10 @@ class Checkpoint:
             outputs = listing_of(self._output)
             are_missing = self._are_outputs_missing or (not with_outputs and any(outputs.values()))
             archive.append_outputs(
-                self._archive, self._output if with_outputs else None, are_missing=are_missing
+                self._archive,
+                self._output if with_outputs else None,
+                self._directory,
+                are_missing=are_missing,
             )
             self._store.upload(self._archive, keep_spare=listing == self._stored)
             self._stored = listing

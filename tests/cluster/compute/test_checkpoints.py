@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from raftos.agent.supervisor import containment
 from raftos.errors import InvalidInput
 from tests.trees import read, write
 from tests.waiting import wait_until
@@ -158,6 +159,8 @@ def test_full_quota_costs_only_the_new_checkpoint(node):
     ],
 )
 def test_memory_kill_keeps_only_a_checkpoint_at_rest(node, line, resumed):
+    if "memory" in containment.delegated_controllers(containment.writable_cgroup()):
+        resumed = 1  # Cgroup v2 kills the launcher too.
     with node.client() as client:
         job = start_second_attempt(node, client, f"echo ready; {line}", "--memory", "128MiB")
         assert "more memory" in client.tasks.wait(job).reason

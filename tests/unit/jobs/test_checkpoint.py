@@ -110,7 +110,7 @@ def test_step_does_not_look_complete_once_its_outputs_are_deleted():
 def pack_and_restore():
     """Copy `saved` and `out` through an archive to `saved2` and `out2`."""
     archive.pack(Path("saved"), Path("files.tar"))
-    archive.append_outputs(Path("files.tar"), Path("out").absolute(), are_missing=False)
+    archive.append_outputs(Path("files.tar"), Path("out").absolute(), Path("saved"), are_missing=False)
     Path("out").rename("gone")
     Path("saved2").mkdir()
     archive.unpack(Path("files.tar"), Path("saved2"), Path("out2").absolute())
@@ -132,13 +132,21 @@ def test_released_launchers_see_only_the_checkpoint():
         assert tar.getnames() == ["state"]
 
 
-def test_linked_outputs_outlive_their_attempts_directory():
+def test_linked_outputs_outlive_their_attempts_directory(capsys):
     write({"saved/state": "1", "out/a": "2", "work/b": "3"})
     Path("out/inner").symlink_to(Path("out/a").absolute())
     Path("out/outer").symlink_to(Path("work/b").absolute())
     pack_and_restore()
     Path("work/b").unlink()
     assert read("out2") == {"a": "2", "inner": "2", "outer": "3"}
+    assert "'outer' is a link" in capsys.readouterr().err
+
+
+def test_output_that_links_to_the_checkpoint_follows_it_after_a_resume():
+    write({"saved/model": "1", "out/a": "2"})
+    Path("out/model").symlink_to(Path("saved/model").absolute())
+    pack_and_restore()
+    assert Path("out2/model").readlink() == Path("../saved/model")
 
 
 def test_outputs_that_shrink_or_move_during_the_copy_are_kept(monkeypatch):
