@@ -26,6 +26,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from raftos.client import at_fork
 from raftos.client.arguments import eager
+from raftos.common.disconnects import is_disconnect
 from raftos.errors import InvalidInput
 
 if sys.platform == "win32":
@@ -76,6 +77,18 @@ def unlock(future: Future[Any]) -> None:
     """
     with suppress(RuntimeError):
         future._condition.release()  # noqa: SLF001
+
+
+def new_client_loop() -> asyncio.AbstractEventLoop:
+    """Create an event loop that prints no traceback when a member disconnects."""
+
+    def report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if not is_disconnect(context["message"], context.get("exception")):
+            loop.default_exception_handler(context)
+
+    loop = new_event_loop()
+    loop.set_exception_handler(report)
+    return loop
 
 
 class Background:
@@ -148,7 +161,7 @@ class _Worker:
             return asyncio.run_coroutine_threadsafe(work, self._loop or self._begin())
 
     def _begin(self) -> asyncio.AbstractEventLoop:
-        self._loop = loop = new_event_loop()
+        self._loop = loop = new_client_loop()
         self._thread = threading.Thread(
             target=_serve, args=(loop, self._farewell), name="raftos-client", daemon=True
         )

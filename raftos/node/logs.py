@@ -13,6 +13,8 @@ from contextlib import contextmanager
 
 import structlog
 
+from raftos.common.disconnects import is_disconnect
+
 _SHARED: list[structlog.typing.Processor] = [
     structlog.stdlib.add_log_level,
     structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -55,12 +57,8 @@ def _renderers() -> list[structlog.typing.Processor]:
 
 
 def _is_disconnect(record: logging.LogRecord) -> bool:
-    """Whether uvloop reports that a peer closed a TLS connection while it had data to send.
-
-    It ignores other disconnects, but this one is no OSError. The connection's owner is notified as usual.
-    """
     error = record.exc_info[1] if record.exc_info else None
-    return str(record.msg).startswith("Fatal error on SSL protocol") and "the handler is closed" in str(error)
+    return is_disconnect(str(record.msg), error)
 
 
 def configure_logs(level: str, member: str) -> None:

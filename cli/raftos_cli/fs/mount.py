@@ -44,9 +44,10 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
     durable when close or fsync returns.
     """
     if sys.platform == "linux":
-        import uvloop
+        import asyncio
 
         from raftos.client import contexts
+        from raftos.client.blocking import new_client_loop
         from raftos.client.core import Core
         from raftos.common.home import home
         from raftos.mount.buffers import BufferDirectory, left_unsent
@@ -69,9 +70,10 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
         buffers = BufferDirectory(home())
         mounted = partial(run.output.say, f"Mounted {path} on {directory}. Ctrl-C unmounts it.")
         try:
-            lost = uvloop.run(
-                fuse.serve(core, path, directory, fuse.Options(**options), buffers, mounted, warn)
-            )
+            with asyncio.Runner(loop_factory=new_client_loop) as runner:
+                lost = runner.run(
+                    fuse.serve(core, path, directory, fuse.Options(**options), buffers, mounted, warn)
+                )
         finally:
             _report_unsent(unsent := buffers.close(), warn)
         if unsent and (lost or cache):
