@@ -24,7 +24,8 @@ class Script:
 
     def __init__(self):
         self.now_s, self.heartbeats, self.messages = 100.0, [], []
-        self._responses, self.probes = [], []
+        self._responses = []
+        self.has_probed = False
 
     async def play(self, events, *responses):
         """Run a renewer until it has had the time to use all responses."""
@@ -47,8 +48,8 @@ class Script:
             return response
         raise Unreachable("partitioned")
 
-    async def request(self, request, _decode):
-        self.probes.append(request.path)
+    async def find_majority(self):
+        self.has_probed = True
 
     def write(self, lines):
         self.messages += map(json.loads, lines.splitlines())
@@ -114,7 +115,7 @@ async def test_node_stays_alive_after_its_last_task_has_ended(script):
 
 async def test_connection_is_opened_while_the_daemon_is_up(script):
     await script.play([running("1-1"), UP])
-    assert set(script.probes) == {"/livez"}
+    assert script.has_probed
 
 
 async def test_heartbeat_does_not_wait_for_a_slow_one(script, monkeypatch):
