@@ -13,7 +13,6 @@ from contextlib import suppress
 import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
-from raftos.client.cluster_status import fetch_majority_view
 from raftos.client.core import Core
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
@@ -84,7 +83,7 @@ class ChunkReader:
                 raise
             except RaftosError:
                 # Fails over to the majority, or raises: an outage is not a missing chunk.
-                await fetch_majority_view(self._core)
+                await self._core.query(members.List(), members.Members, stale=self._stale)
         return {}
 
     async def close(self) -> None:

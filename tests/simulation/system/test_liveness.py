@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from raftos.chunks.content import name_of
+from raftos.client.backup.chunk_reader import ChunkReader
 from raftos.errors import NoQuorum
 from tests.simulation.system.cluster import simulate
 from tests.simulation.system.liveness import lasting_faults
@@ -35,6 +37,19 @@ def test_one_endpoint_and_stale_reads_stay_with_a_member_that_is_cut_off():
                 async with cluster.client() as reader:
                     for _ in range(3):
                         assert (await reader.kv.get("a", stale=True)).value == b"old"
+
+    simulate(scenario)
+
+
+@pytest.mark.slow
+def test_backup_does_not_take_an_outage_for_a_missing_chunk():
+    async def scenario(cluster):
+        async with cluster.client(timeout_s=2) as client:
+            reader = ChunkReader(client._core)
+            await reader.refresh()
+            with lasting_faults.dead(cluster, cluster.members[1:]), pytest.raises(NoQuorum):
+                await reader.read(0, [name_of(b"only the dead members may have it")])
+            await reader.close()
 
     simulate(scenario)
 
