@@ -11,6 +11,7 @@ import time
 from msgspec.structs import replace
 
 from raftos.config import save
+from tests.cluster.crossing.team_site import SETTINGS
 from tests.network.namespaces import inside
 from tests.waiting import wait_until
 
@@ -41,9 +42,8 @@ def prepare_sides(site, row):
     _nft(site, TABLE)
     row.callback(_nft, site, "delete table ip sides")
     for position, name in enumerate(site.members):
-        site.run(
-            "admin", f"dev restart {name} --timeout 90", gid=MINORITY_GID if position < 2 else MAJORITY_GID
-        )
+        gid = MINORITY_GID if position < 2 else MAJORITY_GID
+        site.run("admin", f"dev restart {name} --timeout 90", gid=gid, variables=SETTINGS)
         site.wait_for("status --check-members")
     site.wait_for(f"leader transfer {row.random.choice(site.members[:2])}")
     dev = site.dev

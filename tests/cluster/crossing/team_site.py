@@ -70,9 +70,10 @@ class Site:
             clean["RAFTOS_ENDPOINTS"] = ",".join(self.dev.endpoints)
         return clean | {"RAFTOS_HOME": str(self.folder / who), "PATH": f"{CURRENT.bin}:{os.defpath}"}
 
-    def run(self, who, line, stdin="", *, check=True, gid=None):
+    def run(self, who, line, stdin="", *, check=True, gid=None, variables=()):
+        environment = self.environment(who) | dict(variables)
         done = subprocess.run(
-            ["raftos", *shlex.split(line)], env=self.environment(who), cwd=self.folder, input=stdin,
+            ["raftos", *shlex.split(line)], env=environment, cwd=self.folder, input=stdin,
             capture_output=True, check=False, timeout=300, text=True, group=gid,
         )  # fmt: skip
         assert done.returncode == 0 or not check, (line, done.stdout, done.stderr)

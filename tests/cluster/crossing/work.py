@@ -1,6 +1,5 @@
 """What all kinds of work in the table have in common."""
 
-import re
 import shlex
 import subprocess
 import threading
@@ -9,8 +8,6 @@ from contextlib import ExitStack
 from itertools import count
 
 FINISH_S = 150
-OLD_DISCONNECT = re.compile(r'Traceback.*\n(  File "uvloop/.*\n)+RuntimeError: .*the handler is closed')
-"""Clients before 0.9.0 can print this when a member stops, and then fail over."""
 
 
 class Work(ExitStack):
@@ -92,7 +89,7 @@ def exit_of(process, *allowed):
     code = process.wait(FINISH_S)
     errors = process.errors.read_text()
     assert code in {0, *allowed}, f"{shlex.join(process.args)} exited with {code}: {errors[-2000:]}"
-    assert "Traceback" not in OLD_DISCONNECT.sub("", errors), errors
+    assert "Traceback" not in errors, errors
     return process.output.read_text()
 
 
