@@ -6,7 +6,7 @@ FOUNDATION = {
     "common.cold_record", "common.cron", "common.documents", "config", "config.env", "common.durable",
     "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
-    "common.mounts", "common.part_files", "common.local_cluster",
+    "common.mounts", "common.part_files", "common.local_cluster", "common.disconnects",
 }  # fmt: skip
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
@@ -49,7 +49,7 @@ MAY_IMPORT = {
     "backup": {"chunks.content", "encryption", "consensus.snapshots", "rpc", "state", *FOUNDATION},
     "client.http.task_token": {"launcher.layout", "security.keys"},
     "client.http": {
-        "client.http.task_token", "common.textinput",
+        "client.http.task_token", "common.textinput", "common.disconnects",
         "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
         "state.command", "levels", "errors",
     },
@@ -215,7 +215,7 @@ OWN_LOOPS = {
 
 # Errors are told apart by class or code. These files read the text, because they get nothing else.
 READ_BY_TEXT = {
-    "raftos/node/logs.py": "uvloop reports a closed connection as a plain RuntimeError",
+    "raftos/common/disconnects.py": "uvloop reports a closed connection as a plain RuntimeError",
     "raftos/backup/s3_target.py": "obstore has one class for TLS and HTTP failures",
     "raftos/client/files/download.py": "released members send lost contents as `unavailable`",
     "raftos/client/outages.py": "released members send lost contents as `unavailable`",
