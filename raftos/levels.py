@@ -57,6 +57,7 @@ never falls.
 |       |         | stored task output outlasts a rotation of the cluster secret                      |
 |       |         | token rotation, the creators of tokens, the results and names of former tokens    |
 | 10    | 0.9.0   | `retry_delay_ms` and `max_failures` of tasks                                      |
+|       |         | the record of the secret's rotations, links between CAs                           |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -84,6 +85,9 @@ released.
 
 TASKS_SINCE = 2
 """The feature level that introduced tasks."""
+
+AUTHORITY_LINKS_SINCE = 10
+"""The feature level from which the cluster records rotations of its secret, and links its CAs."""
 
 ACCESS_SINCE = 2
 """The feature level that introduced users, tokens and roles."""

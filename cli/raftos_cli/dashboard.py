@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftos.errors import Unreachable
+from raftos.errors import Denied, Unreachable
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 
 if TYPE_CHECKING:
@@ -155,17 +155,22 @@ class Relay:
     async def _connect(self) -> tuple[Endpoint, asyncio.StreamReader, asyncio.StreamWriter]:
         for _ in self._pool:
             endpoint = self._pool.pick()
-            host = endpoint.address.host
-            port = endpoint.address.port or 443
-            with suppress(OSError, TimeoutError):
+            with suppress(OSError, Denied):
                 async with asyncio.timeout(CONNECT_S):
-                    context = await self._trust.context(host, port)
-                    reader, writer = await asyncio.open_connection(
-                        host, port, ssl=context, limit=MAX_HEAD_BYTES
-                    )
-                    return endpoint, reader, writer
+                    return endpoint, *await self._open(endpoint.address.host, endpoint.address.port or 443)
             self._pool.record_outcome(endpoint, Unreachable(f"{endpoint.address.url} cannot be reached"))
         raise Unreachable("no member is reachable")
+
+    async def _open(self, host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await self._trust.connect(
+            host, port, lambda context: asyncio.open_connection(host, port, ssl=context, limit=MAX_HEAD_BYTES)
+        )
+        try:
+            await self._trust.refresh(host, port, writer.get_extra_info("peercert"))
+        except BaseException:  # The caller never receives the connection.
+            writer.transport.abort()
+            raise
+        return reader, writer
 
 
 def _allowed_hosts(port: int) -> list[list[bytes]]:

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from raftos.client.contexts import Context, Target
     from raftos.rpc.access import Myself
 
-LOGIN_TIMEOUT_S = 10.0
-
 
 @click.command(
     "login",
@@ -62,14 +60,14 @@ def login(
     """Log in to the cluster at HOST and save it as a context.
 
     It becomes the current context. A token identifies its cluster. Without a token, you are asked to verify
-    the pin of the cluster's certificate.
+    the pin of the cluster's certificate, unless HOST has a certificate that this system trusts.
     """
     _check_host(host)
     if user is None:
         credential = given_token(token, token_file)
         access = _target(endpoint_of(host, tls=credential.pin != keys.PLAIN), str(credential))
     else:
-        access = _log_in_with_password(endpoint_of(host, tls=True), user, yes=yes)
+        access = _log_in_with_password(endpoint_of(host, tls=True), user, run.timeout_s, yes=yes)
     me, context = asyncio.run(_context(access, run.timeout_s))
     with announcing_context(run):
         chosen = save_context(context, name=name)
@@ -113,26 +111,29 @@ async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
         await core.close()
 
 
-def _log_in_with_password(endpoint: str, user: str, *, yes: bool) -> Target:
+def _log_in_with_password(endpoint: str, user: str, timeout_s: float, *, yes: bool) -> Target:
     """Log in with a password, sent only after the cluster's CA is trusted. Return a target with the token."""
-    authority = _authority(endpoint, yes=yes) if endpoint.startswith("https://") else ""
+    authority = _authority(endpoint, timeout_s, yes=yes) if endpoint.startswith("https://") else ""
     piped = None if sys.stdin.isatty() else read_line()
     password = piped or str(click.prompt("Password", hide_input=True, err=True))
-    token = asyncio.run(_token(_target(endpoint, "", authority), user, password))
+    token = asyncio.run(_token(_target(endpoint, "", authority), user, password, timeout_s))
     return _target(endpoint, token, authority)
 
 
-def _authority(endpoint: str, *, yes: bool) -> str:
-    """Return the endpoint's CA certificate, if a saved context has it or the user confirms its pin."""
+def _authority(endpoint: str, timeout_s: float, *, yes: bool) -> str:
+    """Return the endpoint's CA certificate, if a saved context, the system's roots or the user confirm it."""
     import ssl
 
     from raftos.client import contexts
-    from raftos.client.http.trust import fetch_authorities
+    from raftos.client.http.trust import fetch_authorities, fetch_by_system_roots
     from raftos.security.tls import failure_reason
 
     parts = urlsplit(endpoint)
+    address = (parts.hostname or "", parts.port or 0)
     try:
-        found = asyncio.run(fetch_authorities(parts.hostname or "", parts.port or 0))
+        found = asyncio.run(asyncio.wait_for(fetch_authorities(*address), timeout_s))
+    except TimeoutError:
+        raise Unreachable(f"{endpoint} did not respond within {timeout_s:g} s") from None
     except ssl.SSLError as error:
         raise Unreachable(
             f"{endpoint} cannot be reached: {failure_reason(error)}. If the cluster runs without TLS, "
@@ -146,16 +147,18 @@ def _authority(endpoint: str, *, yes: bool) -> str:
     for certificate in found:
         if certificate in known:
             return certificate
+    if verified := asyncio.run(fetch_by_system_roots(*address)):
+        return verified
     pin = keys.pin_of(found[0])
     confirm(f"Its tokens begin with raftos_{pin}: is that your cluster?", yes=yes)
     return found[0]
 
 
-async def _token(access: Target, user: str, password: str) -> str:
+async def _token(access: Target, user: str, password: str, timeout_s: float) -> str:
     from raftos.client.core import Core
     from raftos.rpc.access import LOGIN, LogIn
 
-    core = Core(access, timeout_s=LOGIN_TIMEOUT_S, attempt_timeout_s=LOGIN_TIMEOUT_S)
+    core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s)
     try:
         return (await core.ask(LOGIN, LogIn(user, password))).token
     finally:

@@ -11,6 +11,7 @@ import click
 from raftos.common.textinput import MAX_SECRET_BYTES, read_bytes, read_text
 from raftos.errors import InvalidInput, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
@@ -145,15 +146,34 @@ def rotate(run: Invocation) -> None:
     type=INPUT_FILE,
     help="The secret file of the former cluster; - for stdin.",
 )
+@click.option("--link", is_flag=True, help="Also take over the former cluster's clients. Never in a drill.")
 @pass_invocation
-def unlock(run: Invocation, file: str) -> None:
+def unlock(run: Invocation, file: str, *, link: bool = False) -> None:
     """Unlock the secrets and stored task output after a restore."""
     text = read_text(sys.stdin.buffer if file == "-" else file, MAX_SECRET_BYTES)
     with run.client() as client:
-        changed = client.secrets.unlock(text)
+        changed = client.secrets.unlock(text, link=link)
     run.output.data({"changed": changed}, lambda: None)
     run.output.say("The secrets are unlocked." if changed else "The secrets were not locked.")
-    run.output.say("Any task output that was stored under this cluster secret is readable.")
+    run.output.say("Task output is unlocked only if it was stored under this secret: try `raftos logs`.")
+    if link:
+        run.output.say("The tokens, contexts and CA files of that secret's time now lead to this cluster.")
+
+
+@secret.command("drop-links", examples="raftos secret drop-links")
+@yes_option
+@pass_invocation
+def drop_links(run: Invocation, *, yes: bool) -> None:
+    """Stop serving clients that know only a retired CA.
+
+    Their tokens then need the current prefix, and their contexts and CA files must be renewed. Beforehand,
+    `raftos status` names such tokens.
+    """
+    confirm("Refuse the clients whose token, context or CA file names a retired CA?", yes=yes)
+    with run.client() as client:
+        count = client.secrets.drop_links()
+    run.output.data({"dropped": count}, lambda: None)
+    run.output.say(f"Dropped {counted(count, 'link')}.")
 
 
 @secret.command("scope", examples="raftos secret scope named")

@@ -149,6 +149,8 @@ def restore(
             value = run_offline("snapshot", "restore", file, "--config", config, *["--paused"] * paused)
         run.output.data(value, lambda: None)
         run.output.say(f"{value['member']} will start from the state at index {value['index']}.")
+        if value["warning"]:
+            run.output.warn(value["warning"])
         return
     from raftos_cli.dev.restore import restore_cluster
 

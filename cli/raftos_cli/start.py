@@ -269,6 +269,8 @@ def _enrolled(
     if known is not None and not (has_token and (through or _is_for_another_cluster(run, home, known))):
         return known
     access = contexts.resolve(list(through or run.endpoints) or None, run.context)
+    if known is not None and _has_joined(known, access) and _is_recorded_token(home, access.token):
+        access = msgspec.structs.replace(access, authority=known.authority)  # Its own CA may be retired.
     try:
         require_joinable(list(through or run.endpoints) or None, run.context, run.timeout_s)
         known = home.enroll(access, name or (known.name if known else host_name()), run.timeout_s)
@@ -325,7 +327,7 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
     record = home.folder / JOIN_TOKEN_ID
     if given.pin not in {own.pin, *keys.pins_of(known.authority)}:
         # An unchanged join token has only outlasted its CA. All administrator's tokens have one id.
-        is_unchanged = record.exists() and record.read_bytes() == given.id.encode()
+        is_unchanged = _is_recorded_token(home, str(given))
         return given.id == keys.ADMINISTRATOR or not is_unchanged
     if not record.exists():
         _record_join_token(home)
@@ -342,6 +344,14 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
         return False
     _record_join_token(home)
     return False
+
+
+def _is_recorded_token(home: Home, token: str) -> bool:
+    from raftos.security import keys
+
+    given = keys.read(token)
+    record = home.folder / JOIN_TOKEN_ID
+    return given is not None and record.exists() and record.read_bytes() == given.id.encode()
 
 
 def _record_join_token(home: Home) -> None:

@@ -72,13 +72,24 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
         "AWS_ENDPOINT_URL_S3": made.endpoint,
         "AWS_DEFAULT_REGION": S3_REGION,
     }
-    if authority := client.access.authority():
+    authority = client.access.authority()
+    if authority and not _has_owners_certificate(made.endpoint, authority):
         bundle = home() / f"authority-{pin_of(authority)}.pem"
         make_folder(bundle.parent)
         write_file(bundle, authority.encode())
         shown["AWS_CA_BUNDLE"] = str(bundle)
     lines = [f"export {name}={quote(value)}" for name, value in shown.items()]
     run.output.data(shown, lambda: "\n".join(lines))
+
+
+def _has_owners_certificate(endpoint: str, authority: str) -> bool:
+    import asyncio
+    from urllib.parse import urlsplit
+
+    from raftos.client.http.trust import Trust
+
+    parts = urlsplit(endpoint)
+    return asyncio.run(Trust(authority).has_owners_certificate(parts.hostname or "", parts.port or 443))
 
 
 @token.command(

@@ -25,7 +25,7 @@ from raftos.api.http.requests import MEMBERS, deadline
 from raftos.api.http.responses import QUORUM_LOST, MethodNotAllowed, Response, error_response, time_headers
 from raftos.api.openapi import OpenApi
 from raftos.api.routes import dashboard, domains, rpc, swagger
-from raftos.api.routes.access import AuthorityRoute, KeysRoute
+from raftos.api.routes.access import AuthorityRoute, KeysRoute, LinksRoute
 from raftos.api.routes.batch import BatchRoute
 from raftos.api.routes.beacons import BeaconService
 from raftos.api.routes.bytes import byte_routes
@@ -34,10 +34,12 @@ from raftos.api.routes.discovery import DiscoveryViews
 from raftos.api.routes.domains import Handler
 from raftos.api.routes.health import Readyz, livez
 from raftos.api.routes.metrics import Metrics
+from raftos.api.routes.older_clients import sdk_of
 from raftos.api.routes.snapshots import SnapshotService
 from raftos.api.routes.watch import Streams
 from raftos.errors import Denied, Fault, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.files.manager import Files
+from raftos.levels import AUTHORITY_LINKS_SINCE
 from raftos.member.auth.access import AccessService
 from raftos.member.auth.enrollment import EnrollmentService
 from raftos.member.handlers.compaction import CompactionService
@@ -54,6 +56,7 @@ from raftos.rpc.access import ENTER, ENTRANCES, LOGIN, LOGOUT
 from raftos.rpc.agents import RETURN
 from raftos.rpc.base import Identity, Served
 from raftos.rpc.history import HISTORY
+from raftos.security import links
 from raftos.security.keys import pin_of
 from raftos.security.throttle import AuthThrottle, TooManyGuesses
 from raftos.state.command import RENEWALS
@@ -65,6 +68,7 @@ OPEN_ROUTES = frozenset(
         "/readyz",
         "/openapi.json",
         "/authority.pem",
+        links.PATH,
         KEYS,
         *ENTRANCES,
         *swagger.FILES,
@@ -98,13 +102,13 @@ def build_routes(
     metrics: Metrics,
     streams: Streams,
     logins: BrowserLogins,
-    authority: str,
     files: Files | None,
 ) -> dict[str, dict[str, Handler]]:
     """Build the route table: path -> method -> handler. A trailing `{...}` in a path matches any suffix."""
+    pin = pin_of(member.credentials.authorities_pem)
     served = (
-        *AccessService(member, pin_of(authority)).served,
-        *EnrollmentService(member, pin_of(authority)).served,
+        *AccessService(member, pin).served,
+        *EnrollmentService(member, pin).served,
         *UserService(member).served,
         *ClusterService(member).served,
         *MembershipService(member).served,
@@ -129,7 +133,8 @@ def build_routes(
         "/livez": {"GET": livez},
         "/readyz": {"GET": Readyz(member, files)},
         "/metrics": {"GET": metrics},
-        "/authority.pem": {"GET": AuthorityRoute(authority)},
+        "/authority.pem": {"GET": AuthorityRoute(member.credentials)},
+        links.PATH: {"GET": LinksRoute(member.rotation)},
         KEYS: {"GET": KeysRoute(member.credentials)},
         "/v1/batch": {"POST": BatchRoute(member)},
         "/v1/events": {"GET": streams},
@@ -163,9 +168,8 @@ class ProtocolGateway(Protocol):
 class App:
     """Routes and serves a member's HTTP requests; `answer` never raises.
 
-    `more` holds RPC handlers provided by components other than the member. `authority` holds the cluster's CA
-    certificates as PEM. Without `files`, file contents are not served. `foreign` is offered each request
-    first.
+    `more` holds RPC handlers provided by components other than the member. Without `files`, file contents are
+    not served. `foreign` is offered each request first.
     """
 
     def __init__(
@@ -174,7 +178,6 @@ class App:
         gate: Gate,
         more: Iterable[Served] = (),
         *,
-        authority: str = "",
         refusals: AuthThrottle | None = None,
         files: Files | None = None,
         foreign: ProtocolGateway | None = None,
@@ -190,7 +193,7 @@ class App:
         self.repeated = FastPath(member, self._error_response, self._metrics.observe)
         member.credentials.on_change(self.repeated.clear)
         self.routes: Mapping[str, Mapping[str, Handler]] = build_routes(
-            member, more, self._metrics, self.streams, self._logins, authority, files
+            member, more, self._metrics, self.streams, self._logins, files
         )
         self._routes_by_prefix = {path.partition("{")[0]: path for path in self.routes if path.endswith("}")}
 
@@ -255,6 +258,7 @@ class App:
             if who is None:
                 who = await self._member.identify(token, self._identify_deadline(request))
             request.who = who
+            self._note_pin(request, token)
             # Audit entries include the client's address, except for viewers and users.
             if who.role not in {"viewer", "user"}:
                 request.who = msgspec.structs.replace(who, address=request.remote)
@@ -273,6 +277,16 @@ class App:
         if request.who.role and not _goes_first(request):
             await self._wait_for_turn(request)
         return handler
+
+    def _note_pin(self, request: Request, token: str) -> None:
+        """Record which CA a stored token names. Only raftos clients use that, and agents save the new one."""
+        member = self._member
+        if not (member.credentials.is_rotating or member.rotation.record.links):
+            return
+        is_sdk = b"raftos-client" in request.headers or request.path == "/v1/batch"
+        if is_sdk and request.who.token and request.who.role != "agent":
+            follows_links = sdk_of(request).level >= AUTHORITY_LINKS_SINCE and member.rotation.record.current
+            member.credentials.note_pin(token, request.who.token, follows_links=bool(follows_links))
 
     def _identify_deadline(self, request: Request) -> float:
         """Return when to stop waiting for a new token to reach this member."""

@@ -20,7 +20,6 @@ from raftos.api.routes.access import AuthorityRoute
 from raftos.api.routes.health import livez
 from raftos.errors import NotReady, RaftosError, Unauthorized
 from raftos.member.auth.credentials import Credentials
-from raftos.rpc.base import HOLDER
 from raftos.rpc.cluster import SEED, Seed
 from raftos.security.throttle import AuthThrottle
 
@@ -40,7 +39,8 @@ class BootstrapApp:
         self._seed = seed
         self._reason = reason
         self._credentials = Credentials(secrets)
-        self._authority = AuthorityRoute(authority)
+        self._credentials.authorities_pem = authority
+        self._authority = AuthorityRoute(self._credentials)
 
     async def answer(self, request: Request) -> Response:
         try:
@@ -56,7 +56,8 @@ class BootstrapApp:
         if request.path == "/authority.pem":
             return await self._authority(request)
         if request.path == SEED.route:
-            if self._credentials.identify(token_of(request)) is not HOLDER:
+            who = self._credentials.identify(token_of(request))
+            if who is None or not who.is_holder:
                 self.refusals.note(
                     "credential", request.remote, "the credential is not derived from the cluster's secret"
                 )

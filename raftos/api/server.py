@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -22,7 +21,7 @@ from raftos.common.background import Jobs
 from raftos.common.fair_queue import FairQueue
 from raftos.config import is_loopback, split_address
 from raftos.errors import InvalidInput, LimitReached, StartupError
-from raftos.security.acceptor import Acceptor, bind
+from raftos.security.acceptor import Acceptor, Contexts, bind
 from raftos.security.throttle import AuthThrottle
 
 GRACE_S = 1.0
@@ -143,7 +142,7 @@ class Server:
         self,
         app: Site,
         listener: socket.socket,
-        context: ssl.SSLContext | None = None,
+        context: Contexts | None = None,
         protocol: Callable[[set[Connection]], Connection] | None = None,
     ) -> None:
         protocol = protocol or (lambda connections: Connection(app.answer, connections, app.repeated))

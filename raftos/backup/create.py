@@ -23,7 +23,7 @@ from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.backup.scratch import scratch_file
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.common.progress import Phase
-from raftos.errors import Conflict
+from raftos.errors import Conflict, Denied, NotEnabled, NotFound
 from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.rpc.secrets import StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS
@@ -94,7 +94,7 @@ def _copy(
                 if source.stale:
                     _refuse_older(repository, catalog)
                 wanted = catalog.store_key_ids if repository.cipher.encrypts else set()
-                exported = source.store_keys() if wanted else StoreKeys({}, [])
+                exported = source.store_keys() if wanted else _output_keys(repository, source)
                 _copy_chunks(catalog, index, writer, source, progress)
                 before, missing = missing, catalog.unreadable_versions(index.find)
                 size_bytes = sum(size for _, size, _ in catalog.chunks()) + catalog.header.raw_bytes
@@ -126,7 +126,15 @@ def _copy(
         has_store_key=bool(wanted) and wanted <= exported.keys.keys(),
         suspect=catalog.header.is_disputed,
     )
-    return Manifest(backup, repository.next_sequence(), names, exported.keys)
+    return Manifest(backup, repository.next_sequence(), names, exported.keys, exported.output_keys)
+
+
+def _output_keys(repository: Repository, source: Source) -> StoreKeys:
+    """The keys of a cluster without secrets. An old cluster exports none, and none goes to a JWT."""
+    if repository.cipher.encrypts:
+        with suppress(NotEnabled, NotFound, Denied):
+            return StoreKeys({}, [], source.store_keys().output_keys)
+    return StoreKeys({}, [])
 
 
 @contextmanager

@@ -61,6 +61,8 @@ class Manifest(msgspec.Struct, frozen=True):
     snapshot: list[bytes]
     store_keys: dict[str, str] = {}
     """The keys of the snapshot's secrets, by id; only in an encrypted repository."""
+    output_keys: list[str] = []
+    """Likewise, the keys of stored task output."""
 
     @property
     def name(self) -> str:

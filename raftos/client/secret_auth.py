@@ -31,7 +31,8 @@ def credential(*, tls: bool) -> tuple[str, str]:
     """Derive the administrator's token and the CA certificate from the secret. Raises InvalidInput."""
     file = os.environ[SECRET_FILE]
     try:
-        secret = bytes.fromhex(read_text(file, MAX_SECRET_BYTES).split()[0])
+        secrets = [bytes.fromhex(line) for line in read_text(file, MAX_SECRET_BYTES).split()]
+        secret = secrets[0]
     except (OSError, ValueError, IndexError, InvalidInput) as error:
         raise InvalidInput(f"cannot read the cluster's secret in {file} ({SECRET_FILE}): {error}") from error
     if not tls:
@@ -39,5 +40,6 @@ def credential(*, tls: bool) -> tuple[str, str]:
     # Imported lazily, because the certificate library is slow to load.
     from raftos.security.certificates import Authority
 
-    authority = Authority(secret).pem
+    # At the start of round 2, no member signs with the first CA yet.
+    authority = "".join(Authority(each).pem for each in secrets)
     return str(administrator(secret, pin_of(authority))), authority

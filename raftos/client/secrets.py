@@ -5,12 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from msgspec import UNSET
+
 from raftos.client.arguments import WrongType
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.errors import Expired, InvalidInput
 from raftos.rpc import secrets as rpc
 from raftos.state.command import format_request_id
+from raftos.state.domains.authority import DropLinks, DroppedLinks
 from raftos.state.domains.secrets import List, Remove, Secret, Secrets, check_secret
 
 
@@ -64,14 +67,22 @@ class AsyncSecrets:
             rotation = await self._core.ask(rpc.ROTATE, rpc.RotateSecrets(resume=True))
         return rotation.secrets
 
-    async def unlock(self, old_secret: str) -> bool:
+    async def unlock(self, old_secret: str, *, link: bool = False) -> bool:
         """Unlock restored secrets with the text of the former cluster's secret file; needs the role admin.
 
+        With `link`, the clients of the former cluster's CA follow to this one, and that secret is retired.
         Returns false if nothing was locked. Raises InvalidInput, Conflict (the wrong secret).
         """
         if not (former := tuple(old_secret.split())):
             raise InvalidInput("the old cluster secret is empty; it has to be 32 bytes as hex")
-        return (await self._core.ask(rpc.UNLOCK, rpc.UnlockSecrets(former))).changed
+        return (await self._core.ask(rpc.UNLOCK, rpc.UnlockSecrets(former, link=link or UNSET))).changed
+
+    async def drop_links(self) -> int:
+        """Delete the links from retired CAs, and return their number; needs the role admin.
+
+        Clients that know only such a CA can then no longer connect. Raises Conflict during a rotation.
+        """
+        return (await self._core.command(DropLinks(), DroppedLinks)).dropped
 
 
 class BlockingSecrets(Blocking):
@@ -83,6 +94,7 @@ class BlockingSecrets(Blocking):
     remove = blocking(AsyncSecrets.remove)
     rotate = blocking(AsyncSecrets.rotate)
     unlock = blocking(AsyncSecrets.unlock)
+    drop_links = blocking(AsyncSecrets.drop_links)
 
 
 def secret_variables(references: Sequence[str]) -> dict[str, str]:

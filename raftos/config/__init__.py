@@ -167,6 +167,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Once this new member votes, remove one voter that has been down since it joined."""
     peer_seeds: tuple[str, ...] = ()
     """Peer addresses at which to look for members that have moved. `raftos start --seeds` sets them."""
+    certificate_file: str | None = None
+    """A PEM file with your own certificate, followed by its intermediate CAs."""
+    certificate_key_file: str | None = None
+    """A PEM file with its unencrypted key."""
+    certificate_names: tuple[str, ...] = ()
+    """The host names under which the API and etcd ports serve that certificate."""
 
     @property
     def cold_after_s(self) -> int:
@@ -446,6 +452,7 @@ def validate(config: Config) -> Config:
     _check_addresses(config)
     _check_etcd(config)
     _check_cold_tier(config)
+    _check_certificate(config)
     if config.dns_listen:
         split_address(config.dns_listen)
     for seed in config.peer_seeds:
@@ -462,6 +469,22 @@ def validate(config: Config) -> Config:
     for setting in (*_MINIMUM, *_INTERVALS, "snapshot_keep", "etcd_keep_history_s"):
         check_range(setting, getattr(config, setting))
     return config
+
+
+def _check_certificate(config: Config) -> None:
+    settings = (config.certificate_file, config.certificate_key_file, config.certificate_names)
+    if not any(settings):
+        return
+    if not all(settings):
+        raise StartupError("set all of certificate_file, certificate_key_file and certificate_names, or none")
+    if not config.tls:
+        raise StartupError("certificate_file needs a cluster with TLS")
+    for name in config.certificate_names:
+        is_address = ":" in name or name.replace(".", "").isdigit()
+        if is_address or "*" in name or not is_host(name):
+            raise StartupError(
+                f"certificate_names has {name!r}; give host names, without wildcards, ports or IP addresses"
+            )
 
 
 def check_range(setting: str, value: int) -> None:

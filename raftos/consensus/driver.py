@@ -167,7 +167,7 @@ class Driver:
         )
         self._disk = Disk(self._loop.call_soon_threadsafe)
         self._removals = Removals(self._disk, self._journal.writer.remove, self._on_removal_failed)
-        self._worker = Worker(self._fail)
+        self._worker = Worker(self.fail)
         self.snapshot_manager = SnapshotManager(
             self,
             self._snapshots,
@@ -184,7 +184,7 @@ class Driver:
             copier=self.copier,
         )
         self._machine.extend_wal()
-        await self.takeover.start(self._transport, self._replica.core, self._fail)
+        await self.takeover.start(self._transport, self._replica.core, self.fail)
         if self.failed.done():
             await self.stop()
             await self.failed
@@ -344,7 +344,7 @@ class Driver:
         except Malformed:
             raise
         except Exception as failure:  # noqa: BLE001 - any bug must stop the member
-            self._fail(failure)
+            self.fail(failure)
 
     def _tick(self) -> None:
         self._timer = None
@@ -356,9 +356,9 @@ class Driver:
                 self._set_trouble("save", self._machine.try_save())
             self.snapshot_manager.tick()
             if self._machine.sync_trouble and not self.failed.done():
-                self._fail(CannotApply(self._machine.sync_trouble))
+                self.fail(CannotApply(self._machine.sync_trouble))
         except Exception as failure:  # noqa: BLE001 - any bug must stop the member
-            self._fail(failure)
+            self.fail(failure)
         self._schedule_step()
         self._loop.call_soon(self._schedule_tick)  # After the step, which may send heartbeats.
 
@@ -409,7 +409,7 @@ class Driver:
             if self._replica.core.configuration is not self._addresses.followed:
                 self._follow_configuration()
         except Exception as failure:  # noqa: BLE001 - after a half-completed step, the member must stop
-            self._fail(failure)
+            self.fail(failure)
         self._in_step = False
         if self._replica.core.expelled is not None:
             self._leave(self._replica.core.expelled)
@@ -451,7 +451,15 @@ class Driver:
             log.info("new leader", leader=leader, term=term)
             self._logged_leader_term = term
 
-    def _fail(self, failure: Exception) -> None:
+    def replace_secrets(self, secrets: tuple[bytes, ...], links: Links | None) -> None:
+        """Change the secrets and TLS contexts of the links to peers, before or after `start`."""
+        self._secrets = secrets
+        self._links = links
+        if hasattr(self, "_transport"):
+            self._transport.replace_secrets(secrets, links)
+
+    def fail(self, failure: Exception) -> None:
+        """Stop taking part, and end `failed` with this error."""
         log.critical(
             "this member is stopping, because continuing could lose data",
             reason=str(failure),
@@ -497,7 +505,7 @@ class Driver:
         if isinstance(failure, DiskFull) and not self._stopped:
             self._loop.call_later(_RETRY_S, self._removals.resume)
         elif not self._stopped:
-            self._fail(failure)
+            self.fail(failure)
 
     def restore_state(self, path: Path, stored: Stored) -> None:
         """Replace the state machine's database with the file at `path`, extracted from snapshot `stored`.
@@ -561,7 +569,7 @@ class Driver:
             self._set_trouble("disk", str(failure))
             self._loop.call_later(_RETRY_S, self._submit_write, write)
         elif failure is not None:
-            self._fail(failure)
+            self.fail(failure)
         else:
             self._writing = False
             self._journal.finish(write)
@@ -606,7 +614,7 @@ class Driver:
             try:
                 self._apply()
             except Exception as failure:  # noqa: BLE001 - any bug must stop the member
-                self._fail(failure)
+                self.fail(failure)
             self._schedule_step()
 
     def _set_trouble(self, reason: Reason, message: str | None) -> None:

@@ -126,7 +126,7 @@ class TaskOutput:
                 raise
         if parts and (page.ended or page.pieces) and not any(each.data for each in page.pieces):
             copy = await self._page(request, parts)  # A node with a new disk may have the same name.
-            return copy if any(each.data for each in copy.pieces) else page
+            return copy if any(each.data or each.is_locked for each in copy.pieces) else page
         return page
 
     def _exists(self, path: str) -> bool:

@@ -244,7 +244,10 @@ class Home:
 
         async def ask(core: Core) -> AgentConfig:
             own = await core.ask(ENROLL, Enroll(agent_id, before))
-            target = msgspec.structs.replace(access, token=own.token, authority=core.trust.authority)
+            issued = keys.read(own.token)
+            # With the join token's pin, which may name a retired CA, the agent recognizes that token again.
+            token = str(msgspec.structs.replace(issued, pin=offered.pin)) if issued and offered else own.token
+            target = msgspec.structs.replace(access, token=token, authority=core.trust.authority)
             return self.configure_agent(name, own.cluster, target, agent_id=agent_id)
 
         return _call(access, timeout_s, ask)

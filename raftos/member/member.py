@@ -44,6 +44,7 @@ from raftos.member.requests.feature_gate import BOOTSTRAPPING, not_enabled
 from raftos.member.requests.proposer import Settle, Write
 from raftos.member.requests.queries import Admitted, Budget, Guarded, Metered
 from raftos.member.roster import Roster
+from raftos.member.rotation.tracker import RotationTracker
 from raftos.member.writes import WritePath
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.chunks import StoreReport
@@ -104,7 +105,8 @@ class Member:
         self.read_now = self.reads.read_now
         self.read_at_once = self.reads.read_at_once
         self.roster = Roster(config, consensus, self.reads, avoids)
-        self.credentials = self._credentials(secrets)
+        self.rotation = RotationTracker(config, machine, self.reads, secrets)
+        self.credentials = self._credentials(self.rotation.secrets)
         self.authorizer = Authorizer(self.credentials, consensus, self.read_now)
         self.identify = self.authorizer.identify
         self.identify_signer = self.authorizer.identify_signer
@@ -117,7 +119,7 @@ class Member:
         self.submit_own = self.writes.submit_own
         self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, self.reads, self.writes)
         self.report_store: Callable[[], StoreReport | None] = lambda: None
-        self.warning_sources: list[Callable[[], Sequence[Alarm]]] = []
+        self.warning_sources: list[Callable[[], Sequence[Alarm]]] = [self.rotation.warnings]
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(
             config.member_id, consensus, config.cluster_id, self.credentials.secret_ids
@@ -161,6 +163,15 @@ class Member:
         self._check_access_changes()
         # Save the state when credentials change, so that a revoked token stays revoked after a restart.
         self.credentials.on_change(self.machine.try_save)
+        self.rotation.on_change(self.machine.try_save)
+        self.rotation.on_change(self._drop_retired_secret)
+
+    def _drop_retired_secret(self) -> None:
+        secrets = self.rotation.secrets
+        if secrets != self.credentials.secrets:
+            self.secret_cipher.replace_secrets(secrets)
+            self.credentials.replace_secrets(secrets)
+            self.agent_relay.secret_ids = self.credentials.secret_ids
 
     def _credentials(self, secrets: Sequence[bytes]) -> Credentials:
         read = self.read_now
@@ -237,6 +248,7 @@ class Member:
 
     def _check_access_changes(self, _applied_index: int = 0) -> None:
         self.credentials.note(self.machine.tallies[access.CHANGES])
+        self.rotation.refresh()
 
     # This member's health
 

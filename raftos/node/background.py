@@ -75,7 +75,7 @@ class Background:
         probe: LoadSampler,
         scanner: Scanner,
         refused: Mapping[Any, int],
-        renew: Callable[[], None] | None = None,
+        renew: Step | None = None,
     ) -> None:
         self._scanner = scanner
         self._audit = Audit(member, refused)
@@ -128,8 +128,7 @@ class Background:
             jobs.every(REPAIR_S, "member repair", self._on_change(repair, self._is_damaged))
         if self._renew is not None:
             jobs.every(RENEW_S, "certificate renewal", self._renew)
-        if member.credentials.is_rotating:
-            jobs.every(WRAP_S, "secret rotation", self._follow_rotation)
+        jobs.start("secret rotation", self._follow_rotation, wake=member.rotation.changed)
         scan_s = member.config.scan_interval_ms / 1000
         if scan_s:
             jobs.every(scan_s, "state scan", self._scanner.run, first_s=min(scan_s, FIRST_SCAN_S))
@@ -141,6 +140,7 @@ class Background:
 
     def _follow_role(self, role: Role, _term: int) -> None:
         self._last_contact.forget()
+        self._member.rotation.changed.set()
         self._scans.clear()
         self._member.monitor.lag_tracker.forget()
         self._control.on_role(leading=role == Role.LEADER)
@@ -175,12 +175,18 @@ class Background:
     def _is_damaged(self) -> bool:
         return bool(self._member.lost or self._member.trust.journal_damage)
 
-    async def _follow_rotation(self) -> None:
-        self._member.credentials.sample_uses()
+    async def _follow_rotation(self) -> float | None:
+        member = self._member
+        progress = RotationProgress(member)
         # On failure, an alarm stays raised until a later run of this job succeeds.
-        with suppress(Unavailable, Conflict):
-            await SecretService(self._member).wrap_for_both_secrets(self._deadline())
-            await RotationProgress(self._member).end_old_logins(self._deadline())
+        with suppress(Unavailable, Conflict, Expired):
+            if member.credentials.is_rotating:
+                member.credentials.sample_uses()
+                # This comes first, since the report may retire the secret that opens the keys.
+                await SecretService(member).wrap_for_both_secrets(self._deadline())
+            await progress.report_secrets(self._deadline())
+            await progress.end_old_logins(self._deadline())
+        return None if member.rotation.is_settled() else WRAP_S
 
     async def expire_job_files(self) -> None:
         consensus = self._member.consensus

@@ -22,13 +22,13 @@ from raftos.config import Config
 from raftos.consensus.base import Role
 from raftos.member.auth.access import AccessService
 from raftos.member.member import Member
-from raftos.security.keys import PLAIN, pin_of
+from raftos.security.keys import pin_of
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import etcd
 
 if TYPE_CHECKING:
     from raftos.gateways.etcd.service import EtcdService
-    from raftos.security.certificates import Certificates
+    from raftos.node.member_tls import MemberTls
 
 MAINTENANCE_S = 20.0
 
@@ -43,7 +43,7 @@ async def served(
     member: Member,
     listener: socket.socket | None,
     refusals: AuthThrottle,
-    certificates: Certificates | None,
+    member_tls: MemberTls | None,
 ) -> AsyncIterator[None]:
     """Serve etcd's protocol during the block; do nothing without a listener."""
     if listener is None:
@@ -54,10 +54,9 @@ async def served(
     from raftos.gateways.etcd.grpc.gateway import GrpcGateway
     from raftos.gateways.etcd.grpc.listener import DualConnection
 
-    config, pin, context = member.config, PLAIN, None
-    if certificates:
-        pin = pin_of(certificates.authorities_pem)
-        context = certificates.etcd(accepts_certificates=config.etcd_client_certificates)
+    config = member.config
+    pin = pin_of(member.credentials.authorities_pem)
+    context = member_tls.etcd_context if member_tls else None
     gateway = Gateway(
         member, AccessService(member, pin), refusals, config.told_etcd_endpoint, is_open=config.etcd_open
     )

@@ -20,7 +20,6 @@ import resource
 import signal
 import socket
 import sqlite3
-import ssl
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
@@ -73,24 +72,25 @@ from raftos.node.bootstrap.discovery import find_cluster
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.directory import DataDirectory, own_access, read_secrets
 from raftos.node.encryption import protect_cold, protected
-from raftos.node.hostnames import certificate_names
 from raftos.node.journal_marker import JournalMarker
 from raftos.node.local_agent import LocalAgent, user_of
 from raftos.node.logs import configure_logs, naming_members
 from raftos.node.repair.record import RepairRecord
 from raftos.node.repair.steps import Repairer
 from raftos.node.repair.watcher import RepairWatcher
+from raftos.node.retirement import follow_record
 from raftos.node.scan import Scanner
 from raftos.node.slow_start import probes_served
 from raftos.node.verifier import SnapshotVerifier
-from raftos.security.keys import pin_of
+from raftos.security.acceptor import Contexts
+from raftos.security.keys import CERTIFICATE
 from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import members
 from raftos.state.machine import Machine
 from raftos.state.storage import StateDamaged
 
 if TYPE_CHECKING:
-    from raftos.security.certificates import Certificates
+    from raftos.node.member_tls import MemberTls
 
 HAND_OVER_S = 0.3
 """The timeout of the leadership transfer at shutdown, which saves followers an election timeout."""
@@ -280,7 +280,8 @@ async def running(
     """Start all parts of a member in order, and stop them in reverse when the block ends."""
     path, (host, port) = directory.path, listener.getsockname()[:2]
     foreign = etcd.listener_of(config)
-    certificates, refusals = _certificates(config, secrets), AuthThrottle()
+    member_tls = _member_tls(config, secrets)
+    refusals = AuthThrottle()
     async with AsyncExitStack() as stack:
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
         stack.callback((machine := opened.machine).close)
@@ -290,7 +291,7 @@ async def running(
             secrets,
             opened,
             min_peer_level=directory.min_peer_level,
-            links=certificates.links if certificates else None,
+            links=member_tls.certificates.links if member_tls else None,
             refused=refusals.count_peer,
             addresses=_addresses(machine),
             version=version("raftos-cluster"),
@@ -309,39 +310,48 @@ async def running(
             avoids=driver.takeover.avoids,
             restore_problem=lambda: folder.restore_problem if folder else None,
         )
-        _attach(stack, member, driver)
-        renew = certificates.renew_if_due if certificates else None
+        _attach(stack, member, driver, member_tls)
+        renew = member_tls.renew if member_tls else None
         background = Background(member, probe, _checks(stack, member, driver, opened), refusals.counts, renew)
         await driver.start()
         stack.push_async_callback(driver.stop)
         stack.callback(member.witness.close)
-        authority = certificates.authorities_pem if certificates else ""
-        access = own_access((member.endpoint,), secrets[0], authority)
+        access = _access_of(member)
         files = _open_files(member, path / "files", access, key)
         own = _local_agent(member, driver, path, access, probe, files)
         gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
-        app = App(member, gate, own.served, authority=authority, refusals=refusals, files=files, foreign=s3)
-        server = Server(app, listener, certificates.api if certificates else None)
+        app = App(member, gate, own.served, refusals=refusals, files=files, foreign=s3)
+        server = Server(app, listener, member_tls.api_context if member_tls else None)
         server.start()
         stack.push_async_callback(server.close)
         files.start()
         stack.push_async_callback(files.stop)
-        await stack.enter_async_context(etcd.served(member, foreign, refusals, certificates))
+        await stack.enter_async_context(etcd.served(member, foreign, refusals, member_tls))
         await stack.enter_async_context(_dns(member))
-        checks = address.checks(member, authority) if address else None
+        checks = address.checks(member, access.authority) if address else None
         background.start(RepairWatcher(member, record, opened.journal).step if record else None, checks)
         stack.push_async_callback(background.stop)
         await stack.enter_async_context(own.running(record.is_due if record else None))
-        stack.callback(asyncio.create_task(_announce(config, member.endpoint, pin_of(authority))).cancel)
+        stack.callback(asyncio.create_task(_announce(config, member.endpoint, member.credentials.pin)).cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
 
 
-def _attach(stack: AsyncExitStack, member: Member, driver: Driver) -> None:
-    """Give the log and the detection of copies access to the member, which closes with `stack`."""
+def _access_of(member: Member) -> Target:
+    """How a member calls its cluster. It trusts only its first CA, because the other may be retired."""
+    first_authority = CERTIFICATE.search(member.credentials.authorities_pem)
+    authority = f"{first_authority[0]}\n" if first_authority else ""
+    return own_access((member.endpoint,), member.credentials.secrets[0], authority)
+
+
+def _attach(stack: AsyncExitStack, member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
+    """Connect the log, the detection of copies and TLS to the member, which closes with `stack`."""
     stack.callback(member.close)
     stack.enter_context(naming_members(member.roster.name_of))
     copies.attach(member, driver.takeover)
+    follow_record(member, driver, member_tls)
+    if member_tls:
+        member.warning_sources.append(member_tls.warnings)
 
 
 def _record_start(
@@ -379,18 +389,18 @@ async def _announce(config: Config, endpoint: str, pin: str) -> None:
         _log.info("not announced on the local network", reason=str(error) or type(error).__name__)
 
 
-def _certificates(config: Config, secrets: tuple[bytes, ...]) -> Certificates | None:
+def _member_tls(config: Config, secrets: tuple[bytes, ...]) -> MemberTls | None:
     """This member's certificates and TLS contexts; None if TLS is off."""
     if not config.tls:
         return None
-    from raftos.security.certificates import Certificates  # Slow to import.
+    from raftos.node.member_tls import MemberTls  # Slow to import.
 
-    return Certificates(secrets, certificate_names(config))
+    return MemberTls(config, secrets)
 
 
-def _api_tls(config: Config, secrets: tuple[bytes, ...]) -> ssl.SSLContext | None:
-    certificates = _certificates(config, secrets)
-    return certificates.api if certificates else None
+def _api_tls(config: Config, secrets: tuple[bytes, ...]) -> Contexts | None:
+    member_tls = _member_tls(config, secrets)
+    return member_tls.api_context if member_tls else None
 
 
 def _addresses(machine: Machine) -> dict[str, str]:

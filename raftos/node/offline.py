@@ -86,6 +86,8 @@ class Restored(msgspec.Struct, frozen=True):
     data_dir: str
     index: int
     revision: int
+    warning: str = ""
+    """Which clients of the former cluster will be refused."""
 
 
 class RecoveredMember(msgspec.Struct, frozen=True):
@@ -218,12 +220,12 @@ def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
         try:
             shutil.rmtree(work, ignore_errors=True)
             work.mkdir(mode=0o700)
-            header = _convert_snapshot(file, config, work, paused=paused)
+            header, warning = _convert_snapshot(file, config, work, paused=paused)
             work.rename(folder / "snapshots")
             sync_folder(folder)
         except (OSError, sqlite3.Error) as error:
             raise StartupError(f"cannot write to {folder}: {error}; nothing was restored") from error
-    return Restored(config.name, config.data_dir, header.index, header.revision)
+    return Restored(config.name, config.data_dir, header.index, header.revision, warning)
 
 
 def _require_unused(folder: Path) -> None:
@@ -234,8 +236,12 @@ def _require_unused(folder: Path) -> None:
         )
 
 
-def _convert_snapshot(file: Path, config: Config, work: Path, *, paused: bool) -> snapshots.Header:
-    """Convert the old cluster's snapshot to one of the new cluster, and return its header."""
+def _convert_snapshot(
+    file: Path, config: Config, work: Path, *, paused: bool
+) -> tuple[snapshots.Header, str]:
+    """Convert the old cluster's snapshot to one of the new cluster, and return its header and a warning."""
+    from raftos.node.restored_secret import check_restored_secret
+
     state = work / "state.db"
     with _open(file) as source, state.open("wb") as target:
         decoder = snapshots.Decoder(source)
@@ -248,6 +254,7 @@ def _convert_snapshot(file: Path, config: Config, work: Path, *, paused: bool) -
         require_restorable(db, decoder.header)
     require_usable(state, decoder.header.cluster_id)
     adopt(state, config.cluster_id, paused=paused)
+    warning = check_restored_secret(state, config)
     header = msgspec.structs.replace(
         decoder.header,
         cluster_id=config.cluster_id,
@@ -262,7 +269,7 @@ def _convert_snapshot(file: Path, config: Config, work: Path, *, paused: bool) -
     finally:
         store.close()
     state.unlink()
-    return header
+    return header, warning
 
 
 def _open(file: Path) -> BinaryIO:

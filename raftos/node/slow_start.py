@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,6 +19,7 @@ from raftos.api.http.responses import QUORUM_LOST, Response, error_response, jso
 from raftos.api.server import Server
 from raftos.common.progress import StallTimer, WorkMeter
 from raftos.errors import NotReady
+from raftos.security.acceptor import Contexts
 from raftos.security.throttle import AuthThrottle
 
 QUIET_S = 20.0
@@ -51,7 +51,7 @@ class _StartingSite:
 
 
 @contextmanager
-def probes_served(listener: socket.socket, tls: Callable[[], ssl.SSLContext | None]) -> Iterator[None]:
+def probes_served(listener: socket.socket, tls: Callable[[], Contexts | None]) -> Iterator[None]:
     """Respond on `listener` from another thread, once the block has taken `QUIET_S`."""
     work = WorkMeter()
     ended = threading.Event()

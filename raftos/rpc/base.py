@@ -59,6 +59,8 @@ class Identity(msgspec.Struct, frozen=True):
     """Whether that personal token has a lower role than its user."""
     connection: int | None = None
     """Identifies a connection that carries concurrent requests, which share one turn in queues."""
+    old_secret: str = ""
+    """The id of the cluster secret that the credential ends with, if that is the member's second."""
 
     @property
     def is_delegated(self) -> bool:

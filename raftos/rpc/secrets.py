@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raftos.errors import Conflict, LimitReached, NoQuorum, NoSpace, NotEnabled, NotFound, OutcomeUnknown
 from raftos.rpc.base import Verb
@@ -53,6 +54,8 @@ class UnlockSecrets(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     cluster_secrets: Annotated[tuple[str, ...], described("Former cluster secrets, as hex.")] = ()
     store_keys: Annotated[tuple[str, ...], described("Store keys from a backup, as hex.")] = ()
+    output_keys: Annotated[tuple[str, ...] | UnsetType, described("Likewise, keys of task output.")] = UNSET
+    link: Annotated[bool | UnsetType, described("Link the former secrets' CAs to the current one.")] = UNSET
 
 
 class SecretsUnlocked(msgspec.Struct, frozen=True):
@@ -70,6 +73,7 @@ class StoreKeys(msgspec.Struct, frozen=True):
 
     keys: dict[str, str]
     locked: list[str]
+    output_keys: Annotated[list[str], described("The keys that open stored task output, as hex.")] = []
 
 
 _READ = (Conflict, NotEnabled, NoQuorum)

@@ -16,6 +16,7 @@ import errno
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 
 from raftos.config import remote_host
 from raftos.security import tls
@@ -31,6 +32,13 @@ _PIECE_BYTES = 64 * 1024
 _RESOURCE_ERRORS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that every TLS client sends (RFC 8446, 5.1). No HTTP method starts with it."""
+_HEADER_BYTES = 5
+"""The header of a TLS record, which ends with the record's length in two bytes."""
+_HELLO_BYTES = 1024
+"""The part of a client's first record by which a context is chosen."""
+
+Contexts = ssl.SSLContext | Callable[[bytes], ssl.SSLContext]
+"""A context, or a function that chooses one for each connection, given the start of its ClientHello."""
 
 
 def bind(host: str, port: int) -> socket.socket:
@@ -68,7 +76,7 @@ class Acceptor:
         make: Callable[[], asyncio.BaseProtocol],
         turned_away: Callable[[str, str], None],
         *,
-        context: ssl.SSLContext | None,
+        context: Contexts | None,
         patience_s: float,
         plain: bytes = b"",
         has_room: Callable[[str], bool] = lambda _remote: True,
@@ -149,11 +157,12 @@ class Acceptor:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._context is None:
             await loop.connect_accepted_socket(self._make, sock)
-        elif await _peek_first_byte(sock) == _TLS_HANDSHAKE:
+        elif await _peek(sock, 1) == _TLS_HANDSHAKE:
+            context = self._context(await _peek_hello(sock)) if callable(self._context) else self._context
             async with self._turns:  # Not held during the handshake, which a client can stall.
                 await asyncio.sleep(0)
             self._handshakes.enter(_this_task())
-            await loop.connect_accepted_socket(self._make, sock, ssl=self._context)
+            await loop.connect_accepted_socket(self._make, sock, ssl=context)
         else:
             await _send_and_drain(sock, self._plain)
             return "it does not use TLS"
@@ -186,15 +195,28 @@ def _ignore_rejection(_remote: str, _reason: str) -> None:
     """Ignore a rejected connection; used during shutdown."""
 
 
-async def _peek_first_byte(sock: socket.socket) -> bytes:
-    """Wait for the connection's first byte, and return it without consuming it."""
-    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+async def _peek_hello(sock: socket.socket) -> bytes:
+    header = await _peek(sock, _HEADER_BYTES)
+    record_bytes = _HEADER_BYTES + int.from_bytes(header[-2:], "big")
+    return await _peek(sock, min(record_bytes, _HELLO_BYTES))
+
+
+async def _peek(sock: socket.socket, size_bytes: int) -> bytes:
+    """Wait for the connection's first bytes or its end, and return them without consuming them."""
+    with suppress(BlockingIOError):
+        received = sock.recv(size_bytes, socket.MSG_PEEK)
+        if len(received) == size_bytes:
+            return received
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes)
     loop.add_reader(sock, readable.set)
     try:
         await readable.wait()
     finally:
         loop.remove_reader(sock)
-    return sock.recv(1, socket.MSG_PEEK)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+    return sock.recv(size_bytes, socket.MSG_PEEK)
 
 
 async def _send_and_drain(sock: socket.socket, response: bytes) -> None:

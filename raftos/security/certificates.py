@@ -8,8 +8,8 @@ A **member** generates a key and a certificate at each start and once a day (`re
 The certificate's names and dates serve curl and browsers; raftos' own peers and clients ignore both
 (`tls.py`).
 
-During a **secret rotation**, a member has two CAs: it signs with the first and trusts both. The second
-cross-signs the first, so a client that trusts either one can connect.
+During a **secret rotation**, a member trusts two CAs. It signs with one, and sends a **link**: a certificate
+in which the previous CA signs that one. A client that trusts either can then connect.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -89,6 +90,10 @@ class Authority:
         )
         # Sign deterministically (RFC 6979), so that every member produces the same certificate.
         return unsigned.sign(self._key, hashes.SHA256(), ecdsa_deterministic=True)
+
+    def link_to(self, successor: Authority) -> str:
+        """Return the link from this CA to another, as PEM."""
+        return _pem(self.cross_sign(successor))
 
     def sign(self, key: ec.EllipticCurvePublicKey, names: Iterable[str], now: datetime) -> x509.Certificate:
         """Issue a member's certificate for these host names and IP addresses."""
@@ -188,11 +193,19 @@ def public_key_of(key_pem: str) -> str:
     return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
 
 
+class Signing(NamedTuple):
+    secret: bytes
+    """The secret whose CA signs the member's certificate."""
+    link: str
+    """The certificate that is sent with it, as PEM; may be empty."""
+
+
 class Certificates:
     """A member's TLS contexts: `api` for its clients, `links` for its peers.
 
     `secrets` are the cluster secrets, the current one first. `names` are the API's host names and addresses.
-    `clock` is the host's clock, which may be wrong.
+    `clock` is the host's clock, which may be wrong. By default, the first CA signs, with a link from the
+    second.
     """
 
     def __init__(
@@ -200,11 +213,17 @@ class Certificates:
         secrets: Sequence[bytes],
         names: Iterable[str] = (),
         clock: Callable[[], datetime] = lambda: datetime.now(UTC),
+        *,
+        signing: Signing | None = None,
     ) -> None:
-        self._authorities = [Authority(secret) for secret in secrets]
+        authorities = [Authority(secret) for secret in secrets]
+        if signing is None:
+            signing = Signing(secrets[0], "".join(each.link_to(authorities[0]) for each in authorities[1:]))
+        self._signer = authorities[secrets.index(signing.secret)]
+        self._link = signing.link
         self._names = ("localhost", "127.0.0.1", "::1", *names)
         self._clock = clock
-        self.authorities_pem = trusted = "".join(authority.pem for authority in self._authorities)
+        self.authorities_pem = trusted = "".join(authority.pem for authority in authorities)
         """The cluster's CA certificates as PEM, the current one first."""
         self.api = tls.serving()
         self.links = tls.Links(tls.accepting(trusted), tls.trusting(trusted))
@@ -212,16 +231,14 @@ class Certificates:
         self._contexts = [self.api, *self.links]
         self.renew()
 
-    def etcd(self, *, accepts_certificates: bool) -> ssl.SSLContext:
-        """Return a context for the etcd listener."""
-        context = tls.serving()
-        context.set_alpn_protocols(["http/1.1", "h2"])  # JSON clients that offer both stay on HTTP/1.1.
-        if accepts_certificates:
-            context.verify_mode = ssl.CERT_OPTIONAL
-            context.load_verify_locations(cadata="".join(ClientAuthority(each).pem for each in self._secrets))
+    def client_authorities_pem(self) -> str:
+        """The roots of the certificates of etcd clients."""
+        return "".join(ClientAuthority(secret).pem for secret in self._secrets)
+
+    def add_context(self, context: ssl.SSLContext) -> None:
+        """Give another server context this member's certificate, now and at each renewal."""
         self._contexts.append(context)
-        self.renew()
-        return context
+        load_chain(context, self._chain)
 
     def renew_if_due(self) -> None:
         """Renew once the wall clock has moved by a day, in either direction."""
@@ -230,13 +247,13 @@ class Certificates:
 
     def renew(self) -> None:
         """Generate a new key and certificate. Established connections are unaffected."""
-        first, *others = self._authorities
+        now = self._clock()
         key = ec.generate_private_key(ec.SECP256R1())
-        chain = [first.sign(key.public_key(), self._names, now := self._clock())]
-        chain += [other.cross_sign(first) for other in others]
+        certificate = self._signer.sign(key.public_key(), self._names, now)
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+        self._chain: str = private + _pem(certificate) + self._link
         for context in self._contexts:
-            load_chain(context, private + "".join(map(_pem, chain)))
+            load_chain(context, self._chain)
         self._issued: datetime = now
 
 

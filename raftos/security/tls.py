@@ -8,7 +8,7 @@
 
 raftos ignores certificate dates, so that a wrong clock cannot break a connection. This is safe because a
 certificate's key lives only in the process that made it, and grants no more than the secret. It also ignores
-names, because the CA signs only members.
+names, because the CA signs only members. Neither holds for any other CA.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from typing import NamedTuple
 
 _IGNORE_DATES = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not expose."""
+_CLUSTER_PROTOCOL = "raftos-cluster"
+"""The ALPN name that asks for the cluster's certificate. The SNI stays, because proxies route by it."""
 _FAILURE_REASONS = {
     "CERTIFICATE_VERIFY_FAILED": "its certificate was not issued by this cluster",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
@@ -37,19 +39,28 @@ class Links(NamedTuple):
 
 def trusting(authority_pem: str) -> ssl.SSLContext:
     """Return a client context that trusts the CA certificates in `authority_pem`."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    return _trust(context, authority_pem)
+    return _trust(_cluster_client(), authority_pem)
 
 
 def unverified() -> ssl.SSLContext:
     """Return a client context without verification. Use it only to fetch a CA certificate, never for
     secrets.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
+    context = _cluster_client()
     context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def _cluster_client() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.set_alpn_protocols(["http/1.1", _CLUSTER_PROTOCOL])
+    return context
+
+
+def asks_for_cluster_certificate(client_hello: bytes) -> bool:
+    """Search the raw message for our ALPN name, which `ssl` shows only after the certificate is chosen."""
+    return b"http/1.1" + bytes([len(_CLUSTER_PROTOCOL)]) + _CLUSTER_PROTOCOL.encode() in client_hello
 
 
 def accepting(authority_pem: str) -> ssl.SSLContext:
@@ -65,6 +76,16 @@ def serving() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.num_tickets = 0
+    return context
+
+
+def serving_etcd(client_authorities_pem: str) -> ssl.SSLContext:
+    """Return the etcd listener's server context. With CAs, it accepts client certificates from them."""
+    context = serving()
+    context.set_alpn_protocols(["http/1.1", "h2"])  # JSON clients that offer both stay on HTTP/1.1.
+    if client_authorities_pem:
+        context.verify_mode = ssl.CERT_OPTIONAL
+        context.load_verify_locations(cadata=client_authorities_pem)
     return context
 
 

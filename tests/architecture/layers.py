@@ -51,6 +51,7 @@ MAY_IMPORT = {
     "client.http": {
         "client.http.task_token", "common.textinput", "common.disconnects",
         "common.body_reader", "common.lookup", "common.pipeline", "security.keys", "security.tls",
+        "security.links",
         "state.command", "levels", "errors",
     },
     "gateways": {"api.http", "files", "member", "state", "rpc", "security", *FOUNDATION},
@@ -60,6 +61,7 @@ MAY_IMPORT = {
         *FOUNDATION,
     },
     "api.routes": {
+        "security.links",
         "security.throttle", "api.http", "files", "chunks", "member", "consensus", "state", "rpc",
         "common.histogram", "levels", "config", "errors",
     },
@@ -126,6 +128,8 @@ MAY_IMPORT = {
     "state": {"common.cron", "levels", "config", "common.durable", "errors"},
     "security.certificates": {"common.system", "config", "security.keys", "security.tls"},
     "security.acceptor": {"config", "security.tls"},
+    "security.owner_certificate": {"common.textinput", "errors", "security.certificates", "security.tls"},
+    "security.links": {"security.keys"},
     "security.jwt": {"security.keys"},
     "security.keys": set(),
     "security.passwords": set(),

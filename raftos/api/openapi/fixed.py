@@ -141,6 +141,7 @@ def _event_parameters() -> list[Schema]:
 
 def _health() -> dict[tuple[str, str], Schema]:
     text = ok_response({"type": "string"}, media=TEXT_FORMAT)
+    link = _object({name: {"type": "string"} for name in ("old_root", "new_root", "certificate")})
     return {
         ("GET", "/authority.pem"): operation(
             "health",
@@ -149,6 +150,14 @@ def _health() -> dict[tuple[str, str], Schema]:
             "unauthenticated: compare its fingerprint with the pin in a token.",
             ok_response({"type": "string"}, media=PEM),
             (*OPEN_ERRORS, 404),
+        ),
+        ("GET", "/v1/authority/links"): operation(
+            "health",
+            "authority_links",
+            "The links from retired CAs to the current one, the oldest first. In each `certificate`, the old "
+            "root signs the key of the new one. All three are PEM.",
+            ok_response(_object({"items": {"type": "array", "items": link}})),
+            (*OPEN_ERRORS, 503),
         ),
         ("GET", "/.well-known/jwks.json"): operation(
             "health",

@@ -424,15 +424,22 @@ class AsyncBackup:
             raise Denied("backup and restore need a token with the role admin") from error
 
     async def _unlock_secrets(self, repository: Repository) -> None:
-        """Send the store keys that the cluster cannot unwrap, if the backups have them."""
+        """Send the keys that the cluster cannot unwrap, if the backups have them."""
         manifests = await self._run(lambda _: repository.manifests(problems=[]))
-        if keys := {name: key for each in manifests for name, key in each.store_keys.items()}:
-            with suppress(NotEnabled):  # Restored from before there were secrets.
-                locked = (await self._core.ask(EXPORT, ExportKeys())).locked
-                if locked and keys.keys() >= {*locked}:
-                    await self._core.ask(
-                        UNLOCK, UnlockSecrets(store_keys=tuple(keys[each] for each in locked))
-                    )
+        store_keys = {name: key for each in manifests for name, key in each.store_keys.items()}
+        output_keys = sorted({key for each in manifests for key in each.output_keys})
+        if not store_keys and not output_keys:
+            return
+        with suppress(NotEnabled):  # Restored from before there were secrets.
+            exported = await self._core.ask(EXPORT, ExportKeys())
+            if not store_keys.keys() >= {*exported.locked}:
+                return
+            if exported.locked:
+                needed = tuple(store_keys[key_id] for key_id in exported.locked)
+                await self._core.ask(UNLOCK, UnlockSecrets(store_keys=needed))
+            if exported.output_keys:  # A member before 0.9.0 exports none, and accepts none.
+                for key in output_keys:
+                    await self._core.ask(UNLOCK, UnlockSecrets(output_keys=(key,)))
 
     async def _wait_for_placement(self) -> None:
         """A restored state assigns its placement groups to the members of the old cluster at first."""

@@ -19,12 +19,13 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import TypeVar, cast
 
 import httptools
 import msgspec
 
-from raftos.client.http.trust import Trust
+from raftos.client.http.trust import REMEDIES, Trust
 from raftos.common.lookup import wait_until_resolved
 from raftos.errors import Denied, OutcomeUnknown, RaftosError, Unreachable
 from raftos.security import tls
@@ -395,15 +396,10 @@ def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
 
 async def _open_verified(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
     loop = asyncio.get_running_loop()
+    dial = partial(loop.create_connection, protocol, address.host, address.port)
     if address.trust is None:
-        return await loop.create_connection(protocol, address.host, address.port)
-    context = await address.trust.context(address.host, address.port)
-    try:
-        return await loop.create_connection(protocol, address.host, address.port, ssl=context)
-    except ssl.SSLCertVerificationError:
-        if (newer := await address.trust.recover(address.host, address.port, context)) is None:
-            raise
-    return await loop.create_connection(protocol, address.host, address.port, ssl=newer)
+        return await dial()
+    return await address.trust.connect(address.host, address.port, lambda context: dial(ssl=context))
 
 
 async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
@@ -415,8 +411,7 @@ async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol
         raise Unreachable(f"{address.url} accepted no connection within {MAX_HANDSHAKE_S:g} s") from error
     except ssl.SSLCertVerificationError as error:
         raise Denied(
-            f"{address.url} is not a member of this cluster (certificate mismatch); if the cluster's secret "
-            "was rotated, log in again"
+            f"{address.url} is not a member of this cluster (certificate mismatch); {REMEDIES}"
         ) from error
     except ssl.SSLError as error:
         raise Unreachable(f"{address.url} cannot be reached: {tls.failure_reason(error)}") from error

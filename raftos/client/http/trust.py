@@ -4,8 +4,8 @@ A client has the cluster's CA certificate from its context, or at least the cert
 token contains (`security/keys.py`). With only a pin, it downloads the certificate once, unauthenticated, and
 checks it against the pin. A new handshake then verifies the member against that CA.
 
-During a secret rotation the cluster has two cross-signed CAs. The client downloads both from a member that it
-verified with either, so it keeps working before, during and after the rotation.
+During a secret rotation the cluster has two CAs. The client downloads both from a member that it verified
+with either. A client that knows only a retired CA follows the cluster's links (`security/links.py`).
 
 What one client learns holds for all clients of the process that started from the same CAs, also idle and
 later ones. Clients that started from others are unaffected, because any server can list any certificate.
@@ -15,18 +15,29 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
 
 from raftos.client.http.task_token import TaskToken
-from raftos.errors import Denied, InvalidInput
-from raftos.security import keys, tls
+from raftos.errors import UNDECODABLE, Denied, InvalidInput
+from raftos.security import keys, links, tls
 
 PATH = "/authority.pem"
 REFRESH_TIMEOUT_S = 3.0
 NAME_CHECK_TIMEOUT_S = 3.0
 _LONGEST_BYTES = 64 * 1024
+_MAX_LINKS_BYTES = 8 * 1024 * 1024
+"""Room for over 4,000 rotations."""
+REMEDIES = (
+    "if that cluster has a new secret, log in again, or use a token with its current prefix; after a "
+    "restore, an admin can instead start it with the former secret, or run `raftos secret unlock --link`"
+)
+
+
+_Connection = TypeVar("_Connection")
 
 
 class _Authorities(NamedTuple):
@@ -62,6 +73,8 @@ class Trust:
         self._read_saved = read_saved
         self._start_from(authority, pin)
         self._reported = self.authority
+        self._former_pins: frozenset[str] = frozenset()
+        """An outdated token file must not lead back to one of these."""
 
     def _start_from(self, authority: str, pin: str) -> None:
         self._pins = keys.pins_of(authority) if authority else frozenset([pin or keys.PLAIN])
@@ -80,25 +93,55 @@ class Trust:
         """
         pins = frozenset([self._task_token.current().pin]) if self._task_token else self._pins
         if pins not in _trusted:
-            _trusted.setdefault(pins, await _fetch_pinned(host, port, pins))
+            try:
+                _trusted.setdefault(pins, await _fetch_pinned(host, port, pins))
+            except Denied:
+                if not await self._start_from_saved(host, port):
+                    raise
+                pins = self._pins
         self._pins = pins
         return _trusted[pins].context
 
+    async def connect(
+        self, host: str, port: int, dial: Callable[[ssl.SSLContext], Awaitable[_Connection]]
+    ) -> _Connection:
+        """Call `dial` with the TLS context, and again with a newer CA if it fails. Raises as `context`."""
+        context = await self.context(host, port)
+        try:
+            return await dial(context)
+        except ssl.SSLCertVerificationError:
+            newer = await self.recover(host, port, context)
+            if newer is None:
+                raise
+        return await dial(newer)
+
     async def recover(self, host: str, port: int, failed: ssl.SSLContext) -> ssl.SSLContext | None:
-        """After a failed verification, return a context with the saved CAs, if they include a new one.
+        """After a failed verification, return a context with a newer CA, if one is saved or linked.
 
         The process may have been idle throughout a rotation. Raises as `context`.
         """
         if (current := _trusted[self._pins].context) is not failed:
             return current
-        tried = self._pins | keys.pins_of(self.authority)
+        has_saved = await self._start_from_saved(host, port)
+        known = _trusted[self._pins]
+        successor = await _fetch_successor(host, port, keys.pins_of(known.pem))
+        if not successor and not has_saved:
+            return None
+        if successor and _trusted[self._pins] is known:
+            _trusted[self._pins] = _load(successor, is_complete=False)
+        return _trusted[self._pins].context
+
+    async def _start_from_saved(self, host: str, port: int) -> bool:
+        """Start again from the context or token file, if that now names another CA."""
+        tried = self._pins | self._former_pins | keys.pins_of(self.authority)
         authority, pin = await asyncio.to_thread(self._read_saved)
         if {*keys.pins_of(authority), pin} <= {*tried, "", keys.PLAIN}:
-            return None
-        if not authority:
-            authority = (await _fetch_pinned(host, port, frozenset([pin]))).pem
+            return False
+        pins = frozenset([pin])
+        if not authority and pins not in _trusted:
+            _trusted.setdefault(pins, await _fetch_pinned(host, port, pins))
         self._start_from(authority, pin)
-        return _trusted[self._pins].context
+        return True
 
     async def refresh(self, host: str, port: int, shown: Any) -> None:
         """Refresh the trusted CAs after a verified handshake in which the member presented `shown`.
@@ -111,6 +154,7 @@ class Trust:
             with suppress(OSError):  # Keep the current CAs; a later connection retries.
                 await self.update(host, port)
         if self._reported != self.authority:
+            self._former_pins |= keys.pins_of(self._reported)
             self._reported = self.authority
             self.on_change()
 
@@ -123,7 +167,18 @@ class Trust:
         self._trust("".join(certificates))
 
     async def covers(self, host: str, port: int) -> bool:
-        """Whether the member's certificate names `host`, as other HTTPS clients require. True if unknown."""
+        """Whether the member has a certificate for `host`, as other HTTPS clients need. True if unknown."""
+        return await self._names(host, port) or await self._is_publicly_trusted(host, port)
+
+    async def has_owners_certificate(self, host: str, port: int) -> bool:
+        """Whether other HTTPS clients need the system's roots for `host`, instead of the cluster's CA."""
+        return not await self._names(host, port) and await self._is_publicly_trusted(host, port)
+
+    async def _is_publicly_trusted(self, host: str, port: int) -> bool:
+        return keys.overlap(await fetch_by_system_roots(host, port), self.authority)
+
+    async def _names(self, host: str, port: int) -> bool:
+        """Whether the cluster's own certificate names `host`. True if unknown."""
         context = tls.trusting(self.authority)
         context.check_hostname = True
         try:
@@ -159,7 +214,34 @@ async def _fetch_pinned(host: str, port: int, pins: frozenset[str]) -> _Authorit
     for certificate in certificates:
         if keys.pin_of(certificate) in pins:
             return _load(certificate, is_complete=len(certificates) == 1)
-    raise Denied(f"https://{host}:{port} does not belong to the cluster that this token is for")
+    successor = await _fetch_successor(host, port, pins)
+    if successor not in certificates:
+        raise Denied(
+            f"https://{host}:{port} does not belong to the cluster that this token is for; {REMEDIES}"
+        )
+    return _load(successor, is_complete=len(certificates) == 1)
+
+
+async def _fetch_successor(host: str, port: int, pins: frozenset[str]) -> str:
+    """Return the CA to which the server's links lead from these pins; empty if none. Raises OSError."""
+    response = await _get(host, port, links.PATH, tls.unverified(), _MAX_LINKS_BYTES)
+    if response.startswith(b"HTTP/1.1 503"):
+        raise ConnectionError("it is starting, and cannot show yet that it belongs to this cluster")
+    try:
+        listed = msgspec.json.decode(response.partition(b"\r\n\r\n")[2], type=links.Links)
+    except UNDECODABLE:  # It is an older member, or none.
+        return ""
+    return links.follow(pins, listed.items)
+
+
+async def fetch_by_system_roots(host: str, port: int) -> str:
+    """Download the cluster's CAs if the system's roots verify the server, with its name and dates."""
+    context = await asyncio.to_thread(ssl.create_default_context)
+    try:
+        async with asyncio.timeout(NAME_CHECK_TIMEOUT_S):
+            return "".join(await fetch_authorities(host, port, context))
+    except OSError:
+        return ""
 
 
 async def fetch_authorities(host: str, port: int, context: ssl.SSLContext | None = None) -> list[str]:
@@ -167,12 +249,18 @@ async def fetch_authorities(host: str, port: int, context: ssl.SSLContext | None
 
     Without `context` the server is not verified, so the caller must check the pin. Raises OSError.
     """
-    reader, writer = await asyncio.open_connection(host, port, ssl=context or tls.unverified())
+    response = await _get(host, port, PATH, context or tls.unverified(), _LONGEST_BYTES)
+    return [f"{found}\n" for found in keys.CERTIFICATE.findall(response.decode("latin-1"))]
+
+
+async def _get(host: str, port: int, path: str, context: ssl.SSLContext, max_bytes: int) -> bytes:
+    """Return a response with its headers, cut off after about `max_bytes`. Raises OSError."""
+    reader, writer = await asyncio.open_connection(host, port, ssl=context)
     try:
-        writer.write(f"GET {PATH} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
-        sent = b""
-        while len(sent) < _LONGEST_BYTES and (piece := await reader.read(_LONGEST_BYTES)):
-            sent += piece
+        writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
+        received = bytearray()
+        while len(received) < max_bytes and (piece := await reader.read(_LONGEST_BYTES)):
+            received += piece
     finally:
         writer.transport.abort()
-    return [f"{found}\n" for found in keys.CERTIFICATE.findall(sent.decode("latin-1"))]
+    return bytes(received)

@@ -210,7 +210,7 @@ class Dialling:
         self.generation = 0
         self.about = About()
         self._identity = identity
-        self._secret = identity.secrets[0]
+        self.secret = identity.secrets[0]
         self._last = last
         self._last_before = last(peer)
         self._offer = offer
@@ -228,7 +228,7 @@ class Dialling:
         if not self._challenge:
             return self._prove(frame)
         welcome = _expect(Welcome, frame)
-        _verify_mac(welcome.mac, (self._secret,), "acceptor", self.hello, self._challenge)
+        _verify_mac(welcome.mac, (self.secret,), "acceptor", self.hello, self._challenge)
         self.generation = _require_newer(self._last, self.peer, self._negotiated)
         self.about = self._claimed
         return b""
@@ -245,7 +245,7 @@ class Dialling:
             raise Refused(SUPERSEDED)
         self._claimed = challenge.about
         self._challenge = frame
-        return _encode(Proof(_mac(self._secret, "dialler", self.hello, frame)))
+        return _encode(Proof(_mac(self.secret, "dialler", self.hello, frame)))
 
 
 class Accepting:
@@ -261,6 +261,7 @@ class Accepting:
         self.about = About()
         self._identity = identity
         self._last = last
+        self.secret = b""
         self._hello = b""
         self._challenge = b""
         self._negotiated = 0
@@ -271,10 +272,10 @@ class Accepting:
         if not self._challenge:
             return self._handle_hello(frame)
         proof = _expect(Proof, frame)
-        secret = _verify_mac(proof.mac, self._identity.secrets, "dialler", self._hello, self._challenge)
+        self.secret = _verify_mac(proof.mac, self._identity.secrets, "dialler", self._hello, self._challenge)
         self.generation = _require_newer(self._last, self.peer, self._negotiated)
         self.about = self._claimed
-        return _encode(Welcome(_mac(secret, "acceptor", self._hello, self._challenge)))
+        return _encode(Welcome(_mac(self.secret, "acceptor", self._hello, self._challenge)))
 
     def _handle_hello(self, frame: bytes) -> bytes:
         hello = _expect(Hello, frame)

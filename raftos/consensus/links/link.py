@@ -166,6 +166,10 @@ class Link(asyncio.Protocol):
         """
         return self._handshake.about
 
+    def uses_one_of(self, secrets: Sequence[bytes]) -> bool:
+        """False also for an incoming connection that has not proved a secret yet."""
+        return self._handshake.secret in secrets
+
     @property
     def traffic(self) -> Traffic:
         return Traffic(self._sent_bytes, self._received_bytes)

@@ -193,7 +193,7 @@ class Transport:
             self._listener,
             self._accepted,
             lambda remote, reason: self._links.log_failure("", remote, reason),
-            context=self._tls and self._tls.accepting,
+            context=self._accepting_context if self._tls else None,
             patience_s=self._settings.handshake_s,
         )
         self._acceptor.start()
@@ -246,6 +246,17 @@ class Transport:
             self._dial(
                 peer, replacing=known is not None and link is not None and link.about.address != address
             )
+
+    def replace_secrets(self, secrets: tuple[bytes, ...], contexts: tls.Links | None) -> None:
+        """Use these for new links, and close the links that were made with another secret."""
+        self._tls = contexts
+        if secrets != self._identity.secrets:
+            self._identity = replace(self._identity, secrets=secrets)
+            self._links.close_without(secrets)
+
+    def _accepting_context(self, _client_hello: bytes) -> ssl.SSLContext:
+        assert self._tls is not None
+        return self._tls.accepting
 
     def drop_peer(self, peer: str) -> None:
         """Disconnect a peer, forget its address and stop dialling it. The peer may still connect to us."""
@@ -429,6 +440,11 @@ class _Links:
             link.close("the peer was dropped")
         else:
             self._forget(peer)
+
+    def close_without(self, secrets: tuple[bytes, ...]) -> None:
+        for link in list(self._open):
+            if not link.uses_one_of(secrets):
+                link.close("a cluster secret was retired")
 
     def _forget(self, peer: str) -> None:
         """Delete a departed member's last connection number, so that memory stays bounded.

@@ -110,7 +110,7 @@ class AgentRelay:
     ) -> None:
         self._member_id = member_id
         self._cluster_id = cluster_id
-        self._secret_ids = secret_ids
+        self.secret_ids = secret_ids
         self._consensus = consensus
         self._answer: Answer | None = None
         self.machines: Callable[[], Machines] = Machines
@@ -165,7 +165,7 @@ class AgentRelay:
             await asyncio.wait([pending.news], timeout=max(0.0, answer_at - loop.time()))
         if self._waiting.get(sync.agent) is pending:
             del self._waiting[sync.agent]
-        response = msgspec.structs.replace(response, cluster_id=self._cluster_id, secret_ids=self._secret_ids)
+        response = msgspec.structs.replace(response, cluster_id=self._cluster_id, secret_ids=self.secret_ids)
         if response.refused:  # The calls and updates for this id may be meant for another process.
             return response
         if queue := self._queues.get(sync.agent):

@@ -55,14 +55,14 @@ class Credentials:
         cluster: str = "",
         accept_secret: bool = False,
     ) -> None:
-        self._legacy_tokens = [secret.hex() for secret in secrets if accept_secret]
-        self.secrets = tuple(secrets)
-        self.secret_ids = tuple(map(keys.secret_id, secrets))
-        self.is_rotating = len(set(secrets)) > 1
+        self._accepts_secret = accept_secret
+        self._derive_from(secrets)
         self.uses = usage.UsageRecorder(now_ms)
         self._find = find
         self.find_task = find_task
         self.pin = keys.PLAIN
+        self.authorities_pem = ""
+        """The CAs of the secrets; empty without TLS."""
         self.grants_of = grants_of
         """Returns the permissions that access policies currently grant to a user or token."""
         self.has_named_scope = has_named_scope
@@ -72,12 +72,24 @@ class Credentials:
         """The cluster's name, which is the audience of its JWTs."""
         self.ahead_ms = ahead_ms
         """Returns how far wall clocks are ahead of the cluster's replicated clock."""
-        self._administrators = [keys.administrator(secret).secret for secret in secrets]
         self._identities: dict[str, Identity] = {}
         self._signers: dict[str, tuple[Identity, tuple[str, ...]]] = {}
         self._by_id: dict[str, Identity] = {}
         self._changes = -1
         self._listeners: list[Callable[[], object]] = []
+
+    def _derive_from(self, secrets: Sequence[bytes]) -> None:
+        self.secrets = tuple(secrets)
+        self.secret_ids = tuple(map(keys.secret_id, secrets))
+        self.is_rotating = len(set(secrets)) > 1
+        self._legacy_tokens = [secret.hex() for secret in secrets if self._accepts_secret]
+        self._administrators = [keys.administrator(secret).secret for secret in secrets]
+
+    def replace_secrets(self, secrets: Sequence[bytes]) -> None:
+        """End every credential that was derived from another secret than these."""
+        self._derive_from(secrets)
+        vars(self).pop("signer", None)
+        self._invalidate()
 
     def find(self, token_id: str) -> Credential | None:
         """Return a stored token, unless it has ended with a former cluster secret."""
@@ -88,9 +100,24 @@ class Credentials:
         if self.is_rotating:
             self.uses.note(kind, name, is_old=is_old)
 
-    def note_certificate(self, token_id: str, issuer: str) -> None:
-        """Record the use of an etcd client's certificate."""
-        self.note_use(usage.CERTIFICATE, token_id, is_old=issuer != self._client_authority_name)
+    def note_pin(self, token: str, token_id: str, *, follows_links: bool) -> None:
+        """Record whether the token of a raftos client names the current CA."""
+        if not token.startswith("raftos_") or token.startswith(f"raftos_{keys.PLAIN}_"):
+            return
+        is_old = not token.startswith(f"raftos_{self.pin}_")
+        self.uses.note(usage.PIN, token_id, is_old=is_old)
+        self.uses.note(usage.CLIENT, token_id, is_old=is_old and not follows_links)
+
+    def with_certificate(self, who: Identity, issuer: str) -> Identity | None:
+        """Record the use of an etcd client's certificate. None if its CA was retired since the handshake."""
+        is_old = issuer != self._client_authority_name
+        if is_old and not self.is_rotating:
+            return None
+        self.note_use(usage.CERTIFICATE, who.token, is_old=is_old)
+        return self._of_secret(who, is_old=is_old)
+
+    def _of_secret(self, who: Identity, *, is_old: bool) -> Identity:
+        return msgspec.structs.replace(who, old_secret=self.secret_ids[-1]) if is_old else who
 
     @cached_property
     def _client_authority_name(self) -> str:
@@ -113,12 +140,15 @@ class Credentials:
         """
         if changes != self._changes:
             self._changes = changes
-            self._identities.clear()
-            self._by_id.clear()
-            self._grants.clear()
-            self._signers.clear()
-            for listener in self._listeners:
-                listener()
+            self._invalidate()
+
+    def _invalidate(self) -> None:
+        self._identities.clear()
+        self._by_id.clear()
+        self._grants.clear()
+        self._signers.clear()
+        for listener in self._listeners:
+            listener()
 
     def identify(self, token: str) -> Identity | None:
         """Return the identity of a token, or None if this member does not recognize it."""
@@ -137,6 +167,8 @@ class Credentials:
 
     def refresh(self, who: Identity) -> Identity | None:
         """Return `who` with its current role and permissions, or None if its token expired or was revoked."""
+        if who.old_secret and who.old_secret not in self.secret_ids:
+            return None
         if who.attempt is not None:
             current = self._task_identity(who.attempt[0], launcher=bool(who.launcher_permissions))
             return current if current is not None and current.attempt == who.attempt else None
@@ -263,8 +295,7 @@ class Credentials:
         if credential is None:
             return self._verify_jwt(token) if "." in token else self._verify_legacy(token)
         if credential.id == keys.ADMINISTRATOR:
-            matches = self._matches(credential.secret, self._administrators, usage.ADMIN, keys.ADMINISTRATOR)
-            return HOLDER if matches else None
+            return self._verify_administrator(credential.secret, self._administrators)
         for secret in self.secrets:
             if (until_s := keys.invited_until_s(credential, secret)) is not None:
                 # An invitation (join) token has a stored record only if it was revoked.
@@ -274,8 +305,6 @@ class Credentials:
         found = self.find(credential.id)
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
             return self._verify_task_credential(credential)
-        if credential.pin != keys.PLAIN and found.role != "agent":
-            self.note_use(usage.PIN, credential.id, is_old=credential.pin != self.pin)
         return self._identity(found, credential.id)
 
     def _identity(self, found: Credential, login: str) -> Identity:
@@ -285,10 +314,12 @@ class Credentials:
         )
 
     def _verify_legacy(self, token: str) -> Identity | None:
-        matches = token.isascii() and self._matches(
-            token, self._legacy_tokens, usage.ADMIN, keys.ADMINISTRATOR
-        )
-        return HOLDER if matches else None
+        return self._verify_administrator(token, self._legacy_tokens) if token.isascii() else None
+
+    def _verify_administrator(self, given: str, expected: Sequence[str]) -> Identity | None:
+        if not self._matches(given, expected, usage.ADMIN, keys.ADMINISTRATOR):
+            return None
+        return self._of_secret(HOLDER, is_old=not hmac.compare_digest(given, expected[0]))
 
     def _verify_jwt(self, token: str) -> Identity | None:
         """Verify a JWT, and return the current identity of the login that issued it; None if invalid."""
@@ -303,7 +334,9 @@ class Credentials:
                 min(expires_ms, found.expires_ms or expires_ms),
                 self._identity(found, claims.sid),
             )
-        self.note_use(usage.JWT, claims.sid, is_old=not self.signer.is_current(token))
+        is_old = not self.signer.is_current(token)
+        self.note_use(usage.JWT, claims.sid, is_old=is_old)
+        login = self._of_secret(login, is_old=is_old)
         named = frozenset(claims.secrets or ())
         return self.with_grants(
             msgspec.structs.replace(login, expires_ms=expires_ms, by_jwt=True, secrets=named)

@@ -38,6 +38,9 @@ class SecretCipher:
     """Opens what is wrapped under one of `cluster_secrets`."""
 
     def __init__(self, cluster_secrets: Sequence[bytes]) -> None:
+        self.replace_secrets(cluster_secrets)
+
+    def replace_secrets(self, cluster_secrets: Sequence[bytes]) -> None:
         self._wrapping_keys = {
             derive(each, "raftos secrets fingerprint", 8).hex(): derive(each, "raftos secrets", KEY_BYTES)
             for each in cluster_secrets

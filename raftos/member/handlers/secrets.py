@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import sqlite3
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
 
 from raftos.errors import Conflict, InvalidInput, NotReady, RaftosError
-from raftos.levels import SECRET_ROTATION_SINCE, SECRETS_SINCE
+from raftos.levels import AUTHORITY_LINKS_SINCE, SECRET_ROTATION_SINCE, SECRETS_SINCE
 from raftos.member.handlers.secret_cipher import KEY_BYTES, LOCKED, SecretCipher, decrypt, encrypt, id_of
 from raftos.member.member import Member
 from raftos.member.requests.feature_gate import not_enabled
-from raftos.member.rotation.output_keys import exposed_output_keys, missing_output_keys
+from raftos.member.rotation.output_keys import exposed_output_keys, missing_output_keys, output_key
+from raftos.member.rotation.progress import RotationProgress
+from raftos.member.rotation.tracker import link_between
 from raftos.rpc import secrets as rpc
 from raftos.rpc.base import MEMBER, Identity
+from raftos.security.keys import secret_id
 from raftos.state.command import REQUEST_ID_BYTES, Command, parse_request_id
+from raftos.state.domains.authority import AddLink
 from raftos.state.domains.secrets import COUNT, AddKey, DropKeys, Reencrypt, Secret, WrapKey, check_secret
 from raftos.state.domains.secrets.domain import current_key, outdated, stored
 from raftos.state.limits import check_count
@@ -26,6 +32,9 @@ from raftos.state.limits import check_count
 ROTATION_BATCH = 16
 """Secrets re-encrypted per request: at most 1 MiB."""
 CLUSTER_SECRET_BYTES = 32
+REPORTS_S = 2.0
+"""How long `rotate` waits for the reports of members that have just restarted."""
+POLL_S = 0.1
 
 
 class SecretService:
@@ -63,9 +72,11 @@ class SecretService:
         return rpc.SecretValue(request.name, value)
 
     async def rotate(self, request: rpc.RotateSecrets, _who: Identity, deadline: float) -> rpc.Rotation:
-        if len(self._member.credentials.secrets) > 1:
-            raise Conflict("the old cluster secret would open the new store key; finish its rotation first")
-        await self._catch_up(deadline)
+        if unfinished := await self._unfinished_members(deadline):
+            raise Conflict(
+                "the old cluster secret would open the new store key; finish its rotation first, on "
+                f"{', '.join(unfinished)}"
+            )
         if not request.resume:
             [secret] = self._member.credentials.secrets
             await self._commit(self._member.read_now(lambda db: exposed_output_keys(db, secret)), deadline)
@@ -74,35 +85,71 @@ class SecretService:
         remaining = self._member.read_now(lambda db: outdated(db, 1))
         return rpc.Rotation(self._member.machine.tallies[COUNT], done=not remaining)
 
+    async def _unfinished_members(self, deadline: float) -> list[str]:
+        """The names of the members that are not known to have only the current cluster secret."""
+        member = self._member
+        await self._catch_up(deadline)
+        await RotationProgress(member).report_secrets(deadline)
+        until_s = min(deadline, time.monotonic() + REPORTS_S)
+        while member.rotation.record.is_rotating and time.monotonic() + POLL_S < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        record = member.rotation.record
+        names = {member.roster.name_of(member_id) or member_id for member_id in record.reports}
+        if len(member.credentials.secrets) > 1:
+            names.add(member.config.name)
+        return sorted(names)
+
     async def unlock(
         self, request: rpc.UnlockSecrets, _who: Identity, deadline: float
     ) -> rpc.SecretsUnlocked:
         former = _from_hex("cluster secret", request.cluster_secrets, CLUSTER_SECRET_BYTES)
         keys = {id_of(key): key for key in _from_hex("store key", request.store_keys, KEY_BYTES)}
+        output_keys = _from_hex("key of task output", request.output_keys or (), CLUSTER_SECRET_BYTES)
         await self._catch_up(deadline)
         keys |= self._member.read_now(SecretCipher(former).keys)
         locked = self._member.read_now(self._cipher.locked)
         if not keys.keys() >= {*locked}:
             raise Conflict("this does not unlock the secrets; use the cluster secret of the snapshot's time")
+        if request.link:
+            await self._link(former, deadline)
         await self._commit([WrapKey(each, self._cipher.wrap(keys[each])) for each in locked], deadline)
-        await self._wrap_output_keys(former, deadline)
+        await self._wrap_output_keys([*map(output_key, former), *output_keys], deadline)
         return rpc.SecretsUnlocked(changed=bool(locked))
+
+    async def _link(self, former: Sequence[bytes], deadline: float) -> None:
+        member = self._member
+        if member.machine.level < AUTHORITY_LINKS_SINCE:
+            raise not_enabled("a link", AUTHORITY_LINKS_SINCE, member.machine.level, member.roster)
+        if not member.config.tls:
+            raise InvalidInput("this cluster does not use TLS, so it has no CA to link")
+        current = member.credentials.secrets[0]
+        others = [secret for secret in former if secret != current]
+        if not others:
+            raise InvalidInput("this is the cluster's current secret; give the former one")
+        await RotationProgress(member).report_secrets(deadline)
+        replaced = member.rotation.record.replaced
+        if replaced and replaced not in map(secret_id, others):
+            raise Conflict("this is not the secret of the backup's time; link that one first")
+        # The first secret is linked last, because members send only the latest link.
+        await self._commit([AddLink(link_between(old, current)) for old in reversed(others)], deadline)
 
     async def export_keys(self, _request: rpc.ExportKeys, _who: Identity, deadline: float) -> rpc.StoreKeys:
         await self._catch_up(deadline)
         keys = {key_id: key.hex() for key_id, key in self._member.read_now(self._cipher.keys).items()}
-        return rpc.StoreKeys(keys, self._member.read_now(self._cipher.locked))
+        output_keys = [output_key(secret).hex() for secret in self._member.credentials.secrets]
+        return rpc.StoreKeys(keys, self._member.read_now(self._cipher.locked), output_keys)
 
     async def wrap_for_both_secrets(self, deadline: float) -> None:
         """During a rotation, let either cluster secret open the store keys, and the first all output."""
         if self._member.machine.level >= SECRETS_SINCE:
             await self._commit(self._member.read_now(self._cipher.missing_wraps), deadline)
-        await self._wrap_output_keys(self._member.credentials.secrets[1:], deadline)
+        await self._wrap_output_keys(list(map(output_key, self._member.credentials.secrets[1:])), deadline)
 
-    async def _wrap_output_keys(self, former: Sequence[bytes], deadline: float) -> None:
+    async def _wrap_output_keys(self, keys: Sequence[bytes], deadline: float) -> None:
         if self._member.machine.level >= SECRET_ROTATION_SINCE:
-            secrets = [self._member.credentials.secrets[0], *former]
-            await self._commit(self._member.read_now(lambda db: missing_output_keys(db, secrets)), deadline)
+            secret = self._member.credentials.secrets[0]
+            commands = self._member.read_now(lambda db: missing_output_keys(db, secret, keys))
+            await self._commit(commands, deadline)
 
     async def _catch_up(self, deadline: float) -> None:
         member = self._member

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sqlite3
 from datetime import UTC, datetime
-from functools import cached_property
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
 class WorkloadSigner:
     def __init__(self, member: Member) -> None:
         self._member = member
+        self._by_secret: dict[bytes, WorkloadAuthority] = {}
         self.served = (
             rpc.SIGN_INSTANCE.by(self.sign_instance),
             rpc.SIGN_CLIENT.by(self.sign_client),
@@ -74,11 +74,14 @@ class WorkloadSigner:
             raise Denied(f"the service {record.name} gets no certificate: {reason}")
         return record.name
 
-    @cached_property
+    @property
     def _authorities(self) -> list[WorkloadAuthority]:
         from raftos.security.certificates import WorkloadAuthority  # Slow to import.
 
-        return [WorkloadAuthority(secret) for secret in self._member.credentials.secrets]
+        secrets = self._member.credentials.secrets
+        if tuple(self._by_secret) != secrets:
+            self._by_secret = {secret: WorkloadAuthority(secret) for secret in secrets}
+        return list(self._by_secret.values())
 
     def _sign(self, public_key: str, path: str, host: str | None) -> rpc.WorkloadCertificate:
         if self._member.lost is not None:

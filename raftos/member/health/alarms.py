@@ -85,6 +85,9 @@ TOKEN_EXPIRING, QUOTA_LOW = "TOKEN_EXPIRING", "QUOTA_LOW"
 BACKUP_DAMAGED = "BACKUP_DAMAGED"
 SECRET_ROTATION = "SECRET_ROTATION"  # noqa: S105
 OLD_SECRET = "OLD_SECRET"  # noqa: S105
+OLD_CA = "OLD_CA"
+OLD_CLIENT = "OLD_CLIENT"
+CERTIFICATE = "CERTIFICATE"
 """The names of warnings."""
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.

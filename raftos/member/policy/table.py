@@ -152,7 +152,7 @@ _TABLE: dict[str, Request] = {
     "secrets.get": viewer(needs("read", "secret", "name"), audited=True),
     "secrets.set secrets.remove": user(needs("write", "secret", "name"), audited=True),
     "secrets.list": viewer(Rule(answer=secrets.list_readable, everyone=True)),
-    "secrets.rotate secrets.unlock": admin(),
+    "secrets.rotate secrets.unlock authority.drop_links": admin(),
     "secrets.export_keys": admin(lasting=True),
     # Services and volumes
     "services.put": user(Rule(services.check_launch), lasting=True, owner="owner"),

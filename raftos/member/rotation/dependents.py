@@ -10,15 +10,17 @@ import sqlite3
 from collections.abc import Iterator
 
 from raftos.launcher import layout
-from raftos.levels import SECRET_ROTATION_SINCE
-from raftos.member.health.alarms import OLD_SECRET, SECRET_ROTATION
+from raftos.levels import AUTHORITY_LINKS_SINCE, SECRET_ROTATION_SINCE
+from raftos.member.health.alarms import OLD_CLIENT, OLD_SECRET, SECRET_ROTATION
 from raftos.member.rotation import usage
 from raftos.member.rotation.usage import Usage
 from raftos.rpc.cluster import Alarm
 from raftos.security.keys import ADMINISTRATOR
 from raftos.state.domains import agents
 from raftos.state.domains.access.domain import find
+from raftos.state.domains.access.rotation import token_of
 from raftos.state.domains.agents.domain import list_agents
+from raftos.state.domains.authority.domain import load
 from raftos.state.domains.tasks import name_of
 from raftos.state.domains.tasks.owners import RunningAttempt, attempts_with_credentials
 
@@ -29,17 +31,23 @@ _REMEDIES = {
     usage.ADMIN: "the old administrator's token is in use; replace it with the output of `raftos token show` "
     "on a member",
     usage.JWT: "an old JWT of {token} is in use; replace it with one from `raftos token jwt`",
-    usage.S3: "the old S3 keys of {token} are in use; use those that `raftos token show --s3` now prints for "
-    "it, or revoke it",
-    usage.CERTIFICATE: "an old etcd certificate of {token} is in use; use a new one, or revoke the token",
+    usage.S3: "the old S3 keys of {token} are in use; use new ones from `raftos token rotate {id} --overlap "
+    "1d --s3`, or from `raftos token show --s3` when logged in with it",
+    usage.CERTIFICATE: "an old etcd certificate of {token} is in use; use a new one from `raftos token "
+    "rotate {id} --overlap 1d --certificate DIR`",
 }
+_ADMINISTRATOR_S3 = (
+    "the old S3 keys of {token} are in use; use those from `raftos token show --s3` on a member"
+)
 
 
 def dependents(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> list[Alarm]:
     """The warnings once all members use the new secret, whose CA has the fingerprint `pin`."""
     nodes = list(_all_agents(db))
     outdated = {each.name for each in nodes if each.supported_level < SECRET_ROTATION_SINCE}
-    found = [*_nodes(nodes, seen), *_credentials(db, seen, now_ms, pin)]
+    found = [*_nodes(nodes, seen, has_link=bool(load(db).incoming)), *_credentials(db, seen, now_ms)]
+    found += [Alarm(SECRET_ROTATION, text) for text in old_pins(db, seen, now_ms, pin)]
+    found += _old_clients(db, seen, now_ms, pin)
     attempts = attempts_with_credentials(db)
     problems = (_problem_of(each, seen, now_ms, is_node_outdated=each.node in outdated) for each in attempts)
     found += [Alarm(OLD_SECRET, problem) for problem in problems if problem]
@@ -53,12 +61,13 @@ def _all_agents(db: sqlite3.Connection) -> Iterator[agents.Agent]:
         after = page[-1].name
 
 
-def _nodes(nodes: list[agents.Agent], seen: Usage) -> Iterator[Alarm]:
+def _nodes(nodes: list[agents.Agent], seen: Usage, *, has_link: bool) -> Iterator[Alarm]:
     for node in nodes:
         if (usage.AGENT, node.id) in seen.new:
             continue
         if node.state == "down":
-            if not node.endpoint:  # A member needs no CA, even if it no longer runs tasks.
+            follows_links = has_link and node.supported_level >= AUTHORITY_LINKS_SINCE
+            if not node.endpoint and not follows_links:  # A member needs no CA.
                 remedy = f"start it, or run `raftos node remove {node.name}`"
                 yield Alarm(OLD_SECRET, f"it is down, and cannot learn the new CA; {remedy}", node.name)
         elif node.supported_level < SECRET_ROTATION_SINCE:
@@ -69,21 +78,53 @@ def _nodes(nodes: list[agents.Agent], seen: Usage) -> Iterator[Alarm]:
             yield Alarm(OLD_SECRET, text, node.name)
 
 
-def _credentials(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> Iterator[Alarm]:
-    for (kind, token_id), old_ms in sorted(seen.old.items()):
-        if kind not in {*_REMEDIES, usage.PIN}:
+def old_pins(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> Iterator[str]:
+    """Describe the tokens that are still used with the fingerprint of an old CA."""
+    for _, token in _still_old(db, seen, usage.PIN, now_ms):
+        yield f"{token} names an old CA, whose secret could deceive its clients; {_new_prefix(pin)}"
+
+
+def _old_clients(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> Iterator[Alarm]:
+    for _, token in _still_old(db, seen, usage.CLIENT, now_ms):
+        text = f"a client that cannot follow the new CA uses {token}, and may be refused after round 3"
+        yield Alarm(OLD_CLIENT, f"{text}; {_new_prefix(pin)}, and start the client again")
+
+
+def _new_prefix(pin: str) -> str:
+    return f"where it is stored outside a context, make it start with `raftos_{pin}_`"
+
+
+def _credentials(db: sqlite3.Connection, seen: Usage, now_ms: int) -> Iterator[Alarm]:
+    for kind, remedy in _REMEDIES.items():
+        for token_id, token in _still_old(db, seen, kind, now_ms):
+            text = _ADMINISTRATOR_S3 if (kind, token_id) == (usage.S3, ADMINISTRATOR) else remedy
+            yield Alarm(OLD_SECRET, text.format(token=token, id=token_id))
+
+
+def _still_old(db: sqlite3.Connection, seen: Usage, kind: str, now_ms: int) -> Iterator[tuple[str, str]]:
+    """Yield the id and a description of each token whose old credential of this kind is not replaced."""
+    old_uses = _latest_by_token(db, seen.old, kind)
+    new_uses = _latest_by_token(db, seen.new, kind) if old_uses else {}
+    for token_id, (old_ms, name) in sorted(old_uses.items()):
+        new_ms, _ = new_uses.get(token_id, (0, ""))
+        is_replaced = kind in {usage.ADMIN, usage.JWT} or new_ms >= old_ms
+        if not is_replaced or now_ms - old_ms < QUIET_MS:
+            is_administrator = token_id == ADMINISTRATOR
+            yield token_id, "the administrator" if is_administrator else f"the token {token_id} of {name!r}"
+
+
+def _latest_by_token(db: sqlite3.Connection, times: usage.Times, kind: str) -> dict[str, tuple[int, str]]:
+    """The latest use and the name of each token that is still valid, whichever of its secrets was used."""
+    latest: dict[str, tuple[int, str]] = {}
+    for (used_kind, secret_id), time_ms in times.items():
+        if used_kind != kind:
             continue
-        stored = find(db, token_id)
-        if stored is None and token_id != ADMINISTRATOR:
-            continue
-        token = f"the token {token_id} of {stored.name!r}" if stored else "the administrator"
-        is_replaced = kind in {usage.ADMIN, usage.JWT} or seen.new.get((kind, token_id), 0) >= old_ms
-        if kind == usage.PIN:
-            if not is_replaced:
-                remedy = f"where it is stored outside a context, make it start with `raftos_{pin}_`"
-                yield Alarm(SECRET_ROTATION, f"{token} contains the old CA's fingerprint; {remedy}")
-        elif not is_replaced or now_ms - old_ms < QUIET_MS:
-            yield Alarm(OLD_SECRET, _REMEDIES[kind].format(token=token))
+        stored = find(db, secret_id)
+        if stored is not None or secret_id == ADMINISTRATOR:
+            token_id = token_of(db, secret_id)
+            use = (time_ms, stored.name if stored else "")
+            latest[token_id] = max(use, latest.get(token_id, use))
+    return latest
 
 
 def _problem_of(attempt: RunningAttempt, seen: Usage, now_ms: int, *, is_node_outdated: bool) -> str:
@@ -92,6 +133,9 @@ def _problem_of(attempt: RunningAttempt, seen: Usage, now_ms: int, *, is_node_ou
     if service and not service.transfer:
         subject = f"the service {service.name}"
         remedy = f"run `raftos service restart {service.name}`"
+    elif attempt.kept.session:
+        subject = f"the session in the task {name_of(attempt.task)}"
+        remedy = "stop it, and start a new one"
     else:
         subject = f"the task {name_of(attempt.task)}"
         remedy = "wait for it, or cancel and retry it"

@@ -7,7 +7,7 @@ key wrapped under the new one, so the newest secret opens the whole chain, and a
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from raftos.member.handlers.secret_cipher import SecretCipher, id_of
 from raftos.security.keys import derive
@@ -31,18 +31,17 @@ def readable_output_keys(db: sqlite3.Connection, secrets: Sequence[bytes]) -> li
     return found
 
 
-def missing_output_keys(db: sqlite3.Connection, secrets: Sequence[bytes]) -> list[WrapOutputKey]:
-    """The commands with which the first secret opens the output of the others."""
-    readable = readable_output_keys(db, secrets[:1])
+def missing_output_keys(db: sqlite3.Connection, secret: bytes, keys: Iterable[bytes]) -> list[WrapOutputKey]:
+    """The commands with which a secret opens the output under these other keys."""
+    readable = readable_output_keys(db, [secret])
     cipher = SecretCipher(readable[:1])
-    others = map(output_key, secrets[1:])
-    return [WrapOutputKey(id_of(key), cipher.wrap(key)) for key in others if key not in readable]
+    return [WrapOutputKey(id_of(key), cipher.wrap(key)) for key in keys if key not in readable]
 
 
 def exposed_output_keys(db: sqlite3.Connection, secret: bytes) -> list[DropOutputKey]:
     """The commands with which no other secret opens this one's output.
 
-    A member cannot tell round 1 from round 2, so it has also wrapped the new key under the old one.
+    Round 1 has also wrapped the new key under the old one, so that the rotation can be undone.
     """
     key_id = id_of(output_key(secret))
     return [DropOutputKey(key_id)] if key_id in wrapped_output_keys(db) else []

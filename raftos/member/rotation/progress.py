@@ -1,4 +1,4 @@
-"""Asks all members how far a rotation is, and ends the logins that came from the old secret."""
+"""Reports this member's part in a rotation, names what delays it, and ends the old secret's logins."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ import msgspec
 from raftos.consensus.base import Role
 from raftos.errors import UNDECODABLE, NotFound, RaftosError
 from raftos.levels import SECRET_ROTATION_SINCE
-from raftos.member.health.alarms import OLD_SECRET, SECRET_ROTATION
+from raftos.member.health.alarms import OLD_CA, OLD_CLIENT, OLD_SECRET, SECRET_ROTATION
 from raftos.member.member import Member
-from raftos.member.rotation.dependents import QUIET_MS, dependents
-from raftos.member.rotation.output_keys import missing_output_keys
+from raftos.member.rotation.dependents import QUIET_MS, dependents, old_pins
+from raftos.member.rotation.output_keys import missing_output_keys, output_key
+from raftos.member.rotation.tracker import REFUSED_CLIENTS
 from raftos.member.rotation.usage import Usage, merged
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Alarm
@@ -27,8 +28,20 @@ ASK_TIMEOUT_S = 0.5
 MAX_NAMED = 50
 IN_PROGRESS = Alarm(
     SECRET_ROTATION,
-    "the cluster secret is being rotated; between rounds 2 and 3, use each saved context once, and replace "
-    "S3 keys, etcd client certificates, JWTs, join tokens and the tokens that are stored outside a context",
+    "the cluster secret is being rotated; between rounds 2 and 3, replace S3 keys, etcd client certificates, "
+    "JWTs and the join token from `raftos init`",
+)
+UNRECORDED = Alarm(
+    SECRET_ROTATION,
+    "this rotation began below feature level 10, and leaves no link to the new CA; between rounds 2 and 3, "
+    "use each saved context once, renew CA files, and give the other tokens the new prefix",
+)
+OLD_CA_FILES = Alarm(
+    SECRET_ROTATION,
+    "CA files from before the previous rotation stop working in round 2; renew them with `raftos token ca`",
+)
+REPLACED = Alarm(
+    OLD_CA, f"the cluster secret was replaced, so {REFUSED_CLIENTS}, and otherwise `raftos secret drop-links`"
 )
 _LOGINS = """
 SELECT id, hash, source IS NOT NULL FROM tokens
@@ -53,24 +66,56 @@ class RotationProgress:
 
     async def warnings(self, who: Identity) -> list[Alarm]:
         """What still needs the old secret. Only an admin gets the names."""
-        if not self._credentials.is_rotating:
+        record = self._member.rotation.record
+        found = [REPLACED] if record.replaced and self._member.config.tls else []
+        if record.is_rotating or self._credentials.is_rotating:
+            found += [*self._advice(), *await self._obstacles(who)]
+        elif record.links and who.role == "admin":
+            found += await self._old_pins()
+        return found
+
+    def _advice(self) -> list[Alarm]:
+        record = self._member.rotation.record
+        if not record.current and self._member.config.tls:
+            return [IN_PROGRESS, UNRECORDED]
+        if record.incoming and record.links:
+            return [IN_PROGRESS, OLD_CA_FILES]
+        return [IN_PROGRESS]
+
+    async def _old_pins(self) -> list[Alarm]:
+        seen = merged(report.usage for report in (await self._poll()).values())
+        now_ms = self._member.consensus.cluster_time_ms()
+        try:
+            texts = self._member.read_now(lambda db: list(old_pins(db, seen, now_ms, self._credentials.pin)))
+        except RaftosError:  # A damaged state has its own alarm.
             return []
+        return [Alarm(OLD_CA, text) for text in texts[:MAX_NAMED]]
+
+    async def _obstacles(self, who: Identity) -> list[Alarm]:
         reports = await self._poll()
         try:
             found = self._unfinished_members(reports) or self._dependents(reports)
         except RaftosError as error:
             found = [Alarm(OLD_SECRET, f"cannot check what needs the old secret: {error.message}")]
-        found.sort(key=lambda each: each.alarm != OLD_SECRET)
+        found.sort(key=lambda each: (each.alarm != OLD_SECRET, each.alarm != OLD_CLIENT))
         count = MAX_NAMED if who.role == "admin" else 0
         if hidden := found[count:]:
             text = f"{len(hidden)} more warnings about the old secret; an admin sees the first {MAX_NAMED}"
             found[count:] = [Alarm(hidden[0].alarm, text)]
-        return [IN_PROGRESS, *found]
+        return found
+
+    async def report_secrets(self, deadline: float) -> None:
+        """Bring the record up to date with this member's secrets. Raises Unavailable."""
+        member = self._member
+        report = member.rotation.due_report(is_leader=member.consensus.status().role == Role.LEADER)
+        if report is not None:
+            await member.submit_own(report, deadline)
+            await member.consensus.read_barrier(deadline)
 
     async def end_old_logins(self, deadline: float) -> None:
         """On the leader, revoke them once no member creates any more. Raises Unavailable."""
         member = self._member
-        if member.consensus.status().role != Role.LEADER:
+        if not self._credentials.is_rotating or member.consensus.status().role != Role.LEADER:
             return
         logins = member.read_now(self._old_logins)
         if logins and not self._unfinished_members(await self._poll()):
@@ -103,8 +148,11 @@ class RotationProgress:
 
     def _dependents(self, reports: dict[str, _Report]) -> list[Alarm]:
         member = self._member
-        if any(len(each.secret_ids) == 1 for each in reports.values()):
+        record = member.rotation.record
+        if not self._credentials.is_rotating or any(len(each.secret_ids) == 1 for each in reports.values()):
             return [Alarm(OLD_SECRET, "only some members have two secrets; finish this round")]
+        if record.current and not record.is_incoming_used:
+            return [Alarm(OLD_SECRET, "no member uses the new secret yet; do round 2")]
         if member.machine.level < SECRET_ROTATION_SINCE:
             text = f"stored task output needs feature level {SECRET_ROTATION_SINCE}; finish the upgrade"
             return [Alarm(OLD_SECRET, text)]
@@ -120,9 +168,10 @@ class RotationProgress:
         return found
 
     def _has_work_left(self, db: sqlite3.Connection) -> bool:
+        new, old = self._credentials.secrets
         return bool(
             self._member.secret_cipher.missing_wraps(db)
-            or missing_output_keys(db, self._credentials.secrets)
+            or missing_output_keys(db, new, [output_key(old)])
             or self._old_logins(db)
         )
 

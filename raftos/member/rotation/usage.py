@@ -1,7 +1,7 @@
 """Which credentials still use the old cluster secret, as one member has seen since its start.
 
 Derived credentials are stored nowhere, so their use is the only evidence of them. "Old" is the second secret
-of the member's file. Nothing is recorded while it has only one.
+of the member's file. Outside a rotation, only pins are recorded.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ ADMIN = "admin"
 JWT = "jwt"
 S3 = "s3"
 CERTIFICATE = "certificate"
+CLIENT = "client"
+"""A raftos client. It counts as old if it has an old pin, and cannot follow a link."""
 PIN = "pin"
 """A stored token that contains the fingerprint of a CA. This kind and those above are named by a token id."""
 AGENT = "agent"

@@ -40,7 +40,6 @@ from raftos.node.bootstrap import decision
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.bootstrap.seeds import SeedClient
 from raftos.node.directory import own_access, read_secrets
-from raftos.node.hostnames import certificate_names
 from raftos.node.repair.mounts import unmounted
 from raftos.rpc.cluster import (
     JOIN,
@@ -55,7 +54,7 @@ from raftos.rpc.cluster import (
 )
 
 if TYPE_CHECKING:
-    from raftos.security.certificates import Certificates
+    from raftos.node.member_tls import MemberTls
 
 ROUND_S = 0.2
 CALL_S = 10.0
@@ -93,10 +92,10 @@ async def find_cluster(start: Start, folder: Folder, port: Port) -> Config | Non
 
 
 async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: Port) -> Config:
-    from raftos.security.certificates import Certificates  # Slow to import.
+    from raftos.node.member_tls import MemberTls  # Slow to import.
 
-    certificates = Certificates(secrets, certificate_names(folder.preview()))
-    access = own_access((start.endpoint,), secrets[0], certificates.authorities_pem)
+    member_tls = MemberTls(folder.preview(), secrets)
+    access = own_access((start.endpoint,), secrets[0], member_tls.certificates.authorities_pem)
     if folder.config() is None:  # It gets a new id, under which it could not stop the tasks of an old one.
         ran_here = await asyncio.to_thread(stop_tasks, folder.data)
         folder.stopped_id = folder.own_id() if ran_here else None
@@ -106,7 +105,7 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         await _check_secret(start, access, config)
         config = folder.update_addresses(config)
     else:
-        config = await _bootstrap(start, secrets, folder, port, certificates, access)
+        config = await _bootstrap(start, secrets, folder, port, member_tls, access)
     if (restore := folder.pending_restore()) is not None:
         from raftos.node.bootstrap.restore import start_sending_contents
 
@@ -119,13 +118,13 @@ async def _bootstrap(
     secrets: Sequence[bytes],
     folder: Folder,
     port: Port,
-    certificates: Certificates,
+    member_tls: MemberTls,
     access: Target,
 ) -> Config:
     bootstrapper = Bootstrapper(start, folder, access)
-    app = BootstrapApp(bootstrapper.seed, lambda: bootstrapper.reason, secrets, certificates.authorities_pem)
+    app = BootstrapApp(bootstrapper.seed, lambda: bootstrapper.reason, secrets, access.authority)
     with port.open() as listener:
-        server = Server(app, listener, certificates.api)
+        server = Server(app, listener, member_tls.api_context)
         server.start()
         try:
             if folder.is_removed:

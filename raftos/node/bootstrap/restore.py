@@ -48,10 +48,12 @@ def restore_state(restore: Restore, folder: Folder, config: Config) -> None:
             backup = export_state(repository, manifest.backup.id, state)
             state.flush()
             folder.begin_restore(msgspec.structs.replace(restore, backup_id=backup.id))
-            offline.restore(Path(f"/proc/self/fd/{state.fileno()}"), config)
+            restored = offline.restore(Path(f"/proc/self/fd/{state.fileno()}"), config)
     except OSError as error:
         raise StartupError(f"cannot extract the backup: {error}; check the space in TMPDIR") from error
     _log.warning("restored the state", backup=backup.id, reason=REVOCATIONS)
+    if restored.warning:
+        _log.warning("clients may be refused", reason=restored.warning)
 
 
 def start_sending_contents(restore: Restore, folder: Folder, access: Target, seeds: int) -> None:

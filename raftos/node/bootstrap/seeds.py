@@ -11,7 +11,7 @@ from raftos.client.contexts import Target
 from raftos.client.http.pool import Pool, Request
 from raftos.client.http.trust import Trust
 from raftos.config import Start, split_address
-from raftos.errors import RaftosError, Unreachable
+from raftos.errors import Denied, RaftosError, Unauthorized, Unreachable
 from raftos.node.bootstrap.decision import Answers
 from raftos.rpc.cluster import SEED, Seed
 
@@ -64,6 +64,8 @@ class SeedClient:
         try:
             response = await pool.send(pool.pick(), Request("GET", SEED.route), QUERY_TIMEOUT_S)
             return _decode(response.body)
+        except Unauthorized:  # A link has verified the host, whose cluster has retired this secret.
+            return Denied(f"https://{host} no longer accepts this member's secret")
         except RaftosError as error:
             return error
         except msgspec.MsgspecError:

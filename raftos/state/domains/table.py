@@ -12,6 +12,7 @@ from raftos.state.domain import Domain, decoder_of
 from raftos.state.domains.access import domain as access
 from raftos.state.domains.agents import domain as agents
 from raftos.state.domains.audit import domain as audit
+from raftos.state.domains.authority import domain as authority
 from raftos.state.domains.chat import domain as chat
 from raftos.state.domains.cluster import domain as cluster
 from raftos.state.domains.etcd import domain as etcd
@@ -50,6 +51,7 @@ DOMAINS: tuple[Domain, ...] = (
     etcd.DOMAIN,
     ledger.DOMAIN,
     usage.DOMAIN,
+    authority.DOMAIN,
     secrets.DOMAIN,
 )
 

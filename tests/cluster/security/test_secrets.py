@@ -194,6 +194,9 @@ def test_restore_under_a_new_cluster_secret(single, tmp_path, monkeypatch, encry
     if encrypted:
         monkeypatch.setenv("RAFTOS_BACKUP_PASSPHRASE", "passphrase")
     target, state = tmp_path / "target", tmp_path / "state"
+    with single.client() as client:
+        logged = client.tasks.submit(["echo", "kept"], keep_logs=True).id
+        wait_success(client, logged)
     assert ("no store key" in ok(single, "backup", "create", target).stderr) != encrypted
     ok(single, "backup", "restore", target, "--state-file", state)
     with running_cluster(tmp_path, 1) as restored, restored.client() as client:
@@ -217,3 +220,4 @@ def test_restore_under_a_new_cluster_secret(single, tmp_path, monkeypatch, encry
             ok(restored, "secret", "unlock", "--old-secret-file", single.dev.secret_file)
         wait_success(client, task)
         assert "SECRET_KEY" not in alarms(restored)
+        assert ok(restored, "logs", logged).stdout == "kept\n"

@@ -16,6 +16,7 @@ from click.testing import CliRunner
 from raftos.client import contexts
 from raftos.client.http import trust
 from raftos.dev.cluster import Member
+from raftos.dev.rotation import update_authority
 from raftos.security import keys
 from raftos.security.tls import unverified
 from raftos_cli.main import root
@@ -46,7 +47,7 @@ def version_at(port: int) -> str | None:
 def restart_with_secrets(cluster: Cluster, *lines: str) -> None:
     """Write `lines` to the secret file, and restart the members one after another."""
     cluster.dev.secret_file.write_text("\n".join(lines))
-    cluster.dev.enable_tls()
+    update_authority(cluster.dev)
     for member in cluster.members:
         cluster.stop(member)
         cluster.start(member)
@@ -80,11 +81,13 @@ def enrolled_agent(cluster: Cluster, name: str) -> Iterator[None]:
 def test_secret_rotation_does_not_interrupt_clients(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A context used before the last of the three restarts stays valid; an unused one must log in again."""
+    """Contexts and agents follow, and an agent can join with a token from before the rotation."""
     assert {version_at(port) for each in cluster.members for port in (each.api_port, each.peer_port)} == {
         "TLSv1.3"
     }
     create_contexts(cluster, "writers", "ann", "away")
+    with cluster.client() as client:
+        join_token = client.access.create_token("agent").token
     old, new = cluster.dev.secret().hex(), secrets.token_hex(32)
     with enrolled_agent(cluster, "worker"):
         with Writers(cluster, 1) as writers:
@@ -102,9 +105,11 @@ def test_secret_rotation_does_not_interrupt_clients(
         known = contexts.load().contexts
         assert known["ann"].authority == cluster.dev.record.authority
         assert keys.pin_of(cluster.dev.record.authority) in contexts.resolve(context="ann").token
-    rejected = cluster.cli("whoami", "--context", "away")
-    assert rejected.exit_code == 6
-    assert "log in again" in rejected.output
+    assert cluster.cli("whoami", "--context", "away").exit_code == 0
+    home = cluster.dev.home_named("late")
+    access = contexts.Target(tuple(cluster.dev.endpoints), join_token)
+    for _ in range(2):  # The second time, it must recognize its cluster, and present its credential.
+        assert home.enroll(access, "late", 60).authority == cluster.dev.record.authority
 
 
 @pytest.mark.nightly

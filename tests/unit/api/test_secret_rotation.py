@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from raftos.errors import Denied, NodeDown
+from raftos.errors import Conflict, Denied, NodeDown
 from raftos.levels import LEVEL
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.rotation import dependents, progress
@@ -13,9 +13,10 @@ from raftos.member.rotation.output_keys import output_key, readable_output_keys
 from raftos.member.rotation.task_tokens import TaskTokenService
 from raftos.rpc.agents import Attempt, HeldTokens, RenewTokens
 from raftos.rpc.base import HOLDER, Identity
-from raftos.rpc.machines import Piece, ReadLogs, StoreOutput
+from raftos.rpc.machines import Logs, Piece, ReadLogs, StoreOutput
 from raftos.security import keys
 from raftos.state.domains import access, agents, tasks
+from raftos.state.domains.authority import ReportSecrets
 from tests.unit.api.harness import SECRET as NEW
 from tests.unit.api.harness import Api
 from tests.unit.api.restricted import client_of, s3_request
@@ -162,5 +163,49 @@ async def test_restored_output_is_locked_until_its_secret_is_given(tmp_path):
         request = ReadLogs(id=task, attempt=1)
         locked = Piece(0, "gap", missing_bytes=5, is_locked=True)
         assert (await output.read(request, from_node)).pieces == [locked]
+
+        async def from_new_disk():
+            return Logs(id=task, attempt=1, node="worker", pieces=[Piece(0, "gap")], next=5, ended=False)
+
+        assert (await output.read(request, from_new_disk)).pieces == [locked]
         await admin.secrets.unlock(OLD.hex())
         assert (await output.read(request, from_node)).pieces == [written]
+
+
+async def report(api, *secrets, member="id-n1"):
+    await api.member.submit_own(ReportSecrets(member, tuple(map(keys.secret_id, secrets))), deadline())
+
+
+async def test_member_refuses_a_retired_secret_of_its_file(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        credentials = api.member.credentials
+        token = str(keys.administrator(OLD))
+        watcher = credentials.identify(token)
+        await report(api, OLD)
+        await report(api, NEW, OLD)
+        assert credentials.refresh(watcher)
+        await report(api, NEW, member="id-n2")
+        assert not credentials.identify(token)
+        assert not credentials.refresh(watcher)
+        assert len(api.member.secret_cipher.wrap(b"key")) == 1
+        assert "retired secret" in await named(admin, "SECRET_ROTATION")
+
+
+async def test_store_key_is_not_rotated_while_another_member_has_two_secrets(tmp_path):
+    async with Api(tmp_path, names=["n1", "n2"]) as api, client_of(api) as admin:
+        await api.members["n2"].register()
+        await report(api, NEW)
+        await report(api, NEW, OLD, member="id-n2")
+        assert await named(admin)
+        with pytest.raises(Conflict, match="n2"):
+            await admin.secrets.rotate()
+
+
+async def test_rotating_the_token_is_a_remedy_for_its_s3_keys(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        bot = await admin.access.create_token("user")
+        api.member.credentials.note_use("s3", bot.id, is_old=True)
+        assert f"raftos token rotate {bot.id} --overlap 1d --s3" in await named(admin)
+        rotated = await admin.access.rotate_token(bot.id, overlap_s=86_400)
+        await s3_request(api, rotated.token, "GET", "/")
+        assert not await named(admin)

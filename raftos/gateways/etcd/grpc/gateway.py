@@ -165,13 +165,18 @@ class GrpcGateway:
             certificate = call.connection.certificate or {}
             for _, name in certificate.get("subjectAltName", ()):
                 if name.startswith(CERTIFICATE_URI):
-                    if self._member.credentials.is_rotating:
-                        [[(_, issuer)]] = certificate["issuer"]
-                        self._member.credentials.note_certificate(name.removeprefix(CERTIFICATE_URI), issuer)
-                    return await self._member.authorizer.identify_by_id(
-                        name.removeprefix(CERTIFICATE_URI), deadline
-                    )
+                    [[(_, issuer)]] = certificate["issuer"]
+                    return await self._identify_certificate(name, issuer, deadline)
         return await self._service.identify(token.decode("latin-1"), deadline)
+
+    async def _identify_certificate(self, name: str, issuer: str, deadline: float) -> Identity:
+        owner = await self._member.authorizer.identify_by_id(name.removeprefix(CERTIFICATE_URI), deadline)
+        who = self._member.credentials.with_certificate(owner, issuer)
+        if who is None:
+            raise Unauthorized(
+                "this certificate has ended with its cluster secret; ask an admin for a new one"
+            )
+        return who
 
     async def _serve_unary(
         self, call: Call, method: Method, who: Identity, deadline: float, max_bytes: int

@@ -1,0 +1,34 @@
+"""Compares a member's secret with the one that a restored state has recorded."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from raftos.config import Config
+from raftos.errors import InvalidInput, StartupError
+from raftos.member.rotation.tracker import REFUSED_CLIENTS
+from raftos.node.directory import read_secrets
+from raftos.security.keys import secret_id
+from raftos.state.domains.authority.domain import load
+
+
+def check_restored_secret(state: Path, config: Config) -> str:
+    """Return a warning about the clients that will be refused. Raises InvalidInput for a retired secret."""
+    with closing(sqlite3.connect(state)) as db:
+        record = load(db)
+    try:
+        secret_ids = tuple(map(secret_id, read_secrets(Path(config.secret_file))))
+    except StartupError:  # The file is needed only at the start.
+        secret_ids = ()
+    if secret_ids and set(secret_ids) <= set(record.retired):
+        raise InvalidInput(
+            f"the cluster has retired the secret in {config.secret_file}; restore it with its latest secret, "
+            "or with a new one"
+        )
+    if not config.tls or record.knows(secret_ids):
+        return ""
+    if record.current and secret_ids:
+        return f"this member has another secret than the backup, so {REFUSED_CLIENTS}"
+    return f"unless this member has the secret of the backup's time, {REFUSED_CLIENTS}"

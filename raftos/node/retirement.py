@@ -1,0 +1,39 @@
+"""Makes a member's ports follow the cluster's record of rotations."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftos.consensus.driver import Driver
+from raftos.errors import StartupError
+from raftos.member.member import Member
+
+if TYPE_CHECKING:
+    from raftos.node.member_tls import MemberTls
+
+
+def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
+    """Apply the record now, before the driver starts, and whenever it changes. Raises StartupError."""
+    tracker = member.rotation
+    retired = StartupError(
+        f"the cluster has retired the secret in {member.config.secret_file}; put its latest secret there"
+    )
+    if not tracker.secrets:
+        raise retired
+    first_secret = tracker.secrets[0]
+    has_state = tracker.has_state()
+
+    def apply() -> None:
+        if first_secret not in tracker.secrets:  # This process's own credentials come from it.
+            driver.fail(retired)
+            return
+        if member_tls is None:
+            driver.replace_secrets(tracker.secrets, None)
+            return
+        is_unrecorded = has_state and not tracker.record.current
+        member_tls.follow(tracker.secrets, None if is_unrecorded else tracker.record)
+        member.credentials.authorities_pem = member_tls.certificates.authorities_pem
+        driver.replace_secrets(tracker.secrets, member_tls.certificates.links)
+
+    apply()
+    tracker.on_change(apply)

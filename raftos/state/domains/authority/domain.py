@@ -1,0 +1,91 @@
+"""The table with the record of rotations, and `DOMAIN`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from raftos.levels import AUTHORITY_LINKS_SINCE
+from raftos.state.command import Ok, Rejected, Result
+from raftos.state.domain import Context, Domain
+from raftos.state.domains.authority.stages import after_report
+from raftos.state.domains.authority.types import (
+    ANSWERS,
+    CHANGES,
+    AddLink,
+    DropLinks,
+    DroppedLinks,
+    ReportSecrets,
+    RotationRecord,
+    RotationRecorded,
+)
+from raftos.state.tally import Tally, enabled_level
+
+
+def load(db: sqlite3.Connection) -> RotationRecord:
+    if enabled_level(db) < AUTHORITY_LINKS_SINCE:
+        return RotationRecord()
+    row = db.execute("SELECT record FROM secret_rotation").fetchone()
+    return msgspec.msgpack.decode(row[0], type=RotationRecord) if row else RotationRecord()
+
+
+def preview(db: sqlite3.Connection, report: ReportSecrets) -> RotationRecord:
+    """The record that a report would lead to."""
+    members = [member_id for (member_id,) in db.execute("SELECT id FROM members")]
+    return after_report(load(db), report, members)
+
+
+def _store(db: sqlite3.Connection, record: RotationRecord, context: Context) -> None:
+    db.execute("REPLACE INTO secret_rotation VALUES (1, ?)", (msgspec.msgpack.encode(record),))
+    context.counts[CHANGES] += 1
+
+
+def apply_report(db: sqlite3.Connection, command: ReportSecrets, context: Context) -> Result:
+    _store(db, preview(db, command), context)
+    return Ok(RotationRecorded())
+
+
+def apply_link(db: sqlite3.Connection, command: AddLink, context: Context) -> Result:
+    record = load(db)
+    old_id = command.link.old_id
+    if record.is_rotating or command.link.new_id != record.current or old_id == record.current:
+        return Rejected("conflict", "the cluster secret is changing; finish its rotation first")
+    others = [link for link in record.links if link.old_id != old_id]
+    record = replace(record, links=(*others, command.link))
+    if old_id not in record.retired:
+        record = replace(record, retired=(*record.retired, old_id))
+    if old_id == record.replaced:
+        record = replace(record, replaced="")
+    _store(db, record, context)
+    return Ok(RotationRecorded())
+
+
+def apply_drop_links(db: sqlite3.Connection, _command: DropLinks, context: Context) -> Result:
+    record = load(db)
+    if record.incoming:
+        return Rejected("conflict", "the rotation in progress needs its link; finish it first")
+    _store(db, replace(record, links=(), replaced=""), context)
+    return Ok(DroppedLinks(len(record.links)))
+
+
+def check(db: sqlite3.Connection) -> Iterator[str]:
+    record = load(db)
+    if record.knows(record.retired):
+        yield "a retired cluster secret is in use"
+    if any(link.old_id not in record.retired for link in record.links):
+        yield "a CA is linked to a successor, but not retired"
+
+
+DOMAIN = Domain(
+    name="authority",
+    since=AUTHORITY_LINKS_SINCE,
+    commands={ReportSecrets: apply_report, AddLink: apply_link, DropLinks: apply_drop_links},
+    queries={},
+    answers=ANSWERS,
+    events=(),
+    tallies={CHANGES: Tally(since=AUTHORITY_LINKS_SINCE)},
+    check=check,
+)

@@ -1,0 +1,89 @@
+"""How a member's report moves a rotation from the secret A to B. These functions are pure.
+
+| what the members have reported                            | result                             |
+|-----------------------------------------------------------|------------------------------------|
+| one has A and B                                           | B is incoming                      |
+| one has B first                                           | B is used, and linked from A       |
+| all have B first, and one has dropped A                   | A is retired, and B is current     |
+| B was used, but all have A first, and one has dropped B   | B is retired, and linked to A      |
+| B was never used, and none has it any more                | B is forgotten, and may come again |
+| the leader has neither                                    | its secret replaces A              |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from raftos.state.domains.authority.types import ReportSecrets, RotationRecord
+
+
+def after_report(record: RotationRecord, report: ReportSecrets, members: Collection[str]) -> RotationRecord:
+    """Return the record after a report. `members` are the ids of all registered members."""
+    if not record.knows(report.secret_ids):
+        return _start_over(record, report.secret_ids)
+    reports = {member: ids for member, ids in record.reports.items() if member in members}
+    # An entry with only the current secret thus shows that its member has dropped another.
+    if report.member in reports or report.secret_ids != (record.current,):
+        reports[report.member] = report.secret_ids
+    record = replace(record, reports=reports)
+    if not record.incoming:
+        record = _begin(_without_confirmed(record), report)
+    if record.incoming:
+        record = _advance(record, members)
+    return record
+
+
+def _start_over(record: RotationRecord, secret_ids: tuple[str, ...]) -> RotationRecord:
+    """Take an unknown secret as the current one. Nothing is retired, so a wrong file can be corrected."""
+    if any(secret_id in record.retired for secret_id in secret_ids):
+        return record
+    current = secret_ids[0] if len(secret_ids) == 1 else ""  # Of two, either may be the old one.
+    replaced = record.replaced or record.current
+    if replaced == current:
+        replaced = ""
+    return RotationRecord(current=current, retired=record.retired, links=record.links, replaced=replaced)
+
+
+def _begin(record: RotationRecord, report: ReportSecrets) -> RotationRecord:
+    for secret_id in report.secret_ids:
+        if secret_id != record.current and secret_id not in record.retired:
+            return replace(record, incoming=secret_id, pending=report.links)
+    return record
+
+
+def _advance(record: RotationRecord, members: Collection[str]) -> RotationRecord:
+    old = record.current
+    new = record.incoming
+    reported = record.reports.values()
+    first_ids = {ids[0] for ids in reported}
+    if any(member not in record.reports for member in members):
+        first_ids.add(old)
+    if new in first_ids:
+        record = replace(record, is_incoming_used=True)
+
+    if first_ids == {new} and any(old not in ids for ids in reported):
+        return _retire(record, old, successor=new)
+    is_abandoned = not any(new in ids for ids in reported)
+    if not record.is_incoming_used:
+        return _end(record) if is_abandoned else record
+    if is_abandoned or (first_ids == {old} and any(new not in ids for ids in reported)):
+        return _retire(record, new, successor=old)
+    return record
+
+
+def _retire(record: RotationRecord, secret_id: str, successor: str) -> RotationRecord:
+    links = (*record.links, *(link for link in record.pending if link.old_id == secret_id))
+    replaced = "" if record.replaced in {secret_id, successor} else record.replaced
+    retired = (*record.retired, secret_id)
+    return _end(replace(record, current=successor, retired=retired, links=links, replaced=replaced))
+
+
+def _end(record: RotationRecord) -> RotationRecord:
+    return _without_confirmed(replace(record, incoming="", is_incoming_used=False, pending=()))
+
+
+def _without_confirmed(record: RotationRecord) -> RotationRecord:
+    reports = {member: ids for member, ids in record.reports.items() if ids != (record.current,)}
+    return replace(record, reports=reports)

@@ -1,0 +1,200 @@
+"""Rotations of the cluster secret and a restore on real daemons, judged by outside clients."""
+
+import json
+import secrets
+import shutil
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from raftos.client import contexts
+from raftos.security import keys
+from raftos.security.certificates import Authority, new_key, public_key_of
+from tests.cluster.crossing.old_credentials import OldCredentials
+from tests.cluster.harness.daemons import running_cluster
+from tests.cluster.harness.outside_clients import OutsideClients
+from tests.company_ca import CompanyCa
+from tests.compat.releases import CURRENT, build
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
+
+WITHOUT_LINKS = "26b0ab0"
+
+
+def start(cluster, **settings):
+    cluster.dev.record.etcd = True
+    cluster.dev.enable_tls()
+    cluster.take(cluster.directory, cluster.dev)
+    for member in cluster.members:
+        cluster.configure(member, etcd_client_certificates=True, tasks=False, **settings)
+    cluster.start()
+    wait_for(cluster, "--check-members")
+    with cluster.client(timeout_s=60) as client:
+        token = client.access.create_token("admin", name="operator").token
+    with cluster.environment():
+        contexts.put("operator", msgspec.structs.replace(cluster.dev.context(), token=token))
+
+
+def run(cluster, *arguments):
+    done = cluster.cli(*map(str, arguments), "--timeout", "60")
+    assert done.exit_code == 0, done.output
+    return done
+
+
+def wait_for(cluster, check):
+    wait_until(check, lambda: cluster.cli("status", check).exit_code == 0, 120)
+
+
+def warnings(cluster, name):
+    found = json.loads(run(cluster, "status", "-o", "json").stdout)["warnings"]
+    return " ".join(f"{each['node']}: {each['message']}" for each in found if each["alarm"] == name)
+
+
+def write_secrets(cluster, *lines):
+    cluster.dev.secret_file.write_text("\n".join(each.hex() for each in lines))
+    cluster.dev.record.authority = "".join(Authority(each).pem for each in lines)
+
+
+def do_round(cluster, members, *lines):
+    write_secrets(cluster, *lines)
+    for member in members:
+        cluster.stop(member)
+        cluster.start(member)
+        wait_for(cluster, "--check-members")
+
+
+def derived_credentials(cluster):
+    site = SimpleNamespace(dev=cluster.dev, admin=lambda line: run(cluster, *line.split()).stdout.strip())
+    found = OldCredentials(site)
+    found.add_token("the administrator", cluster.dev.context().token)
+    found.add_member_certificate(cluster.dev.secret())
+    found.add_bearer("an invitation", str(keys.invitation(cluster.dev.secret(), keys.PLAIN, 2**32)))
+    key = new_key()
+    with cluster.client(timeout_s=60) as client:
+        found.add_certificate("the operator", key, client.access.certificate(public_key_of(key)))
+    return found
+
+
+def restore(cluster, snapshot):
+    """Restore by hand, and return what the last member's command printed."""
+    cluster.stop()
+    for member in cluster.members:
+        home = cluster.dev.home(member)
+        shutil.rmtree(home.data)
+        home.config_file.with_suffix(".begun").unlink()
+        done = run(cluster, "snapshot", "restore", snapshot, "--config", home.config_file)
+    cluster.start()
+    return done.stderr
+
+
+def assert_not_stored(cluster, *used):
+    cluster.stop()
+    files = [file for member in cluster.members for file in cluster.dev.home(member).data.rglob("*")]
+    stored = b"".join(file.read_bytes() for file in files if file.is_file())
+    stored += "".join(map(cluster.log, cluster.members)).encode()
+    for secret in used:
+        assert keys.secret_id(secret).encode() in stored
+        assert secret not in stored
+        assert secret.hex().encode() not in stored
+
+
+def test_outside_clients_outlast_two_rotations_and_a_restore(tmp_path):
+    company = CompanyCa(tmp_path)
+    released = build(WITHOUT_LINKS, tmp_path / "release")
+    with running_cluster(tmp_path, 5) as cluster:
+        start(cluster, **company.settings)
+        *others, forgotten = cluster.members
+        clients = OutsideClients(tmp_path, cluster, forgotten, company, released)
+        clients.check_s3()
+        derived = derived_credentials(cluster)
+        first = cluster.dev.secret()
+        second = secrets.token_bytes(32)
+        third = secrets.token_bytes(32)
+
+        do_round(cluster, cluster.members, first, second)
+        assert "round 2" in warnings(cluster, "OLD_SECRET")
+        clients.check()
+        do_round(cluster, cluster.members, second, first)
+        clients.check()
+        clients.run_with_token(released, clients.token)
+        assert "shop" in warnings(cluster, "OLD_CLIENT")
+        wait_for(cluster, "--check-rotation")
+        do_round(cluster, others, second)
+        run(cluster, "secret", "rotate")
+        derived.assert_refused()
+        assert f"{forgotten.name}: its secret file" in warnings(cluster, "SECRET_ROTATION")
+        clients.check()
+        assert "shop" in warnings(cluster, "OLD_CA")
+        run(cluster, "snapshot", "save", tmp_path / "before.snapshot")
+
+        do_round(cluster, cluster.members, second, third)
+        assert "CA files" in warnings(cluster, "SECRET_ROTATION")
+        clients.check()  # The warning comes while the files still work.
+        clients.renew()
+        do_round(cluster, cluster.members, third, second)
+        clients.check()
+        wait_for(cluster, "--check-rotation")
+        do_round(cluster, cluster.members, third)
+        run(cluster, "secret", "rotate")
+        clients.check()
+        run(cluster, "snapshot", "save", tmp_path / "after.snapshot")
+
+        assert "refused" not in restore(cluster, tmp_path / "after.snapshot")
+        clients.check()
+
+        assert "--link" in restore(cluster, tmp_path / "before.snapshot")
+        (tmp_path / "second").write_text(second.hex())
+        unlock = ("secret", "unlock", "--old-secret-file", tmp_path / "second")
+        run(cluster, *unlock)
+        with pytest.raises(AssertionError, match="secret unlock --link"):
+            clients.run_with_token(CURRENT, clients.token)
+        run(cluster, *unlock, "--link")
+        clients.check()
+
+        run(cluster, "secret", "drop-links", "--yes")
+        with pytest.raises(AssertionError, match="Denied"):
+            clients.run_with_token(CURRENT, clients.token)
+
+
+def test_back_out_keeps_new_tokens_and_waits_for_a_member_that_is_down(tmp_path):
+    with running_cluster(tmp_path, 3) as cluster:
+        start(cluster)
+        early, other, late = cluster.members
+        old = cluster.dev.secret()
+        new = secrets.token_bytes(32)
+        do_round(cluster, cluster.members, old, new)
+        do_round(cluster, [early], new, old)
+        with cluster.client(early, timeout_s=60) as client:
+            token = client.access.create_token("user").token
+        assert keys.read(token).pin == keys.pin_of(Authority(new).pem)
+
+        def use_token(member):
+            variables = {"RAFTOS_TOKEN": token, "RAFTOS_ENDPOINTS": member.endpoint}
+            CURRENT.cli("whoami", "--timeout", "60", home=tmp_path / "none", variables=variables)
+
+        use_token(late)
+        do_round(cluster, [early], old, new)
+        cluster.stop(late, other)
+        write_secrets(cluster, old)
+        cluster.start(other)
+        wait_until("the secret is retired", lambda: "retired" in warnings(cluster, "SECRET_ROTATION"))
+        use_token(early)
+        assert cluster.cli("status", "--check-rotation").exit_code == 1
+        refused = cluster.cli("secret", "rotate")
+        assert refused.exit_code == 4
+        assert late.name in refused.stderr
+
+        write_secrets(cluster, old, new)
+        cluster.start(late)
+        wait_for(cluster, "--check-rotation")
+        run(cluster, "secret", "rotate")
+        use_token(late)
+
+        cluster.stop(late)
+        write_secrets(cluster, new)
+        cluster.forgive("has retired the secret")
+        cluster.spawn(late)
+        wait_until("it refuses to start", lambda: "has retired the secret" in cluster.log(late))
+        assert_not_stored(cluster, old, new)

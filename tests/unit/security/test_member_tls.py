@@ -1,0 +1,197 @@
+"""What a member presents in a handshake, and which links a client follows."""
+
+import asyncio
+import ssl
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime
+
+import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec.structs import replace
+
+from raftos.api.bootstrap import BootstrapApp
+from raftos.api.server import Server, listen
+from raftos.client.http.trust import Trust, fetch_by_system_roots
+from raftos.config import validate
+from raftos.errors import StartupError
+from raftos.member.rotation.tracker import link_between
+from raftos.node.member_tls import MemberTls, signing_of
+from raftos.security import tls
+from raftos.security.certificates import Authority
+from raftos.security.keys import pin_of, secret_id
+from raftos.security.links import Link, follow
+from raftos.state.domains.authority import RotationRecord
+from tests.company_ca import NAME, CompanyCa
+from tests.unit.api.harness import members_config
+
+A = b"a" * 32
+B = b"b" * 32
+C = b"c" * 32
+INTRUDER = b"x" * 32
+
+
+def root(secret):
+    return Authority(secret).pem
+
+
+def link(old, new):
+    return Link(root(old), root(new), link_between(old, new).certificate)
+
+
+@pytest.mark.parametrize(("start", "end"), [(A, C), (B, C), (C, None), (INTRUDER, None)])
+def test_links_lead_only_forward(start, end):
+    assert follow([pin_of(root(start))], [link(A, B), link(B, C)]) == (root(end) if end else "")
+
+
+def test_forged_links_are_not_followed():
+    own = link(INTRUDER, INTRUDER)
+    leaf = Authority(A).sign(Authority(INTRUDER)._key.public_key(), ["member"], datetime.now(UTC))
+    other_label = root(INTRUDER).replace("CERTIFICATE", "X509 CERTIFICATE")
+    for forged in (
+        replace(own, old_root=root(A)),
+        replace(own, old_root=other_label + root(A)),
+        replace(link(A, B), new_root=root(INTRUDER)),
+        replace(link(A, INTRUDER), certificate=leaf.public_bytes(Encoding.PEM).decode()),
+        replace(link(A, B), certificate="text"),
+    ):
+        assert not follow([pin_of(root(A))], [forged])
+
+
+def test_appended_root_is_not_trusted():
+    padded = replace(link(A, B), new_root=root(B) + root(INTRUDER))
+    assert follow([pin_of(root(A))], [padded]) == root(B)
+
+
+@pytest.mark.parametrize(
+    ("secrets", "is_used", "old", "signer"),
+    [
+        ([B, C], False, A, B),
+        ([C, B], False, B, C),
+        ([B, C], True, B, C),
+        ([C], True, B, C),
+        ([B], True, A, B),
+    ],
+)
+def test_new_ca_never_signs_the_old_one(secrets, is_used, old, signer):
+    record = RotationRecord(
+        current=secret_id(B),
+        incoming=secret_id(C),
+        is_incoming_used=is_used,
+        pending=(link_between(B, C), link_between(C, B)),
+        links=(link_between(A, B),),
+    )
+    signing = signing_of(secrets, record)
+    assert signing.secret == signer
+    assert signing.link == link(old, signer).certificate
+
+
+def test_member_without_the_record_sends_no_link():
+    assert not signing_of([B, C], RotationRecord()).link
+
+
+@pytest.fixture
+def company(tmp_path):
+    return CompanyCa(tmp_path)
+
+
+@pytest.fixture
+def config(tmp_path, company):
+    return replace(members_config(tmp_path, ["n1"], "n1"), tls=True, **company.settings)
+
+
+@asynccontextmanager
+async def serving(contexts):
+    listener = listen("127.0.0.1:0")
+    server = Server(BootstrapApp(None, lambda: "starting", [A], root(A)), listener, contexts)
+    server.start()
+    try:
+        yield listener.getsockname()[1]
+    finally:
+        await server.close()
+
+
+async def presented(contexts, client_context, name=NAME):
+    async with serving(contexts) as port:
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", port, ssl=client_context, server_hostname=name
+        )
+        certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        writer.write(b"GET /livez HTTP/1.1\r\nHost: member\r\n\r\n")
+        assert b"200" in await reader.readline()
+        writer.transport.abort()
+    return certificate
+
+
+async def test_owners_certificate_is_served_only_for_its_names(config, company):
+    issued = company.issue("*.example.test")
+    member = MemberTls(config, [A])
+    public = ssl.create_default_context(cafile=company.root_file)
+    assert await presented(member.api_context, public, NAME.upper()) == issued
+    assert await presented(member.etcd_context, public) == issued
+    assert await presented(member.api_context, tls.trusting(root(A))) != issued
+    with pytest.raises(ssl.SSLCertVerificationError):
+        await presented(member.api_context, public, "other.example.test")
+
+
+def another_key(company):
+    key = company.key_file.read_bytes()
+    company.issue()
+    company.key_file.write_bytes(key)
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        another_key,
+        lambda company: company.key_file.unlink(),
+        lambda company: company.key_file.write_text("text"),
+        lambda company: company.certificate_file.write_text(""),
+        lambda company: company.issue("other.example.test"),
+        lambda company: company.issue(days_left=-1),
+    ],
+)
+async def test_last_good_pair_stays_until_a_renewal(config, company, spoil):
+    good = company.issue()
+    member = MemberTls(config, [A])
+    public = ssl.create_default_context(cafile=company.root_file)
+    spoil(company)
+    await member.renew()
+    assert "last good one" in member.warnings()[0].message
+    assert await presented(member.api_context, public) == good
+    renewed = company.issue()
+    await member.renew()
+    assert not member.warnings()
+    assert await presented(member.api_context, public) == renewed
+
+
+def test_files_from_windows_are_read_and_their_expiry_is_announced(config, company):
+    company.issue(days_left=13)
+    for file in (company.certificate_file, company.key_file):
+        file.write_bytes(b"\xef\xbb\xbf" + file.read_bytes().replace(b"\n", b" \r\n\r\n"))
+    [warning] = MemberTls(config, [A]).warnings()
+    assert "expires on" in warning.message
+
+
+@pytest.mark.parametrize("names", [(), ("N1",), ("localhost",), ("10.0.0.1",), ("*.example.test",)])
+def test_unusable_names_are_refused(config, names):
+    with pytest.raises(StartupError, match="certificate_names"):
+        MemberTls(validate(replace(config, certificate_names=names)), [A])
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("name", "days_left", "is_trusted"), [("localhost", 9, True), (NAME, 9, False), ("localhost", -1, False)]
+)
+async def test_system_roots_count_only_with_name_and_dates(company, monkeypatch, name, days_left, is_trusted):
+    monkeypatch.setenv("SSL_CERT_FILE", str(company.root_file))
+    company.issue(name, days_left)
+    context = tls.serving()
+    context.load_cert_chain(company.certificate_file, company.key_file)
+    async with serving(context) as port:
+        assert await fetch_by_system_roots("localhost", port) == (root(A) if is_trusted else "")
+
+
+async def test_starting_member_is_unavailable_to_an_old_token_and_not_foreign(config):
+    async with serving(MemberTls(config, [A]).api_context) as port:
+        with pytest.raises(ConnectionError):
+            await Trust(pin=pin_of(root(INTRUDER))).context("127.0.0.1", port)
