@@ -58,6 +58,7 @@ never falls.
 |       |         | token rotation, the creators of tokens, the results and names of former tokens    |
 | 10    | 0.9.0   | `retry_delay_ms` and `max_failures` of tasks                                      |
 |       |         | the record of the secret's rotations, links between CAs                           |
+|       |         | the age and last use of tokens, disabled users                                    |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -414,6 +415,12 @@ RAW_DIGEST_SINCE = 9
 
 SECRET_ROTATION_SINCE = 9
 """The former keys of task output are stored, and agents renew the credentials of running tasks."""
+
+TOKEN_ACTIVITY_SINCE = 10
+"""Tokens record when they were created and last used."""
+
+DISABLED_USERS_SINCE = 10
+"""A user can be disabled."""
 
 FAILURE_OPTIONS_SINCE = 10
 """A submission can set the delay between retries, and the number of failed tasks that ends it."""

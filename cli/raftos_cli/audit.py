@@ -39,7 +39,7 @@ POLL_INTERVAL_S = 0.5
 def audit(run: Invocation, since: int | None, follow: bool) -> None:
     """Print the audit log of logins and administrative actions.
 
-    Rejected unauthenticated requests are summarized once a minute.
+    Rejected requests and repeated failures are counted: first after a minute, then once an hour.
     """
     since_ms = int((time.time() - 24 * 3600) * 1000) if since is None else since
     entries: list[Entry] = []

@@ -1,7 +1,8 @@
-"""What `token revoke`, `logout` and `user rm` share: they say what stops and what remains."""
+"""What `token revoke`, `logout`, `user rm` and `user disable` share: they say what stops and what remains."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
@@ -14,11 +15,12 @@ if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.rpc.users import Dependents
     from raftos_cli.common.base import Invocation
+    from raftos_cli.common.output import Output
 
 MAX_NAMED_TASKS = 10
 
 revoke_created_option = click.option(
-    "--revoke-created", is_flag=True, help="Also revoke the tokens that it created, and theirs."
+    "--revoke-created", is_flag=True, help="Also end the secrets that it or its tokens created or rotated."
 )
 
 
@@ -31,6 +33,25 @@ def dependents(client: Client, *, user: str = "", token: str = "") -> Dependents
 
 def listed(items: Iterable[object]) -> str:
     return ", ".join(map(str, items))
+
+
+def created_text(found: Dependents) -> str:
+    """Name the tokens and replaced secrets that come from a principal."""
+    labels = {row: f"the old secret of {token}" for row, token in found.replaced.items()}
+    tokens = listed(f"{labels.get(each.id, each.id)} ({each.name}, {each.role})" for each in found.created)
+    return f"These tokens that {found.principal} created stay valid: {tokens}."
+
+
+def _revocation_advice(found: Dependents) -> str:
+    kind, _, name = found.principal.partition(":")
+    command = "user rm" if kind == "user" else "token revoke"
+    advice = (
+        "To keep one, run `raftos token rotate ID --overlap 1h`, and give its program the new secret. "
+        f"Then `raftos {command} {shlex.quote(name)} --revoke-created` ends the listed secrets."
+    )
+    if found.is_caller or found.has_created_caller:
+        advice += " Use another admin's login for both."
+    return advice
 
 
 class Removal:
@@ -80,10 +101,13 @@ class Removal:
                 for task in its.tasks if self._kills and its.is_owner else ():
                     with suppress(Conflict, NotFound):
                         self._client.tasks.cancel(task, force=True)
-                self._output.say(f"The token {token.id} of {token.name} is revoked.")
+                if token.id in found.replaced:
+                    self._output.say(f"Only an old secret of {found.replaced[token.id]} is revoked.")
+                else:
+                    self._output.say(f"The token {token.id} of {token.name} is revoked.")
                 if its.is_owner:
                     self._report_tasks(its)
-                    self._report_items(its)
+                    report_items(self._output, its)
 
     def report(self) -> None:
         if (found := self._found) is None:
@@ -91,20 +115,16 @@ class Removal:
         if found.is_owner:
             self._report_tasks(found)
             if not self._subject["user"]:  # `user rm` lists them after its options have dealt with them.
-                self._report_items(found)
+                report_items(self._output, found)
         elif found.tasks or found.items:
             self._output.say(f"The tasks, services and triggers of {found.principal} continue.")
         if not found.is_owner and found.logins > 1:
             self._output.say(f"Other logins and personal tokens of {found.principal} stay valid.")
         if found.created and not self._revokes_created:
-            tokens = listed(f"{each.id} ({each.name}, {each.role})" for each in found.created)
-            text = f"These tokens that {found.principal} created stay valid: {tokens}."
             if found.is_owner:
-                self._output.warn(
-                    f"{text} Rotate those that you need, and repeat this with --revoke-created."
-                )
+                self._output.warn(f"{created_text(found)} {_revocation_advice(found)}")
             else:
-                self._output.say(text)
+                self._output.say(created_text(found))
         if found.is_owner and found.is_admin:
             self._output.say(
                 "An admin can learn the cluster secret, and set passwords: consider replacing them."
@@ -116,17 +136,18 @@ class Removal:
 
     def _report_tasks(self, found: Dependents) -> None:
         if found.tasks:
-            more = " and more" if len(found.tasks) > MAX_NAMED_TASKS else ""
-            hint = "" if self._kills else " `raftos task cancel --force` skips their stop timeout."
-            self._output.warn(f"This cancels the tasks {listed(found.tasks[:MAX_NAMED_TASKS])}{more}.{hint}")
+            hint = "" if self._kills else " `raftos task cancel TASK --force` skips the stop timeout."
+            self._output.warn(f"This cancels the tasks {tasks_text(found)}.{hint}")
 
-    def _report_items(self, found: Dependents) -> None:
-        suspended = [
-            each for each in found.items if each.kind in {"service", "trigger"} and not each.is_prefix
-        ]
-        if suspended:
-            self._output.warn(
-                f"This suspends {listed(suspended)}. Running instances continue, but none starts."
-            )
-        if remaining := [each for each in found.items if each not in suspended]:
-            self._output.say(f"These remain: {listed(remaining)}.")
+
+def tasks_text(found: Dependents) -> str:
+    more = " and more" if len(found.tasks) > MAX_NAMED_TASKS else ""
+    return listed(found.tasks[:MAX_NAMED_TASKS]) + more
+
+
+def report_items(output: Output, found: Dependents) -> None:
+    suspended = [each for each in found.items if each.kind in {"service", "trigger"} and not each.is_prefix]
+    if suspended:
+        output.warn(f"This suspends {listed(suspended)}. Running instances continue, but none starts.")
+    if remaining := [each for each in found.items if each not in suspended]:
+        output.say(f"These remain: {listed(remaining)}.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -15,11 +16,12 @@ from raftos_cli.common.follow import local_time
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import facts_text
 from raftos_cli.policy import OPERATOR_NOTE
+from raftos_cli.task.display import age_text
 
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.client.access import NewToken
-    from raftos.state.domains.access import Role, UserRole
+    from raftos.state.domains.access import Role, Token, UserRole
 
 JOIN_TOKEN_TTL_S = 3600.0
 """Default lifetime of a join token in seconds. Other tokens last until they are revoked."""
@@ -242,7 +244,10 @@ def rotate(
 @click.option("--personal", is_flag=True, help="Only your own tokens and logins; this needs no admin.")
 @pass_invocation
 def ls(run: Invocation, *, personal: bool = False) -> None:
-    """List the tokens, the newest first, without their secrets."""
+    """List the tokens, the newest first, without their secrets.
+
+    CREATOR made the current secret. A first use appears within a minute, and later ones once an hour.
+    """
     with run.client() as client:
         items = client.access.personal_tokens() if personal else client.access.tokens()
 
@@ -253,6 +258,9 @@ def ls(run: Invocation, *, personal: bool = False) -> None:
             Column("ROLE"),
             Column("LASTS"),
             Column("USES LEFT"),
+            Column("CREATOR"),
+            Column("AGE"),
+            Column("LAST USED"),
         ]
         rows = [
             [
@@ -261,12 +269,25 @@ def ls(run: Invocation, *, personal: bool = False) -> None:
                 each.role,
                 until(each.expires_ms).removeprefix(", ") or "until revoked",
                 each.uses_left,
+                each.creator,
+                each.created_ms and _age(each.created_ms),
+                _last_use(each),
             ]
             for each in items
         ]
         print_table(columns, rows)
 
     run.output.data({"items": items}, table)
+
+
+def _age(time_ms: int) -> str:
+    return age_text(time.time() * 1000 - time_ms)
+
+
+def _last_use(listed: Token) -> str:
+    if listed.used_ms:
+        return f"{_age(listed.used_ms)} ago"
+    return "never" if listed.created_ms else "unknown"
 
 
 @token.command("revoke", examples="raftos token revoke 4kq2zd7a")
@@ -339,7 +360,7 @@ def jwt(run: Invocation, ttl: float, secrets: tuple[str, ...] = ()) -> None:
 def show(run: Invocation, *, s3: bool, id: str | None = None, personal: bool = False) -> None:
     """Print the token of the current context. It grants your permissions, so keep it secret.
 
-    With ID, show that token's name, role and expiry instead.
+    With ID, show that token's name, role, creator and dates instead.
     """
     if id is not None:
         if s3:

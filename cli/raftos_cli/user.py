@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from shlex import quote
 from typing import TYPE_CHECKING, cast
 
 import click
@@ -87,27 +88,33 @@ def put(
             client.access.transfer_removed(name, name)
         found = client.access.purge_removed(name) if purge else _belongings(client, name)
     run.output.data(done, lambda: None)
-    run.output.say(
-        f"{done.name} has the role {done.role}; log in with `raftos login HOST --user {done.name}`."
-    )
+    if done.is_disabled:
+        run.output.say(
+            f"{name} has the role {role}, and stays disabled until `raftos user enable {quote(name)}`."
+        )
+    else:
+        run.output.say(f"{name} has the role {role}; log in with `raftos login HOST --user {quote(name)}`.")
     if detached:
         run.output.warn(
             f"This replaced the policies of {name}, and removed: {', '.join(detached)}. "
-            "`raftos policy attach` adds one and keeps the others."
+            f"`raftos policy attach POLICY user:{quote(name)}` adds one and keeps the others."
         )
+    again = f"raftos user put {quote(name)} --role {role} --keep"
     if password is not None and found.logins:
         run.output.warn(
-            f"Logins and tokens of {name} that stay valid: {found.logins}. --logout revokes them."
+            f"Logins and tokens of {name} that stay valid: {found.logins}. `{again} --logout` revokes them."
         )
     if shared := [each for each in found.items if each.is_left and each.is_shared]:
         run.output.warn(
             f"{name} has no access to {', '.join(map(str, shared))}, which another user's grant covers, as "
-            "after --transfer-to. Detach that policy, and repeat this with --keep and --inherit or --purge."
+            "after --transfer-to. Take that away with `raftos policy detach POLICY user:USER`, and run "
+            f"`{again} --inherit` or `{again} --purge`."
         )
     if left := [each for each in found.items if each.is_left and not each.is_shared]:
+        alternative = "" if purge else f" or `{again} --purge`"
         run.output.warn(
             f"A removed user or token of this name left {removal.listed(left)}. {name} has no access "
-            f"until you repeat this command with --keep and --inherit{'' if purge else ' or --purge'}."
+            f"until you run `{again} --inherit`{alternative}."
         )
 
 
@@ -185,10 +192,58 @@ def ls(run: Invocation) -> None:
         items = client.access.users()
 
     def table() -> None:
-        rows = [[each.name, each.role, "yes" if each.has_password else "no"] for each in items]
-        print_table([Column("NAME"), Column("ROLE"), Column("PASSWORD")], rows)
+        rows = [
+            [
+                each.name,
+                each.role,
+                "yes" if each.has_password else "no",
+                "disabled" if each.is_disabled else "enabled",
+            ]
+            for each in items
+        ]
+        print_table([Column("NAME"), Column("ROLE"), Column("PASSWORD"), Column("STATE")], rows)
 
     run.output.data({"items": items}, table)
+
+
+@user.command("disable", examples="raftos user disable ann")
+@click.argument("name", type=Text())
+@pass_invocation
+def disable(run: Invocation, name: str) -> None:
+    """Lock out the user NAME until it is enabled again.
+
+    Its password and all its credentials are rejected. Running work continues, but nothing new starts: its
+    services and triggers are suspended, and a queued task is cancelled when its turn comes.
+    """
+    with run.client() as client:
+        done = client.access.disable_user(name)
+        found = client.access.dependents(user=name)
+    run.output.data(done, lambda: None)
+    run.output.say(f"{name} is disabled until `raftos user enable {quote(name)}`.")
+    if found.tasks:
+        run.output.warn(
+            f"Of the tasks {removal.tasks_text(found)}, the running ones continue, and the others are "
+            "cancelled when their turn comes."
+        )
+    removal.report_items(run.output, found)
+    if found.created:
+        run.output.warn(
+            f"{removal.created_text(found)} `raftos token rotate ID --overlap 0` replaces a secret."
+        )
+
+
+@user.command("enable", examples="raftos user enable ann")
+@click.argument("name", type=Text())
+@pass_invocation
+def enable(run: Invocation, name: str) -> None:
+    """Let the disabled user NAME work again.
+
+    Its password and unexpired credentials are valid again, and its services and triggers resume.
+    """
+    with run.client() as client:
+        done = client.access.enable_user(name)
+    run.output.data(done, lambda: None)
+    run.output.say(f"{name} is enabled.")
 
 
 @user.command(
@@ -218,6 +273,7 @@ def rm(
 
     Its logins are revoked and its tasks cancelled. Its data, services, triggers, volumes and accounts stay,
     and so do the tokens that it created. The options also work for a user that is already removed.
+    --transfer-to changes nothing if a service or trigger could not run for USER.
     """
     if heir is not None and (purge or heir == name):
         raise click.UsageError("--transfer-to needs another user, and cannot be combined with --purge.")
@@ -225,6 +281,7 @@ def rm(
         found = client.access.belongings(name) if purge or heir or revoke_created else None
         if heir is not None:
             _check_heir(client, heir)
+            client.access.check_transfer(name, heir)
         if found and purge:
             _confirm_purge(run, found.items, yes=yes)
         with removal.Removal(run, client, user=name, revoke_created=revoke_created, kill=purge) as ending:
@@ -243,7 +300,8 @@ def rm(
             [each for each in found.items if each.is_shared],
         )
     else:
-        hint = "" if purge else "; repeat with --transfer-to USER or --purge"
+        again = f"raftos user rm {quote(name)}"
+        hint = "" if purge else f" until `{again} --transfer-to USER` or `{again} --purge`"
         _describe(run, f"These remain{hint}:", remaining.items)
 
 

@@ -51,6 +51,8 @@ from raftos.state.domains.access import (
     CreateToken,
     Decision,
     DetachPolicy,
+    DisableUser,
+    EnableUser,
     ListPolicies,
     ListTokens,
     ListUsers,
@@ -265,20 +267,40 @@ class AsyncAccess:
     async def transfer_removed(self, name: str, to: str) -> None:
         """Give what removed users of this name left to the user `to`, which may be the name's new holder.
 
-        Data stays in place, and the policy `from-NAME` grants it. Raises NotFound, Conflict, Denied.
+        Data stays in place. The policy `from-NAME` grants it, and the names of the services and triggers.
+        Raises as `check_transfer`, before it changes anything.
         """
         from raftos.client import belongings
 
-        if to not in (roles := {each.name: each.role for each in await self.users()}):
-            raise NotFound(f"there is no user {to!r}")
-        if to != name:
-            await self._check_unused(heir_policy(name), f"user:{to}")
         left = [each for each in (await self.belongings(name)).items if each.is_left]
         if to == name:
             await self._core.command(ReleaseName(name, inherit=True), User)
-        elif roles[to] != "admin" and (grants := [str(e) for e in left if e.is_prefix and not e.is_shared]):
+        elif grants := await self._plan_transfer(rpc.PlanHandover(name, to)):
             await self._add_grants(heir_policy(name), f"user:{to}", grants)
         await belongings.change_owner(self._core, left, to)
+
+    async def check_transfer(self, name: str, to: str) -> None:
+        """Check, before removing a user, that its services and triggers can run as the user `to`.
+
+        Raises Conflict with the remedies if they cannot, NotFound, Denied.
+        """
+        await self._plan_transfer(rpc.PlanHandover(name, to, with_current=True))
+
+    async def _plan_transfer(self, request: rpc.PlanHandover) -> list[str]:
+        """Return the grants that the heir gets. Raises as `check_transfer`."""
+        roles = {each.name: each.role for each in await self.users()}
+        if request.heir not in roles:
+            raise NotFound(f"there is no user {request.heir!r}")
+        await self._check_unused(heir_policy(request.name), f"user:{request.heir}")
+        try:
+            plan = await self._core.ask(rpc.PLAN_HANDOVER, request)
+        except NotEnabled:
+            warn("members before 0.9.0 cannot check a transfer; look for suspended services and triggers")
+            items = [] if roles[request.heir] == "admin" else (await self.belongings(request.name)).items
+            return [str(each) for each in items if each.is_left and each.is_prefix and not each.is_shared]
+        if plan.obstacles:
+            raise Conflict(f"nothing was transferred to {request.heir}. {' '.join(plan.obstacles)}")
+        return plan.grants
 
     async def _check_unused(self, policy: str, principal: str) -> None:
         listed = await self.policies()
@@ -301,6 +323,17 @@ class AsyncAccess:
     async def remove_user(self, name: str) -> User:
         """Remove a user and revoke all its logins. Raises NotFound, Denied."""
         return await self._core.command(RemoveUser(name), User)
+
+    async def disable_user(self, name: str) -> User:
+        """Reject a user's password and tokens until `enable_user`. Raises NotFound, Conflict, Denied.
+
+        Running work continues, but nothing new starts.
+        """
+        return await self._core.command(DisableUser(name), User)
+
+    async def enable_user(self, name: str) -> User:
+        """Accept a disabled user's password and tokens again. Raises NotFound, Denied."""
+        return await self._core.command(EnableUser(name), User)
 
     async def users(self) -> Sequence[User]:
         """List users, sorted by name. Raises Denied."""
@@ -442,6 +475,9 @@ class BlockingAccess(Blocking):
     tokens = blocking(AsyncAccess.tokens)
     put_user = blocking(AsyncAccess.put_user)
     remove_user = blocking(AsyncAccess.remove_user)
+    disable_user = blocking(AsyncAccess.disable_user)
+    enable_user = blocking(AsyncAccess.enable_user)
+    check_transfer = blocking(AsyncAccess.check_transfer)
     users = blocking(AsyncAccess.users)
     set_policy = blocking(AsyncAccess.set_policy)
     set_limits = blocking(AsyncAccess.set_limits)

@@ -117,6 +117,23 @@ class Dependents(msgspec.Struct, frozen=True):
     left_by_tokens: Annotated[
         list[Belonging], described("The data of former tokens with this user name.")
     ] = []
+    replaced: Annotated[
+        dict[str, str],
+        described("The ids in `created` that denote only a replaced secret, each with the id of its token."),
+    ] = {}
+
+
+class PlanHandover(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Find out what a user needs to take over what removed users of a name left. It changes nothing."""
+
+    name: Name
+    heir: Name
+    with_current: Annotated[bool, described("Include what the current user of that name has.")] = False
+
+
+class HandoverPlan(msgspec.Struct, frozen=True):
+    grants: Annotated[list[str], described("The write grants to add to the policy `from-NAME`.")]
+    obstacles: Annotated[list[str], described("Why work would stop under the heir, with the remedies.")]
 
 
 GRANTS = Verb(name="login.grants", request=GetGrants, answer=OwnGrants, method="GET")
@@ -144,9 +161,16 @@ DEPENDENTS = Verb(
     method="GET",
     raises=(Denied, NotEnabled, NoQuorum),
 )
+PLAN_HANDOVER = Verb(
+    name="access.plan_handover",
+    request=PlanHandover,
+    answer=HandoverPlan,
+    method="GET",
+    raises=(NotFound, NotEnabled, NoQuorum),
+)
 DRAFT_TOKEN = Verb(name="login.draft_token", request=DraftToken, answer=TokenDraft)
 HASH_PASSWORD = Verb(
     name="access.hash_password", request=HashPassword, answer=PasswordHash, patience_s=PASSWORD_CHECK_S
 )
 
-VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DEPENDENTS, DRAFT_TOKEN, HASH_PASSWORD)
+VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DEPENDENTS, PLAN_HANDOVER, DRAFT_TOKEN, HASH_PASSWORD)

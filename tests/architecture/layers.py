@@ -186,6 +186,10 @@ ADD_ON_EXCEPTIONS = {
         ("member/health/notices.py", add_on): "a warning names the work that ends with a token"
         for add_on in ("services", "triggers")
     },
+    **{
+        ("member/handlers/handover.py", add_on): "a transfer checks that the user's work can run for the heir"
+        for add_on in ("jobs", "services", "triggers", "volumes")
+    },
     ("member/member.py", "secrets"): "handlers, policies and the scheduler share the member's cipher",
     ("member/policy/files.py", "mount"): "an inode is authorized by the rules for its file's path",
     ("member/policy/tasks.py", "jobs"): "a task's output is copied to its owner's folder for jobs",

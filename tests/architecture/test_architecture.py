@@ -44,7 +44,7 @@ DOMAIN_FILES = (
     "default_types", "event_types", "restore_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
     "user_types", "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
-    "rotation_types", "creators", "rotation", "former_tokens", "users",
+    "rotation_types", "creators", "activity", "rotation", "former_tokens", "users",
     "chunk_sizes", "contents", "history", "charges", "subfolders", "gaps", "retention", "empty_folders",
     "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",

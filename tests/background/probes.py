@@ -16,7 +16,7 @@ WORK = {
     "admission control": "member.admission:AdmissionControl._adapt",
     "agent": "agent.agent:Agent.start",
     "audit log": "member.auth.audit:Audit._commit",
-    "audit summary": "member.auth.audit:Audit.note",
+    "audit summary": "member.auth.audit:Audit._queue",
     "beacons": "member.handlers.beacons:Beacons._start_sending",
     "cache eviction": "agent.programs:run",
     "certificate renewal": "security.certificates:Certificates.renew",

@@ -199,9 +199,9 @@ def test_certificate_is_not_a_members(cluster, etcdctl, tmp_path):
     verify = ("openssl", "verify", "-CAfile", folder / "ca.pem", folder / "cert.pem")
     assert subprocess.run(verify, capture_output=True, check=False).returncode != 0
     assert (folder / "key.pem").stat().st_mode & 0o077 == 0
-    tokens = raftos(cluster, "token", "ls")
+    tokens = raftos(cluster, "token", "ls", "-o", "name")
     assert cluster.cli("token", "create", "--role", "user", "--certificate", str(folder)).exit_code != 0
-    assert raftos(cluster, "token", "ls") == tokens
+    assert raftos(cluster, "token", "ls", "-o", "name") == tokens
 
 
 def test_password_logins_share_one_token(cluster, etcdctl, tmp_path):

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -43,8 +43,9 @@ from raftos.api.routes.domains import consistency_of
 from raftos.common.background import Jobs
 from raftos.errors import Compacted, Denied, InvalidInput, LimitReached, NotReady, RaftosError, SlowWatcher
 from raftos.member.member import Member
-from raftos.member.policy.events import audience_of, check_watch
+from raftos.member.policy.events import audience_of, check_watch, narrows_watch
 from raftos.rpc.base import Identity
+from raftos.state.domains.access.grants import Grants
 from raftos.state.events import EventBatch, Page
 from raftos.state.machine import Machine
 from raftos.state.tally import EVENTS_DROPPED, EVENTS_RESUMED
@@ -201,7 +202,9 @@ class Streams:
             if watcher.wish.gzip:
                 watcher.outlet.write(chunk(sse.GZIP_HEADER))
             try:
-                self._reauthorize(watcher.identity)  # Access may have changed during the read barrier.
+                # Access may have changed during the read barrier.
+                current = self._member.still_allow(watcher.identity, "events")
+                _check_grants(watcher.identity.grants, current.grants, watcher.wish.wanted)
                 await self._catch_up(watcher)
                 error = await watcher.ended
             except RaftosError as reason:
@@ -416,7 +419,7 @@ class Streams:
         for identity in self._identities:
             try:
                 if has_changed:
-                    self._refreshed[identity] = self._reauthorize(identity)
+                    self._refreshed[identity] = self._member.still_allow(identity, "events")
                 else:
                     self._member.allow(self._refreshed.get(identity, identity), "events")
             except RaftosError as error:
@@ -424,24 +427,39 @@ class Streams:
         for watcher in self._watchers if rejected else ():
             if watcher.identity in rejected:
                 watcher.end(rejected[watcher.identity])
+        if has_changed:
+            self._end_outdated()
 
-    def _reauthorize(self, identity: Identity) -> Identity:
-        """Check that a watcher's permissions are unchanged, and return its current identity.
-
-        Raises Denied if it lost a permission, and NotReady if it gained one, so that the client resumes the
-        watch with its new permissions.
-        """
-        current = self._member.still_allow(identity, "events")
-        grants = current.grants
-        if not grants.reads_all_of(identity.grants):
-            raise Denied("a grant of this login was removed; watch again to use the remaining grants")
-        if not identity.grants.reads_all_of(grants):
-            raise NotReady("this login has new grants; resume from the last id")
-        return current
+    def _end_outdated(self) -> None:
+        """End the streams whose events are filtered by grants that have changed."""
+        alike: defaultdict[tuple[Grants, Grants, sse.Filter], list[Watcher]] = defaultdict(list)
+        for watcher in self._watchers:
+            current = self._refreshed.get(watcher.identity, watcher.identity)
+            if current.grants != watcher.identity.grants:
+                alike[watcher.identity.grants, current.grants, watcher.wish.wanted].append(watcher)
+        for (old, new, wanted), watchers in alike.items():
+            try:
+                _check_grants(old, new, wanted)
+            except RaftosError as error:
+                for watcher in watchers:
+                    watcher.end(error)
 
     def _bookmark(self, endpoints: str = "") -> bytes:
         member = self._member
         return sse.bookmark(member.machine.revision, member.config.name, member.reads.age_ms(), endpoints)
+
+
+def _check_grants(old: Grants, new: Grants, wanted: sse.Filter) -> None:
+    """Check that a watcher's read grants are unchanged.
+
+    Raises Denied if it lost access to something that it watches. Any other change raises NotReady, so that
+    the client resumes the watch with its new grants.
+    """
+    if new.reads_all_of(old) and old.reads_all_of(new):
+        return
+    if narrows_watch(old, new, wanted.topics, wanted.prefix, wanted.subject):
+        raise Denied("a grant of this login was removed; watch again to use the remaining grants")
+    raise NotReady("the grants of this login have changed; resume from the last id")
 
 
 def parse_watch_options(request: Request) -> WatchOptions:

@@ -1,7 +1,7 @@
 """Writes audit log entries: operator and admin commands, bulk deletions, logins, and rejection counts.
 
 An entry is queued once the request's outcome is known, and is retried until it commits. Entries that are
-still queued when the member crashes are lost.
+still queued when the member crashes are lost, and so are the counts of `repeats.py` when it stops.
 """
 
 from __future__ import annotations
@@ -12,9 +12,12 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
 import structlog
 
 from raftos.errors import RaftosError, Unavailable
+from raftos.member.auth.repeats import RepeatedFailures
+from raftos.member.auth.token_uses import record_token_uses
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
 from raftos.state.command import new_request_id
@@ -35,14 +38,21 @@ class Audit:
         self._refused = refused
         self._reported: Counter[str] = Counter()
         self._waiting: list[Noted] = []
+        self._repeats = RepeatedFailures()
         self.has_entries = asyncio.Event()
         member.writes.on_done = self.note
 
     def note(self, who: str, address: str, action: str, subject: str, error: RaftosError | None) -> None:
-        """Queue an audit entry for an action and its outcome. The entry is dropped if the queue is full."""
+        """Queue an audit entry for an action and its outcome, or count it if it repeats a failure."""
+        texts = (who, address, action, subject, error.code if error else "ok")
+        entry = Noted(*map(_sanitize, texts))
+        if error is None or not self._repeats.absorb(entry):
+            self._queue(entry)
+
+    def _queue(self, entry: Noted) -> None:
+        """Queue an entry, or drop it if the queue is full."""
         if len(self._waiting) < MAX_WAITING:
-            texts = (who, address, action, subject, error.code if error else "ok")
-            self._waiting.append(Noted(*map(_sanitize, texts)))
+            self._waiting.append(entry)
             self.has_entries.set()
 
     async def flush(self) -> None:
@@ -66,11 +76,16 @@ class Audit:
             )
 
     async def record_rejections(self) -> None:
-        """Record how many requests were rejected since the previous call. Call this once a minute."""
+        """Record the due summaries of rejections, failures and used tokens. Call this once a minute."""
         for kind, count in dict(self._refused).items():
             if more := count - self._reported[kind]:
                 self._reported[kind] = count
-                self.note("", self._member.config.name, "refused", f"{more} times: {kind}", None)
+                self._repeats.add(Noted("", self._member.config.name, "refused", kind, "ok"), more)
+        for failure, count in self._repeats.end_minute():
+            self._queue(
+                msgspec.structs.replace(failure, subject=_sanitize(f"{count} times: {failure.subject}"))
+            )
+        await record_token_uses(self._member, time.monotonic() + SUBMIT_S)
 
 
 def _sanitize(text: str) -> str:

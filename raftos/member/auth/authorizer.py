@@ -26,6 +26,8 @@ class Authorizer:
         self._credentials = credentials
         self._consensus = consensus
         self._read = read
+        self.used_tokens: set[str] = set()
+        """The ids of the valid tokens that sent requests since `token_uses.py` last recorded them."""
 
     async def identify(self, token: str, deadline: float) -> Identity:
         """Return the identity that a token authenticates. Raises Unauthorized, Unavailable.
@@ -40,7 +42,7 @@ class Authorizer:
             # Released clients recognize the start of this message.
             raise Unauthorized(
                 "send a token of this cluster: this one has expired, was revoked, or is not from here; log "
-                "in again, or ask an admin for a new token"
+                "in again, or ask an admin for a new token, or whether your user is disabled"
                 if token
                 else "send a token of this cluster: `Authorization: Bearer $(raftos token show)`"
             )
@@ -86,6 +88,7 @@ class Authorizer:
             raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
         if who.attempt and not self._read(partial(owners.is_running, attempt=who.attempt)):
             raise Unauthorized("this task credential is no longer valid: its attempt has ended")
+        self.used_tokens.add(who.token)
         if internal:
             raise Denied("this command is internal: only members propose it")
         if who.role != "admin" and name not in roles.MAY[who.role]:

@@ -42,8 +42,12 @@ def dependents_of(request: GetDependents, who: Identity, db: sqlite3.Connection)
     if (subject := policies.subject_of(db, principal)) and subject.name and is_owner:
         items += _data_of(db, subject.name, policies.effective(db, principal))
     created = set(creators.created_by(db, principal)) if who.role == "admin" else set()
-    created.discard(name if kind == "token" else "")
-    caller_tokens = {who.principal.removeprefix("token:"), who.token}
+    own_token = name if kind == "token" else ""
+    created.discard(own_token)
+    secrets = creators.replaced_secrets(db, principal) if who.role == "admin" else {}
+    replaced = {row: token for row, token in secrets.items() if token not in created and token != own_token}
+    created.update(replaced)
+    caller_tokens = {who.principal.removeprefix("token:"), rotation.row_of(db, who.token)}
     return Dependents(
         principal,
         is_owner=is_owner,
@@ -57,6 +61,7 @@ def dependents_of(request: GetDependents, who: Identity, db: sqlite3.Connection)
         has_created_caller=not created.isdisjoint(caller_tokens),
         unattributed=len(creators.unattributed(db)) if who.role == "admin" else 0,
         left_by_tokens=_data_of(db, name, former_tokens.policies_of_name(db, name)) if request.user else [],
+        replaced=replaced,
     )
 
 

@@ -8,7 +8,7 @@ from functools import partial
 from raftos.errors import Denied, InvalidInput, NotFound
 from raftos.levels import POLICIES_SINCE, TEAMS_SINCE, TOKEN_CREATORS_SINCE
 from raftos.member.auth.access import user_of
-from raftos.member.handlers import dependents
+from raftos.member.handlers import dependents, handover
 from raftos.member.member import Member
 from raftos.member.requests.feature_gate import not_enabled
 from raftos.rpc import users as rpc
@@ -28,6 +28,7 @@ class UserService:
             rpc.OWN_TOKENS.by(self.tokens),
             rpc.BELONGINGS.by(self.belongings),
             rpc.DEPENDENTS.by(self.dependents),
+            rpc.PLAN_HANDOVER.by(self.plan_handover),
         )
 
     async def grants(self, _request: rpc.GetGrants, who: Identity, _deadline: float) -> rpc.OwnGrants:
@@ -57,6 +58,14 @@ class UserService:
             raise not_enabled(rpc.DEPENDENTS.name, TOKEN_CREATORS_SINCE, level, member.roster)
         _, found = await member.reads.read_at_once(partial(dependents.dependents_of, request, who))
         return found
+
+    async def plan_handover(
+        self, request: rpc.PlanHandover, who: Identity, deadline: float
+    ) -> rpc.HandoverPlan:
+        found = await self.belongings(rpc.GetBelongings(request.name), who, deadline)
+        items = [each for each in found.items if each.is_left or request.with_current]
+        _, plan = await self._member.reads.read_at_once(partial(handover.plan, request, items))
+        return plan
 
 
 def _own_grants(who: Identity, db: sqlite3.Connection) -> rpc.OwnGrants:

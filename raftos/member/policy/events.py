@@ -119,3 +119,24 @@ def check_watch(grants: Grants, topics: frozenset[str] | None, prefix: str, subj
         if grants.allows("read", rule.kind, name) if subject else grants.prefixes("read", rule.kind, name):
             return
     raise missing_grant("read", rules[0].kind, min(rule.prefix for rule in rules) + (subject or prefix))
+
+
+def narrows_watch(
+    old: Grants, new: Grants, topics: frozenset[str] | None, prefix: str, subject: str | None
+) -> bool:
+    """Whether a watch could carry an event under the old grants that the new ones hide."""
+    for rule in {EVENT_RULES.get(topic, hidden) for topic in topics or EVENT_RULES}:
+        readable = Readable("files", "path") if rule is _moved else rule
+        if not isinstance(readable, Readable):
+            is_narrower = rule is not public and new.restricted and not old.restricted
+        elif subject is not None:
+            name = readable.prefix + subject
+            is_narrower = old.allows("read", readable.kind, name) and not new.allows(
+                "read", readable.kind, name
+            )
+        else:
+            watched = old.prefixes("read", readable.kind, readable.prefix + prefix)
+            is_narrower = any(new.prefixes("read", readable.kind, each) != [each] for each in watched)
+        if is_narrower:
+            return True
+    return False

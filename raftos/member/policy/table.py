@@ -32,9 +32,9 @@ _TABLE: dict[str, Request] = {
     "access.set_policy access.update_policy access.remove_policy": admin(lasting=True),
     "access.attach_policy access.detach_policy": admin(lasting=True),
     "access.default_policy access.set_limits access.release_name": admin(lasting=True),
-    "access.set_secret_scope": admin(lasting=True),
+    "access.set_secret_scope access.disable_user access.enable_user": admin(lasting=True),
     "access.tokens access.users access.policies access.check access.belongings": admin(audited=False),
-    "access.hash_password": admin(audited=False),
+    "access.hash_password access.plan_handover": admin(audited=False),
     # Members and agents
     "status": viewer(PUBLIC, agents=True),
     "history leader metrics quota.list cluster.members cluster.show cluster.seed": viewer(PUBLIC),

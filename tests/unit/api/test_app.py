@@ -391,7 +391,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "tasks.assign_new", "tasks.preempt",
         "tasks.assign", "tasks.recall", "tasks.start", "tasks.finish", "tasks.lose", "tasks.explain",
         "tasks.archive", "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",
-            "access.set_password",
+        "access.set_password", "access.record_uses",
         "audit.note", "audit.trim", "access.revoke_agent",
         "files.enroll", "files.withdraw", "files.place", "files.expire", "files.replicate",
         "files.claim_stored", "files.fence",

@@ -4,6 +4,7 @@ import asyncio
 import random
 import re
 import time
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -349,3 +350,33 @@ async def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):
         assert machine.saved_index < before
         await admin.access.revoke_token(token.id)
         assert machine.saved_index > before
+
+
+def test_removed_grant_denies_only_the_watches_that_it_covered(tmp_path):
+    endings = {
+        "topic=kv&prefix=own/": "not_ready",
+        "topic=chat&subject=room": "not_ready",
+        "topic=files&prefix=/own": "not_ready",
+        "topic=tasks": "not_ready",
+        "topic=kv&subject=old/a": "denied",
+        "topic=kv&prefix=o": "denied",
+        "topic=files.moved&prefix=/old/a": "denied",
+    }
+
+    async def scenario(api, admin):
+        removed = ["kv:old/", "files:/old"]
+        token = (await restricted_token(admin, read=["kv:own/", "chat:room", "files:/own", *removed])).token
+        async with AsyncExitStack() as stack:
+            watchers = {
+                each: await stack.enter_async_context(Watcher(api, each, token=token)) for each in endings
+            }
+            for watcher in watchers.values():
+                await watcher.until("bookmark")
+            await admin.access.update_policy("team", remove=removed)
+            await admin.kv.put("old/a", "hidden")
+            for parameters, watcher in watchers.items():
+                *before, end = await watcher.until("end")
+                assert end.data["error"]["code"] == endings[parameters], parameters
+                assert {each.kind for each in before} <= {"bookmark"}
+
+    run(tmp_path, scenario)

@@ -11,7 +11,7 @@ from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound
 from raftos.levels import LEVEL
 from raftos.rpc.users import PASSWORD, ChangePassword
 from raftos.security import keys
-from raftos.state.domains import etcd
+from raftos.state.domains import agents, etcd
 from raftos.state.domains.access import MAX_PERSONAL_TOKENS, CreateToken, Origin
 from tests.unit.api.restricted import client_of, run
 
@@ -430,5 +430,23 @@ def test_user_cannot_purge_before_the_feature_level_allows_it(tmp_path, monkeypa
                 patch.setattr("raftos.member.policy.files.OWN_PURGE_SINCE", LEVEL + 1)
                 await assert_denied([lambda: ann.files.purge("/home/ann")])
             assert (await ann.files.purge("/home/ann")).size_bytes == 3
+
+    run(tmp_path, scenario)
+
+
+def test_transfer_of_an_admins_work_needs_an_isolated_node(tmp_path):
+    async def scenario(api, admin):
+        async with user(api, admin, "eve", "admin", policies=None) as eve:
+            await eve.services.run("wiki", ["true"])
+        await admin.access.put_user("bob", "user", policies=["personal"])
+        await api.member.submit_own(agents.Register(1, "a", "a"), float("inf"))
+        await admin.access.remove_user("eve")
+        with pytest.raises(Conflict):
+            await admin.access.transfer_removed("eve", "bob")
+        await api.member.submit_own(
+            agents.Register(1, "b", "b", labels={agents.ISOLATED: "yes"}), float("inf")
+        )
+        await admin.access.transfer_removed("eve", "bob")
+        assert (await admin.services.show("wiki")).state != "suspended"
 
     run(tmp_path, scenario)

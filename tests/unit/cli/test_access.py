@@ -32,6 +32,8 @@ def test_token_grants_its_role_until_revoked(
     assert (denied.exit_code, "requires the role user" in denied.stderr) == (6, True)
     monkeypatch.setenv("RAFTOS_HOME", str(home))
     listed = json.loads(raftos("token", "ls", "-o", "json").stdout)["items"]
+    assert listed[0].pop("creator") == "cluster"
+    assert listed[0].pop("created_ms") > 0
     assert listed == [
         {"id": made["id"], "name": "board", "role": "viewer", "expires_ms": None, "uses_left": None}
     ]

@@ -44,7 +44,9 @@ def test_token_is_valid_until_revoked_or_expired(feeder: Feeder) -> None:
     """Both changes bump the counter that invalidates the members' credential caches."""
     feeder.ok(CreateToken("a", HASH, "backup", "viewer"))
     feeder.ok(CreateToken("b", HASH, "guest", "user", ttl_ms=1_000))
-    assert tokens(feeder)["b"] == Token("b", "guest", "user", feeder.now_ms + 1_000, None)
+    assert tokens(feeder)["b"] == Token(
+        "b", "guest", "user", feeder.now_ms + 1_000, None, created_ms=feeder.now_ms
+    )
     assert rejection_code(feeder, CreateToken("a", HASH, "again", "admin")) == "conflict"
     changes = feeder.machine.tallies[access.CHANGES]
     feeder.ok(RevokeToken("a"))

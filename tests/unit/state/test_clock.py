@@ -10,7 +10,7 @@ import pytest
 
 from raftos.state.clock import DIFFERENCE_MS, MAX_OFFSETS
 from raftos.state.command import Command, decode_result, encode_entry, encode_request
-from raftos.state.domains import agents, chat, cluster, kv, members, tasks
+from raftos.state.domains import agents, audit, chat, cluster, kv, members, tasks
 from raftos.state.domains.usage.apply import MeterTasks
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import START_MS, Feeder
@@ -139,3 +139,22 @@ def test_usage_expires_only_once_it_is_old_by_both_clocks(feeder, offset_ms, lat
         assert (MeterTasks(()) in feeder.due(now_ms)) == (not rows)
         at(feeder, now_ms, now_ms + later_offset_ms, MeterTasks(()))
         assert len(feeder.rows()["usage"]) == rows
+
+
+def test_audit_log_is_dated_and_filtered_by_the_wall_clock(feeder: Feeder) -> None:
+    enabled(feeder.machine)
+    note = audit.Note((audit.Noted("ann", "", "quota.set", "kv.keys", "ok"),))
+    before_ms = feeder.machine.time_ms + 1
+    after_ms = before_ms + 1 + OFF_MS
+    at(feeder, before_ms, before_ms, note)
+    at(feeder, before_ms + 1, after_ms, note)
+
+    def dates_since(since_ms: int) -> list[int]:
+        return [each.at_ms for each in feeder.ask(audit.List(since_ms=since_ms)).items]
+
+    assert dates_since(0) == [before_ms, after_ms]
+    assert dates_since(before_ms + OFF_MS // 2) == [after_ms]
+    assert dates_since(after_ms) == [after_ms]
+    assert dates_since(after_ms + 1) == []
+    assert dates_since(2**53 - 1) == []
+    feeder.machine.check()

@@ -19,8 +19,16 @@ KEPT_AT_EACH_END = 16
 
 _OF_TOKEN = "SELECT creators FROM tokens WHERE (id = ?1 OR source = ?1) AND hash != ?2 ORDER BY id"  # noqa: S105
 _CREATED = """
-SELECT ifnull(source, id) FROM tokens WHERE instr(' ' || creators || ' ', ?1) AND hash != ?2
+SELECT ifnull(source, id) FROM tokens
+WHERE instr(' ' || creators || ' ', ?1) AND hash != ?2 AND secret IS NOT 'replaced'
 UNION SELECT id FROM expired_tokens WHERE instr(' ' || creators || ' ', ?1)
+"""
+_REPLACED = "SELECT id, source FROM tokens WHERE instr(' ' || creators || ' ', ?) AND secret = 'replaced'"
+_LATEST = """
+SELECT coalesce(
+    (SELECT creators FROM tokens WHERE source = ?1 AND secret = 'current'),
+    creators, 'user:' || user, iif(source = 'admin', 'cluster', 'token:' || source)
+) FROM tokens WHERE id = ?1
 """
 _UNATTRIBUTED = """
 SELECT id FROM tokens
@@ -53,8 +61,21 @@ def record(db: sqlite3.Connection, command: CreateToken) -> None:
 
 
 def created_by(db: sqlite3.Connection, principal: str) -> list[str]:
-    """The ids of the tokens that come from a principal, including expired ones that still have tasks."""
+    """The ids of the tokens whose current secret comes from a principal, also expired ones with tasks."""
     return [token_id for (token_id,) in db.execute(_CREATED, (f" {principal} ", ROTATED))]
+
+
+def replaced_secrets(db: sqlite3.Connection, principal: str) -> dict[str, str]:
+    """The rows of the replaced secrets that come from a principal, each with the id of its token."""
+    return dict(db.execute(_REPLACED, (f" {principal} ",)))
+
+
+def latest(db: sqlite3.Connection, token_id: str) -> str | None:
+    """The principal that made a stored token's current secret, if one is recorded."""
+    [(chain,)] = db.execute(_LATEST, (token_id,))
+    if not chain or chain.startswith(("agent:", "claim:")):
+        return None
+    return str(chain.split()[-1])
 
 
 def unattributed(db: sqlite3.Connection) -> list[str]:

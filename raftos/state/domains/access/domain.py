@@ -21,6 +21,7 @@ from raftos.state.command import MAX_ROWS, Command, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import (
+    activity,
     creators,
     former_tokens,
     limits,
@@ -61,7 +62,6 @@ from raftos.state.domains.access.types import (
     Token,
     Tokens,
     Use,
-    User,
     UserRole,
     Users,
 )
@@ -94,8 +94,8 @@ CREATE INDEX IF NOT EXISTS tokens_expiry ON tokens (expires_ms) WHERE expires_ms
 """The schema of users and tokens. In `tokens`, `created` is a revision; `used_by` lists the nodes that joined
 with the token, separated by spaces; `source` is the parent of a derived token, and is never a derived token
 itself. From `TEAMS_SINCE` on, `label` marks a personal token and those derived from it. From `NOTICES_SINCE`
-on, `ttl_ms` is the lifetime that it was created with. `rotation.py` explains `secret`, and `creators.py`
-the column `creators`.
+on, `ttl_ms` is the lifetime that it was created with. `rotation.py` explains `secret`, `creators.py`
+the column `creators`, and `activity.py` the columns `created_ms` and `used_ms`.
 """
 
 
@@ -138,7 +138,8 @@ def _result(token: Token, context: Context) -> Result:
 
 
 def _listed(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
-    return _all_dated(db, _read_tokens(db, statement.format(rotation.without_secrets(db)), parameters))
+    tokens = _read_tokens(db, statement.format(rotation.without_secrets(db)), parameters)
+    return _all_dated(db, activity.with_activity(db, tokens))
 
 
 def _all_dated(db: sqlite3.Connection, tokens: list[Token]) -> list[Token]:
@@ -199,6 +200,7 @@ def apply_create_token(
     if context.level >= NOTICES_SINCE:
         db.execute("UPDATE tokens SET ttl_ms = ? WHERE id = ?", (command.ttl_ms, command.id))
     creators.record(db, command)
+    activity.record_creation(db, command.id, context)
     context.counts[TOKENS] += 1
     if command.policies is not msgspec.UNSET:
         policies.set_attached(db, f"token:{command.id}", command.policies, context)
@@ -296,6 +298,7 @@ def apply_derive_token(db: sqlite3.Connection, command: DeriveToken, context: Co
     expires_ms = expires_ms if until_ms is None else min(expires_ms, until_ms)
     row = (command.id, command.hash, name, role, user, context.revision, expires_ms, None, source)
     db.execute(_INSERT, row)
+    activity.record_creation(db, command.id, context)
     if personal := _personal(db, source):
         db.execute(_LABEL, (personal[0], command.id))
     context.counts[TOKENS] += 1
@@ -389,7 +392,7 @@ SELECT hash, tokens.name, ifnull(users.role, tokens.role), expires_ms,
 FROM tokens LEFT JOIN users ON users.name = tokens.user WHERE tokens.id = ?
 """
 _PASSWORD = "SELECT password FROM users WHERE name = ?"  # noqa: S105 - an SQL statement, not a password
-_USERS = "SELECT name, role, password IS NOT NULL FROM users ORDER BY name"
+_USERS = "SELECT name FROM users ORDER BY name"
 _DUE = "SELECT id FROM tokens WHERE expires_ms <= ? ORDER BY expires_ms, source, id LIMIT ?"
 
 
@@ -407,8 +410,9 @@ def _read_tokens(db: sqlite3.Connection, statement: str, parameters: tuple[str |
 
 
 def find(db: sqlite3.Connection, token_id: str) -> Credential | None:
-    """Return the stored credential of a token, for authenticating a client; None if there is none."""
-    return credential_in(db, rotation.row_of(db, token_id))
+    """Return the credential that authenticates a token; None if there is none, or its user is disabled."""
+    found = credential_in(db, rotation.row_of(db, token_id))
+    return None if found and principals.is_disabled(db, found.principal) else found
 
 
 def credential_in(db: sqlite3.Connection, token_id: str) -> Credential | None:
@@ -448,13 +452,15 @@ def list_tokens(db: sqlite3.Connection, query: ListTokens) -> Tokens:
 
 
 def password_of(db: sqlite3.Connection, name: str) -> str | None:
-    """Return a user's password hash; None if the user does not exist or has no password."""
+    """Return a user's password hash; None if the user does not exist, is disabled or has no password."""
+    if principals.is_disabled(db, f"user:{name}"):
+        return None
     row = db.execute(_PASSWORD, (name,)).fetchone()
     return row[0] if row else None
 
 
 def list_users(db: sqlite3.Connection, _query: ListUsers) -> Users:
-    return Users([User(name, role, bool(has)) for name, role, has in db.execute(_USERS)])
+    return Users([users.read(db, name) for (name,) in db.execute(_USERS)])
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
@@ -496,6 +502,8 @@ DOMAIN = Domain(
     commands={
         PutUser: users.apply_put,
         RemoveUser: users.apply_remove,
+        user_types.DisableUser: users.apply_disable,
+        user_types.EnableUser: users.apply_enable,
         user_types.SetPassword: users.apply_set_password,
         user_types.ReleaseName: users.apply_release_name,
         user_types.CreatePersonalToken: apply_create_personal,
@@ -508,6 +516,7 @@ DOMAIN = Domain(
         RevokeToken: apply_revoke_token,
         RevokeAgent: apply_revoke_agent,
         Use: apply_use,
+        activity.RecordUses: activity.apply_record_uses,
         Expire: apply_expire,
         policy_types.SetPolicy: policies.apply_set,
         policy_types.UpdatePolicy: policies.apply_update,
@@ -523,7 +532,12 @@ DOMAIN = Domain(
         policy_types.ListPolicies: limits.list_policies,
         policy_types.CheckAccess: policies.check_access,
     },
-    answers={**ANSWERS, **user_types.USER_ANSWERS, **rotation_types.ROTATION_ANSWERS},
+    answers={
+        **ANSWERS,
+        **user_types.USER_ANSWERS,
+        **rotation_types.ROTATION_ANSWERS,
+        activity.RecordUses: activity.UsesRecorded,
+    },
     tallies={
         TOKENS: Tally(MAX_TOKENS, ACCESS_SINCE),
         USERS: Tally(MAX_USERS, ACCESS_SINCE),

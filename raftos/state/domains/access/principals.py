@@ -18,11 +18,12 @@ import sqlite3
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import DISABLED_USERS_SINCE, PRINCIPALS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access.types import CLUSTER_LOGIN, CLUSTER_PRINCIPAL, USER_ROLES, Origin, UserRole
 from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
 
 ISSUED = "access.principals"
 """The tally of numbers issued. The cluster principal has the number 0."""
@@ -132,6 +133,13 @@ def role_of(db: sqlite3.Connection, origin: Origin) -> UserRole | None:
     return lower_role(row[0], origin.role_limit or "admin")
 
 
+def is_disabled(db: sqlite3.Connection, principal: str) -> bool:
+    kind, _, name = principal.partition(":")
+    if kind != "user" or enabled_level(db) < DISABLED_USERS_SINCE:
+        return False
+    return db.execute("SELECT 1 FROM disabled_users WHERE name = ?", (name,)).fetchone() is not None
+
+
 def lower_role(one: UserRole, other: UserRole) -> UserRole:
     return min(one, other, key=USER_ROLES.index)
 
@@ -154,6 +162,8 @@ def role_refusal(db: sqlite3.Connection, origin: Origin) -> str:
     role = role_of(db, origin)
     if role is None:
         return "its owner was revoked or has expired"
+    if is_disabled(db, origin.principal):
+        return "its owner is disabled"
     return "its owner now has the role viewer" if role == "viewer" else ""
 
 

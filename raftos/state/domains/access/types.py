@@ -307,14 +307,20 @@ class ListUsers(Query, frozen=True, tag="access.users"):
 # Response types of the user and token commands and queries
 
 
-class Token(msgspec.Struct, frozen=True):
-    """A token's metadata. Null means no expiry, or unlimited uses."""
+class Token(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A token's metadata. Null means no expiry, or unlimited uses.
+
+    Only lists have `creator`, `created_ms` and `used_ms`, and only where these were recorded.
+    """
 
     id: str
     name: str
     role: Role
     expires_ms: int | None
     uses_left: int | None
+    creator: Annotated[str | None, described("The principal that made its current secret.")] = None
+    created_ms: int | None = None
+    used_ms: Annotated[int | None, described("Its last use; up to an hour too early.")] = None
 
 
 class Tokens(msgspec.Struct, frozen=True):
@@ -324,12 +330,13 @@ class Tokens(msgspec.Struct, frozen=True):
     more: bool
 
 
-class User(msgspec.Struct, frozen=True):
+class User(msgspec.Struct, frozen=True, omit_defaults=True):
     """A user. Without a password, the user can authenticate only with tokens."""
 
     name: str
     role: UserRole
     has_password: bool
+    is_disabled: bool = False
 
 
 class Users(msgspec.Struct, frozen=True):

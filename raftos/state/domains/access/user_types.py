@@ -1,4 +1,4 @@
-"""Commands for a user's own password and tokens, reused names, and the secrets of delegated credentials."""
+"""Commands for a user's own password and tokens, disabled users, reused names, and the scope of secrets."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import TEAMS_SINCE
+from raftos.levels import DISABLED_USERS_SINCE, TEAMS_SINCE
 from raftos.state.command import Answers, Command, described
 from raftos.state.domains.access.types import (
     MAX_ID_BYTES,
@@ -75,6 +75,32 @@ class SetPassword(Command, frozen=True, tag="access.set_password"):
         PutUser("user", "viewer", self.password).validate()
 
 
+class DisableUser(Command, frozen=True, tag="access.disable_user"):
+    """Reject a user's credentials, and start none of the user's work, until `access.enable_user`.
+
+    Rejected with `not_found`, and with `conflict` for the caller's own user.
+    """
+
+    since: ClassVar[int] = DISABLED_USERS_SINCE
+
+    name: Name
+    origin: OriginField = msgspec.UNSET
+
+    def validate(self) -> None:
+        check_name("name", self.name, MAX_NAME_BYTES)
+
+
+class EnableUser(Command, frozen=True, tag="access.enable_user"):
+    """Accept a disabled user's credentials again. Rejected with `not_found`."""
+
+    since: ClassVar[int] = DISABLED_USERS_SINCE
+
+    name: Name
+
+    def validate(self) -> None:
+        check_name("name", self.name, MAX_NAME_BYTES)
+
+
 class ReleaseName(Command, frozen=True, tag="access.release_name"):
     """Let a user's `{user}` grants apply where an earlier holder of the name has no data any more.
 
@@ -108,6 +134,8 @@ USER_ANSWERS: Answers = {
     CreatePersonalToken: Token,
     RevokePersonalToken: Token,
     SetPassword: Revoked,
+    DisableUser: User,
+    EnableUser: User,
     ReleaseName: User,
     SetSecretScope: ScopeOfSecrets,
 }

@@ -6,7 +6,7 @@ import sqlite3
 
 import msgspec
 
-from raftos.levels import POLICIES_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
+from raftos.levels import DISABLED_USERS_SINCE, POLICIES_SINCE, TEAMS_SINCE, TOKEN_NAMES_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -21,7 +21,7 @@ from raftos.state.domains.access.types import (
     Revoked,
     User,
 )
-from raftos.state.domains.access.user_types import ReleaseName, SetPassword
+from raftos.state.domains.access.user_types import DisableUser, EnableUser, ReleaseName, SetPassword
 from raftos.state.limits import shown
 
 _USER = "SELECT role, password FROM users WHERE name = ?"
@@ -30,12 +30,19 @@ SELECT id FROM tokens WHERE name = ? AND name != role AND user IS NULL AND sourc
 AND role NOT IN ('member', 'agent') ORDER BY id
 """
 _RENAME = "UPDATE tokens SET name = name || '-' || ?1 WHERE id = ?1 OR source = ?1"
+_ENABLE = "DELETE FROM disabled_users WHERE name = ?"
 _LOGIN = "SELECT user, ifnull(source, id) FROM tokens WHERE id = ? AND user IS NOT NULL"
 _DELETE_OTHER_LOGINS = "DELETE FROM tokens WHERE user = ? AND label IS NULL AND id NOT IN (?, ?)"
 
 
 def missing(name: str) -> Rejected:
     return Rejected("not_found", f"there is no user {shown(name)}")
+
+
+def read(db: sqlite3.Connection, name: str) -> User:
+    """Return an existing user."""
+    [(role, password)] = db.execute(_USER, (name,))
+    return User(name, role, password is not None, principals.is_disabled(db, f"user:{name}"))
 
 
 def _conflicting_tokens(db: sqlite3.Connection, name: str, context: Context) -> list[str]:
@@ -107,7 +114,25 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
     password = command.password or old_password
     db.execute("REPLACE INTO users VALUES (?, ?, ?)", (name, command.role, password))
     context.counts[CHANGES] += 1
-    return Ok(User(name, command.role, password is not None))
+    return Ok(read(db, name))
+
+
+def apply_disable(db: sqlite3.Connection, command: DisableUser, context: Context) -> Result:
+    if db.execute(_USER, (command.name,)).fetchone() is None:
+        return missing(command.name)
+    if principals.caller_of(command.origin).principal == f"user:{command.name}":
+        return Rejected("conflict", "you cannot disable yourself; use another admin's login or token")
+    db.execute("REPLACE INTO disabled_users VALUES (?)", (command.name,))
+    context.counts[CHANGES] += 1
+    return Ok(read(db, command.name))
+
+
+def apply_enable(db: sqlite3.Connection, command: EnableUser, context: Context) -> Result:
+    if db.execute(_USER, (command.name,)).fetchone() is None:
+        return missing(command.name)
+    db.execute(_ENABLE, (command.name,))
+    context.counts[CHANGES] += 1
+    return Ok(read(db, command.name))
 
 
 def apply_remove(db: sqlite3.Connection, command: RemoveUser, context: Context) -> Result:
@@ -116,6 +141,8 @@ def apply_remove(db: sqlite3.Connection, command: RemoveUser, context: Context) 
         return missing(command.name)
     principal = f"user:{command.name}"
     db.execute("DELETE FROM users WHERE name = ?", (command.name,))
+    if context.level >= DISABLED_USERS_SINCE:
+        db.execute(_ENABLE, (command.name,))
     if context.level >= TOKEN_NAMES_SINCE:
         db.executemany(_RENAME, [(each,) for each in _conflicting_tokens(db, command.name, context)])
     if context.level >= TEAMS_SINCE:
@@ -141,12 +168,11 @@ def apply_set_password(db: sqlite3.Connection, command: SetPassword, context: Co
 
 
 def apply_release_name(db: sqlite3.Connection, command: ReleaseName, context: Context) -> Result:
-    if (known := db.execute(_USER, (command.name,)).fetchone()) is None:
+    if db.execute(_USER, (command.name,)).fetchone() is None:
         return missing(command.name)
     if earlier := names.removed(db, command.name):
         withheld = _withheld(db, command.name, earlier.withheld, inherit=command.inherit)
         holder = earlier.former if command.inherit else earlier.holder
         names.save(db, command.name, earlier._replace(holder=holder, withheld=withheld))
         context.counts[CHANGES] += 1
-    role, password = known
-    return Ok(User(command.name, role, password is not None))
+    return Ok(read(db, command.name))

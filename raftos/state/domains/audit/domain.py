@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import msgspec
 
 from raftos.levels import ACCESS_SINCE
+from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.command import MAX_ROWS, Command, Ok, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.audit.types import (
@@ -49,10 +50,10 @@ DELETE FROM audit WHERE number IN (
     ORDER BY number LIMIT ?
 )
 """
-_PAGE = """
-SELECT number, at_ms, who, address, action, subject, result FROM audit
+_PAGE = f"""
+SELECT number, {wall_of("at_ms")}, who, address, action, subject, result FROM audit
 WHERE number > ? AND at_ms >= ? ORDER BY number LIMIT ?
-"""
+"""  # noqa: S608 - built from constants
 _ALL = "SELECT number, at_ms, who, address, action, subject, result, hash FROM audit ORDER BY number"
 _OLD = "SELECT max(number) FROM (SELECT number, at_ms FROM audit ORDER BY number LIMIT ?2) WHERE at_ms <= ?1"
 _SPAN = "SELECT (SELECT min(number) FROM audit), (SELECT max(number) FROM audit)"
@@ -82,7 +83,9 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
 
 
 def list_entries(db: sqlite3.Connection, query: List) -> Entries:
-    return Entries([Entry(*row) for row in db.execute(_PAGE, (query.after, query.since_ms, query.limit))])
+    """List entries with wall-clock dates. The rows keep cluster time, which their hashes cover."""
+    since_ms = cluster_time_of(db, query.since_ms)
+    return Entries([Entry(*row) for row in db.execute(_PAGE, (query.after, since_ms, query.limit))])
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:

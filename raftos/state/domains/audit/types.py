@@ -63,7 +63,7 @@ class List(Query, frozen=True, tag="audit.list"):
     """List audit entries, oldest first, a page at a time."""
 
     after: Annotated[int, described("Only entries with a greater number.", minimum=0)] = 0
-    since_ms: Annotated[int, described("Only entries from this cluster time on.", minimum=0)] = 0
+    since_ms: Annotated[int, described("Only entries from this time on (Unix, ms).", minimum=0)] = 0
     limit: Annotated[int, described("The maximum number of results.", minimum=1, maximum=MAX_ROWS)] = 100
 
     def validate(self) -> None:
@@ -75,8 +75,8 @@ class List(Query, frozen=True, tag="audit.list"):
 class Entry(msgspec.Struct, frozen=True, rename={"address": "from"}):
     """An audit entry.
 
-    It records a login, an action that requires the `operator` role or higher, or a summary of the requests
-    that were denied within one minute.
+    It records a login, an action that requires the `operator` role or higher, or a count of rejected
+    requests or repeated failures. `at_ms` is Unix time.
     """
 
     number: int

@@ -210,7 +210,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
         or refuse_omissions(record, command, current)
         or refuse_volumes(db, record, command)
         or volumes.refuse_new(db, template.volumes, record.origin, context)
-        or Admission(db, record.origin, context).check_work(template.spec, together=settings.replicas)
+        or Admission(db, record.origin, context.level).check_work(template.spec, together=settings.replicas)
     ):
         return refusal
     is_new = current is None or template != current.definition or bool(command.pull)
@@ -256,7 +256,7 @@ def apply_scale(db: sqlite3.Connection, command: ScaleService, context: Context)
         return Rejected("conflict", ONE_WRITER)
     template = records.template_of(db, record.name, record.version)
     if template is not None and command.replicas > record.settings.replicas:
-        admission = Admission(db, record.origin, context)
+        admission = Admission(db, record.origin, context.level)
         if rejected := admission.check_work(template.spec, together=command.replicas):
             return rejected
     _resume(db, record, context)

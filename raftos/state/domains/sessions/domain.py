@@ -61,7 +61,7 @@ def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -
         return Rejected("conflict", f"no node can run this session: {obstacle}")
     if db.execute(_COUNT).fetchone()[0] >= MAX_OPEN:
         return Rejected("limit_reached", f"{MAX_OPEN} sessions are open; close one")
-    if rejected := Admission(db, origin, context).check_session(command.duration_ms):
+    if rejected := Admission(db, origin, context.level).check_session(command.duration_ms):
         return rejected
     options = SessionOptions(command.app, command.idle_ms, command.unenforced)
     result = apply_submit(db, Submit(spec, owner=command.owner, origin=origin), context, session=options)
@@ -110,7 +110,7 @@ def apply_extend(db: sqlite3.Connection, command: ExtendSession, context: Contex
         return Rejected("denied", f"session {command.id} cannot be extended: {reason}")
     if (duration_ms := record.duration_ms + command.duration_ms) > MAX_DURATION_MS:
         return Rejected("limit_reached", "a session lasts at most 30 days; extend it by less")
-    if rejected := Admission(db, record.origin, context).check_session(duration_ms):
+    if rejected := Admission(db, record.origin, context.level).check_session(duration_ms):
         return rejected
     db.execute(_SET_DURATION, (duration_ms, int(command.id)))
     context.emit(SessionExtended(str(int(command.id))))

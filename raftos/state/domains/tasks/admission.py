@@ -9,7 +9,6 @@ import sqlite3
 
 from raftos.levels import QUEUE_COUNTS_SINCE
 from raftos.state.command import Rejected
-from raftos.state.domain import Context
 from raftos.state.domains.access import LIMITED_RESOURCES, Origin, principals
 from raftos.state.domains.access.limits import Limit, limits_of
 from raftos.state.domains.tasks.spec import (
@@ -37,11 +36,11 @@ WHERE state IN ({RUNNING}, {STOPPING}) AND principal = ?
 class Admission:
     """The checks for one owner. Each returns a rejection that names the limit and its policy, or None."""
 
-    def __init__(self, db: sqlite3.Connection, origin: Origin | None, context: Context) -> None:
+    def __init__(self, db: sqlite3.Connection, origin: Origin | None, level: int) -> None:
         self._db = db
-        self._is_counted = context.level >= QUEUE_COUNTS_SINCE
+        self._is_counted = level >= QUEUE_COUNTS_SINCE
         self._principal = origin.principal if origin else ""
-        self._limits = limits_of(db, origin.principal, context.level) if origin else {}
+        self._limits = limits_of(db, origin.principal, level) if origin else {}
 
     def capped(self, priority: int) -> int:
         return min(priority, self._limits["priority"].amount) if "priority" in self._limits else priority

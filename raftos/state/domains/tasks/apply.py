@@ -119,7 +119,7 @@ def apply_submit(
             del waits_for[each]
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
         return rejected
-    admission = Admission(db, origin, context)
+    admission = Admission(db, origin, context.level)
     # The planner decides how many instances a service has. Those over a limit stay pending, and say why.
     if service is None and (
         rejected := admission.check_work(command.spec, command.priority, command.together or 1)

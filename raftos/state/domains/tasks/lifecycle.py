@@ -169,7 +169,7 @@ def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Sp
 
 def check_limits(db: sqlite3.Connection, kept: Kept, count: int, context: Context) -> Rejected | None:
     """Check `count` more pending tasks of a stored submission against its owner's current limits."""
-    admission = Admission(db, kept.origin, context)
+    admission = Admission(db, kept.origin, context.level)
     return admission.check_work(kept.spec, kept.priority, kept.together or 1) or admission.check_queue(count)
 
 

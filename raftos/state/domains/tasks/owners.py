@@ -163,7 +163,7 @@ class TaskCredential(NamedTuple):
     rights: Credential
     spec: Spec
     grants: Grants | None = None
-    """The grants of an owner that has expired. The credential then has only a launcher's rights."""
+    """The grants of an expired or disabled owner. The credential then has only a launcher's rights."""
 
 
 def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) -> TaskCredential | None:
@@ -185,6 +185,9 @@ def credential_of(db: sqlite3.Connection, task: int, *, launcher: bool = False) 
     if access is None or not (role := principals.role_of(db, kept.origin)):
         return None
     rights = Credential("", kept.owner, principals.lower_role(role, access), None, kept.origin.principal)
+    if principals.is_disabled(db, rights.principal):
+        grants = policies.grants_of(db, rights.principal)
+        return TaskCredential(fencing_token, rights, spec, grants) if stores_results else None
     return TaskCredential(fencing_token, rights, spec)
 
 

@@ -111,7 +111,7 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
         return record
     if reason := principals.image_refusal(db, record.origin, command.spec.image):
         return Rejected("denied", f"the trigger cannot run: {reason}")
-    admission = Admission(db, record.origin, context)
+    admission = Admission(db, record.origin, context.level)
     if rejected := admission.check_work(command.spec, command.priority) or admission.check_queue(
         command.count or 1, is_later=True
     ):

@@ -42,6 +42,9 @@ function List({ id, isAdmin }) {
     Role: (token) => token.role,
     Expires: (token) => (token.expires_ms ? date(token.expires_ms) : "when revoked"),
     "Uses left": (token) => token.uses_left,
+    Creator: (token) => token.creator,
+    Created: (token) => token.created_ms && date(token.created_ms),
+    "Last used": (token) => token.used_ms && date(token.used_ms),
     Action: (
       token,
     ) => html`<${Remove} action=${action} label="Revoke" name=${token.name} remove=${revoke(token)}

@@ -37,7 +37,7 @@ export function Users({ rest: [chosen] }) {
   };
   const columns = {
     Name: ({ name }) => html`<a href=${to("users", name)}>${name}</a>`,
-    Role: (each) => each.role,
+    Role: (each) => (each.is_disabled ? `${each.role} (disabled)` : each.role),
     Password: (each) => (each.has_password ? "yes" : "no"),
     Policies: ({ name }) =>
       attachedTo(name).join(", ") || (hasDefault(name) ? `${policies.default} (default)` : null),

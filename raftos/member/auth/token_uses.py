@@ -1,0 +1,28 @@
+"""Commits which tokens this member has authorized, in bulk and at most once an hour for each."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from raftos.errors import Expired, Unavailable
+from raftos.levels import TOKEN_ACTIVITY_SINCE
+from raftos.member.member import Member
+from raftos.state.domains.access.activity import MAX_RECORDED, RecordUses, outdated
+
+
+async def record_token_uses(member: Member, deadline: float) -> None:
+    """Record the uses since the previous call. Those that cannot be committed wait for the next one."""
+    used = member.authorizer.used_tokens
+    used.discard("")  # Credentials that are not stored.
+    if member.machine.level < TOKEN_ACTIVITY_SINCE:
+        used.clear()
+    ids = sorted(used)
+    wall_ms = member.consensus.cluster_time_ms() + member.machine.ahead_ms
+    with suppress(Unavailable, Expired):
+        for start in range(0, len(ids), MAX_RECORDED):
+            batch = ids[start : start + MAX_RECORDED]
+            _, due = await member.read_at_once(partial(outdated, ids=batch, wall_ms=wall_ms))
+            if due:
+                await member.submit_own(RecordUses(due), deadline)
+            used.difference_update(batch)
