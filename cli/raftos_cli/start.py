@@ -318,7 +318,10 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
     that kept its secret has the same CA, and is recognized by a new join token and a rejected credential. A
     removed agent therefore stays out while its join token is unchanged.
     """
-    from raftos.client import Client, contexts
+    import asyncio
+
+    from raftos.client import contexts
+    from raftos.host.rotated_credential import identity_of
     from raftos.security import keys
 
     given, own = keys.read(contexts.environment_token()), keys.read(known.token)
@@ -336,8 +339,8 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
     try:
         endpoints = contexts.resolve(list(run.endpoints) or None, run.context).endpoints
         token = str(msgspec.structs.replace(own, pin=given.pin))
-        with Client(endpoints, token=token, timeout_s=CREDENTIAL_CHECK_S) as client:
-            client.status()
+        access = contexts.Target(endpoints, token, authority=known.authority)  # The pin's CA may be retired.
+        asyncio.run(identity_of(access, CREDENTIAL_CHECK_S))
     except Unauthorized:
         return True
     except RaftosError:  # The agent must start while its cluster is unreachable. The next start checks again.

@@ -13,7 +13,7 @@ from raftos.client.core import Core
 from raftos.config import AgentConfig
 from raftos.errors import RaftosError
 from raftos.host.home import JOIN_TOKEN_ID, Home
-from raftos.rpc.access import WHOAMI, WhoAmI
+from raftos.rpc.access import WHOAMI, Myself, WhoAmI
 from raftos.security import keys
 
 
@@ -39,11 +39,17 @@ def _new_token(home: Home, known: AgentConfig) -> str:
 
 
 async def _belongs_to(agent_id: str, access: Target, timeout_s: float) -> bool:
-    core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s / 2)
     try:
-        me = await core.ask(WHOAMI, WhoAmI())
+        me = await identity_of(access, timeout_s)
     except RaftosError:  # The agent must start while its cluster is unreachable.
         return False
+    return (me.role, me.name) == ("agent", agent_id)
+
+
+async def identity_of(access: Target, timeout_s: float) -> Myself:
+    """Ask the cluster whose credential this is. Raises RaftosError."""
+    core = Core(access, timeout_s=timeout_s, attempt_timeout_s=timeout_s / 2)
+    try:
+        return await core.ask(WHOAMI, WhoAmI())
     finally:
         await core.close()
-    return (me.role, me.name) == ("agent", agent_id)

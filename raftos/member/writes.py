@@ -81,6 +81,11 @@ class WritePath:
         Each command comes with its request id, or with None to have one generated (`proposer.py`).
         `claims` are this member's own, for chunks that it has just stored. They precede the commands.
         """
+        if who.old_secret:
+            try:
+                await self._authorizer.confirm_secret(who.old_secret, deadline)
+            except RaftosError as refusal:
+                return [refusal for _ in writes]
         batch = await self._admit_all(who, writes, deadline)
         rejected = batch.refused  # Updated in place, so that `batch.accepted` omits these writes.
         others = batch.others

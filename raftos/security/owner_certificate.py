@@ -82,6 +82,8 @@ class OwnerCertificate:
             self._check(chain[0], now)
         except (ValueError, x509.InvalidVersion, x509.DuplicateExtension):
             raise InvalidInput(f"{self._certificate_file} holds no valid certificate in PEM") from None
+        if chain_text.count("-----BEGIN CERTIFICATE") > len(chain):
+            raise InvalidInput(f"{self._certificate_file} holds an incomplete certificate")
         try:
             key = load_pem_private_key(_without_blanks(key_text), None)
         except (ValueError, TypeError, UnsupportedAlgorithm):

@@ -73,7 +73,7 @@ class Trust:
         self._read_saved = read_saved
         self._start_from(authority, pin)
         self._reported = self.authority
-        self._former_pins: frozenset[str] = frozenset()
+        self._former_pins = frozenset([pin])
         """An outdated token file must not lead back to one of these."""
 
     def _start_from(self, authority: str, pin: str) -> None:

@@ -185,6 +185,8 @@ class AccessService:
         The code contains the request id of the command that creates the token, so request deduplication makes
         it single-use across all members.
         """
+        if self._member.credentials.is_rotating:
+            await self._member.consensus.read_barrier(deadline)  # The code's secret may be retired.
         found = self._member.credentials.read_code(request.code)
         if found is None or created_ms(found[1]) < self._member.consensus.cluster_time_ms() - CODE_TTL_MS:
             raise Unauthorized(_STALE_CODE)

@@ -10,6 +10,7 @@ import msgspec
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, RaftosError, Unauthorized
+from raftos.levels import AUTHORITY_LINKS_SINCE
 from raftos.member.auth.credentials import Credentials
 from raftos.member.policy import roles
 from raftos.member.policy.events import Read
@@ -17,6 +18,22 @@ from raftos.member.policy.rules import PUBLIC, Rule
 from raftos.rpc.base import MEMBER, Identity
 from raftos.security.keys import login_of
 from raftos.state.domains.tasks import owners
+from raftos.state.tally import enabled_level
+
+_GIVES_ACCESS = {
+    *roles.AUDITED,
+    "agents.renew_tokens",
+    "exec.write",
+    "login.certificate",
+    "login.code",
+    "login.jwt",
+    "login.s3",
+    "services.sign_client",
+    "services.sign_instance",
+    "sessions.connect",
+    "sessions.write",
+}
+"""The RPCs with which an old cluster secret could get a credential of the new one."""
 
 
 class Authorizer:
@@ -117,8 +134,17 @@ class Authorizer:
     async def authorize(self, who: Identity, name: str, request: msgspec.Struct, deadline: float) -> None:
         """Fully authorize an RPC, including its rule's lookup. Raises Unauthorized, Denied, Unavailable."""
         rule = self.allow(who, name, request)
+        if who.old_secret and name in _GIVES_ACCESS:
+            await self.confirm_secret(who.old_secret, deadline)
         if rule.lookup and (errors := await self.look_up(who, {0: (rule, request)}, deadline)):
             raise errors[0]
+
+    async def confirm_secret(self, secret_id: str, deadline: float) -> None:
+        """Catch up, and raise Unauthorized if that retires this cluster secret. Raises Unavailable."""
+        if self._read(enabled_level) >= AUTHORITY_LINKS_SINCE:
+            await self._consensus.read_barrier(deadline)
+        if secret_id not in self._credentials.secret_ids:
+            raise Unauthorized("this credential has ended with its cluster secret; get a new one")
 
     async def look_up(
         self, who: Identity, requests: Mapping[int, tuple[Rule, msgspec.Struct]], deadline: float

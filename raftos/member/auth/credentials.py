@@ -171,7 +171,9 @@ class Credentials:
             return None
         if who.attempt is not None:
             current = self._task_identity(who.attempt[0], launcher=bool(who.launcher_permissions))
-            return current if current is not None and current.attempt == who.attempt else None
+            if current is None or current.attempt != who.attempt:
+                return None
+            return msgspec.structs.replace(current, old_secret=who.old_secret)
         if not who.token:
             return self.with_grants(who) if who.principal == ANONYMOUS or who.by_jwt else who
         if (found := self.find(who.token)) is None:
@@ -239,7 +241,8 @@ class Credentials:
                 # Only the program's own token shows whether the program follows a rotation.
                 name = "" if launcher else usage.attempt_name(*who.attempt)
                 if self._matches(credential.secret, expected, usage.ATTEMPT, name):
-                    return who
+                    is_old = not hmac.compare_digest(credential.secret, expected[0])
+                    return self._of_secret(who, is_old=is_old)
         return None
 
     def _matches(self, given: str, expected: Sequence[str], kind: str, name: str) -> bool:

@@ -94,7 +94,11 @@ class SecretService:
         while member.rotation.record.is_rotating and time.monotonic() + POLL_S < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         record = member.rotation.record
-        names = {member.roster.name_of(member_id) or member_id for member_id in record.reports}
+        unfinished = set(record.reports)
+        if record.is_incoming_used:  # A member that has missed every round has no report.
+            finished = {each for each, ids in record.reports.items() if ids == (record.incoming,)}
+            unfinished = (member.roster.all_records().keys() - finished) or unfinished
+        names = {member.roster.name_of(member_id) or member_id for member_id in unfinished}
         if len(member.credentials.secrets) > 1:
             names.add(member.config.name)
         return sorted(names)

@@ -15,8 +15,10 @@ from raftos.rpc.agents import Attempt, HeldTokens, RenewTokens
 from raftos.rpc.base import HOLDER, Identity
 from raftos.rpc.machines import Logs, Piece, ReadLogs, StoreOutput
 from raftos.security import keys
+from raftos.state.command import new_request_id
 from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.authority import ReportSecrets
+from raftos.state.domains.tasks.owners import attempts_with_credentials
 from tests.unit.api.harness import SECRET as NEW
 from tests.unit.api.harness import Api
 from tests.unit.api.restricted import client_of, s3_request
@@ -209,3 +211,55 @@ async def test_rotating_the_token_is_a_remedy_for_its_s3_keys(tmp_path):
         rotated = await admin.access.rotate_token(bot.id, overlap_s=86_400)
         await s3_request(api, rotated.token, "GET", "/")
         assert not await named(admin)
+
+
+@pytest.mark.parametrize(
+    ("route", "body"),
+    [
+        ("login/jwt", {}),
+        ("login/s3", {}),
+        ("login/code", {}),
+        ("login/enter", None),
+        ("secrets/export_keys", {}),
+        ("access/put_user", {"name": "eve", "role": "admin"}),
+    ],
+)
+async def test_member_that_is_behind_gives_a_retired_secret_nothing(tmp_path, monkeypatch, route, body):
+    async with Api(tmp_path, secrets=[NEW, OLD]) as api:
+        await report(api, OLD)
+        await report(api, NEW, OLD)
+
+        def send():
+            code = keys.code(OLD, keys.ADMINISTRATOR, new_request_id(api.consensus.cluster_time_ms()))
+            value = {"code": code} if body is None else body
+            return api.post(f"/v1/{route}", value, authorization=f"Bearer {keys.administrator(OLD)}")
+
+        async def catch_up(_deadline):
+            await report(api, NEW, member="id-n2")
+
+        assert (await send()).status == 200
+        monkeypatch.setattr(api.consensus, "read_barrier", catch_up)
+        assert (await send()).status == 401
+
+
+async def test_watch_with_a_task_credential_ends_with_its_secret(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        await running_task(api, admin)
+        [running] = api.member.read_now(attempts_with_credentials)
+        former = api.member._credentials([OLD])
+        token = former.task_token(running.task, running.fencing_token, running.kept.origin.principal)
+        credentials = api.member.credentials
+        watcher = credentials.refresh(credentials.identify(token))
+        assert watcher
+        credentials.replace_secrets([NEW])
+        assert not credentials.refresh(watcher)
+
+
+async def test_member_that_missed_every_round_is_the_one_named(tmp_path):
+    async with Api(tmp_path, names=["n1", "n2"]) as api, client_of(api) as admin:
+        for member in api.members.values():
+            await member.register()
+        await report(api, OLD)
+        await report(api, NEW, OLD)
+        with pytest.raises(Conflict, match=r"on n2$"):
+            await admin.secrets.rotate()

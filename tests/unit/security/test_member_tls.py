@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -14,13 +15,15 @@ from raftos.api.server import Server, listen
 from raftos.client.http.trust import Trust, fetch_by_system_roots
 from raftos.config import validate
 from raftos.errors import StartupError
+from raftos.host.home import JOIN_TOKEN_ID
 from raftos.member.rotation.tracker import link_between
 from raftos.node.member_tls import MemberTls, signing_of
 from raftos.security import tls
 from raftos.security.certificates import Authority
-from raftos.security.keys import pin_of, secret_id
+from raftos.security.keys import mint, pin_of, secret_id
 from raftos.security.links import Link, follow
 from raftos.state.domains.authority import RotationRecord
+from raftos_cli import start
 from tests.company_ca import NAME, CompanyCa
 from tests.unit.api.harness import members_config
 
@@ -133,6 +136,11 @@ async def test_owners_certificate_is_served_only_for_its_names(config, company):
         await presented(member.api_context, public, "other.example.test")
 
 
+def truncated_chain(company):
+    company.issue()
+    company.certificate_file.write_text(company.certificate_file.read_text() + root(B)[:200])
+
+
 def another_key(company):
     key = company.key_file.read_bytes()
     company.issue()
@@ -143,6 +151,7 @@ def another_key(company):
     "spoil",
     [
         another_key,
+        truncated_chain,
         lambda company: company.key_file.unlink(),
         lambda company: company.key_file.write_text("text"),
         lambda company: company.certificate_file.write_text(""),
@@ -195,3 +204,33 @@ async def test_starting_member_is_unavailable_to_an_old_token_and_not_foreign(co
     async with serving(MemberTls(config, [A]).api_context) as port:
         with pytest.raises(ConnectionError):
             await Trust(pin=pin_of(root(INTRUDER))).context("127.0.0.1", port)
+
+
+async def test_token_file_does_not_lead_back_to_a_retired_ca(config):
+    old_pin = pin_of(root(A))
+    trust = Trust(root(B), old_pin, read_saved=lambda: ("", old_pin))
+    async with serving(MemberTls(config, [A]).api_context) as port:
+        with pytest.raises(ConnectionError):
+            await trust.recover("127.0.0.1", port, await trust.context("127.0.0.1", port))
+    assert trust.authority == root(B)
+
+
+@pytest.mark.real_time
+async def test_starting_agent_sends_its_credential_to_no_retired_ca(config, tmp_path, monkeypatch):
+    old_pin = pin_of(root(A))
+    monkeypatch.setenv("RAFTOS_TOKEN", str(mint(old_pin)))
+    monkeypatch.setattr(start, "CREDENTIAL_CHECK_S", 0.2)
+    (tmp_path / JOIN_TOKEN_ID).write_text("earlier")
+    known = SimpleNamespace(token=str(mint(old_pin)), authority=root(B))
+    credentials = set()
+    answer = BootstrapApp.answer
+
+    async def record(app, request):
+        credentials.add(request.headers.get(b"authorization"))
+        return await answer(app, request)
+
+    monkeypatch.setattr(BootstrapApp, "answer", record)
+    async with serving(MemberTls(config, [A]).api_context) as port:
+        run = SimpleNamespace(endpoints=[f"https://127.0.0.1:{port}"], context=None)
+        await asyncio.to_thread(start._is_for_another_cluster, run, SimpleNamespace(folder=tmp_path), known)
+    assert not any(credentials)
