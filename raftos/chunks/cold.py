@@ -26,6 +26,16 @@ Protect = Callable[[Path], None]
 """Encrypts or unlocks a directory before it is used. Raises StartupError, OSError."""
 
 
+def has_new_disk(hot_folder: Path, cold_dir: str | None) -> bool:
+    """Whether the hot or the cold disk has never been used. One that merely holds no chunk is not new."""
+    if not (hot_folder / "chunks").exists():
+        return True
+    record = load_record(hot_folder)
+    with suppress(OSError):  # The cold disk is offline, and may return with its chunks.
+        return record is not None and not any(record.locate(cold_dir).iterdir())
+    return False
+
+
 class ColdTier:
     """Without `cold_dir`, a recorded tier stays readable until it has been drained."""
 

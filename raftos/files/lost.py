@@ -24,6 +24,7 @@ class LostChunks:
         self._groups = groups
         self._lost: dict[int, frozenset[bytes]] = {}
         self._expendable: dict[int, frozenset[bytes]] = {}
+        self._proved: set[int] = set()
         self.noticed = asyncio.Event()
         """Set by the first loss, to start the reviews."""
 
@@ -31,14 +32,23 @@ class LostChunks:
     def groups(self) -> list[int]:
         return list(self._lost)
 
-    def note(self, group: int, names: frozenset[bytes]) -> None:
+    def note(self, group: int, names: frozenset[bytes], *, is_proved: bool) -> None:
+        """Record lost chunks. The loss is proved if every member was searched, because none is down."""
         if not self._lost:
             self.noticed.set()
         self._lost[group] = names
+        if is_proved:
+            self._proved.add(group)
+        else:
+            self._proved.discard(group)
 
     def forget(self, group: int) -> None:
         self._lost.pop(group, None)
         self._expendable.pop(group, None)
+        self._proved.discard(group)
+
+    def are_proved(self, group: int, names: frozenset[bytes]) -> bool:
+        return group in self._proved and names <= self._lost[group]
 
     def are_expendable(self, group: int, names: frozenset[bytes]) -> bool:
         return group in self._expendable and names <= self._expendable[group]

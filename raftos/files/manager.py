@@ -25,12 +25,12 @@ from typing import Any
 
 import structlog
 
-from raftos.chunks.cold import ColdTier, Protect
+from raftos.chunks.cold import ColdTier, Protect, has_new_disk
 from raftos.chunks.cold_owner import ColdOwner
 from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.client.contexts import Target
 from raftos.common.background import Jobs
-from raftos.common.durable import make_folder, write_file
+from raftos.common.durable import make_folder, sync_folder, write_file
 from raftos.errors import RaftosError
 from raftos.files.download import Downloads
 from raftos.files.fsck import Fsck
@@ -86,16 +86,16 @@ class Files:
         own_id = member.config.member_id
         make_folder(folder)
         self._unfilled = folder / "unfilled"
-        """A marker file that exists from a start with an empty disk until the replicas are fetched."""
-        if member.config.cold_dir and not (folder / "chunks").exists():
-            write_file(self._unfilled, b"")  # The hot disk is new, even if it finds a filled cold one.
+        """A marker file that exists from a start with a new disk until the replicas are fetched."""
+        if has_new_disk(folder, member.config.cold_dir):
+            write_file(self._unfilled, b"")
         owner = ColdOwner(member.config.cluster_id, member.config.name, own_id)
         cold = ColdTier(folder, member.config.cold_dir, owner, protect_cold)
         self.store = Store(folder, floor_bytes, cold, self._on_damage)
         tiered = self.store.tiered
         self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
         is_empty = self.store.is_empty
-        if is_empty:
+        if is_empty and not (folder / "owner.json").exists():
             write_file(self._unfilled, b"")
         is_new_disk = self._unfilled.exists()
         spared_s = spared_until(folder / "owner.json", member.config.cluster_id, own_id, is_empty=is_empty)
@@ -107,9 +107,7 @@ class Files:
         replicas = PreCommitRepair(member, self.store, self.quorum_writer, self.downloads, self.peers)
         self.ensure_replicas = replicas.ensure_replicas
         self.task_output = TaskOutput(member, self.uploads, self.downloads)
-        self.repair = RepairWorker(
-            self.store, self.groups, self.peers, self.downloads, is_new_disk=is_new_disk
-        )
+        self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
         self.startup = Startup(member, is_new_disk=is_new_disk)
         self._is_current = False
@@ -277,8 +275,9 @@ class Files:
 
     async def _start_serving(self) -> None:
         await self.startup.wait()
-        self._unfilled.unlink(missing_ok=True)
-        self.repair.is_new_disk = False
+        if self._unfilled.exists():
+            self._unfilled.unlink()
+            await self.store.run(sync_folder, self._unfilled.parent)
         if self.gc.is_sparing:  # The placement lists this disk's former groups under its former member id.
             self.gc.leave(await self.groups.in_use() - set(self.repair.held))
 
@@ -309,6 +308,8 @@ class Files:
             failed=self.repair.failed,
             spared_until_s=self.gc.spared_until_s if self.gc.is_sparing else 0.0,
             is_empty=self.store.is_empty,
+            lost=self.repair.proved_lost,
+            hides_chunks=self.store.is_cold_offline,
         )
 
     # RPCs for clients.

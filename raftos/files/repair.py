@@ -9,7 +9,8 @@
 
 A group is **unchecked** from the event that puts its replica in doubt until it has all chunks that are
 available and fit on either tier. New chunks and the hourly recheck put none in doubt, unless the recheck
-finds a loss.
+finds a loss. A group whose chunks are unavailable or do not fit is **failed**, and a new store waits for that
+too, unless they are proved lost.
 
 Scrubbing reads and verifies every chunk once in two weeks.
 
@@ -92,11 +93,7 @@ class _Missing(NamedTuple):
 
 
 class RepairWorker:
-    def __init__(
-        self, store: Store, groups: Groups, peers: Peers, downloads: Downloads, *, is_new_disk: bool
-    ) -> None:
-        self.is_new_disk = is_new_disk
-        """Until a new disk is filled, it also waits for a cold disk that is offline."""
+    def __init__(self, store: Store, groups: Groups, peers: Peers, downloads: Downloads) -> None:
         self.lost = LostChunks(groups)
         self._store = store
         self._groups = groups
@@ -139,6 +136,11 @@ class RepairWorker:
             group for group, each in self._backoffs.items() if self.lost.are_expendable(group, each.names)
         }
         return sorted(overdue.union(self._backoffs) - expendable)
+
+    @property
+    def proved_lost(self) -> list[int]:
+        """The placement groups that are missing only chunks that no member has."""
+        return [group for group, each in self._backoffs.items() if self.lost.are_proved(group, each.names)]
 
     def lacking_ms(self) -> int:
         """How long the oldest chunk that was found missing, or a refill, has been waiting."""
@@ -298,7 +300,9 @@ class RepairWorker:
             if len(page.items) < PAGE:
                 break
         is_searched = bool(lacking) and (request is not None or not deferred)
-        is_lost = is_searched and await self._are_lost(list(lacking))
+        known = (await self._groups.ask(members.List())).items if is_searched else []
+        alive = [member.id for member in known if member.state == "alive"]
+        is_lost = is_searched and await self._are_absent(list(lacking), alive)
         may_arrive = is_searched and not is_lost and await self._may_fit()
         max_delay_s = ROOM_RETRY_S if may_arrive and await self._store.is_making_room() else MAX_RETRY_S
         is_settled = request is not None and not may_arrive
@@ -308,7 +312,7 @@ class RepairWorker:
         if is_settled and self.unchecked.get(group) == request:
             self.unchecked.pop(group, None)
         if is_lost:
-            self.lost.note(group, frozenset(lacking))
+            self.lost.note(group, frozenset(lacking), is_proved=len(alive) == len(known))
         elif is_searched or not lacking:
             self.lost.forget(group)
         if lacking:
@@ -320,18 +324,15 @@ class RepairWorker:
 
     async def _may_fit(self) -> bool:
         """Whether another chunk fits, now or once the cold tier has taken some."""
-        tiered = self._store.tiered
-        if self.is_new_disk and tiered and tiered.cold.is_in_use and not tiered.cold.is_online:
-            return True
         # In this order, because the last demotion may end between the two.
         return await self._store.is_making_room() or self._store.has_room_for_repair()
 
-    async def _are_lost(self, names: Sequence[bytes]) -> bool:
-        """Whether every live member responds, and has none of these chunks."""
-        for member in (await self._groups.ask(members.List())).items:
-            for start in range(0, len(names), PAGE) if member.state == "alive" else ():
+    async def _are_absent(self, names: Sequence[bytes], member_ids: Sequence[str]) -> bool:
+        """Whether each of these members responds, and has none of these chunks."""
+        for member_id in member_ids:
+            for start in range(0, len(names), PAGE):
                 try:
-                    if await self._peers.on_disk(member.id, names[start : start + PAGE]):
+                    if await self._peers.on_disk(member_id, names[start : start + PAGE]):
                         return False
                 except RaftosError:
                     return False

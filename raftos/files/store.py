@@ -284,7 +284,8 @@ def _disk_errors() -> Iterator[None]:
 async def _run_to_completion(job: asyncio.Future[Value]) -> Value:
     """Await a thread's job. If the caller is cancelled, wait for the job to finish before re-raising."""
     try:
-        return await asyncio.shield(job)
+        await asyncio.wait([job])  # From Python 3.14 on, `shield` logs an error that follows a cancellation.
+        return job.result()
     except asyncio.CancelledError:
         while not job.done():
             with suppress(asyncio.CancelledError):

@@ -414,6 +414,10 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """The Unix time until which it retains unreferenced chunks from before a restore or a rejoin."""
     is_empty: bool = False
     """Whether it has had no chunk since its start."""
+    lost: list[int] | None = None
+    """Placement groups whose missing chunks every member has reported missing. None before 0.9.0."""
+    hides_chunks: bool = False
+    """Whether it may have chunks on a cold disk that is offline."""
 
     @property
     def is_full(self) -> bool:

@@ -57,6 +57,17 @@ def test_restart_needs_the_clusters_consent(members, kept, ready, stale, blocker
     assert PROGRAM["restart_blockers"]("db", found, pods(kept), {*pods(ready)}, {*pods(stale)}) == reasons
 
 
+@pytest.mark.parametrize("silent", range(3))
+@pytest.mark.parametrize("refilling", range(3))
+def test_missing_report_allows_no_restart(refilling, silent):
+    found = status("012")
+    found["nodes"][silent]["state"] = "unreachable"
+    kinds = {refilling: "replicas"} | {silent: "member"}
+    found["blockers"] = [{"kind": kind, "node": f"n{each}", "message": ""} for each, kind in kinds.items()]
+    every = pods("012")
+    assert PROGRAM["restart_blockers"]("db", found, every, {*every}, {*every})
+
+
 @pytest.mark.parametrize(("down", "reasons"), [("", []), ("0", ["n0: it is down"])])
 def test_older_image_reports_the_members_that_are_down(down, reasons):
     every = pods("012")

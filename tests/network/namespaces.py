@@ -146,6 +146,15 @@ class Switch:
         packets = f"ip daddr {self.address(receiver)} tcp sport {port}"
         self._nft(f"add rule bridge part drops {packets} limit rate over {bytes_per_s} bytes/second drop")
 
+    def intercept(self, name: str, port: int, exchange: Exchange) -> Line:
+        """Pass new connections from other hosts to this port through a proxy, which can delay them."""
+        namespace = self.namespace(name)
+        with inside(namespace):
+            listener = listening((self.address(name), 0))
+            rule = f"tcp dport {port} dnat to {self.address(name)}:{listener.getsockname()[1]}"
+            _run("nft", f"table ip proxy {{ chain c {{ type nat hook prerouting priority 0; {rule}; }}; }}")
+        return exchange.line(listener, lambda: made_in(namespace, socket.socket), (self.address(name), port))
+
     def heal(self) -> None:
         self._nft("flush chain bridge part drops")
 

@@ -24,6 +24,7 @@ import pytest
 from raftos.client import Client
 from raftos.errors import NoSpace, Unavailable
 from tests.cluster.harness import disks
+from tests.cluster.harness.lines import Exchange
 from tests.cluster.harness.shim import Shim, compiled
 from tests.compat.releases import CURRENT, RELEASED, build
 from tests.network.namespaces import Switch, inside
@@ -35,6 +36,11 @@ FIRST_HOSTS, NEW_HOSTS = ("a", "b", "c"), ("d", "e", "f")
 FOLDERS = {"/two": 2, "/three": 3}
 FILES, FILE_BYTES, LINK_BYTES_PER_S = 20, 500_000, 800_000
 API_PORT = 4001
+PEER_PORT = 4002
+PEER_DELAY_S = 0.25
+"""Each way, so that every report misses a poll of 300 ms."""
+DELAYED_S = 5
+"""For how long a new voter must stay unready: the leader assigns no replica to one that misses its polls."""
 WAIT_S = 180
 TIERED_FILE_BYTES = 5_000_000
 """The files with three copies, which no other member can take over, must not fit on a hot disk."""
@@ -107,17 +113,24 @@ class Site:
             time.sleep(1)
 
     def is_ready(self, host):
+        return not self.unready_reason(host)
+
+    def unready_reason(self, host):
         unverified = ssl.create_default_context()
         unverified.check_hostname = False
         unverified.verify_mode = ssl.CERT_NONE
         probe = HTTPSConnection(self.switch.address(host), API_PORT, timeout=5, context=unverified)
         with inside(self.switch.namespace("client")), closing(probe), suppress(OSError):
             probe.request("GET", "/readyz")
-            return probe.getresponse().status == 200
-        return False
+            response = probe.getresponse()
+            return "" if response.status == 200 else response.read().decode()
+        return "no response"
 
     def wait_for_readiness(self):
-        wait_until("every member is ready", lambda: all(map(self.is_ready, self.members)), WAIT_S)
+        deadline = time.monotonic() + WAIT_S
+        while any(reasons := [self.unready_reason(host) for host in self.members]):
+            assert time.monotonic() < deadline, reasons
+            time.sleep(0.1)
 
     def bootstrap(self):
         for host in FIRST_HOSTS:
@@ -198,6 +211,16 @@ class TieredSite(Site):
             self.upload(client, name, TIERED_FILE_BYTES)
             return True
         return False
+
+
+class EncryptedSite(TieredSite):
+    def environment(self, host):
+        return super().environment(host) | {"RAFTOS_ENCRYPTION_KEY_FILE": str(self.folder / "key")}
+
+
+def installation_under_test(folder):
+    release = os.environ.get("TEST_RELEASE")
+    return build(release, folder / "release") if release else CURRENT
 
 
 def restart(site, host):
@@ -293,8 +316,7 @@ def start_before_cold_disk(site, host):
 
 @pytest.mark.parametrize("replaced", ["both", "hot"])
 def test_replacing_disks_with_a_slow_cold_tier_on_readiness_loses_no_file(tmp_path, replaced):
-    release = os.environ.get("TEST_RELEASE")
-    installation = build(release, tmp_path / "release") if release else CURRENT
+    installation = installation_under_test(tmp_path)
     with Switch((*FIRST_HOSTS, *NEW_HOSTS, "client")) as switch, ExitStack() as stack:
         site = TieredSite(switch, tmp_path, installation)
         for host in FIRST_HOSTS:
@@ -320,3 +342,78 @@ def test_replacing_disks_with_a_slow_cold_tier_on_readiness_loses_no_file(tmp_pa
             site.wait_for_readiness()
         site.check_files()
         assert [len(list(site.cold(host).iterdir())) for host in FIRST_HOSTS] == [1, 1, 1]
+
+
+def test_replacing_disks_beside_delayed_peers_on_readiness_loses_no_file(tmp_path):
+    installation = installation_under_test(tmp_path)
+    with (
+        Switch((*FIRST_HOSTS, *NEW_HOSTS, "client")) as switch,
+        Exchange(1) as exchange,
+        ExitStack() as stack,
+    ):
+        lines = [switch.intercept(host, PEER_PORT, exchange) for host in FIRST_HOSTS]
+        site = Site(switch, tmp_path, installation)
+        stack.callback(site.close)
+        site.bootstrap()
+        with site.client() as client:
+            for number in range(FILES):
+                site.upload(client, number, FILE_BYTES // 4)
+        site.wait_for_check()
+        site.limit_links()
+        for host in FIRST_HOSTS:
+            delay(lines, PEER_DELAY_S)
+            replace_disk(site, host)
+            wait_until("it votes", partial(is_unready_for, site, host, "with a new disk"), WAIT_S)
+            stay_unready(site, host, DELAYED_S)
+            delay(lines, 0)
+            site.wait_for_readiness()
+        switch.heal()
+        site.check_files()
+
+
+def test_encrypted_member_with_a_new_hot_disk_is_unready_until_its_old_cold_directory_goes(tmp_path):
+    installation = installation_under_test(tmp_path)
+    (tmp_path / "key").touch(0o600)
+    (tmp_path / "key").write_text(secrets.token_hex(32))
+    with Switch((*FIRST_HOSTS, *NEW_HOSTS, "client")) as switch, ExitStack() as stack:
+        site = EncryptedSite(switch, tmp_path, installation)
+        cold_disks = {}
+        for host in FIRST_HOSTS:
+            stack.enter_context(disks.Image(tmp_path / host, size="112M"))
+            cold_disks[host] = stack.enter_context(disks.Image(site.cold(host), size="400M"))
+        stack.callback(site.close)
+        site.bootstrap()
+        with site.client() as client:
+            for number in range(FILES):
+                wait_until("the upload fits", partial(site.try_upload, client, number), WAIT_S)
+        site.wait_for_check()
+        for host in FIRST_HOSTS:
+            site.kill(host)
+            shutil.rmtree(tmp_path / host / "member")
+            [locked] = site.cold(host).glob("raftos-cold-*")
+            disks.fill(locked / "more-chunks", spare_bytes=90_000_000)
+            cold_disks[host].reboot()
+            site.start(host)
+            wait_until("it names the directory", partial(is_unready_for, site, host, locked.name), WAIT_S)
+            stay_unready(site, host, 10)
+            shutil.rmtree(locked)
+            site.wait_for_readiness()
+        site.check_files()
+
+
+def delay(lines, delay_s):
+    for line in lines:
+        line.there.delay_s = delay_s
+        line.back.delay_s = delay_s
+
+
+def stay_unready(site, host, duration_s):
+    for _ in range(duration_s):
+        time.sleep(1)
+        assert not site.is_ready(host)
+
+
+def is_unready_for(site, host, cause):
+    reason = site.unready_reason(host)
+    assert reason, "it is ready without its files"
+    return cause in reason

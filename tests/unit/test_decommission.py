@@ -29,7 +29,7 @@ def test_member_can_leave_only_when_no_chunks_are_missing(
 ) -> None:
     """The leaving member's own report is ignored."""
     found = removal_blocker(
-        "m1", [group], {"m1": StoreReport(), "m2": StoreReport(revision=9), "m4": others}, {}
+        "m1", [group], {"m1": StoreReport(), "m2": StoreReport(revision=9), "m4": others}, {}, down=["m3"]
     )
     assert why in found
     assert bool(found) == bool(why)
@@ -39,6 +39,7 @@ def test_removal_needs_reports_from_a_majority_of_replicas() -> None:
     """A member busy fetching may not report, but one of three being down does not block removal."""
     alone = GroupHolders(0, 1, ("m4",), ("m1",), 9)
     known = {"m1": StoreReport(revision=9), "m2": StoreReport(revision=9), "m4": StoreReport(revision=9)}
-    assert not removal_blocker("m1", [alone, TAKEN], known, {})
+    assert not removal_blocker("m1", [alone, TAKEN], known, {}, down=["m3"])
+    assert "m3" in removal_blocker("m1", [alone, TAKEN], known, {})
     del known["m4"]
     assert "too few replicas" in removal_blocker("m1", [alone], known, {})

@@ -56,7 +56,7 @@ def test_state_hashes_and_replicas(voters):
         reports = dict.fromkeys(names[:count], report({1: A})) | {"learner": report({1: B})}
         assert ("learner" in judge(reports, names).wrong) == expected
         stores = dict.fromkeys(names[:count], StoreReport(revision=1))
-        assert (not removal_blocker("leaving", [group], stores, {})) == expected
+        assert (not removal_blocker("leaving", [group], stores, {}, down=names[count:])) == expected
 
 
 async def is_permitted(member, repair):

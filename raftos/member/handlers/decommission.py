@@ -13,6 +13,7 @@ import time
 from raftos.errors import Conflict, Moving
 from raftos.levels import CANCEL_REMOVAL_SINCE
 from raftos.member.health.maintenance import removal_blocker
+from raftos.member.health.monitor import proof_timeout_s
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
@@ -36,10 +37,10 @@ async def drain_store(member: Member, member_id: str, name: str, deadline: float
     if not store.leaving:
         await _enroll(member, store, deadline, leaving=True)
     while True:
+        poll = await member.monitor.poll(proof_timeout_s(deadline))
         groups: files.AllGroups = await member.query_one(MEMBER, files.Groups(), deadline)
-        reports = {each: report.store for each, report in (await member.reports()).items() if report.store}
-        names = {each: record.name for each, record in member.roster.records().items()}
-        reason = removal_blocker(member_id, groups.items, reports, names)
+        down = member.monitor.down_ids() - poll.connected  # The leader also marks a slow member as down.
+        reason = removal_blocker(member_id, groups.items, poll.stores, poll.names, down)
         store, _ = await _store_of(member, member_id, deadline)
         if store and not store.leaving:
             _reject_cancelled(member, name)

@@ -41,6 +41,7 @@ from raftos.errors import (
     Unavailable,
 )
 from raftos.member.handlers.decommission import cancel_drain, drain_store
+from raftos.member.health.monitor import proof_timeout_s
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.cluster import (
@@ -230,8 +231,8 @@ class MembershipService:
         while self._is_quorum_at_stake(found.id) and deadline - time.monotonic() > RESPOND_S:  # noqa: ASYNC110
             await asyncio.sleep(RETRY_S)  # A member may only be restarting.
         voters = self._member.consensus.status().voters
-        responding = await self._member.reports()
-        unresponsive = [voter for voter in voters if voter != found.id and voter not in responding]
+        poll = await self._member.monitor.poll(proof_timeout_s(deadline))
+        unresponsive = [voter for voter in voters if voter != found.id and voter not in poll.reports]
         left = len(voters) - 1
         spare = left - len(unresponsive) - (left // 2 + 1)
         names = " and ".join(sorted(map(self._member.roster.name_of, unresponsive)))
@@ -240,7 +241,7 @@ class MembershipService:
                 f"the cluster would lose its quorum, as {names} cannot be reached; bring members back first, "
                 "or see the disaster recovery guide"
             )
-        if found.id in voters and found.id in responding and unresponsive and spare == 0:
+        if found.id in voters and found.id in poll.connected and unresponsive and spare <= 0:
             raise Conflict(
                 f"without {found.name} no other member could fail, as {names} cannot be reached; bring it "
                 "back or remove it first, or add --force"

@@ -17,6 +17,7 @@ import msgspec
 from raftos.common.progress import StallTimer
 from raftos.consensus.base import Role
 from raftos.errors import Busy, Conflict, NoQuorum, NotFound
+from raftos.member.health.monitor import PROOF_TIMEOUT_S
 from raftos.member.health.reports import Report, judge
 from raftos.member.member import Member
 from raftos.rpc.base import Identity
@@ -59,12 +60,15 @@ class RepairPermits:
     async def _grant(self, _peer_id: str, content: bytes) -> bytes:
         member, request = self._member, msgspec.msgpack.decode(content, type=RequestRepair)
         index = await member.consensus.read_barrier(time.monotonic() + REQUEST_TIMEOUT_S)
-        reports, blockers = await member.monitor.temporary_blockers()
+        poll = await member.monitor.poll(PROOF_TIMEOUT_S)
+        reports = poll.reports
         status = member.consensus.status()
         if status.role != Role.LEADER:
             raise NoQuorum("the leader has changed; try again")
         if request.id not in member.monitor.member_ids():
             raise NotFound("it is not a member of this cluster")
+        if poll.late:
+            raise Busy(f"it waits for a report from {poll.names_of(poll.late)}")
         if request.rejoins and (own := reports.get(request.id)) and not (own.lost or own.journal_damage):
             raise Conflict("a healthy member has its id, so this directory may be a copy of that member's")
         others = {each: report for each, report in reports.items() if each != request.id}
@@ -90,6 +94,7 @@ class RepairPermits:
         # A member that is not running stops nothing, and damaged members must not wait for each other.
         names = set(map(member.roster.name_of, healthy)) if request.id in reports else ()
         kinds = (REPLICAS,) if 2 * (count - 1) > len(status.voters) else (REPLICAS, LINK)
+        blockers = member.monitor.temporary_blockers(poll)
         if first := next((each for each in blockers if each.kind in kinds and each.node in names), None):
             raise Busy(f"it waits for {first.node}: {first.message}")
         space = member.machine.space.latest

@@ -11,7 +11,8 @@
 A replica is complete once its member has checked it. Unknown is not complete, except during a routine recheck
 and for the first seconds of a new chunk, which a majority of its replicas already has.
 
-`status --check-members`, `doctor`, readiness, automatic repair and the chart's guard all use `blockers`.
+`status --check-members`, `doctor`, automatic repair and the chart's guard use `blockers`. A missing report
+never turns a wait into a go: see docs/decisions/checks.md.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from raftos.state.domains.files.apply_placement import list_stores
 
 TOLERANT_VOTERS = 3
 """The fewest voters that tolerate a failure."""
+UNREADABLE = "the responding member cannot read where the files are stored"
 
 
 class Placement(NamedTuple):
@@ -39,16 +41,66 @@ class Placement(NamedTuple):
     groups: Sequence[files.GroupHolders] = ()
     """Only those that have chunks."""
     stores: Sequence[files.Keeper] = ()
+    revision: int = 0
+    """That of the newest placement of any group."""
 
     @property
     def leaving(self) -> set[str]:
         return {store.member for store in self.stores if store.leaving}
 
+    def required(self, group: files.GroupHolders, member_ids: Collection[str]) -> int:
+        """Return how many replicas a placement group needs in a cluster of these members."""
+        staying = set(member_ids) - self.leaving
+        return min(group.copies, max(1, len(staying)))
+
+    def verified(self, member_id: str, store: StoreReport, incomplete: Collection[int]) -> set[int]:
+        """Return the placement groups of which a member's report proves a complete replica."""
+        # A report on a newer placement omits the groups that the member has lost since, however incomplete.
+        return {
+            group.group
+            for group in self.groups
+            if member_id in group.holders
+            and group.revision <= store.revision <= self.revision
+            and group.group not in incomplete
+        }
+
+
+class Poll(NamedTuple):
+    """The reports that reached a member, which include its own, and its replicated state afterwards."""
+
+    own_id: str
+    member_ids: Collection[str]
+    voters: Collection[str]
+    names: Mapping[str, str]
+    placement: Placement | None
+    reports: Mapping[str, Report]
+
+    @property
+    def stores(self) -> dict[str, StoreReport]:
+        return {each: report.store for each, report in self.reports.items() if report.store}
+
+    @property
+    def connected(self) -> set[str]:
+        """The polling member, and those to which it has a link."""
+        return {self.own_id} | set(self.member_ids).intersection(self.reports[self.own_id].linked)
+
+    @property
+    def late(self) -> set[str]:
+        """The members that are running, but whose reports are missing."""
+        return self.connected - self.reports.keys()
+
+    def names_of(self, member_ids: Collection[str]) -> str:
+        return " and ".join(sorted(self.names.get(each, each) for each in member_ids))
+
 
 def read_placement(db: sqlite3.Connection) -> Placement:
     used = queries.groups_in_use(db)
     groups = queries.groups(db, files.Groups()).items if used else ()
-    return Placement([each for each in groups if each.group in used], list_stores(db, files.Stores()).items)
+    return Placement(
+        [each for each in groups if each.group in used],
+        list_stores(db, files.Stores()).items,
+        max((each.revision for each in groups), default=0),
+    )
 
 
 def blockers(
@@ -105,39 +157,45 @@ def _replicas(
     with_failed: bool,
 ) -> Iterator[Blocker]:
     if placement is None:
-        yield Blocker(REPLICAS, "the responding member cannot read where the files are stored")
+        yield Blocker(REPLICAS, UNREADABLE)
         return
     stores = {each: report.store for each, report in reports.items() if report.store}
-    incomplete = {each: store.incomplete(with_failed=with_failed) for each, store in stores.items()}
-    available = len(stores.keys() - placement.leaving)
+    verified = {
+        each: placement.verified(each, store, store.incomplete(with_failed=with_failed))
+        for each, store in stores.items()
+    }
+    available = len(set(member_ids) - placement.leaving)
     unassigned, left = 0, Counter[str]()
     for group in placement.groups:
-        required = min(group.copies, available)
+        required = placement.required(group, member_ids)
         holders = [each for each in group.holders if each in member_ids]
         running = [each for each in holders if each in stores]
-        behind = [
-            each
-            for each in running
-            if stores[each].revision < group.revision or group.group in incomplete[each]
-        ]
+        behind = [each for each in running if group.group not in verified[each]]
         unassigned += len(holders) < required
         if len(running) - len(behind) < required:
             left.update(behind)
     for each in sorted(left, key=inputs.name):
-        yield Blocker(REPLICAS, f"it {_progress(left[each], stores[each])}", inputs.name(each))
+        yield Blocker(REPLICAS, f"it {progress(left[each], stores[each])}", inputs.name(each))
     if available == 1 and any(group.copies > 1 for group in placement.groups):
         for each in sorted(placement.leaving.intersection(stores), key=inputs.name):
             yield Blocker(MEMBER, "it is leaving, so new files have only one replica", inputs.name(each))
     if unassigned:
-        yield Blocker(REPLICAS, f"{unassigned} placement groups wait for the leader to assign a replica")
+        yield Blocker(REPLICAS, unassigned_message(unassigned))
 
 
-def _progress(groups: int, store: StoreReport) -> str:
+def unassigned_message(groups: int) -> str:
+    return f"{groups} placement groups wait for the leader to assign a replica"
+
+
+def progress(groups: int, store: StoreReport) -> str:
+    """Describe what a member has left to do, and the remedy if it cannot."""
     text = f"has {groups} placement groups of file replicas left to check or fetch"
     if store.is_full:
-        if store.tiers and not store.tiers.problem:
-            return f"{text}, and its hot disk is full until chunks move to the cold one"
-        return f"{text}, and its disk is too full for them"
+        if store.tiers is None:
+            return f"{text}, and its disk is too full for them; enlarge it, or add a member"
+        if store.tiers.problem:
+            return f"{text}, its hot disk is too full for them, and {store.tiers.problem}"
+        return f"{text}, and its hot disk is full until chunks move to the cold one; if none do, enlarge it"
     if failed := sum(store.lacking.get(group, 0) for group in store.failed):
         return f"{text}; {failed} chunks have not arrived, and `raftos fs fsck` reports any that are lost"
     return text
@@ -148,18 +206,25 @@ def removal_blocker(
     groups: Sequence[files.GroupHolders],
     stores: Mapping[str, StoreReport],
     names: Mapping[str, str],
+    down: Collection[str] = (),
 ) -> str:
-    """Return why a leaving member cannot be removed yet; empty if it can. Another member may be down."""
+    """Return why a leaving member cannot be removed yet; empty if it can.
+
+    Every replica node must report, except a minority that the replicated state marks as `down`.
+    """
     held = sum(member_id in group.holders for group in groups)
     if held:
         return f"{held} of its placement groups have no other replica yet"
-    # Count the placement groups in which no majority of replicas has reported: a member that is busy copying
-    # may report late, and may still be missing chunks.
-    unsure = sum(2 * len(stores.keys() & group.holders) <= len(group.holders) for group in groups)
+    expected = {each for group in groups for each in group.holders}.difference(down)
+    reported = expected.intersection(stores)
+    unsure = sum(2 * len(reported.intersection(group.holders)) <= len(group.holders) for group in groups)
     if unsure:
         return f"too few replicas of {unsure} placement groups have reported their missing chunks"
+    if reported != expected:
+        silent = sorted(names.get(each, each) for each in expected - reported)
+        return f"no report on missing chunks has arrived from {' and '.join(silent)}"
     newest = max((group.revision for group in groups), default=0)
-    others = {names.get(each, each): store for each, store in stores.items() if each != member_id}
+    others = {names.get(each, each): stores[each] for each in reported}
     if any(store.revision < newest for store in others.values()):
         return "other members have not checked for missing chunks yet"
     # The leaving member may have the only replica of a chunk that an older version is fetching.
@@ -167,7 +232,7 @@ def removal_blocker(
         name: store.incomplete() if store.unchecked is not None else store.lacking
         for name, store in others.items()
     }
-    reasons = [f"{name} {_progress(len(left[name]), others[name])}" for name in sorted(left) if left[name]]
+    reasons = [f"{name} {progress(len(left[name]), others[name])}" for name in sorted(left) if left[name]]
     is_stuck = any(
         set(store.failed).difference(store.unchecked or ()) for store in others.values() if not store.is_full
     )

@@ -26,7 +26,7 @@ from raftos.consensus import base
 from raftos.consensus.base import Consensus, Handler, Role
 from raftos.errors import UNDECODABLE, RaftosError, Unavailable
 from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised, warnings
-from raftos.member.health.maintenance import Placement, blockers, removal_blocker
+from raftos.member.health.maintenance import Placement, Poll, blockers, removal_blocker
 from raftos.member.health.reports import (
     Judgement,
     Reading,
@@ -42,6 +42,8 @@ from raftos.state.domains.agents import ENCRYPTED, Agent
 from raftos.state.machine import Machine
 
 ASK_TIMEOUT_S = 0.3
+PROOF_TIMEOUT_S = 2.0
+"""The timeout of a poll for a check that cannot pass without a slow member's report."""
 ASK_REPORT = b"report"
 TELL_VERDICT = b"verdict"
 TELL_SUSPECT = b"suspect"
@@ -54,6 +56,11 @@ Records = Mapping[str, Any]
 
 def wall_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def proof_timeout_s(deadline: float) -> float:
+    """Return the timeout of a poll for proof that leaves a request enough time to respond."""
+    return max(ASK_TIMEOUT_S, min(PROOF_TIMEOUT_S, (deadline - time.monotonic()) / 3))
 
 
 class ClusterMonitor:
@@ -94,18 +101,35 @@ class ClusterMonitor:
         status = self._consensus.status()
         return (*status.voters, *status.learners)
 
-    async def readings(self) -> dict[str, Reading]:
-        """Poll all members, and return the reports that arrive within 300 ms, including this member's."""
+    def down_ids(self) -> set[str]:
+        """Return the ids of the members that the replicated state marks as down."""
+        return {each for each, record in self._records().items() if record.state == "down"}
+
+    async def poll(self, timeout_s: float = ASK_TIMEOUT_S) -> Poll:
+        """Poll all members, and then read the placement, so that it is seldom older than their reports."""
+        readings = await self.readings(timeout_s)
+        placement = await self.placement()
+        return Poll(
+            own_id=self._config.member_id,
+            member_ids=self.member_ids(),
+            voters=self._consensus.status().voters,
+            names=self._names(self._records()),
+            placement=placement,
+            reports={each: reading.report for each, reading in readings.items()},
+        )
+
+    async def readings(self, timeout_s: float = ASK_TIMEOUT_S) -> dict[str, Reading]:
+        """Poll all members, and return the reports that arrive in time, including this member's."""
         own = self._config.member_id
         others = [each for each in self.member_ids() if each != own]
-        responses = await asyncio.gather(*map(self._poll, others))
+        responses = await asyncio.gather(*(self._ask(each, timeout_s) for each in others))
         found = {each: reading for each, reading in zip(others, responses, strict=True) if reading}
         return {own: Reading(self._report()), **found}
 
-    async def _poll(self, member_id: str) -> Reading | None:
+    async def _ask(self, member_id: str, timeout_s: float) -> Reading | None:
         sent_ms, sent_s = wall_ms(), time.monotonic()
         try:
-            report = decode_report(await self._consensus.ask(member_id, ASK_REPORT, ASK_TIMEOUT_S))
+            report = decode_report(await self._consensus.ask(member_id, ASK_REPORT, timeout_s))
         except (Unavailable, TimeoutError, *UNDECODABLE):
             return None  # Whatever the cause, the caller lists the member as unreachable.
         half_ms = int((time.monotonic() - sent_s) * 500) + 1
@@ -127,8 +151,8 @@ class ClusterMonitor:
 
     async def status(self, agents: Iterable[Agent], *, with_blockers: bool = True) -> Status:
         """Poll all members and return the cluster status, in about 300 ms at most."""
-        placement = await self.placement() if with_blockers else None
         readings = await self.readings()
+        placement = await self.placement() if with_blockers else None
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         newest = max(reports.values(), key=lambda report: (report.term, report.leader_id is not None))
         records = self._records()
@@ -158,7 +182,8 @@ class ClusterMonitor:
         names, placed = self._names(records), placement or Placement()
         stores = {each: report.store for each, report in reports.items() if report.store}
         leaving = {
-            each: removal_blocker(each, placed.groups, stores, names) or "nothing is left to copy"
+            each: removal_blocker(each, placed.groups, stores, names, inputs.down)
+            or "nothing is left to copy"
             for each in placed.leaving.intersection(self.member_ids())
         }
         return Status(
@@ -177,13 +202,11 @@ class ClusterMonitor:
             member=self._config.name,
         )
 
-    async def temporary_blockers(self) -> tuple[dict[str, Report], list[Blocker]]:
-        """Poll all members; return their reports, and the blockers apart from chunks that may be lost."""
-        placement = await self.placement()
-        readings = await self.readings()
-        inputs = self._alarm_inputs(self._records(), readings, voters=self._consensus.status().voters)
-        found = blockers(inputs, self.member_ids(), placement, with_failed=False)
-        return {each: reading.report for each, reading in readings.items()}, found
+    def temporary_blockers(self, poll: Poll) -> list[Blocker]:
+        """Return the blockers, apart from chunks that may be lost or do not fit."""
+        readings = {each: Reading(report) for each, report in poll.reports.items()}
+        inputs = self._alarm_inputs(self._records(), readings, voters=tuple(poll.voters))
+        return blockers(inputs, poll.member_ids, poll.placement, with_failed=False)
 
     def alarms(self) -> list[Alarm]:
         """Return alarms without polling: the whole cluster's on the leader, and otherwise this member's."""

@@ -1,7 +1,7 @@
 """Keeps a starting member unready until it can stand in for another, because a rollout waits only for that.
 
-It waits for its own blockers (`maintenance.py`): its links to the running voters, and its file replicas. A
-new disk also waits for the replicas of the running members, which have taken over some of the lost disk's.
+It waits for its links to the running voters and for its file replicas (`readiness.py`). With a new store, it
+waits without a time limit for the proof that every placement group has its replicas, on whichever members.
 Once ready, a member does not wait again, so it stays in its Service while another member is down.
 """
 
@@ -13,8 +13,9 @@ import time
 import structlog
 
 from raftos.errors import Unavailable
+from raftos.member.health.monitor import ASK_TIMEOUT_S, PROOF_TIMEOUT_S
+from raftos.member.health.readiness import link_obstacle, new_store_obstacle, restart_obstacle
 from raftos.member.member import Member
-from raftos.rpc.cluster import LINK, REPLICAS
 
 MAX_WAIT_S = 180.0
 """The longest wait, except for the replicas on a new disk. DNS caches expire sooner."""
@@ -27,6 +28,7 @@ _log = structlog.get_logger(__name__)
 class Startup:
     def __init__(self, member: Member, *, is_new_disk: bool) -> None:
         self._member, self._is_new_disk = member, is_new_disk
+        self._poll_timeout_s = ASK_TIMEOUT_S
         self.waits_for: str | None = None
         """Why this member is not ready yet; None once it has been."""
 
@@ -53,21 +55,14 @@ class Startup:
         except Unavailable as error:
             if self._is_new_disk or not is_overdue:
                 return f"this member is starting: {error.message}"
-        reports, blockers = await member.monitor.temporary_blockers()
-        own = [each for each in blockers if each.node in {member.config.name, None}]
-        # After a stop of all members, waiting would only prolong the outage.
-        may_wait = not is_overdue and any(not each.is_starting for each in reports.values())
-        kinds = {LINK, REPLICAS} if may_wait else {REPLICAS} if self._is_new_disk else set()
-        empty = {each for each, report in reports.items() if report.store and report.store.is_empty}
-        if empty.issuperset(member.monitor.member_ids()):
-            kinds.discard(REPLICAS)  # Nothing can be fetched: a restore sends the contents to ready members.
-        if reason := next((each.message for each in own if each.kind in kinds), None):
-            return f"this member is starting: {reason}"
-        # Versions before 0.7.0 report a lost chunk like a late one, so the wait might not end.
-        is_reported = all(each.store.unchecked is not None for each in reports.values() if each.store)
-        refilling = [each for each in blockers if each.kind == REPLICAS]
-        if self._is_new_disk and REPLICAS in kinds and is_reported and refilling:
-            return f"this member is starting, and waits for {refilling[0].node}: {refilling[0].message}"
-        if is_overdue and own:
-            _log.warning("reporting ready, although another member may not stop yet", reason=own[0].message)
-        return None
+        poll = await member.monitor.poll(self._poll_timeout_s)
+        if poll.late:
+            self._poll_timeout_s = PROOF_TIMEOUT_S
+        unproved = new_store_obstacle(poll) if self._is_new_disk else None
+        if unproved:
+            return f"this member is starting with a new disk: {unproved}"
+        reason = link_obstacle(poll) if self._is_new_disk else restart_obstacle(poll)
+        if reason and is_overdue:
+            _log.warning("reporting ready, although another member may not stop yet", reason=reason)
+            return None
+        return f"this member is starting: {reason}" if reason else None

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from contextlib import contextmanager
 
 import pytest
 
@@ -11,6 +12,7 @@ from raftos.errors import Busy, Conflict, NotReady
 from raftos.files import repair
 from raftos.files.store import Store
 from raftos.member.health import startup
+from raftos.member.health.monitor import ClusterMonitor
 from raftos.rpc.cluster import REPAIR, RequestRepair
 from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
 from tests.simulation.system.test_files import store
@@ -344,5 +346,92 @@ def test_automatic_repair_waits_for_a_member_that_is_refilling():
                     await client._core.ask(REPAIR, request)
             await until_clear(cluster, client)
             assert (await client._core.ask(REPAIR, request)).role == "voter"
+
+    simulate(scenario)
+
+
+@contextmanager
+def without_report(host):
+    """Lose a member's reports, while its links stay up."""
+    readings = ClusterMonitor.readings
+
+    async def others(monitor, *timeout):
+        found = await readings(monitor, *timeout)
+        if monitor._config.member_id != host.node_id:
+            found.pop(host.node_id, None)
+        return found
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ClusterMonitor, "readings", others)
+        yield
+
+
+@slow
+def test_missing_report_permits_no_repair():
+    async def scenario(cluster):
+        late, damaged, *_ = cluster.followers()
+        async with cluster.client(cluster.leader()) as client:
+            await client.files.mkdir("/d")
+            await client.files.set("/d", copies=5)
+            cluster.kill(late)
+            await client.files.put("/d/new", cluster.random.randbytes(LARGE_BYTES))
+            with cluster.network.delayed(cluster.members, [late], port=API_PORT):
+                cluster.boot(late)
+                await asyncio.sleep(4)
+                for host in cluster.followers():
+                    with without_report(host), pytest.raises(Busy):
+                        await client._core.ask(REPAIR, RequestRepair(damaged.node_id, rejoins=False))
+
+    simulate(scenario, members=5)
+
+
+@slow
+def test_missing_report_permits_no_removal_of_the_last_spare_voter():
+    async def scenario(cluster):
+        dead, leaving, _ = cluster.followers()
+        cluster.kill(dead)
+        async with cluster.client(cluster.leader()) as client:
+            for host in cluster.followers():
+                with without_report(host), pytest.raises(Conflict, match="no other member could fail"):
+                    await client.members.remove(leaving.name)
+
+    simulate(scenario, members=4)
+
+
+@slow
+@pytest.mark.parametrize("is_new", [False, True])
+def test_empty_store_waits_for_a_dead_member_only_if_it_is_new(is_new):
+    async def scenario(cluster):
+        empty, dead = cluster.followers()
+        dead.may_be_rejected = True
+        async with cluster.client(cluster.leader()) as client:
+            cluster.kill(empty)
+            await client.files.put("/new", content := cluster.random.randbytes(LARGE_BYTES))
+            cluster.kill(dead)
+            if is_new:
+                shutil.rmtree(empty.disk.path / "data" / "files")
+            cluster.boot(empty)
+            await asyncio.sleep(8)
+            assert empty in durable_replicas(cluster, content)
+            assert await is_ready(cluster, empty) != is_new
+            await client.members.remove(dead.name)
+            await cluster.until("it is ready", lambda: is_ready(cluster, empty))
+
+    simulate(scenario)
+
+
+@slow
+def test_new_disk_is_ready_beside_a_chunk_that_no_member_has():
+    async def scenario(cluster):
+        new = cluster.followers()[0]
+        async with cluster.client(cluster.leader()) as client:
+            await store(cluster, client, "/a")
+        cluster.kill(new)
+        for host in cluster.members:
+            for chunk in (host.disk.path / "data/files/chunks").glob("*/*"):
+                chunk.unlink()
+        shutil.rmtree(new.disk.path / "data" / "files")
+        cluster.boot(new)
+        await cluster.until("it is ready", lambda: is_ready(cluster, new), limit_s=10)
 
     simulate(scenario)

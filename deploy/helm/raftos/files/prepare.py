@@ -249,6 +249,8 @@ def restart_blockers(name: str, status: Any, kept: list[str], ready: set[str], s
     ]
     blockers = status.get("blockers", before_0_7)
     broken = {each["node"] for each in blockers if each["kind"] == "member"}
+    # A ready pod that missed the poll is only slow, and may have the replicas that another one is fetching.
+    broken -= {node["name"] for node in members.values() if node["state"] != "alive"}
     sound = ready - {pod for pod in stale & members.keys() if members[pod]["name"] in broken}
     first = set(takewhile(lambda pod: pod not in sound, reversed(kept)))
     repaired = {members[pod]["name"] for pod in first & members.keys()}
