@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import importlib
 import os
 import secrets
@@ -15,6 +16,7 @@ COMMAND = "python -m tests.simulation.system"
 MODES = {
     "--copies": ("copies", "copy and move nodes, instead of other faults"),
     "--liveness": ("liveness.seeds", "never heal some members, and check that clients are served meanwhile"),
+    "--operator": ("operator.seeds", "restart, replace, add and remove members as soon as a check passes"),
 }
 """By flag, the module with `run_seed`, and the help."""
 
@@ -39,6 +41,7 @@ def main() -> int:
     command = f"{COMMAND} {arguments.mode}" if arguments.mode else COMMAND
     first, failed = secrets.randbits(32) if arguments.fresh else arguments.seed, 0
     for seed in range(first, first + arguments.seeds):
+        gc.collect()  # A run disables the collector.
         try:
             print(f"seed {seed}: passed, trace {run_seed(seed, trace=arguments.trace)}", flush=True)
         except Exception as error:  # noqa: BLE001 - report the seed whatever the code under test raises

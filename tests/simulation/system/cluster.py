@@ -31,13 +31,18 @@ SINGLETON = "singleton"
 """The name of the service that must never run twice."""
 
 
-def simulate(scenario, seed=0, *, members=3, agents=0, agent_clock_rate=1.0, trace=True, **settings):
+def simulate(
+    scenario, seed=0, *, members=3, agents=0, agent_clock_rate=1.0, trace=True, prepare=None, **settings
+):
     """Run `await scenario(cluster)`, and return a digest of every step. Raises Violation.
 
     `settings` go into the members' configuration. Members run tasks only with `tasks=True`.
+    `prepare(cluster)` runs before the first boot.
     """
 
     async def main():
+        if prepare:
+            prepare(cluster)
         await cluster.start()
         await scenario(cluster)
 
@@ -74,6 +79,11 @@ class Host:
         self.advertised = address
         self.may_be_rejected, self.rejection = False, None
         """Whether the daemon may exit as a copy, and the error with which it last did."""
+        self.membership = {}
+        """The settings that it got by joining the cluster."""
+        self.has_cold_disk = False
+        self.is_retired = False
+        """Whether it stays off when a fault heals."""
 
     def __repr__(self):
         return self.name
@@ -153,6 +163,8 @@ class Cluster:
             yield
 
     def boot(self, host):
+        if host.is_retired:
+            return
         if host.supervisor is None:
             host.boots += 1
             host.supervisor = Supervisor(self._on_start, self.succeeded)
@@ -169,7 +181,7 @@ class Cluster:
         return copy
 
     async def _run_daemon(self, host, folder):
-        is_member = any(each.id == host.node_id for each in self._voters)
+        is_member = host.membership or any(each.id == host.node_id for each in self._voters)
         try:
             await (self._run_member if is_member else self._run_agent)(host, folder)
         except StartupError as error:
@@ -191,10 +203,10 @@ class Cluster:
 
     async def _run_member(self, host, folder):
         config = Config(
-            **_identity(host, folder),
+            **_identity(host, folder) | {"voters": self._voters} | host.membership,
             cluster_id="simulated",
             secret_file="",
-            voters=self._voters,
+            cold_dir=str(folder / "cold") if host.has_cold_disk else None,
             peer_seeds=tuple(f"{each.address}:{PEER_PORT}" for each in host.seeds),
             advertised_peer_address=f"{host.advertised}:{PEER_PORT}",
             advertised_endpoint=f"http://{host.advertised}:{API_PORT}",

@@ -93,10 +93,11 @@ FAULTS = (
 )  # fmt: skip
 
 
-async def inject(cluster, hosts, duration_s):
-    """Inject overlapping faults of some kinds, and return once all are healed."""
+async def inject(cluster, hosts, duration_s, also=()):
+    """Inject overlapping faults of some kinds and of those in `also`, and return once all are healed."""
     random, runtime = cluster.random, cluster.runtime
     kinds, end_s = random.sample(FAULTS, random.randint(3, len(FAULTS))), runtime.now_s + duration_s
+    kinds += also
 
     async def inject_one(fault, host):
         runtime.note("FAULT", fault.__name__, host)

@@ -1,0 +1,1 @@
+"""An operator who follows the manual without pauses, under faults and uploads."""
