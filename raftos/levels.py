@@ -59,6 +59,7 @@ never falls.
 | 10    | 0.9.0   | `retry_delay_ms` and `max_failures` of tasks                                      |
 |       |         | the record of the secret's rotations, links between CAs                           |
 |       |         | the age and last use of tokens, disabled users                                    |
+|       |         | the history of moves, a quota counts all parts of a multipart upload              |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -421,6 +422,12 @@ TOKEN_ACTIVITY_SINCE = 10
 
 DISABLED_USERS_SINCE = 10
 """A user can be disabled."""
+
+MOVE_HISTORY_SINCE = 10
+"""Moves of files and folders are recorded, so that a restore as of a time can follow them."""
+
+PARTS_QUOTA_SINCE = 10
+"""The parts of a multipart upload count together against a folder's quota."""
 
 FAILURE_OPTIONS_SINCE = 10
 """A submission can set the delay between retries, and the number of failed tasks that ends it."""

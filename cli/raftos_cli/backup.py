@@ -342,6 +342,68 @@ def get(
     )
 
 
+@backup.command(
+    "restore-files",
+    examples="""
+        raftos backup restore-files /mnt/backup /docs --dry-run
+        raftos backup restore-files /mnt/backup /docs --to /docs-before
+    """,
+)
+@target_argument
+@click.argument("path", type=Text())
+@id_option
+@click.option("--to", type=Text(), metavar="PATH", help="Restore to a different path.")
+@click.option("--force", is_flag=True, help="Also replace files that differ, even newer ones.")
+@click.option("--dry-run", is_flag=True, help="Only list the changes.")
+@passphrase_option
+@pass_invocation
+@unwind_on_termination()
+def restore_files(
+    run: Invocation,
+    target: str,
+    path: str,
+    backup_id: str | None,
+    to: str | None,
+    force: bool,
+    dry_run: bool,
+    passphrase: str | None,
+) -> None:
+    """Send missing files from a backup into the running cluster.
+
+    They keep their headers, modes and times. Existing files stay, and are listed as `keep` if they differ,
+    or as `same`. It exits 1 if some cannot be restored, and can be repeated.
+    """
+    backup_id = backup_id or _ask_for_backup(_open(run, target, passphrase))
+    with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("restore") as progress:
+        done = client.backup.restore_files(
+            target,
+            path and "/" + path.strip("/"),
+            backup_id,
+            to=to and "/" + to.strip("/"),
+            overwrite=force,
+            dry_run=dry_run,
+            passphrase=passphrase,
+            progress=progress,
+        )
+    actions = {
+        "same": done.same,
+        "mkdir": done.folders,
+        "create": done.created,
+        "replace": done.replaced,
+        "keep": done.kept,
+    }
+    lines = [f"{action} {one_line(each)}" for action, paths in actions.items() for each in paths]
+    run.output.data([done] if run.format == "jsonl" else done, lambda: "\n".join(lines) or None)
+    restored = counted(len(done.created) + len(done.replaced), "file")
+    run.output.say(f"{'Would restore' if dry_run else 'Restored'} {restored} from backup {done.id}.")
+    if done.kept:
+        run.output.say(f"Kept {counted(len(done.kept), 'changed file')}; to compare, restore with --to.")
+    for skipped, reason in done.skipped.items():
+        run.output.warn(f"cannot restore {skipped!r}: {reason}")
+    if done.skipped:
+        raise RaftosError(f"{counted(len(done.skipped), 'path')} cannot be restored")
+
+
 @backup.command("keys", examples="raftos backup keys /mnt/backup --prefix config/ > keys.jsonl")
 @target_argument
 @click.option("--prefix", type=Text(), default="", metavar="P", help="Only the keys that start with P.")

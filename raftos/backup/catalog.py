@@ -26,13 +26,26 @@ from raftos.levels import BACKUP_VIEWS_SINCE, FIRST_LEVEL, FORMAT, SECRETS_SINCE
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import chat, files, kv
 from raftos.state.domains.chat.queries import history
-from raftos.state.domains.files import queries, tree, walk
+from raftos.state.domains.files import Found, Opened, queries, tree, walk
 from raftos.state.domains.files.contents import hashes_in
 from raftos.state.domains.files.losses import versions_with
 from raftos.state.domains.files.spec import check_path
 from raftos.state.domains.kv.queries import list_keys
 from raftos.state.domains.secrets.domain import wrapped_keys
 from raftos.state.tally import SCHEDULING, enabled_level
+
+
+class StoredFolder(msgspec.Struct, frozen=True):
+    """A folder's own settings. The state of an older release lacks some of them."""
+
+    lasting: int = 0
+    mode: int | None = None
+    mtime_ns: int | None = None
+    uid: int | None = None
+    gid: int | None = None
+    copies: int | None = None
+    keep_ms: int | None = None
+    quota_bytes: int | None = None
 
 
 class Catalog:
@@ -90,6 +103,33 @@ class Catalog:
                 else:
                     yield _file_at(name, each)
             after = items[-1].name
+
+    def versions(self, path: str) -> Iterator[tuple[str, Found | Opened]]:
+        """Yield the path and current version of each file at or under a path. Raises as `paths` does."""
+        if not self.is_folder(path):
+            yield path, self.open(path)[0]
+            return
+        base = path.removesuffix("/")
+        after = ""
+        while items := walk.walk(self._db, files.Walk(path, after=after)).items:
+            yield from ((f"{base}/{each.name}", each) for each in items if not each.name.endswith("/"))
+            after = items[-1].name
+
+    def folders(self, path: str, *, with_ancestors: bool) -> dict[str, StoredFolder]:
+        """Return the folders at or under a path that were created explicitly, or have settings."""
+        spot = tree.find(self._db, path)
+        numbers = [each.number for each in spot.chain] if with_ancestors else []
+        if spot.folder is not None:
+            entries = tree.entries_after(self._db, spot.folder.number, "")
+            numbers += [spot.folder.number, *(number for name, number in entries if name.endswith("/"))]
+        found = {}
+        for number in numbers:
+            cursor = self._db.execute("SELECT * FROM file_folders WHERE id = ?", (number,))
+            row = dict(sqlite3.Row(cursor, cursor.fetchone()))
+            folder = msgspec.convert(row, StoredFolder)
+            if folder != StoredFolder():
+                found[tree.path_of(self._db, number)] = folder
+        return found
 
     def folder_attributes(self, path: str) -> files.Attributes:
         return walk.walk(self._db, files.Walk(path, limit=1, deep=False)).attributes or files.Attributes()

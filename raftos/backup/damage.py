@@ -28,16 +28,17 @@ class Damage:
         self.is_repaired = False
         """Whether there was damage, and this command has left none."""
 
-    def add(self, name: str, problem: str) -> None:
+    def add(self, name: str, problem: str, remedy: str | None = None) -> None:
+        """Record damage, and warn of the first. `remedy` is for what no backup can repair."""
         if name in self.seen:
             return
-        remedy = REMEDY
+        repair = REMEDY
         try:
             self._target.mark(DAMAGE, name.replace("/", "."))
         except TargetError:
-            remedy = "run `raftos backup verify` with write access, so that the next backup repairs it"
+            repair = "run `raftos backup verify` with write access, so that the next backup repairs it"
         if not self.seen:
-            logging.getLogger(WARNINGS).warning("in %s, %s; %s", self._target, problem, remedy)
+            logging.getLogger(WARNINGS).warning("in %s, %s; %s", self._target, problem, remedy or repair)
         self.seen[name] = problem
 
     def recorded(self) -> set[str]:

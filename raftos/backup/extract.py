@@ -5,7 +5,6 @@ Nothing is written outside the destination: names are validated, and links insid
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import os
 import stat
@@ -147,17 +146,13 @@ def _check(root: Path, name: str, kind: str, reserve: NameCheck, *, overwrite: b
 
 def _write(source: OpenBackup, stored: str, local: Path, tick: Callable[[], None], *, as_link: bool) -> None:
     """Replace `local` once the whole file is verified and durable."""
-    opened, chunks = source.catalog.open(stored)
+    opened, _ = source.catalog.open(stored)
     part = new_part(local)
-    digest = hashlib.sha256()
     try:
         with open(part, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
-            for chunk in chunks:
+            for _name, content in source.read(stored):
                 tick()
-                digest.update(content := source.chunks.read(chunk))
                 file.write(content)
-            if file.tell() != opened.size_bytes or opened.sha256 not in {"", digest.hexdigest()}:
-                raise DamagedBackup("its size or checksum is wrong")
             file.flush()
             os.fsync(file.fileno())
         if as_link:

@@ -6,6 +6,7 @@ A holder stores a marker and changes it periodically. One that changes is in use
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 import time
@@ -15,6 +16,7 @@ from functools import partial
 from typing import Protocol
 
 from raftos.backup.results import TargetError
+from raftos.common.textinput import WARNINGS
 from raftos.errors import Conflict
 
 LEASE_S = 60.0
@@ -22,6 +24,7 @@ RENEW_S = 5.0
 LOCK = "lock"
 READERS = "readers"
 _ALL_BACKUPS = "all"
+_PERMISSIONS = f"check that the credentials may delete the names that start with `{LOCK}` and `{READERS}`"
 
 
 class Markers(Protocol):
@@ -65,8 +68,12 @@ def holding(
     finally:
         released.set()
         renewer.join(LEASE_S)
-        with suppress(TargetError):  # If this fails, the lease expires.
+        try:
             target.unmark(kind, label)
+        except TargetError as error:
+            text = "the lease was not released, so a later %s must wait and delete it: %s; %s"
+            waiter = "backup" if kind == LOCK else "prune"
+            logging.getLogger(WARNINGS).warning(text, waiter, error.message, _PERMISSIONS)
 
 
 def wait_for_other_writers(target: Markers, own: str) -> None:
@@ -107,4 +114,7 @@ def _live(target: Markers, kind: str, matters: Callable[[str], object]) -> Itera
         unchanged = {label for label in unchanged if label in stamps and stamps[label] == first[label]}
         yield from filter(matters, stamps.keys() - unchanged)
     for label in unchanged:
-        target.unmark(kind, label)
+        try:
+            target.unmark(kind, label)
+        except TargetError as error:
+            raise TargetError(f"an expired lease remains: {error.message}; {_PERMISSIONS}") from error

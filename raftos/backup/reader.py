@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -10,6 +11,8 @@ from raftos.backup.catalog import Catalog, catalog_of
 from raftos.backup.index import ChunkIndex, open_index
 from raftos.backup.repository import Repository
 from raftos.backup.results import Backup, DamagedBackup
+from raftos.backup.target import BACKUPS
+from raftos.chunks.content import Content
 from raftos.errors import InvalidInput
 
 
@@ -17,6 +20,26 @@ class OpenBackup(NamedTuple):
     backup: Backup
     catalog: Catalog
     chunks: ChunkIndex
+
+    def read(self, path: str) -> Iterator[tuple[bytes, Content]]:
+        """Yield a file's chunks with their hashes. Raises DamagedBackup, at the latest after the last."""
+        opened, names = self.catalog.open(path)
+        digest = hashlib.sha256()
+        size_bytes = 0
+        for name in names:
+            content = self.chunks.read(name)
+            digest.update(content)
+            size_bytes += len(content)
+            yield name, content
+        if size_bytes != opened.size_bytes or opened.sha256 not in {"", digest.hexdigest()}:
+            raise DamagedBackup("its size or checksum is wrong")
+
+    def record_loss(self) -> None:
+        """Mark the backup as damaged, unless it was incomplete from the start."""
+        if self.backup.complete:
+            self.chunks.damage.add(
+                f"{BACKUPS}/{self.backup.id}", f"backup {self.backup.id} lacks file contents"
+            )
 
 
 @contextmanager
@@ -29,9 +52,9 @@ def open_backup(repository: Repository, backup_id: str | None) -> Iterator[OpenB
         open_index(repository) as index,
         catalog_of(index, manifest) as catalog,
     ):
+        source = OpenBackup(manifest.backup, catalog, index)
         try:
-            yield OpenBackup(manifest.backup, catalog, index)
+            yield source
         except DamagedBackup:
-            if manifest.backup.complete:
-                repository.damage.add(manifest.name, f"backup {manifest.backup.id} lacks file contents")
+            source.record_loss()
             raise

@@ -124,7 +124,7 @@ class Repository:
         try:
             return self._decode(name, self._read_whole(name, MAX_MANIFEST_BYTES), name, Manifest)
         except DamagedBackup as error:
-            self.damage.add(name, error.message)
+            self.damage.add(name, error.message, "a manifest cannot be repaired, so delete it")
             raise
 
     def _read_whole(self, name: str, max_bytes: int) -> bytes:

@@ -97,6 +97,22 @@ class Extracted(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
+class FilesFromBackup(msgspec.Struct, frozen=True):
+    """The backup's id, and the destinations that a restore of files wrote, or in a dry run would write."""
+
+    id: str
+    created: list[str] = []
+    replaced: list[str] = []
+    folders: list[str] = []
+    """The folders that were created with their former settings."""
+    kept: list[str] = []
+    """The existing files that differ from the backup, and were left as they are."""
+    same: list[str] = []
+    """The existing files that equal the backup."""
+    skipped: dict[str, str] = {}
+    """The paths that could not be restored, each with the reason."""
+
+
 class BackupPath(msgspec.Struct, frozen=True):
     """A `file`, `link` or `folder` in a backup. `name` is its absolute path."""
 

@@ -315,16 +315,20 @@ def du(run: Invocation, path: str) -> None:
     with run.client() as client:
         usage = client.files.du(remote(path))
         try:
-            retained_bytes, quota, charged = msgspec.structs.astuple(client.files.retained(remote(path)))
+            retained = client.files.retained(remote(path))
+            retained_bytes, quota, charged, unfinished_bytes = msgspec.structs.astuple(retained)
         # The member is too old for this query, or the tree is too large for the timeout.
         except RaftosError as error:
-            retained_bytes = quota = charged = None
+            retained_bytes = quota = charged = unfinished_bytes = None
             if not isinstance(error, NotEnabled):
                 run.output.warn(f"the retained size is unknown: {error.message}")
     text = f"{readable_size(usage.size_bytes)} in {counted(usage.files, 'file')}"
     if retained_bytes:
         text += f"\n{readable_size(retained_bytes)} retained in deleted files and old versions"
     fields = msgspec.structs.asdict(usage) | {"retained_bytes": retained_bytes}
+    if unfinished_bytes:
+        text += f"\n{readable_size(unfinished_bytes)} in unfinished multipart uploads"
+        fields["unfinished_bytes"] = unfinished_bytes
     if quota is not None:
         text += f"\n{readable_size(charged or 0)} of the retained quota of {readable_size(quota)} used"
         fields |= {"retained_quota_bytes": quota, "charged_bytes": charged}

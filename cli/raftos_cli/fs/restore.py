@@ -14,6 +14,7 @@ from raftos_cli.common.sizes import counted, readable_size
 from raftos_cli.fs.paths import remote, remote_paths, report_age
 
 if TYPE_CHECKING:
+    from raftos.client import Client
     from raftos.client.files import RestoredFiles
 
 REASONS = {
@@ -22,7 +23,9 @@ REASONS = {
     "blocked": "another file or folder is in its way; move that, or use --to with a new folder",
     "over_quota": "it exceeds a folder's quota; raise that with `raftos fs set`",
     "too_long": "its path is too long",
+    "denied": "files were moved to a path that you cannot read",
 }
+SHOWN_MOVES = 5
 
 
 def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
@@ -60,6 +63,7 @@ def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
         raftos fs restore /docs/README.md --version 2
         raftos fs restore /photos --to /photos-before
         raftos fs restore /docs --at 10m --dry-run
+        raftos fs restore /docs --at 10m --follow-moves
     """,
 )
 @click.argument("path", shell_complete=remote_paths)
@@ -72,19 +76,29 @@ def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
     help="Restore the files deleted or overwritten since this date, or this long ago.",
 )
 @click.option("--dry-run", is_flag=True, help="With --at, only list the changes.")
+@click.option("--follow-moves", is_flag=True, help="With --at, copy moved files to their paths of that time.")
 @pass_invocation
 def restore(
-    run: Invocation, path: str, version: int | None, to: str | None, at: int | None, dry_run: bool
+    run: Invocation,
+    path: str,
+    version: int | None,
+    to: str | None,
+    at: int | None,
+    dry_run: bool,
+    *,
+    follow_moves: bool = False,
 ) -> None:
     """Restore a deleted path, an old version, or a folder at a time.
 
-    --at deletes no newer file and undoes no move. With --to, it copies all files of that time. It exits 1 if
+    --at deletes no newer file. With --to, it copies all files of that time. It exits 1 if
     some cannot be restored, and can be repeated.
     """
     destination = None if to is None else remote(to)
     if at is None:
         if dry_run:
             raise click.UsageError("--dry-run needs --at")
+        if follow_moves:
+            raise click.UsageError("--follow-moves needs --at")
         with run.client() as client:
             known = client.files.restore(remote(path), version=version, to=destination)
         run.output.data(known, lambda: f"{known.path} is back, {readable_size(known.size_bytes)}")
@@ -95,8 +109,46 @@ def restore(
         raise click.UsageError("a path is empty; use / for the root folder")
     run.output.say(f"{'Comparing' if dry_run else 'Restoring'} {remote(path)} as of {exact_time(at)}.")
     with run.client() as client:
-        restored = client.files.restore_at(remote(path), at, to=destination, dry_run=dry_run)
+        restored = client.files.restore_at(
+            remote(path), at, to=destination, dry_run=dry_run, follow_moves=follow_moves
+        )
+        _warn_of_moves(run, restored, follow_moves=follow_moves)
+        if not (restored.created or restored.replaced or restored.skipped):
+            _warn_of_other_times(run, client, remote(path))
     _report(run, restored, dry_run=dry_run)
+
+
+def _warn_of_moves(run: Invocation, restored: RestoredFiles, *, follow_moves: bool) -> None:
+    if not restored.are_moves_known:
+        run.output.warn("the history of moves does not reach back to that time, so moved files may be missed")
+    if not restored.moves or (follow_moves and (restored.created or restored.replaced)):
+        return
+    shown = ", ".join(f"{_named(each.path)} to {_named(each.to)}" for each in restored.moves[:SHOWN_MOVES])
+    more = ", ..." if len(restored.moves) > SHOWN_MOVES else ""
+    option = "" if follow_moves else ", and add --follow-moves"
+    run.output.warn(
+        f"{counted(len(restored.moves), 'move')} since that time: {shown}{more}; "
+        f"to restore moved files, give the path that they had then{option}"
+    )
+
+
+def _named(path: str | None) -> str:
+    return "a path that you cannot read" if path is None else repr(path)
+
+
+def _warn_of_other_times(run: Invocation, client: Client, path: str) -> None:
+    """Name what is retained, after a restore that found nothing to do."""
+    try:
+        deleted = next(iter(client.files.deleted(path)), None)
+        if deleted is not None:
+            run.output.warn(
+                f"files of other times are retained, such as {deleted.path!r}, deleted at "
+                f"{exact_time(deleted.deleted_ms)}; choose a time from `raftos fs ls --deleted`"
+            )
+        elif client.files.retained_bytes(path):
+            run.output.warn("versions of other times are retained; `raftos fs log` lists those of a file")
+    except RaftosError as error:
+        run.output.warn(f"cannot check for files of other times: {error.message}")
 
 
 def _report(run: Invocation, restored: RestoredFiles, *, dry_run: bool) -> None:

@@ -317,6 +317,12 @@ def _print(run: Invocation, paths: tuple[str, ...], version: int | None, stale: 
 @click.option("--down", is_flag=True, help="Download: SOURCE is in the cluster, and DESTINATION is local.")
 @click.option("--delete", is_flag=True, help="Delete files and folders that are only in DESTINATION.")
 @click.option(
+    "--max-delete",
+    type=WholeNumber(0),
+    metavar="N",
+    help="Delete at most N files and folders, and exit 1 if more remain.",
+)
+@click.option(
     "--exclude",
     multiple=True,
     metavar="PATTERN",
@@ -347,6 +353,7 @@ def sync(
     include: tuple[str, ...] = (),
     exclude_from: tuple[str, ...] = (),
     update: bool = False,
+    max_delete: int | None = None,
     links: bool = False,
 ) -> None:
     """Upload changes in a directory, or download them with --down.
@@ -379,13 +386,18 @@ def sync(
             include=include,
             links=links,
             update=update,
+            max_delete=max_delete,
         )
     run.output.data(done, lambda: _sync_summary(done, down, dry_run))
     for path in done.vanished:
         run.output.warn(f"{path!r} vanished during the sync")
     if not done.attributes_kept:
         run.output.warn("only the files sent keep their modes and times; upgrade all members to 0.3 or later")
-    _fail(run, [_skip_error(each.path, each.reason) for each in done.skipped])
+    errors = [_skip_error(each.path, each.reason) for each in done.skipped]
+    if done.over_limit:
+        skipped = counted(done.over_limit, "deletion")
+        errors.append(RaftosError(f"--max-delete skipped {skipped}; check the source, or raise the limit"))
+    _fail(run, errors)
 
 
 def _sync_summary(done: Synced, down: bool, dry_run: bool) -> str:

@@ -58,10 +58,18 @@ prefix_option = click.option(
 @click.option(
     "--exclude", multiple=True, metavar="PATTERN", help="Skip matching files, as in rsync. Repeatable."
 )
+@click.option("--ignore-existing", is_flag=True, help="Only create missing keys.")
 @yes_option
 @pass_invocation
 def import_(
-    run: Invocation, folder: Path, prefix: str, form: str, exclude: tuple[str, ...], yes: bool
+    run: Invocation,
+    folder: Path,
+    prefix: str,
+    form: str,
+    exclude: tuple[str, ...],
+    yes: bool,
+    *,
+    ignore_existing: bool = False,
 ) -> None:
     """Import keys from a directory or a JSON Lines file.
 
@@ -69,6 +77,8 @@ def import_(
     128 keys of 1 MiB together are written atomically, more in several steps, 1 GiB at most. Nothing is
     written if any input is invalid, such as a link or a value that is too large.
     """
+    from raftos.state.domains.kv import Compare
+
     if form == "jsonl":
         if exclude:
             raise click.UsageError("--exclude applies to a directory, not to --format jsonl")
@@ -92,8 +102,12 @@ def import_(
         for item in client.kv.list(prefix):
             if (put := values.get(item.key)) and put.value == item.value and put.ttl_ms is None:
                 del changed[item.key]
+            elif put and ignore_existing:
+                del changed[item.key]
+                run.output.say(f"Kept the existing key {item.key!r}.")
         for step in _batches(changed.values()):
-            client.kv.txn(writes=step)
+            absent = [Compare(each.key, version=0) for each in step] if ignore_existing else []
+            client.kv.txn(compare=absent, writes=step)
     unchanged = len(values) - len(changed)
     run.output.data(
         {"written": sorted(changed), "unchanged": unchanged},

@@ -17,10 +17,12 @@ from raftos.backup.results import (
     BackupPath,
     DamagedBackup,
     Extracted,
+    FilesFromBackup,
     Progress,
     Pruned,
     RestoredContents,
     Verification,
+    no_progress,
 )
 from raftos.client.arguments import Duration, normalized, optional_seconds
 from raftos.client.atomic_file import begun, place_of, put_in_place, sync, sync_folder
@@ -212,6 +214,31 @@ class AsyncBackup:
 
         async with self._opened(target, passphrase) as repository:
             return await self._run(operation, progress)
+
+    async def restore_files(
+        self,
+        target: str | Path,
+        path: str,
+        backup_id: str | None = None,
+        *,
+        to: str | None = None,
+        overwrite: bool = False,
+        dry_run: bool = False,
+        passphrase: str | None = None,
+        progress: Progress | None = None,
+    ) -> FilesFromBackup:
+        """Send a file or a folder from a backup into the cluster, with its headers, modes and times.
+
+        Without `overwrite`, only missing files are created. Check `skipped` in the result.
+        An interrupted restore can be repeated. Raises NotFound, Denied, InvalidInput, Unavailable.
+        """
+        from raftos.client.backup.restore_files import Selection, restore_files
+
+        if "" in {path, to}:
+            raise InvalidInput("a path is empty; use / for the root folder")
+        selection = Selection(path.rstrip("/") or "/", (to or path).rstrip("/") or "/", overwrite, dry_run)
+        async with self._opened(target, passphrase) as repository:
+            return await restore_files(self._core, repository, backup_id, selection, progress or no_progress)
 
     async def paths(
         self,
@@ -509,6 +536,7 @@ class BlockingBackup(Blocking):
     set_max_age = blocking(AsyncBackup.set_max_age)
     record_damage = blocking(AsyncBackup.record_damage)
     get = blocking(AsyncBackup.get)
+    restore_files = blocking(AsyncBackup.restore_files)
     paths = blocking(AsyncBackup.paths)
     keys = blocking(AsyncBackup.keys)
     messages = blocking(AsyncBackup.messages)

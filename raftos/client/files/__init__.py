@@ -352,15 +352,16 @@ class AsyncFiles:
         return await self._core.command(Restore(path, version, to), Status)
 
     async def restore_at(
-        self, path: str, at: Time, *, to: str | None = None, dry_run: bool = False
+        self, path: str, at: Time, *, to: str | None = None, dry_run: bool = False, follow_moves: bool = False
     ) -> RestoredFiles:
         """Restore the files at or under a path that were deleted or overwritten at or after a time.
 
-        `at` is a datetime, milliseconds since 1970, or how long ago, like `"10m"`. No file is deleted, and no
-        move is undone. `to` gets a copy of all files of that time. Check `skipped` in the result.
+        `at` is a datetime, milliseconds since 1970, or how long ago, like `"10m"`. No file is deleted.
+        `follow_moves` copies moved files to the paths that they had then; it needs 0.9 on all members.
+        `to` gets a copy of all files of that time. Check `skipped` and `moves` in the result.
         An interrupted restore can be repeated. Raises NotFound, and NotEnabled until all members run 0.8.
         """
-        return await restore_at(self._core, path, at, to, dry_run=dry_run)
+        return await restore_at(self._core, path, at, to, dry_run=dry_run, follow_moves=follow_moves)
 
     async def deleted(self, path: str = "/", *, stale: bool = False) -> AsyncIterator[DeletedFile]:
         """List the restorable deleted files at or under a path, by path. Raises NotEnabled before 0.8."""
@@ -431,7 +432,7 @@ class AsyncFiles:
         return (await self.retained(path)).size_bytes
 
     async def retained(self, path: str = "/") -> RetainedSize:
-        """Like `retained_bytes`, with the path's quota on retained bytes and how much of it is used."""
+        """Like `retained_bytes`, with the path's quota on retained bytes, and its unfinished uploads."""
         return await self._core.query(Retained(path), RetainedSize)
 
     async def warm(self, path: str) -> Warmed:
@@ -488,6 +489,7 @@ class AsyncFiles:
         include: Sequence[str] = (),
         links: bool = False,
         update: bool = False,
+        max_delete: int | None = None,
     ) -> Synced:
         """Sync a local directory to a remote folder, or with `down` the reverse, keeping modes and times.
 
@@ -495,15 +497,23 @@ class AsyncFiles:
         exceptions to them. `links` keeps symbolic links, `update` files that are newer in the destination,
         and `dry_run` only lists the changes. Files of the same size are compared by their SHA-256, and
         contents that the cluster has lost are sent again. Entries that cannot be copied are in `skipped`,
-        and are logged as warnings. Raises OSError, NotFound, Conflict, LimitReached.
+        and are logged as warnings. At most `max_delete` files and folders are deleted, and `over_limit`
+        counts the rest. Raises OSError, NotFound, Conflict, LimitReached.
         """
+        if max_delete is not None and max_delete < 0:
+            raise InvalidInput("`max_delete` must be at least 0, or None for no limit")
         if down and not (local and remote):
             raise InvalidInput("a path is empty; use . for the working directory, or / for the root folder")
         copy = (TreeDownload if down else TreeUpload)(
             self, self._core, self._sender, Path(local), remote, progress, links=links
         )
         return await synchronize(
-            copy, Excludes(exclude, include), delete=delete, dry_run=dry_run, update=update
+            copy,
+            Excludes(exclude, include),
+            delete=delete,
+            dry_run=dry_run,
+            update=update,
+            max_delete=max_delete,
         )
 
 

@@ -22,6 +22,7 @@ from raftos.client.files.hash_cache import HashCache
 from raftos.client.files.salvage import has_contents, resend
 from raftos.client.files.tree_copy import BATCH, TreeDownload, TreeUpload
 from raftos.client.files.trees import batches, is_within
+from raftos.common.textinput import WARNINGS
 from raftos.errors import Denied, error_for
 
 HASHED_AT_ONCE = 64
@@ -54,6 +55,7 @@ class Synced(msgspec.Struct, frozen=True):
     `updated` counts the unchanged files that got another mode or time. Only a dry run lists `changes`.
     `attributes_kept` is false if the cluster needs an upgrade to store some modes or times. `newer` counts
     the files that `update` kept, and `vanished` lists those deleted from the source during the sync.
+    `over_limit` counts the files and folders that were not deleted because of `max_delete`.
     """
 
     sent: int
@@ -66,10 +68,17 @@ class Synced(msgspec.Struct, frozen=True):
     attributes_kept: bool = True
     newer: int = 0
     vanished: tuple[str, ...] = ()
+    over_limit: int = 0
 
 
 async def synchronize(
-    copy: TreeUpload | TreeDownload, excludes: Excludes, *, delete: bool, dry_run: bool, update: bool = False
+    copy: TreeUpload | TreeDownload,
+    excludes: Excludes,
+    *,
+    delete: bool,
+    dry_run: bool,
+    update: bool = False,
+    max_delete: int | None = None,
 ) -> Synced:
     """Synchronize a local directory and a stored folder; implements `AsyncFiles.sync`."""
     await copy.scan_source(excludes)
@@ -77,12 +86,17 @@ async def synchronize(
     cache = await asyncio.to_thread(HashCache, copy.local_path(""))
     newer = _newer_files(copy) if update else set()
     try:
-        plan = _Plan(copy, await _equal_files(copy, cache, newer), newer, cache, delete=delete)
+        plan = _Plan(
+            copy, await _equal_files(copy, cache, newer), newer, cache, delete=delete, max_delete=max_delete
+        )
+        plan.warn_of_empty_source()
         done = plan.preview() if dry_run else await plan.apply()
     finally:
         await asyncio.to_thread(cache.save)
     for each in (*done.skipped, *(Skipped(path, "it has vanished") for path in done.vanished)):
         _log.warning("the sync skipped %r: %s", each.path, each.reason)
+    if done.over_limit:
+        _log.warning("the sync skipped deletions (%d) because of `max_delete`", done.over_limit)
     return done
 
 
@@ -105,6 +119,7 @@ class _Plan:
         cache: HashCache,
         *,
         delete: bool,
+        max_delete: int | None,
     ) -> None:
         source, target = copy.source, copy.target
         self._copy, self._same, self._cache = copy, same, cache
@@ -124,6 +139,9 @@ class _Plan:
             and not (source.has(name, node) or name in target.protected or is_within(name, source.skipped))
             and not is_within(name, source.vanished)
         ]
+        self._has_extra_files = any(not target.nodes[name].is_folder for name in self._extra)
+        self._has_source_files = bool(source.files())
+        over_limit = 0 if max_delete is None else self._limit_deletions(max_delete)
         skipped = [Skipped(copy.source_path(name), why) for name, why in source.skipped.items()]
         skipped += [
             Skipped(copy.remote_path(name), why)
@@ -145,7 +163,30 @@ class _Plan:
             updated=len(same.intersection(self._outdated)),
             attributes_kept=copy.can_update,
             vanished=tuple(map(copy.source_path, sorted(source.vanished & target.nodes.keys()))),
+            over_limit=over_limit,
         )
+
+    def _limit_deletions(self, max_delete: int) -> int:
+        """Drop the deletions beyond the limit and the transfers that need them; count those deletions."""
+        copy = self._copy
+        deepest_first = sorted(self._extra, reverse=True)
+        self._extra = deepest_first[:max_delete]
+        spared = deepest_first[max_delete:]
+        obstacles = set(map(copy.key, spared))
+        for name in self._missing:
+            if is_within(copy.key(name), obstacles):
+                del copy.source.nodes[name]
+                copy.source.skipped[name] = "the limit on deletions leaves another entry in its way"
+        self._missing = [name for name in self._missing if name in copy.source.nodes]
+        return len(spared)
+
+    def warn_of_empty_source(self) -> None:
+        if self._has_extra_files and not self._has_source_files:
+            logging.getLogger(WARNINGS).warning(
+                "the source %s has no files, so those in the destination count as deleted; "
+                "check the path, and that its disk is mounted",
+                self._copy.source_path(""),
+            )
 
     def preview(self) -> Synced:
         source, target = self._copy.source.nodes, self._copy.target.nodes

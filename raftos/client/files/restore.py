@@ -10,15 +10,21 @@ import asyncio
 import time
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from typing import Literal
 
 import msgspec
 
 from raftos.client.arguments import WrongType
 from raftos.client.core import Core
+from raftos.client.files.moves import Places, moves_since
 from raftos.client.options.values import parse_time_ms
-from raftos.errors import InvalidInput
+from raftos.errors import Denied, InvalidInput, NotEnabled, NotFound
 from raftos.state.domains.files import (
+    MAX_KEEP_MS,
     MAX_RESTORED,
+    PastMove,
+    PastMoves,
+    PlanMoved,
     PlanRestore,
     RestoreItem,
     RestoreMany,
@@ -34,6 +40,7 @@ MAX_SKEW_MS = 60_000
 
 Time = int | str | datetime | timedelta
 """Milliseconds since 1970, a date, or how long ago; as text, like `2026-11-21T14:03` or `10m`."""
+SkipReason = RestoreOutcome | Literal["denied"]
 
 
 class RestoredFiles(msgspec.Struct, frozen=True):
@@ -45,29 +52,51 @@ class RestoredFiles(msgspec.Struct, frozen=True):
     """The files whose current version became an old one."""
     folders: list[str]
     """The folders that were created with their former settings."""
-    skipped: dict[str, RestoreOutcome]
+    skipped: dict[str, SkipReason]
     """The paths that were not restored, each with the reason."""
     is_beyond_retention: bool
     """Whether deleted files may have expired since the time. Those are unknown, and not in `skipped`."""
     started_ms: int | None
     """The time of the first write. A restore as of this time brings back what was replaced."""
+    moves: list[PastMove] = []
+    """The moves since the time into, out of or within the path, and those of the folders above it."""
+    are_moves_known: bool = True
+    """False if the history of moves does not reach back to the time."""
 
 
-async def restore_at(core: Core, path: str, at: Time, to: str | None, *, dry_run: bool) -> RestoredFiles:
+async def restore_at(
+    core: Core, path: str, at: Time, to: str | None, *, dry_run: bool, follow_moves: bool = False
+) -> RestoredFiles:
     at_ms = _time_ms(at)
     age_ms = time.time() * 1000 - at_ms
     if age_ms < -MAX_SKEW_MS:
         raise InvalidInput("the time is in the future; check its time zone")
-    plan = await _plan(core, PlanRestore(path, at_ms, to))
+    try:
+        moves = await moves_since(core, path, at_ms)
+    except NotEnabled:
+        moves = PastMoves([], is_complete=False)
+    skipped: dict[str, SkipReason] = {}
+    try:
+        if follow_moves:
+            plan = await _plan_moved(core, PlanMoved(path, at_ms, to), skipped)
+        else:
+            plan = await _plan(core, PlanRestore(path, at_ms, to))
+    except NotFound as error:
+        if follow_moves or not moves.items:
+            raise
+        raise NotFound(f"{error.message}; there were moves since that time, so try --follow-moves") from None
     times_ms = [] if dry_run else await _write(core, plan)
     done = [item for item in plan.items if item.to not in plan.skipped]
+    skipped.update(plan.skipped)
     return RestoredFiles(
         created=[item.to for item in done if item.version and not item.expect_version],
         replaced=[item.to for item in done if item.expect_version],
         folders=[item.to for item in done if not item.version],
-        skipped=dict(sorted(plan.skipped.items())),
+        skipped=dict(sorted(skipped.items())),
         is_beyond_retention=age_ms > plan.keep_ms,
         started_ms=min(times_ms, default=None),
+        moves=moves.items,
+        are_moves_known=moves.is_complete,
     )
 
 
@@ -96,6 +125,30 @@ async def _plan(core: Core, query: PlanRestore) -> RestorePlan:
         plan.skipped.update(page.skipped)
         plan = msgspec.structs.replace(plan, keep_ms=min(plan.keep_ms, page.keep_ms))
     return plan
+
+
+async def _plan_moved(core: Core, query: PlanMoved, skipped: dict[str, SkipReason]) -> RestorePlan:
+    """Search every place to which the files may have moved, and add the unreadable ones to `skipped`."""
+    query.validate()
+    places = Places(query.path, (await moves_since(core, "/", query.at_ms)).items)
+    skipped.update(dict.fromkeys(places.hidden, "denied"))
+    plans = []
+    for place in places.paths():
+        try:
+            plans.append(await _plan(core, msgspec.structs.replace(query, place=place)))
+        except NotFound:
+            continue
+        except Denied:
+            if place == query.path:
+                raise
+            skipped[place] = "denied"
+    if not plans and not skipped:
+        raise NotFound(f"{query.path!r} does not exist, and none of its files are retained")
+    return RestorePlan(
+        items=sorted((item for plan in plans for item in plan.items), key=lambda item: item.to),
+        skipped={path: outcome for plan in plans for path, outcome in plan.skipped.items()},
+        keep_ms=min((plan.keep_ms for plan in plans), default=MAX_KEEP_MS),
+    )
 
 
 async def _write(core: Core, plan: RestorePlan) -> list[int]:

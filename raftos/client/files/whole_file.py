@@ -18,7 +18,7 @@ from raftos.client.files.bundler import Bundler, BundleTransport, Short
 from raftos.client.http.bulk import Block
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import PUT_MANY, PutMany, SmallFile
-from raftos.state.domains.files import Open, Opened, Written, WrittenMany
+from raftos.state.domains.files import Open, Opened, Written, WrittenMany, is_derived
 
 
 async def put_whole(
@@ -32,9 +32,11 @@ async def put_whole(
     """Write the next version of a file. Raises Conflict, Denied, and as every write.
 
     Members before 0.4 ignore `attributes`, and those before 0.8 the metadata among them.
+    The route takes no ETag or checksum of an S3 object, so those are left out.
     """
     headers = f"Content-Digest: sha-256=:{b64encode(bytes.fromhex(sha256)).decode()}:\r\n"
     headers += await _condition(core, path, expect_version)
+    attributes = {name: value for name, value in attributes.items() if not is_derived(name)}
     if metadata := metadata_of(attributes):
         headers += f"Raftos-Metadata: {urlencode(metadata)}\r\n"
         attributes = {name: value for name, value in attributes.items() if name not in metadata}

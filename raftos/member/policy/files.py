@@ -15,7 +15,7 @@ from raftos.rpc.chunks import PutMany
 from raftos.state.domains import files, inodes
 from raftos.state.domains.access.grants import Grants, Mode, missing_grant
 from raftos.state.domains.access.policies import owns_path
-from raftos.state.domains.files import queries
+from raftos.state.domains.files import move_queries, queries
 from raftos.state.domains.files.apply_multipart import begun
 from raftos.state.domains.files.restore_queries import list_deleted_under
 from raftos.state.domains.files.walk import walk_visible
@@ -44,6 +44,11 @@ def check_restores(who: Identity, command: files.RestoreMany) -> None:
 def check_plan(who: Identity, query: files.PlanRestore) -> None:
     who.grants.require("read", "files", query.path)
     who.grants.require("read", "files", query.to or query.path)
+
+
+def check_moved_plan(who: Identity, query: files.PlanMoved) -> None:
+    check_plan(who, query)
+    who.grants.require("read", "files", query.place or query.path)
 
 
 def check_upload(
@@ -128,6 +133,18 @@ def list_deleted(db: sqlite3.Connection, who: Identity, query: files.ListDeleted
     require_visible(who, query.path)
     readable = who.grants.prefixes("read", "files", query.path.removesuffix("/") + "/")
     return list_deleted_under(db, query, readable)
+
+
+def list_moves(db: sqlite3.Connection, who: Identity, query: files.ListMoves) -> files.PastMoves:
+    def if_visible(path: str | None) -> str | None:
+        return path if _is_visible(who.grants, f"{path}/") else None
+
+    require_visible(who, query.path)
+    page = move_queries.list_moves(db, query)
+    masked = [
+        files.PastMove(if_visible(each.path), if_visible(each.to), each.moved_ms) for each in page.items
+    ]
+    return msgspec.structs.replace(page, items=[each for each in masked if each.path or each.to])
 
 
 def list_uploads(db: sqlite3.Connection, who: Identity, query: files.Uploads) -> files.BegunFiles:

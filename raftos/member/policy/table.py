@@ -83,6 +83,8 @@ _TABLE: dict[str, Request] = {
     "files.move files.copy files.restore": user(Rule(files.check_both_paths), owner="author"),
     "files.restore_many": user(Rule(files.check_restores), owner="author"),
     "files.plan_restore": viewer(Rule(files.check_plan)),
+    "files.plan_moved": viewer(Rule(files.check_moved_plan)),
+    "files.moves": viewer(Rule(answer=files.list_moves)),
     "files.deleted": viewer(Rule(answer=files.list_deleted)),
     "files.begun": viewer(Rule(lookup=files.check_upload)),
     "files.part": user(Rule(lookup=files.check_upload), uploads=True),

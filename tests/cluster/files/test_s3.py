@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from contextlib import closing
+from io import BytesIO
 from pathlib import Path
 from threading import Timer
 
+import boto3
 import pytest
 
 from raftos.dev.cluster import Member
@@ -130,3 +133,24 @@ def test_rclone_and_restic_survive_a_member_crash(cluster: Cluster, keys: Member
     assert "no errors" in run("restic", "check", "--read-data")
     run("restic", "restore", "latest", "--target", "back")
     run("diff", "-r", "tree", "back/tree")
+
+
+def test_objects_return_from_a_backup_beside_a_newer_one(
+    keys: Member, cluster: Cluster, tmp_path: Path
+) -> None:
+    body = os.urandom(9 * MIB)  # Two parts.
+    headers = {"ContentType": "text/csv", "CacheControl": "no-cache", "Metadata": {"owner": "ann"}}
+    with closing(boto3.Session().client("s3")) as s3, cluster.client() as client:
+        s3.create_bucket(Bucket="lake")
+        s3.put_object(Bucket="lake", Key="a", Body=b"old")
+        s3.upload_fileobj(BytesIO(body), "lake", "b", headers)
+        headers["ETag"] = s3.head_object(Bucket="lake", Key="b")["ETag"]
+        client.backup.create(tmp_path / "target")
+        s3.put_object(Bucket="lake", Key="a", Body=b"newer")
+        s3.delete_object(Bucket="lake", Key="b")
+        assert cluster.cli("backup", "restore-files", str(tmp_path / "target"), "/lake").exit_code == 0
+        restored = s3.get_object(Bucket="lake", Key="b")
+        assert restored["Body"].read() == body
+        assert {name: restored[name] for name in headers} == headers
+        assert client.files.cat("/lake/a") == b"newer"
+        assert client.backup.restore_files(tmp_path / "target", "/lake").same == ["/lake/b"]

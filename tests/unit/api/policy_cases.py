@@ -154,6 +154,8 @@ CASES = [
     denied("files.verify"),
     denied("files.purge", path=FOLDER),
     denied("files.deleted", path=FOLDER),
+    denied("files.moves", path=FOLDER, at_ms=1),
+    *(denied("files.plan_moved", path=path, place=place, at_ms=1) for path, place in CROSSINGS),
     *(denied("files.plan_restore", path=path, to=to, at_ms=1) for path, to in CROSSINGS),
     *(
         denied(

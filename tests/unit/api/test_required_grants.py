@@ -167,6 +167,8 @@ REQUESTS = {
     "copy": (files.Copy("/a", "/b"), "files:/a", "files:/b"),
     "restore": (files.Restore("/a"), "", "files:/a"),
     "restore-many": (files.RestoreMany((files.RestoreItem("/a", "/b", 0, 1, 1),)), "", "files:/a files:/b"),
+    "plan-moved": (files.PlanMoved("/a", 1, "/b", place="/c"), "files:/a files:/b files:/c", ""),
+    "moves": (files.ListMoves("/a", 1), "files:/a", ""),
     "plan-restore": (files.PlanRestore("/a", 1, "/b"), "files:/a files:/b", ""),
     "deleted": (files.ListDeleted("/a"), "files:/a", ""),
     "restore-to": (files.Restore("/a", to="/b"), "", "files:/a files:/b"),

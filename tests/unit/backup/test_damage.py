@@ -184,3 +184,12 @@ def test_root_leaves_a_target_readable_for_its_owner(client, target, first):
         os.chown(each, 1234, 1234)
     client.backup.create(target)
     assert {each.stat().st_uid for each in target.rglob("*")} == {1234}
+
+
+@pytest.mark.slow
+def test_warning_says_to_delete_a_truncated_manifest(client, target, caplog):
+    made = client.backup.create(target)
+    (target / "backups" / made.id).write_bytes(b"")
+    client.backup.verify(target)
+    assert "delete it" in caplog.text
+    assert "backup create" not in caplog.text

@@ -98,3 +98,12 @@ def test_leases_of_dead_hosts_expire(client, target, monkeypatch):
         (target / name).touch()
     assert client.backup.prune(target, keep=1).removed == [old]
     assert not list(target.glob("*.dead"))
+
+
+def test_lease_that_cannot_be_released_gives_a_warning(target, monkeypatch, caplog):
+    def deny(*_, **__):
+        raise PermissionError(13, "Permission denied")
+
+    with monkeypatch.context() as patch, DirectoryTarget(target).lock():
+        patch.setattr("os.unlink", deny)
+    assert "may delete" in caplog.text

@@ -282,6 +282,7 @@ def test_wrong_sync_is_listed_restored_and_the_restore_undone(raftos: Raftos, fo
 def test_restore_rejects_bad_input(raftos: Raftos) -> None:
     for arguments in (
         ("/", "--dry-run"),
+        ("/", "--follow-moves"),
         ("/", "--at", "1h", "--version", "1"),
         ("/", "--at", "2999-01-01"),
         ("/", "--at", "5"),
@@ -297,3 +298,56 @@ def test_restore_prints_exact_times_on_a_terminal(raftos: Raftos, monkeypatch: p
     monkeypatch.setattr("raftos_cli.common.follow.sys", terminal)
     at = "2020-01-02T03:04:05.678Z"
     assert at in raftos("fs", "restore", "/", "--at", at).stderr
+
+
+@pytest.mark.slow
+def test_restore_warns_of_moves_and_of_other_times(raftos: Raftos, folder: Path) -> None:
+    raftos("fs", "sync", "site", "/www")
+    assert "warning" not in raftos("fs", "restore", "/www", "--at", "10m").stderr
+    raftos("fs", "rm", "/www/index.html")
+    raftos("fs", "mv", "/www/img", "/img")
+    result = raftos("fs", "restore", "/www", "--at", "10m")
+    assert result.exit_code == 0
+    assert "/www/index.html" in result.stderr
+    assert "'/www/img' to '/img'" in result.stderr
+
+
+@pytest.mark.slow
+def test_following_moves_needs_grants_on_both_paths() -> None:
+    with Client() as admin:
+        admin.files.put_many([("/own/a", b"a"), ("/own/b", b"b"), ("/secret/c", b"c")])
+        admin.access.set_policy("own", write=["files:/own", "files:/shared"])
+        token = admin.access.create_token("user", name="ann", policies=["own"])
+        admin.files.put("/mark", b"")
+        at_ms = admin.files.status("/mark").modified_ms
+        for path, to in (("/own/a", "/secret/a"), ("/own/b", "/shared/b"), ("/secret/c", "/own/c")):
+            admin.files.mv(path, to)
+    with Client(token=token.token) as ann:
+        result = ann.files.restore_at("/own", at_ms, follow_moves=True)
+    assert result.created == ["/own/b"]
+    assert result.skipped == {"/own/a": "denied"}
+    assert "secret" not in repr(result)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sides", [("empty", "/www"), ("--down", "/empty", "site")])
+def test_sync_warns_of_an_empty_source_and_limits_deletions(
+    raftos: Raftos, folder: Path, sides: tuple[str, ...]
+) -> None:
+    raftos("fs", "sync", "site", "/www")
+    raftos("fs", "mkdir", "/empty")
+    (folder / "empty").mkdir()
+    assert "no files" not in raftos("fs", "sync", *sides).stderr
+    for limit, remaining in ((0, 3), (1, 2), (2, 0)):
+        result = raftos("fs", "sync", *sides, "--delete", f"--max-delete={limit}", "-o", "json")
+        assert "no files" in result.stderr
+        assert json.loads(result.stdout)["over_limit"] == remaining
+        assert result.exit_code == (1 if remaining else 0)
+
+
+@pytest.mark.slow
+def test_sync_sends_the_rest_if_the_limit_spares_an_obstacle(raftos: Raftos, folder: Path) -> None:
+    raftos("fs", "put", "a.md", "/www/img")
+    result = raftos("fs", "sync", "site", "/www", "--delete", "--max-delete=0")
+    assert result.exit_code == 1
+    assert raftos("fs", "cat", "/www/img", "/www/index.html").stdout == "a.mdsite/index.html"

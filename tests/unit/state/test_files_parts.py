@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from raftos.levels import PARTS_QUOTA_SINCE
 from raftos.state.command import Ok, Rejected
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
@@ -146,3 +147,30 @@ def test_join_with_too_many_unused_parts_releases_none(cluster: Feeder, monkeypa
     cluster.ok(files.Join(whole, parts[:2]))
     settle(cluster)
     assert chunks_known(cluster) == set("ab")
+
+
+@pytest.mark.parametrize("level", [PARTS_QUOTA_SINCE - 1, PARTS_QUOTA_SINCE])
+def test_parts_count_together_against_a_quota(feeders: Callable[..., Feeder], level: int) -> None:
+    """The replaced file, a replaced part and other uploads do not count."""
+    cluster = feeders()
+    enabled(cluster.machine, level)
+    put(cluster, "/b/x", "ab")
+    cluster.ok(files.Set("/b", quota_bytes=size_of("abc")))
+    add(cluster, begin(cluster, "/b/other"), 1, "a")
+    whole = begin(cluster, "/b/x")
+    for number in (1, 2, 3, 3):
+        add(cluster, whole, number, "c")
+    upload = cluster.new_id()
+    claim(cluster, upload, "d")
+    [result] = cluster.do(files.Part(whole, 4, upload, size_of("d")))
+    assert isinstance(result, Rejected if level == PARTS_QUOTA_SINCE else Ok)
+
+
+def test_unfinished_parts_are_measured_under_their_path(cluster: Feeder) -> None:
+    add(cluster, begin(cluster, "/b.other/x"), 1, "a")
+    whole = begin(cluster, "/b/x")
+    part = add(cluster, whole, 1, "bc")
+    assert cluster.ask(files.Retained("/")).unfinished_bytes == size_of("abc")
+    assert cluster.ask(files.Retained("/b")).unfinished_bytes == size_of("bc")
+    cluster.ok(files.Join(whole, (part,)))
+    assert cluster.ask(files.Retained("/b")).unfinished_bytes == 0

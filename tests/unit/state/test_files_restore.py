@@ -1,59 +1,22 @@
 """Listing deleted files, and restoring a folder as of a time, with the SDK's code on one state machine."""
 
-import asyncio
 from datetime import UTC, datetime, timedelta
 
-import msgspec
 import pytest
 
-from raftos.client.files.restore import restore_at
 from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos.levels import RESTORE_AT_SINCE
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
 from tests.unit.state import test_files_history
 from tests.unit.state.files import HOUR_MS, chunks_known, put, put_many, settle
+from tests.unit.state.restoring import deleted, restore, tick
 from tests.unit.state.test_files_parts import read
 from tests.unit.state.test_files_purge import purge
 from tests.unit.state.test_files_subfolders import retain, wait
 
 cluster = test_files_history.cluster
 DELETIONS = pytest.mark.parametrize("removed", ["/d/e/f", "/d/e", "/d"])
-
-
-class Transport:
-    """Carries the SDK's requests to a state machine. `meanwhile` runs before each command."""
-
-    def __init__(self, cluster, limit, meanwhile):
-        self.cluster = cluster
-        self.limit = limit
-        self.meanwhile = meanwhile
-
-    async def query(self, query, _kind):
-        return self.cluster.ask(msgspec.structs.replace(query, limit=self.limit))
-
-    async def command(self, command, kind):
-        self.meanwhile()
-        return msgspec.convert(self.cluster.ok(command), kind)
-
-
-def restore(cluster, path, at_ms, to=None, *, limit=1000, meanwhile=lambda: None, dry_run=False):
-    tick(cluster)
-    return asyncio.run(restore_at(Transport(cluster, limit, meanwhile), path, at_ms, to, dry_run=dry_run))
-
-
-def tick(cluster):
-    cluster.now_ms += 1
-    return cluster.now_ms + cluster.ahead_ms
-
-
-def deleted(cluster, path="/", limit=1000):
-    page = cluster.ask(files.ListDeleted(path, limit=limit))
-    found = page.items
-    while page.next is not None:
-        page = cluster.ask(files.ListDeleted(path, page.next, limit))
-        found += page.items
-    return found
 
 
 def write_and_remove(cluster, removed):

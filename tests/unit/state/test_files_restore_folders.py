@@ -7,8 +7,9 @@ from raftos.state.domains import files
 from tests.unit.enabling import enabled
 from tests.unit.state import test_files_history
 from tests.unit.state.files import HOUR_MS, put, settle
+from tests.unit.state.restoring import deleted, restore, tick
 from tests.unit.state.test_files_purge import purge
-from tests.unit.state.test_files_restore import DELETIONS, deleted, restore, tick, write_and_remove
+from tests.unit.state.test_files_restore import DELETIONS, write_and_remove
 from tests.unit.state.test_files_subfolders import retain, wait
 
 cluster = test_files_history.cluster

@@ -1,8 +1,8 @@
 """Makes random changes to a tree, restores it as of random times, and compares it with a model.
 
-The rule for moves: a restore undoes none. A file returns to the contents that it had, at the path where it is
+By default, a restore undoes no move. A file returns to the contents that it had, at the path where it is
 now or was deleted. If several files of that time share a path, the first to be deleted or replaced wins.
-Without moves, the result is simply the tree of that time, plus the newer files.
+Without moves, or with `follow_moves`, the result is simply the tree of that time, plus the newer files.
 """
 
 from contextlib import suppress
@@ -13,10 +13,10 @@ import pytest
 
 from raftos.errors import NotFound
 from raftos.state.command import Ok
-from raftos.state.domains import files
+from raftos.state.domains import files, inodes
 from tests.unit.state import test_files_history
 from tests.unit.state.files import put
-from tests.unit.state.test_files_restore import deleted, restore, tick
+from tests.unit.state.restoring import deleted, restore, tick
 
 cluster = test_files_history.cluster
 NAMES = ("a", "a.b", "a0", "é")
@@ -149,3 +149,59 @@ def test_restores_as_of_random_times_follow_the_model(cluster, seed, with_moves)
         gone = [path for path, earlier in model.trash.items() if earlier and path not in model.live]
         listed = [each.path for each in deleted(cluster, top, random.choice([1, 3, 1000]))]
         assert listed == sorted(path for path in gone if is_under(path, top))
+
+
+def stored_tree(cluster):
+    return {f"/{each.name}": each.sha256 for each in cluster.ask(files.Walk("/")).items if each.version}
+
+
+def change_or_move(cluster, random, removed):
+    """Also draws a mount's renames, and restores from the trash. Rejected commands change nothing."""
+    fresh = any_path(random, (1, 2, 2, 3))
+    known = [fresh, *stored_tree(cluster)]
+    file = random.choice(known)
+    source = random.choice([file, file.rpartition("/")[0] or file])
+    to = random.choice([fresh, random.choice(known), random.choice(removed)])
+    action = random.randrange(12)
+    if action < 4:
+        put(cluster, to, "".join(random.choices("abcdefgh", k=3)))
+    elif action < 5:
+        cluster.do(files.Remove(source, recursive=True))
+        removed += [source, file, file.rpartition("/")[0] or file]
+    elif action < 8:
+        cluster.do(files.Move(source, to, replace=True))
+    elif action < 11:
+        cluster.do(inodes.RenameInode(path=source, to=to, replace=True))
+    else:
+        cluster.do(files.Restore(random.choice(removed), to=random.choice([None, fresh])))
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.slow) for each in range(1, 30))])
+def test_following_moves_finds_every_file_at_its_path_of_that_time(cluster, seed):
+    cluster.keep_reader()
+    random = Random(seed)
+    snapshots = {}
+    removed = ["/t/a"]
+    for _ in range(40 if seed else 12):
+        snapshots[tick(cluster)] = stored_tree(cluster)
+        for _ in range(random.randrange(8)):  # These share a millisecond.
+            change_or_move(cluster, random, removed)
+        at_ms = random.choice(list(snapshots))
+        top = any_path(random, (0, 1, 1, 2))
+        to = random.choice([top, "/copy", "/copy"])
+        then = {
+            to + path.removeprefix(top): sha for path, sha in snapshots[at_ms].items() if is_under(path, top)
+        }
+        before = stored_tree(cluster)
+        folders = [f"/{each.name}" for each in cluster.ask(files.Walk("/")).items if not each.version]
+        blocked = {
+            path for path in then if any(is_under(path, each) != is_under(each, path) for each in before)
+        } | {path for path in then if any(is_under(each, path) for each in folders)}
+        skipped = {}
+        with suppress(NotFound):
+            skipped = restore(
+                cluster, top, at_ms, to, limit=random.choice([2, 1000]), follow_moves=True
+            ).skipped
+        assert skipped.keys() & then.keys() == blocked
+        assert stored_tree(cluster) == before | {path: then[path] for path in then.keys() - blocked}
+        cluster.do(files.Remove("/copy", recursive=True))

@@ -20,6 +20,7 @@ from raftos.state.domains.files.charges import charge, charge_write, check_retai
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
 from raftos.state.domains.files.empty_folders import delete_empty_folder, prune, restore_ancestors
 from raftos.state.domains.files.history import link_predecessor, owner_of
+from raftos.state.domains.files.moves import record_file_return, record_folder_return, record_move
 from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.replication import replicate_content, replicate_folder
 from raftos.state.domains.files.retention import (
@@ -184,6 +185,7 @@ def _create_file(
     else:
         file = last.file
         inode = ids.mint() if context.level >= INODES_SINCE else None
+        record_file_return(db, spot.path, last.removal, context)
         remove_from_trash(db, last.removal, spot.path, context)
         supersede(db, file, rules_of(chain).keep_ms, context)
     link(db, chain[-1].number, spot.name, file, context, inode)
@@ -409,6 +411,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context, tidy: Ti
     else:
         _move_file(db, source, target, command.author, context)
     tidy(db, source.chain, context)
+    record_move(db, command.path, command.to, context)
     kind = _kind(source)
     context.emit(FileMoved(command.path, command.to, kind))
     return Ok(Moved(command.to, kind))
@@ -558,7 +561,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     target = find(db, command.to or command.path)
     if source.file is None:
         assert removal is not None
-        return _restore_folder(db, removal, target, context)
+        return _restore_folder(db, command.path, removal, target, context)
     content = content_of(db, source.file, command.version, context)
     if content is None:
         return _no_version(command.path, command.version)
@@ -572,11 +575,14 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
     return Ok(status_of(db, target.path))
 
 
-def _restore_folder(db: sqlite3.Connection, removal: Removal, target: Spot, context: Context) -> Result:
+def _restore_folder(
+    db: sqlite3.Connection, path: str, removal: Removal, target: Spot, context: Context
+) -> Result:
     folder = removal.spot.folder
     assert folder is not None
     if rejected := check_free(db, target, folder.size_bytes, []):
         return rejected
+    record_folder_return(db, path, target.path, removal.number, context)
     if removal.is_within:
         _detach_folder(db, folder, removal.spot, context)
         release(db, (removal.spot.chain[0].number, 0), context, folder.size_bytes)

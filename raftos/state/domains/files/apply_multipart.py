@@ -10,6 +10,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+from raftos.levels import PARTS_QUOTA_SINCE
 from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
@@ -18,8 +19,9 @@ from raftos.state.domains.files.apply import Content, check_target, decode_heade
 from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.contents import drop_part, forget_join, seal
 from raftos.state.domains.files.multipart_types import Begin, BegunFile, FilePart, Join, Part
+from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import JOINING_MS
-from raftos.state.domains.files.tree import ID_BITS, find
+from raftos.state.domains.files.tree import ID_BITS, check_room, find, rules_of
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 MAX_UNUSED_PARTS = 200
@@ -50,6 +52,10 @@ _ONE_PART = f"{PARTS} WHERE whole = ? AND number = ?"
 _SIZES = """
 SELECT content, number, bytes, chunks, length(headers) FROM file_parts JOIN file_contents ON id = content
 WHERE whole = ? ORDER BY number
+"""
+_OTHER_PARTS = """
+SELECT count(*), ifnull(sum(bytes), 0) FROM file_parts JOIN file_contents ON id = content
+WHERE whole = ? AND number <> ?
 """
 _SEAL = "UPDATE file_contents SET refs = 1, bytes = ?, chunks = ? WHERE id = ?"
 _NO_UPLOAD = "DELETE FROM file_uploads WHERE content = ?"
@@ -117,6 +123,8 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
                 size=command.size_bytes,
             ),
         )
+    if context.level >= PARTS_QUOTA_SINCE and (rejected := _check_quota(db, whole, command, context)):
+        return rejected
     headers = encode_headers(command.headers)
     seal(db, content, segments, command.sha256, context)
     for old, old_headers in db.execute(_OLD_PART, (whole.content, command.number)).fetchall():
@@ -126,6 +134,17 @@ def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Resul
     db.execute(_RENEW, (context.time_ms + JOINING_MS, whole.content))
     context.counts[STATE_BYTES] += ROW_BYTES + len(headers)
     return Ok(next(parts_in(db.execute(_ONE_PART, (whole.content, command.number)))))
+
+
+def _check_quota(db: sqlite3.Connection, whole: BegunFile, part: Part, context: Context) -> Rejected | None:
+    """Reject a part with which the file would not fit. Other uploads may never finish, and do not count."""
+    spot = find(db, whole.path)
+    if rules_of(spot.chain).room_bytes is None:
+        return None
+    count, other_bytes = db.execute(_OTHER_PARTS, (whole.content, part.number)).fetchone()
+    context.count_rows(count)
+    replaced_bytes = 0 if spot.file is None else current(db, spot.file).size_bytes
+    return check_room(db, spot.chain, other_bytes + part.size_bytes - replaced_bytes)
 
 
 class _PartSizes(NamedTuple):

@@ -15,6 +15,7 @@ Everything that expires is in one queue, `file_leaving`, with the time from whic
 | TRASH   | removal, its age  | a file with its versions; a folder becomes a TREE       |
 | TREE    | folder            | some entries at a time                                  |
 | CONTENT | content, segment  | a segment at a time; its chunks lose their references   |
+| MOVES   |                   | the oldest rows of the history of moves                 |
 
 PURGED_CONTENT is a CONTENT whose chunks members delete even while they spare others (`files/gc.py`). Uploads
 expire from their own table instead of the queue, because most are committed within moments.
@@ -50,7 +51,7 @@ from raftos.state.domains.files.spec import (
 from raftos.state.domains.files.tree import ID_BITS
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
-VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT = range(5)
+VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT, MOVES = range(6)
 
 TAKES_PARTS, BUNDLE = 0, -1
 """Special values of the column `file_uploads.segments`, which normally counts an upload's batches of chunks.

@@ -58,6 +58,7 @@ from raftos.state.domains.files.chunk_types import (
 )
 from raftos.state.domains.files.contents import apply_abandon, apply_claim
 from raftos.state.domains.files.drop import apply_drop
+from raftos.state.domains.files.move_queries import list_moves
 from raftos.state.domains.files.multipart_types import Begin, Begun, Join, Part, Parts, Uploads, Walk
 from raftos.state.domains.files.purge import apply_purge, retained
 from raftos.state.domains.files.purge_types import ChunksPurged, Purge, Retained
@@ -79,7 +80,13 @@ from raftos.state.domains.files.queries import (
 )
 from raftos.state.domains.files.replication import apply_replicate
 from raftos.state.domains.files.restore_queries import list_deleted, plan_restore
-from raftos.state.domains.files.restore_types import ListDeleted, PlanRestore, RestoreMany
+from raftos.state.domains.files.restore_types import (
+    ListDeleted,
+    ListMoves,
+    PlanMoved,
+    PlanRestore,
+    RestoreMany,
+)
 from raftos.state.domains.files.retention import apply_expire
 from raftos.state.domains.files.spec import OLD_BYTES
 from raftos.state.domains.files.types import (
@@ -326,6 +333,8 @@ DOMAIN = Domain(
         Retained: in_one_transaction(retained),
         ListDeleted: in_one_transaction(list_deleted),
         PlanRestore: in_one_transaction(plan_restore),
+        PlanMoved: in_one_transaction(plan_restore),
+        ListMoves: in_one_transaction(list_moves),
         GetRules: get_rules,
         Needed: needed,
         Chunks: chunks,

@@ -60,7 +60,8 @@ class Begin(Command, frozen=True, tag="files.begin"):
 class Part(Command, frozen=True, tag="files.part"):
     """Add an upload whose chunks are synced as one part of a multipart upload.
 
-    Rejected with `not_found` without either upload, with `conflict` when the size does not match.
+    Rejected with `not_found` without either upload, with `conflict` when the size does not match, and with
+    `limit_reached` when the parts together would exceed a folder's quota.
     """
 
     since: ClassVar[int] = FILES_SINCE

@@ -55,6 +55,10 @@ WITH RECURSIVE tree (id) AS (
 SELECT ifnull(sum(bytes), 0) FROM tree CROSS JOIN file_versions ON file = tree.id
 JOIN file_contents AS c ON c.id = content
 """
+_UNFINISHED = """
+SELECT ifnull(sum(bytes), 0) FROM file_joins AS j CROSS JOIN file_parts AS p ON whole = j.content
+JOIN file_contents ON id = p.content WHERE path = ?1 OR (path > ?1 || '/' AND path < ?1 || '0')
+"""
 
 
 def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
@@ -154,9 +158,10 @@ def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     """Reads every version under the path, except for `/`. Needs a transaction."""
     [(total_bytes,)] = db.execute("SELECT ifnull(sum(value), 0) FROM tallies WHERE name = ?", (OLD_BYTES,))
     row = enabled_level(db) >= OWN_PURGE_SINCE and db.execute(f"{QUOTAS} (?)", (query.path,)).fetchone()
-    quota = row[1:] if row else ()
+    quota_bytes, charged_bytes = row[1:] if row else (None, None)
+    [(unfinished_bytes,)] = db.execute(_UNFINISHED, (query.path.removesuffix("/"),))
     if query.path == "/" or not total_bytes:
-        return RetainedSize(total_bytes, *quota)
+        return RetainedSize(total_bytes, quota_bytes, charged_bytes, unfinished_bytes)
     live = find(db, query.path)
     spots = [live, *_inside_deleted_folders(db, query.path)]
     roots = [spot.folder.number if spot.folder else spot.file for spot in spots]
@@ -164,4 +169,9 @@ def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
     size_bytes = sum(db.execute(_BYTES, (root,)).fetchone()[0] for root in roots)
     if live.file is not None:
         size_bytes -= current(db, live.file).size_bytes
-    return RetainedSize(size_bytes - (live.folder.size_bytes if live.folder else 0), *quota)
+    return RetainedSize(
+        size_bytes - (live.folder.size_bytes if live.folder else 0),
+        quota_bytes,
+        charged_bytes,
+        unfinished_bytes,
+    )

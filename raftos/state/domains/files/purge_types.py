@@ -56,6 +56,9 @@ class RetainedSize(msgspec.Struct, frozen=True, omit_defaults=True):
     size_bytes: int
     quota_bytes: Annotated[int | None, described("This path's quota on retained bytes, if any.")] = None
     charged_bytes: Annotated[int | None, described("How much of that quota is used.")] = None
+    unfinished_bytes: Annotated[
+        int, described("The parts of unfinished multipart uploads; not in `size_bytes`.")
+    ] = 0
 
 
 class ChunksPurged(Event, frozen=True, tag="files.purged"):

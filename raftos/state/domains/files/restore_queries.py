@@ -1,7 +1,8 @@
-"""Answers `files.deleted` and `files.plan_restore`. Both need a transaction.
+"""Answers `files.deleted`, `files.plan_restore` and `files.plan_moved`. Each needs a transaction.
 
-Moves are not undone: a file belongs to the path where it is now, or where it was deleted. If several
+For `files.plan_restore`, a file belongs to the path where it is now, or where it was deleted. If several
 occupants of a path existed at the given time, the one that was deleted or replaced first is restored.
+For `files.plan_moved`, it belongs to the path that it had at that time.
 """
 
 from __future__ import annotations
@@ -11,16 +12,20 @@ import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
+from typing import NamedTuple
 
 from raftos.errors import InvalidInput, NotFound, TooLarge
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.domains.files.contents import VERSION
 from raftos.state.domains.files.gaps import NOT_RETAINED, version_before
+from raftos.state.domains.files.move_queries import merged_into, path_before
+from raftos.state.domains.files.moves import Moment
 from raftos.state.domains.files.occupants import Deletion, Occupant, occupants, queued_expiry
 from raftos.state.domains.files.restore_types import (
     DeletedFile,
     DeletedFiles,
     ListDeleted,
+    PlanMoved,
     PlanRestore,
     RestoreItem,
     RestoreOutcome,
@@ -96,20 +101,36 @@ def _expiry_ms(db: sqlite3.Connection, path: str, deletion: Deletion, version: i
     return due_ms - age_ms + max([age_ms, *(each.keep_ms or 0 for each in subfolders)])
 
 
+class _Source(NamedTuple):
+    """A version or a folder to restore, where it is now or was deleted."""
+
+    path: str
+    deletion: int
+    subject: int
+    version: int
+    """0 for a folder; may be NOT_RETAINED."""
+
+
 def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
-    top = find(db, query.path)
-    if not top.exists and not any(occupants(db, query.path, "")):
-        raise NotFound(f"{shown(query.path)} does not exist, and no deleted files are retained there")
+    place = query.place if isinstance(query, PlanMoved) and query.place else query.path
+    top = find(db, place)
+    if not top.exists and not any(occupants(db, place, "")):
+        raise NotFound(f"{shown(place)} does not exist, and no deleted files are retained there")
     at_ms = cluster_time_of(db, query.at_ms)
-    found = occupants(db, query.path, query.after, since_ms=at_ms, with_current=True)
+    found = occupants(db, place, query.after, since_ms=at_ms, with_current=True)
     paths, cursor = _page(found, query.limit)
     keep_ms = rules_of([*top.chain, top.folder] if top.folder else top.chain).keep_ms
     plan = RestorePlan([], {}, min([keep_ms, *_retentions_ms(db, paths)]), cursor)
-    for path, candidates in paths.items():
-        relative = path.removeprefix(query.path.removesuffix("/")).removesuffix("/")
-        to = (query.to or query.path).removesuffix("/") + relative or "/"
-        planner = _plan_folder if path.endswith("/") else _plan_file
-        step = planner(db, path.removesuffix("/"), candidates, find(db, to), at_ms)
+    base = query.path.removesuffix("/")
+    planned = set()
+    for origin, source in _sources(db, paths, at_ms, follow_moves=isinstance(query, PlanMoved)):
+        is_folder = not source.version
+        if not origin or not f"{origin}/".startswith(f"{base}/") or (origin, is_folder) in planned:
+            continue
+        planned.add((origin, is_folder))
+        to = (query.to or query.path).removesuffix("/") + origin.removeprefix(base) or "/"
+        target = find(db, to)
+        step = _plan_folder(source, target) if is_folder else _plan_file(db, source, origin, target)
         if isinstance(step, str):
             plan.skipped[to] = step
         elif step and _is_too_long(step):
@@ -136,40 +157,54 @@ def _is_too_long(item: RestoreItem) -> bool:
     return False
 
 
-def _plan_folder(
-    db: sqlite3.Connection, path: str, candidates: Candidates, target: Spot, at_ms: int
-) -> RestoreItem | RestoreOutcome | None:
-    """An implicit folder needs no item, because it returns with its first file."""
-    if target.folder is not None or not path:
+def _sources(
+    db: sqlite3.Connection, paths: dict[str, Candidates], at_ms: int, *, follow_moves: bool
+) -> Iterator[tuple[str | None, _Source]]:
+    """Yield what existed at the time, each with the path to which it belongs, if any."""
+    for entry, candidates in paths.items():
+        path = entry.removesuffix("/")
+        for deletion, subject in candidates:
+            if entry.endswith("/"):
+                version = 0
+                # An implicit folder needs no item, because it returns with its first file.
+                existed = bool(db.execute(_IS_EXPLICIT, (subject, at_ms)).fetchone())
+            else:
+                version = version_before(db, subject, at_ms)
+                existed = version != 0
+            source = _Source(path, deletion.number, subject, version)
+            if follow_moves:
+                if existed:
+                    yield path_before(db, path, Moment(deletion.time_ms, deletion.number), at_ms), source
+                for origin, merged_version in merged_into(db, subject, at_ms):
+                    yield origin, source._replace(version=merged_version)
+            elif existed:
+                yield path, source
+                break
+
+
+def _plan_folder(source: _Source, target: Spot) -> RestoreItem | RestoreOutcome | None:
+    if target.folder is not None:
         return None
-    for deletion, folder in candidates:
-        if db.execute(_IS_EXPLICIT, (folder, at_ms)).fetchone():
-            if target.exists or target.obstacle:
-                return "blocked"
-            return RestoreItem(path, target.path, deletion.number, folder, 0)
-    return None
+    if target.exists or target.obstacle:
+        return "blocked"
+    return RestoreItem(source.path, target.path, source.deletion, source.subject, 0)
 
 
 def _plan_file(
-    db: sqlite3.Connection, path: str, candidates: Candidates, target: Spot, at_ms: int
+    db: sqlite3.Connection, source: _Source, origin: str, target: Spot
 ) -> RestoreItem | RestoreOutcome | None:
-    for deletion, file in candidates:
-        version = version_before(db, file, at_ms)
-        if version == NOT_RETAINED:
-            return "not_retained"
-        if not version:
-            continue
-        if target.folder is not None or target.obstacle:
-            return "blocked"
-        if target.file is None:
-            return RestoreItem(path, target.path, deletion.number, file, version)
+    if source.version == NOT_RETAINED:
+        return "not_retained"
+    if target.folder is not None or target.obstacle:
+        return "blocked"
+    newest = 0
+    if target.file is not None:
         newest = current(db, target.file).version
-        if _are_equal(db, (file, version), (target.file, newest)):
+        if _are_equal(db, (source.subject, source.version), (target.file, newest)):
             return None
-        if target.path != path:
+        if target.path != origin:
             return "blocked"
-        return RestoreItem(path, path, deletion.number, file, version, newest)
-    return None
+    return RestoreItem(source.path, target.path, source.deletion, source.subject, source.version, newest)
 
 
 def _are_equal(db: sqlite3.Connection, first: tuple[int, int], second: tuple[int, int]) -> bool:

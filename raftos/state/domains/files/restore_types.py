@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
-from raftos.levels import RESTORE_AT_SINCE
+from raftos.levels import MOVE_HISTORY_SINCE, RESTORE_AT_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Query, described
 from raftos.state.domains.files.spec import Author, Path, check_file, check_path
 from raftos.state.limits import check_count, check_number
@@ -127,6 +127,23 @@ class PlanRestore(Query, frozen=True, tag="files.plan_restore"):
             check_path(self.to, "new path")
 
 
+class PlanMoved(PlanRestore, frozen=True, tag="files.plan_moved"):
+    """Like `files.plan_restore`, but each file gets the path that it had at the time.
+
+    It finds the files that were at or under `path` then, and are now at or under `place` or were deleted
+    there. `files.moves` shows which places to search.
+    """
+
+    min_level: ClassVar[int] = MOVE_HISTORY_SINCE
+
+    place: Annotated[str | None, described("Where to search; defaults to `path`.")] = None
+
+    def validate(self) -> None:
+        PlanRestore.validate(self)
+        if self.place is not None:
+            check_path(self.place, "place")
+
+
 class RestorePlan(msgspec.Struct, frozen=True):
     """A page of items, and the destinations that cannot be restored.
 
@@ -139,4 +156,46 @@ class RestorePlan(msgspec.Struct, frozen=True):
     next: str | None = None
 
 
-ANSWERS: Answers = {RestoreMany: RestoreOutcomes, ListDeleted: DeletedFiles, PlanRestore: RestorePlan}
+class ListMoves(Query, frozen=True, tag="files.moves"):
+    """List the moves since a time whose source or destination is at, under or above a path, oldest first.
+
+    Continue until `next` is null, even after an empty page.
+    """
+
+    min_level: ClassVar[int] = MOVE_HISTORY_SINCE
+
+    path: Path
+    at_ms: Annotated[int, described("The time, in milliseconds since 1970.", minimum=0)]
+    after: Annotated[int, described("The `next` of the previous page.", minimum=0)] = 0
+    limit: _Limit = MAX_ROWS
+
+    def validate(self) -> None:
+        check_path(self.path)
+        check_number("at_ms", self.at_ms, 0)
+        check_number("after", self.after, 0)
+        check_number("limit", self.limit, 1, MAX_ROWS)
+
+
+class PastMove(msgspec.Struct, frozen=True):
+    """A move of a file or folder. A path that the caller may not see is null."""
+
+    path: str | None
+    to: str | None
+    moved_ms: int
+
+
+class PastMoves(msgspec.Struct, frozen=True):
+    """A page. `is_complete` is false if the history of moves does not reach back to the time."""
+
+    items: list[PastMove]
+    is_complete: bool
+    next: int | None = None
+
+
+ANSWERS: Answers = {
+    RestoreMany: RestoreOutcomes,
+    ListDeleted: DeletedFiles,
+    PlanRestore: RestorePlan,
+    PlanMoved: RestorePlan,
+    ListMoves: PastMoves,
+}

@@ -23,6 +23,7 @@ from raftos.state.domains.files.charges import CURRENT, release
 from raftos.state.domains.files.chunk_types import Done, Expire
 from raftos.state.domains.files.contents import (
     CONTENT,
+    MOVES,
     PURGED_CONTENT,
     TRASH,
     TREE,
@@ -35,6 +36,7 @@ from raftos.state.domains.files.contents import (
 )
 from raftos.state.domains.files.gaps import record_gap
 from raftos.state.domains.files.history import unlink_predecessor
+from raftos.state.domains.files.moves import TRIM_ROWS, expire_moves
 from raftos.state.domains.files.spec import MAX_CHUNKS, OLD_BYTES
 from raftos.state.domains.files.subfolders import Expired, expired_around, retained_subfolders
 from raftos.state.domains.files.tree import (
@@ -379,10 +381,20 @@ def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, co
     return 4 * (_MAX_STEP_ITEMS - left) + 2
 
 
+def _expire_moves(db: sqlite3.Connection, number: int, _subject: int, _part: int, context: Context) -> int:
+    due_ms = expire_moves(db, context.time_ms)
+    if due_ms is None:
+        db.execute(_DEQUEUE, (number,))
+    else:
+        db.execute(_RESCHEDULE, (due_ms, number))
+    return TRIM_ROWS + 2
+
+
 _STEPS: dict[int, Callable[[sqlite3.Connection, int, int, int, Context], int]] = {
     VERSION: _expire_version,
     TRASH: _expire_trash,
     TREE: _expire_tree,
+    MOVES: _expire_moves,
     CONTENT: _expire_content,
     PURGED_CONTENT: partial(_expire_content, kind=PURGED_CONTENT),
 }

@@ -28,6 +28,7 @@ from raftos.state.domains.files import (
 )
 from raftos.state.domains.files.attributes import set_headers
 from raftos.state.domains.files.contents import add_content_reference, apply_claim
+from raftos.state.domains.files.moves import record_merge
 from raftos.state.domains.files.replication import replicate_content
 from raftos.state.domains.files.retention import drop_file, drop_version, find_version
 from raftos.state.domains.inodes.locks import require_token
@@ -214,6 +215,9 @@ def _move_as_version(
     if retain:
         apply.trash_file(db, source, author, context)
     else:
+        merged = target.file or tree.find(db, target.path).file
+        assert merged is not None
+        record_merge(db, source.path, target.path, source.file, merged, context)
         tree.unlink(db, source.chain[-1].number, source.name, context)
         tree.add_totals(db, source.chain, -1, -content.size_bytes)
         context.counts[OLD_BYTES] += content.size_bytes

@@ -1,0 +1,333 @@
+"""Sends files from a backup into a running cluster.
+
+Every write is conditional, so a file that another client writes meanwhile stays. A file appears together with
+its headers, and a folder with its mode, so an interrupted restore can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, aclosing, contextmanager, suppress
+from functools import partial
+from itertools import groupby
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from raftos.backup.results import DamagedBackup, FilesFromBackup, Progress
+from raftos.client.core import Core
+from raftos.client.files.attributes import Inherited
+from raftos.client.files.bundler import Chunk
+from raftos.client.files.sender import Sender
+from raftos.client.files.trees import batches
+from raftos.client.files.upload import Upload, bytes_source, upload
+from raftos.common.textinput import WARNINGS
+from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotEnabled, NotFound, RateLimited
+from raftos.state.domains import files, inodes
+
+if TYPE_CHECKING:
+    from raftos.backup.catalog import StoredFolder
+    from raftos.backup.reader import OpenBackup
+    from raftos.backup.repository import Repository
+
+BATCH = 1_000
+"""The files or folders that are sent concurrently."""
+BATCH_BYTES = 32 << 20
+"""Bounds the contents that a batch holds in memory."""
+
+Value = TypeVar("Value")
+Version = files.Found | files.Opened
+
+
+class Selection(NamedTuple):
+    """What to restore, and where."""
+
+    path: str
+    to: str
+    overwrite: bool
+    dry_run: bool
+
+    def destination(self, path: str) -> str:
+        if self.to == self.path:
+            return path
+        return (self.to.removesuffix("/") + path.removeprefix(self.path.removesuffix("/"))).rstrip("/") or "/"
+
+
+class _File(NamedTuple):
+    path: str
+    to: str
+    stored: Version
+    expect_version: int
+
+
+async def restore_files(
+    core: Core, repository: Repository, backup_id: str | None, selection: Selection, progress: Progress
+) -> FilesFromBackup:
+    from raftos.backup.reader import open_backup
+
+    files.check_path(selection.path)
+    files.check_path(selection.to, "new path")
+    resources = ExitStack()
+    # The backup's databases belong to the thread that opens them.
+    with ThreadPoolExecutor(1, "raftos-backup") as thread:
+        try:
+            opening = thread.submit(lambda: resources.enter_context(open_backup(repository, backup_id)))
+            source = await asyncio.wrap_future(opening)
+            async with aclosing(Sender(core)) as sender:
+                return await _Restore(core, sender, source, thread, selection, progress).run()
+        finally:
+            await asyncio.shield(asyncio.wrap_future(thread.submit(resources.close)))
+
+
+class _Restore:
+    def __init__(
+        self,
+        core: Core,
+        sender: Sender,
+        source: OpenBackup,
+        thread: ThreadPoolExecutor,
+        selection: Selection,
+        progress: Progress,
+    ) -> None:
+        self._core = core
+        self._sender = sender
+        self._source = source
+        self._thread = thread
+        self._selection = selection
+        self._progress = progress
+        self._done_bytes = 0
+        self._total_bytes = 0
+        self._result = FilesFromBackup(source.backup.id)
+
+    async def run(self) -> FilesFromBackup:
+        selection = self._selection
+        result = self._result
+        wanted = await self._plan()
+        self._total_bytes = sum(file.stored.size_bytes for file in wanted)
+        stored = await self._on_thread(
+            partial(
+                self._source.catalog.folders, selection.path, with_ancestors=selection.to == selection.path
+            )
+        )
+        folders = {selection.destination(path): folder for path, folder in stored.items()}
+        for _, siblings in groupby(sorted(folders, key=_depth), _depth):
+            for paths in batches(list(siblings), BATCH):
+                await _all(self._create_folder(path, folders[path]) for path in paths)
+        if selection.dry_run:
+            for file in wanted:
+                self._record(file)
+        else:
+            for batch in _small_batches(wanted):
+                contents = await self._on_thread(partial(self._read_small, batch))
+                await _all(self._send(file, content) for file, content in contents)
+            for file in wanted:
+                if file.stored.size_bytes > files.CHUNK_BYTES:
+                    await self._send(file, None)
+            for paths in batches(result.folders, BATCH):
+                await _all(self._set_time(path, folders[path]) for path in paths)
+        for listed in (result.created, result.replaced, result.folders, result.kept):
+            listed.sort()
+        return result
+
+    async def _on_thread(self, read: Callable[[], Value]) -> Value:
+        return await asyncio.wrap_future(self._thread.submit(read))
+
+    async def _plan(self) -> list[_File]:
+        """Return the files to send, and record the others."""
+        selection = self._selection
+        versions = await self._on_thread(lambda: list(self._source.catalog.versions(selection.path)))
+        existing = await _existing(self._core, selection.to)
+        folders = {above for path in existing for above in _ancestors(path)}
+        wanted = []
+        for path, stored in versions:
+            to = selection.destination(path)
+            current = existing.get(to)
+            if to in folders or any(above in existing for above in _ancestors(to)):
+                self._result.skipped[to] = "another file or folder is in its way; move that, or use --to"
+            elif current is None:
+                wanted.append(_File(path, to, stored, 0))
+            elif _are_equal(stored, current):
+                self._result.same.append(to)
+            elif selection.overwrite:
+                wanted.append(_File(path, to, stored, current.version))
+            else:
+                self._result.kept.append(to)
+        return wanted
+
+    @contextmanager
+    def _skipping(self, path: str) -> Iterator[None]:
+        """Record an error that affects only this path. Any other ends the restore."""
+        try:
+            yield
+        except (NotEnabled, RateLimited):
+            raise
+        except (Conflict, InvalidInput, LimitReached) as error:
+            self._result.skipped[path] = error.message
+        except DamagedBackup as error:
+            self._result.skipped[path] = (
+                f"the backup lacks its contents ({error.message}); try another backup"
+            )
+
+    async def _create_folder(self, path: str, folder: StoredFolder) -> None:
+        with self._skipping(path):
+            with suppress(NotFound):
+                if (await self._core.query(files.Stat(path), files.Status)).kind == "folder":
+                    return
+                raise Conflict("a file is in the folder's way; move that, or use --to")
+            if not self._selection.dry_run:
+                try:
+                    await self._mkdir(path, folder)
+                except Denied:
+                    if path in _ancestors(self._selection.to):  # It appears with the first file.
+                        return
+                    raise
+            self._result.folders.append(path)
+
+    async def _mkdir(self, path: str, folder: StoredFolder) -> None:
+        is_in_place = self._selection.to == self._selection.path
+        keep_ms = folder.keep_ms if is_in_place else None
+        attributes = inodes.InodeAttributes(folder.mode, folder.mtime_ns, folder.uid, folder.gid)
+        if attributes == inodes.InodeAttributes():
+            await self._core.command(files.Mkdir(path, keep_ms, keep_parents=False), files.Status)
+            keep_ms = None
+        else:
+            await self._core.command(
+                inodes.CreateFolder(path=path, attributes=attributes), inodes.InodeResult
+            )
+        policy = files.Set(path, folder.copies, keep_ms, folder.quota_bytes)
+        if is_in_place and policy != files.Set(path):
+            try:
+                await self._core.command(policy, files.Status)
+            except Denied:
+                text = "%r returns without its folder policy, which an operator can set with `raftos fs set`"
+                logging.getLogger(WARNINGS).warning(text, path)
+
+    async def _set_time(self, path: str, folder: StoredFolder) -> None:
+        """Set a new folder's time again, because its files have changed it."""
+        if folder.mtime_ns is not None:
+            with suppress(NotFound, Conflict):  # Another client has moved it.
+                await self._sender.set_attributes(path, 0, files.Attributes(None, folder.mtime_ns))
+
+    def _chunks(self, path: str) -> Iterator[Chunk]:
+        """Read a file on the backup's thread. Raises DamagedBackup, at the latest after the last chunk."""
+        source = self._source
+        try:
+            for name, content in source.read(path):
+                yield Chunk(name, memoryview(content))
+        except DamagedBackup:
+            source.record_loss()
+            raise
+
+    def _read_small(self, batch: list[_File]) -> list[tuple[_File, bytes]]:
+        contents = []
+        for file in batch:
+            with self._skipping(file.to):
+                contents.append((file, b"".join(chunk.data for chunk in self._chunks(file.path))))
+        return contents
+
+    async def _send(self, file: _File, content: bytes | None) -> None:
+        """Upload a file. Without `content`, it is streamed from the backup."""
+        attributes = Inherited(metadata=_headers(file.stored))
+        with self._skipping(file.to):
+            if content is None:
+                await self._stream(file, attributes)
+            else:
+                source = bytes_source(content)
+                source.attributes = attributes
+                await upload(self._core, self._sender, file.to, source, expect_version=file.expect_version)
+                self._advance(len(content))
+            self._record(file)
+
+    async def _stream(self, file: _File, attributes: files.Attributes) -> None:
+        """Send the stored chunks as they are, so that those which the cluster still has are shared."""
+        await self._sender.prepare(file.to, file.stored.size_bytes)
+        running = Upload(self._core, self._sender, file.to, attributes)
+        chunks = self._chunks(file.path)
+        digest = hashlib.sha256()
+        try:
+            while chunk := await self._on_thread(lambda: next(chunks, None)):
+                if not file.stored.sha256:  # A multipart object has none.
+                    await self._on_thread(partial(digest.update, chunk.data))
+                await running.add([chunk])
+                self._advance(len(chunk.data))
+            await running.commit(file.stored.sha256 or digest.hexdigest(), file.expect_version)
+        except BaseException:
+            await asyncio.shield(running.abandon())
+            raise
+
+    def _advance(self, size_bytes: int) -> None:
+        self._done_bytes += size_bytes
+        self._progress(self._done_bytes, self._total_bytes)
+
+    def _record(self, file: _File) -> None:
+        (self._result.replaced if file.expect_version else self._result.created).append(file.to)
+
+
+async def _existing(core: Core, path: str) -> dict[str, Version]:
+    """List what the cluster has at or under a path. A folder's path ends in a slash."""
+    try:
+        if (await core.query(files.Stat(path), files.Status)).kind == "file":
+            return {path: await core.query(files.Open(path), files.Opened)}
+    except NotFound:
+        return {}
+    base = path.removesuffix("/") + "/"
+    found: dict[str, Version] = {}
+    after = ""
+    while True:
+        page = await core.query(files.Walk(path, after=after), files.FoundFiles)
+        found.update((base + each.name, each) for each in page.items)
+        if not page.more:
+            return found
+        after = page.items[-1].name
+
+
+def _ancestors(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
+def _depth(path: str) -> int:
+    return path.count("/")
+
+
+def _headers(stored: Version) -> dict[str, str]:
+    """Return the headers for a file's copy, which has one part, and the time of its upload if no other."""
+    headers = dict(stored.headers)
+    if headers.pop("parts", None) and headers.get("x-amz-checksum-type") != "FULL_OBJECT":
+        headers = {name: value for name, value in headers.items() if not name.startswith("x-amz-checksum-")}
+    dated = files.Attributes(None, stored.modified_ms * 10**6).headers() | headers
+    try:
+        files.check_headers(dated)
+    except InvalidInput:
+        return headers
+    return dated
+
+
+def _are_equal(stored: Version, current: Version) -> bool:
+    """Whether a file has the contents and headers of the backup, or of an earlier restore from it."""
+    if current.headers not in (stored.headers, _headers(stored)) or current.size_bytes != stored.size_bytes:
+        return False
+    return current.sha256 == stored.sha256 if stored.sha256 else "etag" in stored.headers
+
+
+def _small_batches(wanted: list[_File]) -> Iterator[list[_File]]:
+    batch: list[_File] = []
+    size_bytes = 0
+    for file in wanted:
+        if file.stored.size_bytes <= files.CHUNK_BYTES:
+            batch.append(file)
+            size_bytes += file.stored.size_bytes
+        if len(batch) == BATCH or size_bytes >= BATCH_BYTES:
+            yield batch
+            batch = []
+            size_bytes = 0
+    yield batch
+
+
+async def _all(requests: Iterable[Awaitable[None]]) -> None:
+    """Run requests concurrently, and raise the first error once none is in flight."""
+    for error in await asyncio.gather(*requests, return_exceptions=True):
+        if error is not None:
+            raise error
