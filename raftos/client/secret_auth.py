@@ -7,6 +7,7 @@ seeds. The CA certificate and token are derived from the secret, so no login or 
 from __future__ import annotations
 
 import os
+import re
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import API_PORT, EVERYWHERE, split_address, with_port
@@ -31,8 +32,8 @@ def credential(*, tls: bool) -> tuple[str, str]:
     """Derive the administrator's token and the CA certificate from the secret. Raises InvalidInput."""
     file = os.environ[SECRET_FILE]
     try:
-        secrets = [bytes.fromhex(line) for line in read_text(file, MAX_SECRET_BYTES).split()]
-        secret = secrets[0]
+        words = read_text(file, MAX_SECRET_BYTES).split()
+        secret = bytes.fromhex(words[0])
     except (OSError, ValueError, IndexError, InvalidInput) as error:
         raise InvalidInput(f"cannot read the cluster's secret in {file} ({SECRET_FILE}): {error}") from error
     if not tls:
@@ -40,6 +41,7 @@ def credential(*, tls: bool) -> tuple[str, str]:
     # Imported lazily, because the certificate library is slow to load.
     from raftos.security.certificates import Authority
 
+    secrets = [secret, *(bytes.fromhex(word) for word in words[1:] if re.fullmatch("[0-9a-fA-F]{64}", word))]
     # At the start of round 2, no member signs with the first CA yet.
     authority = "".join(Authority(each).pem for each in secrets)
     return str(administrator(secret, pin_of(authority))), authority

@@ -23,6 +23,7 @@ from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
 from raftos.errors import Conflict, Expired, Unavailable
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.auth.audit import Audit
+from raftos.member.auth.token_uses import record_token_uses
 from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.health.alarms import job_warnings
@@ -113,6 +114,7 @@ class Background:
         jobs.start("admission control", member.admission.run)
         jobs.start("audit log", self._audit.flush, wake=self._audit.has_entries)
         jobs.every(AUDIT_SUMMARY_S, "audit summary", self._audit.record_rejections)
+        jobs.every(AUDIT_SUMMARY_S, "token uses", lambda: record_token_uses(member, self._deadline()))
         jobs.every(SAMPLE_INTERVAL_S, "load sampling", self._load_sampler.sample)
         jobs.every(STEP_MS / 1000, "load history", member.load_history.note)
         jobs.every(WAL_CHECK_S, "checkpoint", self._on_change(checkpointer.run, checkpointer.has_work))

@@ -64,6 +64,7 @@ WORK = {
     "services": "member.writes:WritePath.submit",
     "session checks": "agent.session.runtime:SessionRuntime.check",
     "shutdown": "agent.agent:Agent.interrupt",
+    "token uses": "member.writes:WritePath.submit",
     "state scan": "node.scan:Scanner.scan",
     "store enrollment": "files.manager:Files._enroll",
     "task address": "agent.heartbeats:find_address",

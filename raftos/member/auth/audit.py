@@ -17,7 +17,6 @@ import structlog
 
 from raftos.errors import RaftosError, Unavailable
 from raftos.member.auth.repeats import RepeatedFailures
-from raftos.member.auth.token_uses import record_token_uses
 from raftos.member.member import Member
 from raftos.rpc.base import MEMBER
 from raftos.state.command import new_request_id
@@ -75,8 +74,8 @@ class Audit:
                 "audit entries were rejected and are lost", count=len(note.entries), reason=outcome.message
             )
 
-    async def record_rejections(self) -> None:
-        """Record the due summaries of rejections, failures and used tokens. Call this once a minute."""
+    def record_rejections(self) -> None:
+        """Record the due summaries of rejections and failures. Call this once a minute."""
         for kind, count in dict(self._refused).items():
             if more := count - self._reported[kind]:
                 self._reported[kind] = count
@@ -85,7 +84,6 @@ class Audit:
             self._queue(
                 msgspec.structs.replace(failure, subject=_sanitize(f"{count} times: {failure.subject}"))
             )
-        await record_token_uses(self._member, time.monotonic() + SUBMIT_S)
 
 
 def _sanitize(text: str) -> str:

@@ -26,7 +26,7 @@ def test_lasting_failures_are_all_counted_in_few_entries(tmp_path, period_minute
             if minute in failing_minutes:
                 audit.note("ann", f"127.0.0.{minute % addresses}", "login", "ann", WRONG)
                 refused["handshake"] += 2
-            await audit.record_rejections()
+            audit.record_rejections()
         await audit.flush()
         entries = await admin.access.audit(limit=1_000)
         logins = [each for each in entries if each.action == "login"]
@@ -45,7 +45,7 @@ def test_successes_and_new_failures_are_recorded_immediately(tmp_path):
         for subject, error in [("a", NotFound("")), ("b", NotFound("")), ("c", None)] * 2:
             audit.note("ann", "", "cluster.remove", subject, error)
         for _ in range(2 * SUMMARY_MINUTES):
-            await audit.record_rejections()
+            audit.record_rejections()
         audit.note("ann", "", "cluster.remove", "a", NotFound(""))
         await audit.flush()
         subjects = [each.subject for each in await admin.access.audit()]

@@ -386,7 +386,7 @@ def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> Non
         # `relayed` suppresses the entry only if a member sets it; an operator's request is still audited.
         relayed = {"node": "n1", "session": "x", "relayed": True}
         await status_of(api, header, "/v1/exec/stop", relayed)
-        await audit.record_rejections()
+        audit.record_rejections()
         await audit.flush()
         items = (await api.get("/v1/audit/list")).json["items"]
         assert [(each["who"], each["action"], each["subject"], each["result"]) for each in items] == [

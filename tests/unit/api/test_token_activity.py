@@ -1,18 +1,19 @@
 """Lists of tokens have their creator, age and approximate last use."""
 
 import asyncio
+import time
 from contextlib import closing
 
 import pytest
 
-from raftos.member.auth.audit import Audit
+from raftos.member.auth.token_uses import record_token_uses
 from tests.unit.api.harness import Peer, advancing
 from tests.unit.api.restricted import Etcd, client_of, run, s3_request
 
 
 async def listed(api, admin, token_id):
     """Run the member's job of each minute, and return the token as listed."""
-    await Audit(api.member, {}).record_rejections()
+    await record_token_uses(api.member, time.monotonic() + 60)
     return next(each for each in await admin.access.tokens() if each.id == token_id)
 
 
