@@ -100,16 +100,33 @@ def job_start_s(cluster: Raftos, *, is_cold: bool) -> float:
     return sum(start_s() for _ in range(JOBS)) / JOBS
 
 
+def write_small_files(tree: Path) -> None:
+    for number in range(SMALL_FILES):
+        (file := tree / str(number // 100) / str(number)).parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(os.urandom(2_000))
+
+
 def download_rate(cluster: Raftos) -> float:
     """Files per second of `fs get -r`, until the command exits."""
     if not (tree := cluster.folder / "tree").exists():
-        for number in range(SMALL_FILES):
-            (file := tree / str(number // 100) / str(number)).parent.mkdir(parents=True, exist_ok=True)
-            file.write_bytes(os.urandom(2_000))
+        write_small_files(tree)
         cluster.cli("fs", "put", "-r", str(tree), "/tree")
     with tempfile.TemporaryDirectory(dir=cluster.folder) as target:
         os.sync()  # Otherwise one version would sync what the other has written.
         return SMALL_FILES / timed(lambda: cluster.cli("fs", "get", "-r", "/tree", target))
+
+
+def move_rate(cluster: Raftos) -> float:
+    """Each version runs its own SDK."""
+    return float(cluster.run_script(Path(__file__).parent / "harness" / "move_rate.py"))
+
+
+def upload_rate(cluster: Raftos) -> float:
+    """Files per second of `fs put -r`, with new contents in each round."""
+    with tempfile.TemporaryDirectory(dir=cluster.folder) as tree:
+        write_small_files(Path(tree))
+        os.sync()
+        return SMALL_FILES / timed(lambda: cluster.cli("fs", "put", "-r", tree, f"/{Path(tree).name}"))
 
 
 def backup_s(cluster: Raftos, *, is_full: bool) -> float:
@@ -140,6 +157,8 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "mirror delay": mirror_delay_s,
     "restart to ready": restart_s,
     "restart under load": restart_under_load_s,
+    "moves": move_rate,
+    "upload of small files": upload_rate,
     "writes of 2 KiB": larger_values,  # Last, because it leaves the keys large.
 }
 
