@@ -60,6 +60,7 @@ never falls.
 |       |         | the record of the secret's rotations, links between CAs                           |
 |       |         | the age and last use of tokens, disabled users                                    |
 |       |         | the history of moves, a quota counts all parts of a multipart upload              |
+|       |         | a folder is created together with its policy                                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -425,6 +426,9 @@ DISABLED_USERS_SINCE = 10
 
 MOVE_HISTORY_SINCE = 10
 """Moves of files and folders are recorded, so that a restore as of a time can follow them."""
+
+RESTORED_FOLDERS_SINCE = 10
+"""One command creates a folder together with its policy."""
 
 PARTS_QUOTA_SINCE = 10
 """The parts of a multipart upload count together against a folder's quota."""

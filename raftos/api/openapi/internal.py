@@ -10,7 +10,8 @@ _BY_CALLER = {
     ),
     "file transfers and backups": (
         "chunks/group chunks/lacking chunks/store files/abandon files/chunks files/claim files/claim_many "
-        "files/commit files/commit_many files/part files/restoring files/segment chunks/{hash}"
+        "files/commit files/commit_many files/part files/restoring files/segment chunks/{hash} "
+        "inodes/restore_folder"
     ),
     "mounts": (
         "inodes/change inodes/layout inodes/list inodes/lock inodes/lookup inodes/mkdir inodes/open "

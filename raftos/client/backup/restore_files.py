@@ -1,7 +1,7 @@
 """Sends files from a backup into a running cluster.
 
 Every write is conditional, so a file that another client writes meanwhile stays. A file appears together with
-its headers, and a folder with its mode, so an interrupted restore can be repeated.
+its headers, and a folder with its mode and policy, so an interrupted restore can be repeated.
 """
 
 from __future__ import annotations
@@ -189,6 +189,17 @@ class _Restore:
         is_in_place = self._selection.to == self._selection.path
         keep_ms = folder.keep_ms if is_in_place else None
         attributes = inodes.InodeAttributes(folder.mode, folder.mtime_ns, folder.uid, folder.gid)
+        if is_in_place and (folder.copies, keep_ms, folder.quota_bytes) != (None, None, None):
+            whole = inodes.RestoreFolder(
+                path=path,
+                attributes=attributes,
+                copies=folder.copies,
+                keep_ms=keep_ms,
+                quota_bytes=folder.quota_bytes,
+            )
+            with suppress(Denied, NotEnabled):  # It needs an operator, and 0.9 on all members.
+                await self._core.command(whole, inodes.InodeResult)
+                return
         if attributes == inodes.InodeAttributes():
             await self._core.command(files.Mkdir(path, keep_ms, keep_parents=False), files.Status)
             keep_ms = None

@@ -101,7 +101,7 @@ _TABLE: dict[str, Request] = {
     # Chunks are shared by all files, so no grant allows these: a hash would expose others' data.
     "files.claim files.claim_many chunks.lacking chunks.store": user(),
     "files.chunks files.segment files.needed files.check files.verify": viewer(),
-    "files.set": operator(),
+    "files.set inodes.restore_folder": operator(),
     "files.drop": operator(owner="author"),
     "stores.has stores.keep stores.read stores.inspect stores.promote files.restoring": admin(audited=False),
     # Tasks

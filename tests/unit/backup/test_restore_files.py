@@ -6,6 +6,7 @@ import pytest
 
 from raftos import Client
 from raftos.client.backup import restore_files
+from raftos.client.core import Core
 from raftos.errors import Denied, InvalidInput, NotFound
 from raftos.state.domains.files import CHUNK_BYTES
 
@@ -108,6 +109,44 @@ def test_interrupted_restore_is_repeated_with_modes_times_and_links(client, targ
     assert client.files.sync(site, "/site", links=True, dry_run=True).changes == ()
     assert client.files.cat("/site/bin/large") == LARGE
     assert client.files.status("/site").keep_ms == 5000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_mode", [False, True])
+def test_interruption_after_the_first_command_keeps_the_policy(
+    client, target, tmp_path, monkeypatch, has_mode
+):
+    client.files.put("/d/inner/a", b"a")
+    if has_mode:
+        (tmp_path / "site").mkdir(0o700)
+        client.files.sync(tmp_path / "site", "/d")
+    client.files.set("/d", keep_s=5, quota_bytes=1000)
+    client.backup.create(target)
+    lose(client, "/d")
+    send = Core.command
+
+    async def send_and_stop(*arguments, **options):
+        await send(*arguments, **options)
+        raise InterruptedError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Core, "command", send_and_stop)
+        with pytest.raises(InterruptedError):
+            client.backup.restore_files(target, "/d")
+    assert client.backup.restore_files(target, "/d").folders == []
+    assert client.files.status("/d").keep_ms == 5000
+    assert client.files.status("/d").quota_bytes == 1000
+
+
+@pytest.mark.slow
+def test_user_cannot_set_a_policy_through_a_backup(client, target):
+    client.files.put("/d/a", b"a")
+    client.files.set("/d", quota_bytes=1000)
+    client.backup.create(target)
+    lose(client, "/d")
+    with Client(token=client.access.create_token("user", name="ann").token) as ann:
+        assert ann.backup.restore_files(target, "/d").created == ["/d/a"]
+    assert client.files.status("/d").quota_bytes is None
 
 
 @pytest.mark.slow

@@ -41,6 +41,7 @@ from raftos.state.domains.inodes.types import (
     InodeCommand,
     InodeResult,
     RenameInode,
+    RestoreFolder,
     SaveInode,
     UnlinkInode,
 )
@@ -111,12 +112,20 @@ def apply_change(db: sqlite3.Connection, command: ChangeInode, context: Context)
     return Ok(InodeResult(inode_at(db, spot), revision=context.revision))
 
 
-def apply_mkdir(db: sqlite3.Connection, command: CreateFolder, context: Context) -> Result:
+def apply_mkdir(
+    db: sqlite3.Connection, command: CreateFolder, context: Context, *, keep_parents: bool = True
+) -> Result:
     if _subject(db, command)[1]:
         raise Conflict(f"{shown(command.path)} exists already")
-    _require(apply.apply_mkdir(db, Mkdir(command.path), context))
+    _require(apply.apply_mkdir(db, Mkdir(command.path, keep_parents=keep_parents), context))
     _set_attributes(db, spot := tree.find(db, command.path), command.attributes, context)
     return _changed(inode_at(db, spot), None, context)
+
+
+def apply_restore_folder(db: sqlite3.Connection, command: RestoreFolder, context: Context) -> Result:
+    created = apply_mkdir(db, command, context, keep_parents=False)
+    _require(apply.apply_set(db, command.policy(), context))
+    return created
 
 
 def apply_save(db: sqlite3.Connection, command: SaveInode, context: Context) -> Result:

@@ -24,6 +24,7 @@ DOMAIN = Domain(
     commands={
         types.ChangeInode: rejecting(apply.apply_change),
         types.CreateFolder: rejecting(apply.apply_mkdir),
+        types.RestoreFolder: rejecting(apply.apply_restore_folder),
         types.SaveInode: rejecting(apply.apply_save),
         types.UnlinkInode: rejecting(apply.apply_unlink),
         types.RenameInode: rejecting(apply.apply_rename),
@@ -38,7 +39,10 @@ DOMAIN = Domain(
     answers=types.ANSWERS,
     events=(AttributesChanged,),
     kept_bytes=locks.kept_bytes,
-    grows={each: lambda _: True for each in (types.ChangeInode, types.CreateFolder, types.SaveInode)}
+    grows={
+        each: lambda _: True
+        for each in (types.ChangeInode, types.CreateFolder, types.RestoreFolder, types.SaveInode)
+    }
     | {types.LockInode: lambda command: bool(command.ranges)},
     check=check,
 )

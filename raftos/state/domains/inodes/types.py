@@ -12,7 +12,7 @@ from typing import Annotated, ClassVar, Literal
 import msgspec
 
 from raftos.errors import Denied, InvalidInput
-from raftos.levels import INODES_SINCE
+from raftos.levels import INODES_SINCE, RESTORED_FOLDERS_SINCE
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.files import (
     Author,
@@ -24,6 +24,7 @@ from raftos.state.domains.files import (
     check_sha256,
     check_upload,
 )
+from raftos.state.domains.files.types import Set
 from raftos.state.limits import check_count, check_integers, check_name, check_number
 
 NEW_NUMBERS = range(2**52, 2**53)
@@ -95,6 +96,23 @@ class ChangeInode(InodeCommand, frozen=True, kw_only=True, tag="inodes.change"):
 
 class CreateFolder(ChangeInode, frozen=True, kw_only=True, tag="inodes.mkdir"):
     """Create a folder. Rejected with `conflict` if the path exists."""
+
+
+class RestoreFolder(CreateFolder, frozen=True, kw_only=True, tag="inodes.restore_folder"):
+    """Create a folder together with its policy. Rejected with `conflict` if the path exists."""
+
+    since: ClassVar[int] = RESTORED_FOLDERS_SINCE
+
+    copies: Annotated[int | None, described("The replication factor.")] = None
+    keep_ms: Annotated[int | None, described("The retention of old versions and deleted files.")] = None
+    quota_bytes: Annotated[int | None, described("The quota for the whole subtree, in bytes.")] = None
+
+    def policy(self) -> Set:
+        return Set(self.path, self.copies, self.keep_ms, self.quota_bytes)
+
+    def validate(self) -> None:
+        CreateFolder.validate(self)
+        self.policy().validate()
 
 
 class SaveInode(ChangeInode, frozen=True, kw_only=True, tag="inodes.save"):
@@ -250,6 +268,7 @@ class ChunkLayout(msgspec.Struct, frozen=True):
 
 ANSWERS: Answers = {
     **dict.fromkeys((ChangeInode, CreateFolder, SaveInode, UnlinkInode, RenameInode), InodeResult),
+    RestoreFolder: InodeResult,
     LockInode: InodeLock,
     LookupInode: LocatedInode,
     ListInodes: Inodes,
