@@ -138,6 +138,7 @@ class Background:
     async def stop(self) -> None:
         await self._scheduler.stop()
         await self._control.stop()
+        await self._audit.finish()
         await self._jobs.stop()
 
     def _follow_role(self, role: Role, _term: int) -> None:

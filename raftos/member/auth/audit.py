@@ -1,7 +1,7 @@
 """Writes audit log entries: operator and admin commands, bulk deletions, logins, and rejection counts.
 
 An entry is queued once the request's outcome is known, and is retried until it commits. Entries that are
-still queued when the member crashes are lost, and so are the counts of `repeats.py` when it stops.
+still queued when the member crashes are lost, and so are the counts of `repeats.py`.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ from raftos.state.domains.audit import MAX_NOTED, MAX_TEXT_BYTES, Note, Noted
 MAX_WAITING = 10_000
 RETRY_S = 1.0
 SUBMIT_S = 5.0
+STOP_S = 0.5
+"""How long a stopping member waits for its last summaries. It may have no quorum."""
 
 _log = structlog.get_logger(__name__)
 
@@ -39,6 +41,7 @@ class Audit:
         self._waiting: list[Noted] = []
         self._repeats = RepeatedFailures()
         self.has_entries = asyncio.Event()
+        self._flushed = asyncio.Event()
         member.writes.on_done = self.note
 
     def note(self, who: str, address: str, action: str, subject: str, error: RaftosError | None) -> None:
@@ -59,6 +62,7 @@ class Audit:
         while entries := tuple(self._waiting[:MAX_NOTED]):
             await self._commit(Note(entries))
             del self._waiting[: len(entries)]
+        self._flushed.set()
 
     async def _commit(self, note: Note) -> None:
         """Submit the entries, retrying under one request id so that they are committed once."""
@@ -80,7 +84,22 @@ class Audit:
             if more := count - self._reported[kind]:
                 self._reported[kind] = count
                 self._repeats.add(Noted("", self._member.config.name, "refused", kind, "ok"), more)
-        for failure, count in self._repeats.end_minute():
+        self._summarize(self._repeats.end_minute())
+
+    async def finish(self) -> None:
+        """Record the remaining counts before the member stops. The job that calls `flush` must still run."""
+        counts = self._repeats.take_all()
+        if not counts:
+            return
+        self._flushed.clear()
+        self._summarize(counts)
+        try:
+            await asyncio.wait_for(self._flushed.wait(), STOP_S)
+        except TimeoutError:
+            _log.warning("audit entries were not committed before the stop", count=len(self._waiting))
+
+    def _summarize(self, counts: list[tuple[Noted, int]]) -> None:
+        for failure, count in counts:
             self._queue(
                 msgspec.structs.replace(failure, subject=_sanitize(f"{count} times: {failure.subject}"))
             )

@@ -48,6 +48,12 @@ class RepeatedFailures:
     def add(self, failure: Noted, times: int) -> None:
         self._counts.setdefault(failure, _Count()).unreported += times
 
+    def take_all(self) -> list[tuple[Noted, int]]:
+        """Return every unreported count, whether due or not, and start afresh."""
+        counts = [(failure, count.unreported) for failure, count in self._counts.items() if count.unreported]
+        self._counts.clear()
+        return counts
+
     def end_minute(self) -> list[tuple[Noted, int]]:
         """Return the failures whose summary is due, each with its count since its last entry."""
         due = []

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from raftos.common.background import Jobs
 from raftos.errors import NotFound, Unauthorized
 from raftos.member.auth.audit import Audit
 from raftos.member.auth.repeats import MAX_ADDRESSES, SUMMARY_MINUTES
@@ -50,5 +51,21 @@ def test_successes_and_new_failures_are_recorded_immediately(tmp_path):
         await audit.flush()
         subjects = [each.subject for each in await admin.access.audit()]
         assert subjects == ["a", "b", "c", "c", "1 times: a", "1 times: b", "a"]
+
+    run(tmp_path, scenario)
+
+
+def test_stopping_member_records_its_counts(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftos.member.auth.audit.STOP_S", 30)
+
+    async def scenario(api, admin):
+        audit = Audit(api.member, {})
+        jobs = Jobs()
+        jobs.start("audit log", audit.flush, wake=audit.has_entries)
+        for _ in range(4):
+            audit.note("ann", "", "login", "ann", WRONG)
+        await audit.finish()
+        await jobs.stop()
+        assert [each.subject for each in await admin.access.audit()] == ["ann", "3 times: ann"]
 
     run(tmp_path, scenario)
