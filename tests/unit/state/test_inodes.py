@@ -173,12 +173,13 @@ def test_random_commands_keep_the_invariants_and_leak_nothing(feeder, seed):
             inodes.RenameInode(path=path, to=to, replace=True),
             inodes.UnlinkInode(path=path, is_folder=not base),
             inodes.CreateFolder(path=path),
+            inodes.RestoreFolder(path=path, keep_ms=1_000, quota_bytes=size_of("abc")),
             inodes.ChangeInode(path=path, attributes=inodes.InodeAttributes(mode=0o700)),
             files.Move(path, to, replace=True),
             files.Restore(path),
             None,
         )
-        [command] = rng.choices(commands, (1, 5, 2, 1, 1, 1, 1, 3))
+        [command] = rng.choices(commands, (1, 5, 2, 1, 1, 1, 1, 1, 3))
         text = rng.choice(["a", "bc"])
         result = (
             feeder.do(command)[0] if command else save(feeder, path, text, base=base or 0, drop_empty=True)
