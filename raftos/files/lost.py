@@ -33,7 +33,7 @@ class LostChunks:
         return list(self._lost)
 
     def note(self, group: int, names: frozenset[bytes], *, is_proved: bool) -> None:
-        """Record lost chunks. The loss is proved if every member was searched, because none is down."""
+        """Record lost chunks. The loss is proved if every disk of every member was searched."""
         if not self._lost:
             self.noticed.set()
         self._lost[group] = names

@@ -334,8 +334,9 @@ class Files:
 
     async def _has(self, request: verbs.AskStore, _who: Identity, _deadline: float) -> verbs.Has:
         verbs.check_hashes(request.hashes)
-        find = self.store.on_disk if request.with_leaving else self.store.has
-        return verbs.Has(list(await find(request.hashes)))
+        if request.with_leaving:
+            return await self.peers.search(self.peers.own_id, request.hashes)
+        return verbs.Has(list(await self.store.has(request.hashes)))
 
     async def _keep(self, request: verbs.Keep, _who: Identity, _deadline: float) -> verbs.Stored:
         verbs.check_contents(request.contents)

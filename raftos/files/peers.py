@@ -67,15 +67,21 @@ class Peers:
 
     async def on_disk(self, member: str, names: Collection[bytes]) -> set[bytes]:
         """The subset of these chunks on a member's disk, even if garbage collection is examining them."""
+        return set((await self.search(member, names)).hashes)
+
+    async def search(self, member: str, names: Collection[bytes]) -> verbs.Has:
+        """Like `on_disk`, and also report whether the member's cold disk was offline meanwhile."""
         if member == self.own_id:
-            return await self._store.on_disk(names)
+            was_offline = self._store.is_cold_offline
+            found = await self._store.on_disk(names)
+            return verbs.Has(list(found), hides_chunks=was_offline or self._store.is_cold_offline)
         request = verbs.AskStore(list(names), with_leaving=True)
         try:
-            return set((await self._ask(member, verbs.HAS, request, TRANSFER_TIMEOUT_S)).hashes)
+            return await self._ask(member, verbs.HAS, request, TRANSFER_TIMEOUT_S)
         # Version 0.1.0 rejects `with_leaving`. The plain check is safe, since lost file versions cannot be
         # dropped while such a member is in the cluster.
         except InvalidInput:
-            return await self.has(member, names, TRANSFER_TIMEOUT_S)
+            return verbs.Has(list(await self.has(member, names, TRANSFER_TIMEOUT_S)))
 
     async def keep(self, member: str, name: bytes, buffer: memoryview, size_bytes: int) -> None:
         """Durably store on a member the chunk at the start of a buffer.

@@ -92,6 +92,13 @@ class _Missing(NamedTuple):
     since_s: float
 
 
+class _Search(NamedTuple):
+    is_lost: bool = False
+    """Every live member responded, and has none of the chunks."""
+    is_proved: bool = False
+    """Also, no member was down and no cold disk was offline."""
+
+
 class RepairWorker:
     def __init__(self, store: Store, groups: Groups, peers: Peers, downloads: Downloads) -> None:
         self.lost = LostChunks(groups)
@@ -300,9 +307,7 @@ class RepairWorker:
             if len(page.items) < PAGE:
                 break
         is_searched = bool(lacking) and (request is not None or not deferred)
-        known = (await self._groups.ask(members.List())).items if is_searched else []
-        alive = [member.id for member in known if member.state == "alive"]
-        is_lost = is_searched and await self._are_absent(list(lacking), alive)
+        is_lost, is_proved = await self._search(list(lacking)) if is_searched else _Search()
         may_arrive = is_searched and not is_lost and await self._may_fit()
         max_delay_s = ROOM_RETRY_S if may_arrive and await self._store.is_making_room() else MAX_RETRY_S
         is_settled = request is not None and not may_arrive
@@ -312,7 +317,7 @@ class RepairWorker:
         if is_settled and self.unchecked.get(group) == request:
             self.unchecked.pop(group, None)
         if is_lost:
-            self.lost.note(group, frozenset(lacking), is_proved=len(alive) == len(known))
+            self.lost.note(group, frozenset(lacking), is_proved=is_proved)
         elif is_searched or not lacking:
             self.lost.forget(group)
         if lacking:
@@ -327,16 +332,22 @@ class RepairWorker:
         # In this order, because the last demotion may end between the two.
         return await self._store.is_making_room() or self._store.has_room_for_repair()
 
-    async def _are_absent(self, names: Sequence[bytes], member_ids: Sequence[str]) -> bool:
-        """Whether each of these members responds, and has none of these chunks."""
-        for member_id in member_ids:
+    async def _search(self, names: Sequence[bytes]) -> _Search:
+        """Ask the live members for these chunks."""
+        known = (await self._groups.ask(members.List())).items
+        alive = [member.id for member in known if member.state == "alive"]
+        is_proved = len(alive) == len(known)
+        for member_id in alive:
             for start in range(0, len(names), PAGE):
                 try:
-                    if await self._peers.on_disk(member_id, names[start : start + PAGE]):
-                        return False
+                    found = await self._peers.search(member_id, names[start : start + PAGE])
                 except RaftosError:
-                    return False
-        return True
+                    return _Search()
+                if found.hashes:
+                    return _Search()
+                if found.hides_chunks:
+                    is_proved = False
+        return _Search(is_lost=True, is_proved=is_proved)
 
     def _note_missing(self, group: int, chunks: int) -> None:
         now_s = time.monotonic()

@@ -306,8 +306,10 @@ class AskStore(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     with_leaving: Annotated[bool, described("Include chunks that garbage collection is examining.")] = False
 
 
-class Has(msgspec.Struct, frozen=True):
+class Has(msgspec.Struct, frozen=True, omit_defaults=True):
     hashes: list[bytes]
+    hides_chunks: bool = False
+    """With `with_leaving`: whether its cold disk was offline, and may have the others."""
 
 
 class Keep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

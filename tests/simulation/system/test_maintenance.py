@@ -435,3 +435,31 @@ def test_new_disk_is_ready_beside_a_chunk_that_no_member_has():
         await cluster.until("it is ready", lambda: is_ready(cluster, new), limit_s=10)
 
     simulate(scenario)
+
+
+@slow
+@pytest.mark.parametrize("has_chunks", [True, False])
+def test_search_beside_an_offline_cold_disk_proves_no_loss(monkeypatch, has_chunks):
+    async def scenario(cluster):
+        new, holder = cluster.followers()
+        async with cluster.client(cluster.leader()) as client:
+            await client.files.put("/a", content := cluster.random.randbytes(LARGE_BYTES))
+        await asyncio.sleep(3)
+        cluster.kill(new)
+        hidden = {chunk: chunk.read_bytes() for chunk in holder.disk.path.glob("data/files/chunks/*/*")}
+        for host in cluster.members:
+            for chunk in host.disk.path.glob("data/files/chunks/*/*"):
+                chunk.unlink()
+        shutil.rmtree(new.disk.path / "data" / "files")
+        with monkeypatch.context() as patch:
+            patch.setattr(Store, "is_cold_offline", True)
+            cluster.boot(new)
+            await asyncio.sleep(10)
+            assert not await is_ready(cluster, new)
+            if has_chunks:
+                for chunk, stored in hidden.items():
+                    chunk.write_bytes(stored)
+        await cluster.until("it is ready", lambda: is_ready(cluster, new), limit_s=90)
+        assert (new in durable_replicas(cluster, content)) == has_chunks
+
+    simulate(scenario)
