@@ -275,7 +275,8 @@ class Core:
             with suppress(TimeoutError):
                 async with asyncio.timeout(attempts.deadline - time.monotonic()):
                     await self._pool.back_off(failures)
-        raise attempts.final_error(f"to write {writes}" if writes else f"within {self.timeout_s:g} s")
+        when = f"to write {writes}" if writes else f"within {self.timeout_s:g} s"
+        raise attempts.final_error(when, self._pool)
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
         """Call an RPC on any member, with failover. Raises RaftosError."""

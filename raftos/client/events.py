@@ -282,7 +282,7 @@ class EventSource(Generic[Value]):
         await pool.back_off(self._failures, LONGEST_PAUSE_S)
         # Check after the backoff: an attempt with no time left would mask the real error.
         if not search.has_time_left():
-            raise search.final_error("in time")
+            raise search.final_error("in time", pool)
         if time.monotonic() > self._report_at:
             self._report_at = math.inf
             (current_wait() or Wait()).report(error)

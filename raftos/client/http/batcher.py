@@ -472,7 +472,7 @@ class Batcher:
                 f"{self._timeout_s:g} s; make fewer calls at a time, or omit `timeout_s`"
             )
             call.record_failure(NotReady(error.message) if isinstance(error, OutcomeUnknown) else error)
-        return call.final_error(f"within {self._timeout_s:g} s", in_flight=in_flight)
+        return call.final_error(f"within {self._timeout_s:g} s", self._pool, in_flight=in_flight)
 
     def _set_deadline_timer(self, deadline: float) -> None:
         # The minimum delay lets one timer expire many calls with nearly equal deadlines.

@@ -55,6 +55,7 @@ class Endpoint:
         "address",
         "answered_at",
         "aside_until",
+        "connect_error",
         "failed_at",
         "has_quorum",
         "probe",
@@ -66,6 +67,8 @@ class Endpoint:
         self.address = Address(url, parts.netloc, parts.hostname or "", parts.port or 0, trust)
         self.answered_at = 0.0
         self.aside_until = 0.0
+        self.connect_error = ""
+        """Why the last attempt could not connect; empty if it could."""
         self.failed_at = -math.inf
         self.has_quorum = True
         """False if its last response said so. Members before 0.9.0 never do."""

@@ -12,7 +12,7 @@ import math
 import random
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
@@ -200,7 +200,9 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         """
         return self.deadline - time.monotonic() > SHORTEST_ATTEMPT_S
 
-    def final_error(self, when: str, *, in_flight: bool = False) -> RaftosError:
+    def final_error(
+        self, when: str, endpoints: Iterable[Endpoint] = (), *, in_flight: bool = False
+    ) -> RaftosError:
         """Return the error for a request that ran out of time. `when` is a phrase such as "within 10 s"."""
         if self.may_write and (self.maybe_applied or in_flight):
             detail = _quoted(self.last_doubt)
@@ -216,6 +218,9 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         if self.reached or in_flight:
             unchanged = "; nothing was changed" if self.may_write else ""
             return NoQuorum(f"the cluster did not serve the request {when}{last}{unchanged}")
+        connect_errors = [each.connect_error for each in endpoints if each.connect_error]
+        if len(connect_errors) > 1:  # Behind a forwarded port, only one of them matters.
+            last = f" ({'; '.join(connect_errors)})"
         return self.rejection or Unreachable(
             f"no member could be reached {when}{last}; is the cluster running?"
         )
@@ -445,6 +450,7 @@ class Pool:
     def record_outcome(self, endpoint: Endpoint, trouble: RaftosError | None) -> None:
         """Record an attempt's outcome: prefer the member on success, avoid it after a retryable error."""
         self._is_overloaded = isinstance(trouble, Overloaded)
+        endpoint.connect_error = trouble.message if isinstance(trouble, Unreachable) else ""
         if trouble is None:
             self._endpoints.mark_responsive(endpoint)
         elif trouble.retryable:

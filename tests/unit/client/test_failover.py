@@ -152,6 +152,19 @@ async def test_stopped_cluster_is_unreachable() -> None:
                 await client.kv.put("a", "1")
 
 
+@pytest.mark.parametrize("call", [lambda client: client.kv.put("a", "1"), lambda client: client.status()])
+async def test_unreachable_cluster_names_every_endpoint(call) -> None:
+    """One may be a forwarded port, and the others addresses that this host could never reach."""
+    async with members(3) as listed:
+        for member in listed:
+            await member.stop()
+        async with client_of(listed, timeout_s=0.4) as client:
+            with pytest.raises(Unreachable) as raised:
+                await call(client)
+        for member in listed:
+            assert member.endpoint in raised.value.message
+
+
 async def test_non_retryable_errors_are_not_retried() -> None:
     async with members(2) as listed, client_of(listed) as client:
         listed[0].item_errors = {"a": Conflict("the key is at version 3")}
