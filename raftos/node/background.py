@@ -26,7 +26,9 @@ from raftos.member.auth.audit import Audit
 from raftos.member.auth.token_uses import record_token_uses
 from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
+from raftos.member.health.alarm_log import AlarmLog
 from raftos.member.health.alarms import job_warnings
+from raftos.member.health.elections import ElectionCounter
 from raftos.member.member import Member
 from raftos.member.rotation.progress import RotationProgress
 from raftos.node.checkpoints import Checkpointer
@@ -57,6 +59,8 @@ AUDIT_SUMMARY_S = 60.0
 """Rejected requests are audited as counts at this interval, so that they cannot flood the audit log."""
 RENEW_S = 5.0
 """How often a member checks whether to renew its certificate. Short, because the wall clock can jump."""
+ALARMS_S = 2.0
+"""How often a member looks for changed alarms and a new leader. Each time costs a health report."""
 REPORTS_PER_LEASE = 5
 """How many liveness polls the leader sends each member within the failure timeout, `down_after_ms`."""
 
@@ -91,6 +95,9 @@ class Background:
         self._checkpointer = Checkpointer(member.machine)
         self._changed = asyncio.Event()
         self._jobs = Jobs()
+        self._alarm_log = AlarmLog(member)
+        self._elections = ElectionCounter()
+        member.warning_sources.append(self._elections.warnings)
         member.warning_sources.append(lambda: job_warnings(member.config.name, failing()))
         member.consensus.on_role(self._follow_role)
 
@@ -121,6 +128,7 @@ class Background:
         jobs.every(WAL_CHECK_S, "writeback", self._on_change(writeback.run, writeback.is_busy))
         jobs.every(beacons.BEAT_S, "beacons", member.beacons.beat)
         jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._poll_members)
+        jobs.every(ALARMS_S, "alarms", self._follow_alarms)
         jobs.every(VERDICT_RETRY_S, "quarantine record", member.trust.persist)
         jobs.every(job_expiry.INTERVAL_S, "job file expiry", self.expire_job_files)
         jobs.every(lifecycle.INTERVAL_S, "object expiry", self.expire_objects)
@@ -147,6 +155,10 @@ class Background:
         self._scans.clear()
         self._member.monitor.lag_tracker.forget()
         self._control.on_role(leading=role == Role.LEADER)
+
+    def _follow_alarms(self) -> None:
+        self._elections.observe(self._member.consensus.status())
+        self._alarm_log.update()
 
     async def _register(self) -> float | None:
         """Upgrades wait until this member has registered its feature level."""

@@ -78,6 +78,7 @@ from raftos.node.logs import configure_logs, naming_members
 from raftos.node.repair.record import RepairRecord
 from raftos.node.repair.steps import Repairer
 from raftos.node.repair.watcher import RepairWatcher
+from raftos.node.restarts import RestartHistory
 from raftos.node.retirement import follow_record
 from raftos.node.scan import Scanner
 from raftos.node.slow_start import probes_served
@@ -345,8 +346,10 @@ def _access_of(member: Member) -> Target:
 
 
 def _attach(stack: AsyncExitStack, member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
-    """Connect the log, the detection of copies and TLS to the member, which closes with `stack`."""
+    """Connect the log, TLS and the checks for copies and restarts. The member closes with `stack`."""
     stack.callback(member.close)
+    restarts = stack.enter_context(RestartHistory(Path(member.config.data_dir), member.config.name))
+    member.warning_sources.append(restarts.warnings)
     stack.enter_context(naming_members(member.roster.name_of))
     copies.attach(member, driver.takeover)
     follow_record(member, driver, member_tls)

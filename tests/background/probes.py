@@ -15,6 +15,7 @@ WORK = {
     "address": "node.addresses:follow_host",
     "admission control": "member.admission:AdmissionControl._adapt",
     "agent": "agent.agent:Agent.start",
+    "alarms": "member.health.alarm_log:AlarmLog.update",
     "audit log": "member.auth.audit:Audit._commit",
     "audit summary": "member.auth.audit:Audit._queue",
     "beacons": "member.handlers.beacons:Beacons._start_sending",

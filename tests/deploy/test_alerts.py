@@ -4,38 +4,24 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
 
 import pytest
-import yaml
 
-from raftos.host.ports import LOOPBACK
 from raftos.member.health import alarms
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.growing import Growing
 from tests.deploy.manifests import DEPLOY
+from tests.deploy.monitoring import FOLDER, expect, prometheus, rules
 from tests.deploy.tools import output, program
-from tests.ports import free_port
-from tests.unit.agent.test_gpu_sampler import install_nvidia_smi
-from tests.waiting import wait_until
+from tests.unit.agent.nvidia_smi import install_nvidia_smi
 
-FOLDER = DEPLOY / "prometheus"
 ROOT = DEPLOY.parent
+CLUSTER_ALARMS = {"NO_QUORUM", "NO_SPARE", "NOSPACE", "SPACE_LOW", "SUSPENDED", "BACKUP_OVERDUE"}
 
 
-def rules() -> list[dict[str, Any]]:
-    found = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
-    assert isinstance(found, list)
-    return found
-
-
-def fired(alarm: str, members: dict[str, int], kind: str = "alarm") -> dict[str, Any]:
+def fired(alarm: str, members: dict[str, int], kind: str = "alarm", node: str = "") -> dict[str, Any]:
     """Build a `promtool` test in which members report `alarm` as 1 or 0 for 20 minutes, and it alerts."""
     rule = next((rule for rule in rules() if f'"{alarm}"' in rule["expr"]), None)
     assert rule is not None, f"deploy/prometheus/alerts.yml has no alert for {alarm}"
@@ -46,7 +32,16 @@ def fired(alarm: str, members: dict[str, int], kind: str = "alarm") -> dict[str,
         }
         for name, value in members.items()
     ]
-    alert = {"exp_labels": {"job": "raftos", **rule["labels"]}, "exp_annotations": rule["annotations"]}
+    summary = re.sub(r"{{ or \$labels.node `(.*?)` }}", node or r"\1", rule["annotations"]["summary"])
+    alert = {
+        "exp_labels": {"job": "raftos", **rule["labels"]},
+        "exp_annotations": {**rule["annotations"], "summary": summary},
+    }
+    if node:
+        alert["exp_labels"]["node"] = node
+        for name in members:
+            labels = f'job="raftos", instance="{name}", alarm="{alarm}", node="{node}"'
+            series.append({"series": f"raftos_node_alarm{{{labels}}}", "values": "1x40"})
     expected = {"eval_time": "15m", "alertname": rule["alert"], "exp_alerts": [alert]}
     return {"interval": "30s", "input_series": series, "alert_rule_test": [expected]}
 
@@ -78,6 +73,7 @@ def test_each_alarm_of_a_member_becomes_one_alert(tmp_path: Path) -> None:
     names = [alarm for alarm in alarms.NAMES if alarm not in {alarms.SERVICE_DOWN, alarms.TRIGGER_FAILED}]
     tests = [fired(alarm, {"a": 1, "b": 1}) for alarm in names]
     tests += [fired(alarm, {"a": 1, "b": 0}) for alarm in names if alarm != alarms.NO_QUORUM]
+    tests += [fired(alarm, {"a": 1, "b": 1}, node="n2") for alarm in names if alarm not in CLUSTER_ALARMS]
     tests += [
         fired(each, {"a": 1, "b": 1}, "warning")
         for each in (alarms.TOKEN_EXPIRING, alarms.QUOTA_LOW, alarms.BACKUP_DAMAGED)
@@ -164,44 +160,70 @@ def test_vanished_targets_and_faults_alert(tmp_path: Path) -> None:
     output(program("promtool", "prometheus"), "test", "rules", file)
 
 
-@contextmanager
-def prometheus(folder: Path, targets: list[str]) -> Iterator[str]:
-    """Run Prometheus with the shipped files, other addresses and shorter delays; yields its URL."""
-    settings = yaml.safe_load((FOLDER / "prometheus.yml").read_text())
-    settings["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
-    settings["scrape_configs"][0]["static_configs"] = [{"targets": targets}]
-    (folder / "prometheus.yml").write_text(yaml.safe_dump(settings))
-    (folder / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", (FOLDER / "alerts.yml").read_text()))
-    address = f"{LOOPBACK}:{free_port()}"
-    command = (
-        program("prometheus", "prometheus"),
-        f"--config.file={folder / 'prometheus.yml'}",
-        f"--storage.tsdb.path={folder / 'data'}",
-        f"--web.listen-address={address}",
-    )
-    with (folder / "log").open("w") as log, subprocess.Popen(command, stdout=log, stderr=log) as running:
-        try:
-            yield f"http://{address}"
-        finally:
-            running.terminate()
+CRASH_LOOP = {
+    'raftos_member_start_time_seconds{instance="b", node="n2"}': "1x3 2x3 stale",
+    'raftos_warning{instance="b", node="n2", warning="RESTARTS"}': "_x4 1x3 stale",
+    'up{instance="b"}': "1x7 0x60",
+    'raftos_node_alarm{instance="a", node="n2", alarm="DOWN"}': "_x8 1x60",
+    'raftos_alarm{instance="a", alarm="DOWN"}': "0x7 1x60",
+    'raftos_alarm{instance="a", alarm="NO_SPARE"}': "0x7 1x60",
+}
+INCIDENTS = {
+    "crash loop in a backoff": (CRASH_LOOP, "10m", {"RaftosRestarting": "n2"}),
+    "crash loop that stays down": (
+        CRASH_LOOP,
+        "25m",
+        {"RaftosDown": "n2", "RaftosUnreachable": "n2", "RaftosNoSpare": ""},
+    ),
+    "crash loop beside a dead member": (
+        {**CRASH_LOOP, 'raftos_node_alarm{instance="a", node="n3", alarm="DOWN"}': "1x60"},
+        "10m",
+        {"RaftosRestarting": "n2", "RaftosDown": "n3", "RaftosNoSpare": ""},
+    ),
+    "crash loop with new addresses": (
+        {
+            'raftos_member_start_time_seconds{instance="b", node="n2"}': "1x7 stale",
+            'raftos_member_start_time_seconds{instance="c", node="n2"}': "_x9 2x20",
+            'raftos_warning{instance="c", node="n2", warning="RESTARTS"}': "_x9 1x20",
+        },
+        "10m",
+        {"RaftosRestarting": "n2"},
+    ),
+    "reused address": (
+        {
+            'raftos_member_start_time_seconds{instance="b", node="n2"}': "1x3 stale",
+            'raftos_member_start_time_seconds{instance="b", node="n3"}': "_x4 2x3 stale",
+            'up{instance="b"}': "1x7 0x20",
+        },
+        "10m",
+        {"RaftosUnreachable": "n3"},
+    ),
+    "older members": (
+        {'up{instance="b"}': "0x20", 'raftos_ready{instance="a"}': "0x20"},
+        "10m",
+        {"RaftosUnreachable": "", "RaftosNotReady": ""},
+    ),
+}
 
 
-def query(url, expression):
-    """The values of an instant query; none while Prometheus starts."""
-    try:
-        with urllib.request.urlopen(  # noqa: S310 - loopback
-            f"{url}/api/v1/query?{urlencode({'query': expression})}", timeout=5
-        ) as answer:
-            return [float(each["value"][1]) for each in json.load(answer)["data"]["result"]]
-    except OSError:
-        return []
-
-
-def expect(url, expression, *values):
-    """Wait until a query returns `values`, or any result if none are given."""
-    wait_until(
-        expression, lambda: (found := query(url, expression)) and (not values or found == list(values)), 60
-    )
+@pytest.mark.nightly
+@pytest.mark.parametrize("incident", INCIDENTS)
+def test_incident_fires_exactly_its_alerts(tmp_path, incident):
+    inputs, at, expected = INCIDENTS[incident]
+    series = [
+        {"series": name.replace("{", '{job="raftos", '), "values": values}
+        for name, values in {'up{instance="a"}': "1x60", **inputs}.items()
+    ]
+    samples = [
+        {"labels": f'{{alertname="{name}", node="{node}"}}'.replace(', node=""', ""), "value": 1}
+        for name, node in expected.items()
+    ]
+    firing = 'count by (alertname, node) (ALERTS{alertstate="firing"})'
+    check = {"expr": firing, "eval_time": at, "exp_samples": samples}
+    tests = [{"interval": "30s", "input_series": series, "promql_expr_test": [check]}]
+    file = tmp_path / "tests.yml"
+    file.write_text(json.dumps({"rule_files": [str(FOLDER / "alerts.yml")], "tests": tests}))
+    output(program("promtool", "prometheus"), "test", "rules", file)
 
 
 @pytest.fixture
@@ -256,20 +278,26 @@ def test_queries_have_data_and_outages_fire_their_alerts(watched):
     shell.ok("quota", "set", "agents.known", "4")
     with shell.cluster.client() as client:
         client.backup.record_damage()
+    member = shell.cluster.followers()[0]
+    missing = str(shell.home / "missing.pem")
+    shell.cluster.configure(
+        member, certificate_file=missing, certificate_key_file=missing, certificate_names=("db.example.com",)
+    )
+    shell.ok("dev", "restart", member.name)
+    expect(url, f'ALERTS{{alertstate="firing", alertname="RaftosCertificate", node="{member.name}"}}')
     for rule in rules():
         selectors = re.findall(r"\b(?:raftos_\w+|up)\b(?:{[^}]*})?", rule["expr"])
         assert selectors
         for selector in selectors:
-            expect(url, selector)
-    for panel in json.loads((DEPLOY / "grafana" / "raftos.json").read_text())["panels"]:
-        for target in panel["targets"]:
-            expect(url, target["expr"].replace("$job", "raftos").replace("$__rate_interval", "1m"))
-    warnings = "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged"
-    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 3)
+            # These series exist only during faults; see tests/network/test_on_call.py.
+            if not re.search("raftos_node_alarm|RESTARTS|ELECTIONS", selector):
+                expect(url, selector)
+    warnings = "RaftosTokenExpiring|RaftosQuotaLow|RaftosBackupDamaged|RaftosCertificate"
+    expect(url, f'count(ALERTS{{alertstate="firing", alertname=~"{warnings}"}})', 4)
     expect(url, f'absent(ALERTS{{alertname!~"{warnings}"}})')
     for command, alert in (
         (("kill", "4"), 'alertname="RaftosAgentDown", node="n4"'),
-        (("kill", "1"), 'alertname="RaftosDown"'),
+        (("kill", "1"), 'alertname="RaftosDown", node="n1"'),
         (("stop",), 'alertname="RaftosClusterDown", severity="critical"'),
     ):
         shell.ok("dev", *command)

@@ -9,6 +9,7 @@ import pytest
 
 from raftos.agent.teardown import stop_tasks
 from tests import daemon_logs
+from tests.cluster.harness.daemons import lasting_problems
 from tests.cluster.harness.hosts import RAFTOS
 from tests.network.namespaces import Switch, inside
 from tests.waiting import wait_until
@@ -90,7 +91,7 @@ class Site:
 
         def has_moved(status):
             found = [(each["name"], each["endpoint"], each["state"]) for each in status["nodes"]]
-            return (name, url, "alive") in found and not status["alarms"] + status["warnings"]
+            return (name, url, "alive") in found and not lasting_problems(status)
 
         self.wait(f"{name} is healthy at {address}", has_moved, at=name)
 

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from tests.cluster.harness.daemons import lasting_problems
 from tests.network.namespaces import Switch, inside
 from tests.network.test_addresses import MEMBERS, site
 from tests.waiting import wait_until
@@ -46,7 +47,7 @@ def check_one_cluster(site, addresses):
 
     def is_whole(status):
         found = {(each["name"], each["endpoint"], each["state"]) for each in status["nodes"]}
-        return found >= expected and status["leader"] and not status["alarms"] + status["warnings"]
+        return found >= expected and status["leader"] and not lasting_problems(status)
 
     value = os.urandom(4).hex()
     for name in addresses:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from raftos.config import Config
 from raftos.member.health import alarms
 from raftos.member.health.alarms import NAMES, RULES, AlarmInputs, LagTracker, raised
+from raftos.member.health.elections import ElectionCounter
 from raftos.member.health.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Tiers
@@ -220,3 +222,18 @@ def test_lagging_is_raised_after_a_delay_and_cleared_immediately() -> None:
 
 def test_alarm_names_are_stable() -> None:
     assert alarms.NAMES[:2] == ("NOSPACE", "SPACE_LOW")
+
+
+@pytest.mark.parametrize(
+    ("voters", "elections", "apart_s", "warns"),
+    [(3, 5, 60, False), (3, 6, 60, True), (3, 20, 400, False), (5, 9, 60, False), (5, 10, 60, True)],
+)
+def test_repeated_elections_warn(monkeypatch, voters, elections, apart_s, warns):
+    counter = ElectionCounter()
+    for number in range(elections + 1):
+        monkeypatch.setattr("time.monotonic", lambda now_s=number * apart_s: now_s)
+        split_vote = SimpleNamespace(voters=range(voters), term=2 * number, leader_id=None)
+        elected = SimpleNamespace(voters=range(voters), term=2 * number + 1, leader_id="m1")
+        for status in (split_vote, elected, elected):
+            counter.observe(status)
+    assert bool(counter.warnings()) == warns

@@ -7,6 +7,7 @@ Values from consensus and the state machine are also read then, so nothing is st
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterator
 from types import SimpleNamespace
 
@@ -52,6 +53,7 @@ class Metrics(Collector):
     def __init__(
         self, member: Member, streams: Streams, refusals: AuthThrottle, store: Store | None = None
     ) -> None:
+        self._started_s = time.time()
         self._store = store
         self._member = member
         self._refusals = refusals
@@ -92,7 +94,8 @@ class Metrics(Collector):
         yield from self._transfer_metrics()
         yield from self._storage_metrics()
         yield from self._member.agent_relay.metrics()
-        yield self._alarm_metric()
+        yield from self._alarm_metrics()
+        yield from self._member_metrics()
         faults = CounterMetricFamily(
             "raftos_faults", "Commands that failed with an internal error since startup."
         )
@@ -173,16 +176,45 @@ class Metrics(Collector):
                 value=store.tiers.cold_free_bytes,
             )
 
-    def _alarm_metric(self) -> Metric:
+    def _alarm_metrics(self) -> Iterator[Metric]:
         family = GaugeMetricFamily(
             "raftos_alarm",
             "1 while the alarm is active; cluster-wide on the leader, otherwise for this member.",
             labels=["alarm"],
         )
-        raised = {alarm.alarm for alarm in self._member.alarms()}
+        active = self._member.alarms()
+        raised = {alarm.alarm for alarm in active}
         for name in alarms.NAMES:
             family.add_metric([name], name in raised)
-        return family
+        by_node = GaugeMetricFamily(
+            "raftos_node_alarm", "1 for each active alarm that names a node.", labels=["alarm", "node"]
+        )
+        for labels in {(each.alarm, each.node) for each in active if each.node}:
+            by_node.add_metric(labels, 1)
+        yield from (family, by_node)
+
+    def _member_metrics(self) -> Iterator[Metric]:
+        member = self._member
+        name = member.config.name
+        started = GaugeMetricFamily(
+            "raftos_member_start_time_seconds", "When this member started.", labels=["node"]
+        )
+        started.add_metric([name], self._started_s)
+        links = GaugeMetricFamily(
+            "raftos_link_up", "1 while this member is connected to the other one.", labels=["node", "link"]
+        )
+        connected = set(map(member.roster.name_of, member.consensus.status().connected))
+        peer_ids = set(member.monitor.member_ids()) - {member.config.member_id}
+        for peer in set(map(member.roster.name_of, peer_ids)):
+            links.add_metric([name, " and ".join(sorted((name, peer)))], peer in connected)
+        lag = GaugeMetricFamily(
+            "raftos_replication_lag_entries",
+            "Committed entries that a member has not applied.",
+            labels=["node"],
+        )
+        for member_id, entries in member.monitor.lag_tracker.behind.items():
+            lag.add_metric([member.roster.name_of(member_id)], entries)
+        yield from (started, links, lag)
 
     def _warning_metrics(self) -> Iterator[Metric]:
         jobs = CounterMetricFamily("raftos_background_failures", "Failed runs of each job.", labels=["name"])

@@ -88,6 +88,8 @@ OLD_SECRET = "OLD_SECRET"  # noqa: S105
 OLD_CA = "OLD_CA"
 OLD_CLIENT = "OLD_CLIENT"
 CERTIFICATE = "CERTIFICATE"
+RESTARTS = "RESTARTS"
+ELECTIONS = "ELECTIONS"
 """The names of warnings."""
 FEW_COPIES_AFTER_MS = 10_000
 """How long a member must be missing chunks before the under-replication alarm is raised.
@@ -404,6 +406,9 @@ class LagTracker:
         self._config = config
         self._behind_since_s: dict[str, float] = {}
         self.readings: Mapping[str, Reading] = {}
+        self._applied: dict[str, int] = {}
+        self.behind: dict[str, int] = {}
+        """The committed entries that each member had not applied when it last responded, by id."""
         self.lagging: dict[str, int] = {}
         """Members that have lagged for at least `lagging_after_ms`: id -> entries behind."""
 
@@ -418,8 +423,11 @@ class LagTracker:
             self.lagging.pop(gone, None)
         commit = max((reading.report.commit_index for reading in readings.values()), default=0)
         for member_id, reading in readings.items():
+            self._applied[member_id] = reading.report.applied_index
             behind = commit - reading.report.applied_index
             self._note_one(member_id, behind, now_s)
+        self._applied = {each: index for each, index in self._applied.items() if each in belong}
+        self.behind = {each: max(0, commit - index) for each, index in self._applied.items()}
 
     def _note_one(self, member_id: str, behind: int, now_s: float) -> None:
         if behind <= self._config.lagging_entries:
@@ -433,5 +441,7 @@ class LagTracker:
     def forget(self) -> None:
         """Reset the tracker, so that this member has no stale lag data if it becomes leader again."""
         self._behind_since_s.clear()
+        self._applied.clear()
+        self.behind.clear()
         self.lagging.clear()
         self.readings = {}

@@ -258,6 +258,7 @@ class ClusterMonitor:
 
     def _names(self, records: Records) -> dict[str, str]:
         known = {voter.id: voter.name for voter in self._config.voters}
+        known[self._config.member_id] = self._config.name
         return known | {member_id: record.name for member_id, record in records.items()}
 
     def _node_view(self, member_id: str, leader_id: str | None, report: Report | None, record: Any) -> Node:

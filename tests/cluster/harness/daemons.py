@@ -357,6 +357,12 @@ def running_cluster(directory: Path, size: int, guests: int = 0) -> Iterator[Clu
         cluster.close()
 
 
+def lasting_problems(status: dict[str, Any]) -> list[dict[str, str]]:
+    """Return the alarms and warnings of a status, except those that only count a test's own restarts."""
+    found = status["alarms"] + status["warnings"]
+    return [each for each in found if each["alarm"] not in {"RESTARTS", "ELECTIONS"}]
+
+
 def _is_alarming(line: str) -> bool:
     try:
         entry = json.loads(line)

@@ -7,15 +7,10 @@ import pytest
 from raftos.agent import gpu_sampler, gpus
 from raftos.agent.containers import ContainerEngine
 from raftos.rpc.agents import GpuLoad
+from tests.unit.agent.nvidia_smi import install_nvidia_smi
 from tests.unit.agent.supervisor_harness import is_alive
 from tests.unit.agent.test_agent import pid_in
 from tests.waiting import until
-
-
-def install_nvidia_smi(folder, monkeypatch, script):
-    (folder / "nvidia-smi").write_text(f"#!/bin/sh\n{script}\n")
-    (folder / "nvidia-smi").chmod(0o755)
-    monkeypatch.setenv("PATH", str(folder), prepend=":")
 
 
 def test_unavailable_values_and_other_lines_are_skipped():

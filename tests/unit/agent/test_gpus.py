@@ -4,7 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftos.agent import gpus
-from tests.unit.agent.test_gpu_sampler import install_nvidia_smi
+from tests.unit.agent.nvidia_smi import install_nvidia_smi
 
 TWO = "echo 'WARNING: infoROM'; echo GPU-a-1; echo GPU-b-2"
 

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from msgspec.structs import replace
+from structlog.testing import capture_logs
+
+from raftos.member.health.alarm_log import AlarmLog
 from raftos.member.health.alarms import NAMES
+from raftos.member.health.reports import Reading
 from raftos.node.scan import Scanner
 from raftos.rpc.base import MEMBER
 from raftos.state import storage
@@ -76,3 +81,56 @@ def _corrupt(file: Path) -> None:
         for start in range(4096 * 8, size, 8192):
             opened.seek(start)
             opened.write(b"\xa5" * 4096)
+
+
+def test_metrics_name_the_member_its_links_and_its_lag(tmp_path):
+    async def scenario(api):
+        await api.member.monitor.receive()
+        api.cluster.cut("id-n3")
+        await api.post("/v1/kv/put", {"key": "a", "value": "1"})
+        await api.member.monitor.receive()
+        api.member.restore_problem = lambda: "the bucket is gone"
+        lines = (await api.get("/metrics")).body.decode().splitlines()
+        assert 'raftos_node_alarm{alarm="TROUBLE",node="n1"} 1.0' in lines
+        assert 'raftos_link_up{link="n1 and n2",node="n1"} 1.0' in lines
+        assert 'raftos_link_up{link="n1 and n3",node="n1"} 0.0' in lines
+        assert 'raftos_replication_lag_entries{node="n2"} 0.0' in lines
+        assert 'raftos_replication_lag_entries{node="n3"} 1.0' in lines
+
+    run(tmp_path, scenario, names=["n1", "n2", "n3"])
+
+
+def logged(log):
+    with capture_logs() as lines:
+        log.update()
+    return [(each["event"], each["alarm"], each["node"]) for each in lines]
+
+
+def test_alarm_is_logged_once_as_it_begins_and_ends(tmp_path):
+    async def scenario(api):
+        log = AlarmLog(api.member)
+        api.member.restore_problem = lambda: "one reason"
+        assert logged(log) == [("alarm began", "TROUBLE", "n1")]
+        api.member.restore_problem = lambda: "another reason"
+        assert logged(log) == []
+        api.member.restore_problem = lambda: None
+        assert logged(log) == [("alarm ended", "TROUBLE", "n1")]
+
+    run(tmp_path, scenario)
+
+
+def test_alarm_that_cannot_be_observed_is_not_logged_as_ended(tmp_path):
+    async def scenario(api):
+        log = AlarmLog(api.member)
+        monitor = api.member.monitor
+        readings = await monitor.readings()
+        readings["id-n3"] = Reading(replace(readings["id-n3"].report, slow_sync_ms=300))
+        monitor.lag_tracker.note(readings, 0, monitor.member_ids())
+        assert logged(log) == [("alarm began", "SLOW_DISK", "n3")]
+        api.cluster.cut("id-n3")
+        await monitor.receive()
+        assert logged(log) == [("alarm began", "NO_SPARE", None)]
+        monitor.lag_tracker.forget()
+        assert "alarm ended" not in [event for event, _, _ in logged(log)]
+
+    run(tmp_path, scenario, names=["n1", "n2", "n3"])
