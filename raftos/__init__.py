@@ -18,8 +18,16 @@ from raftos import aliases
 
 if TYPE_CHECKING:
     from raftos.client import AsyncClient, Client, Compare, TxnDelete, TxnPut, to_dict
+    from raftos.client.replicated import Replicated as Replicated
+    from raftos.client.replicated import WorkQueue as WorkQueue
+    from raftos.client.replicated import command as command
+    from raftos.client.replicated import migration as migration
+    from raftos.client.replicated import query as query
+    from raftos.client.replicated import record_time_ms as record_time_ms
 
 __all__ = ["AsyncClient", "Client", "Compare", "TxnDelete", "TxnPut", "to_dict"]
+_REPLICATED = ("Replicated", "WorkQueue", "command", "migration", "query", "record_time_ms")
+"""Not in `__all__`, where they would replace the names of programs that import `*`."""
 
 aliases.install()
 
@@ -27,6 +35,10 @@ aliases.install()
 if not TYPE_CHECKING:  # Type checkers would accept every name.
 
     def __getattr__(name: str) -> Any:
+        if name in _REPLICATED:
+            import raftos.client.replicated
+
+            return getattr(raftos.client.replicated, name)
         if name not in __all__:
             raise AttributeError(f"module 'raftos' has no attribute {name!r}")
         import raftos.client

@@ -224,6 +224,10 @@ class Fault(RaftosError):
     code = "fault"
 
 
+class Diverged(Fault):
+    """A replicated instance's state cannot be verified, so it gets no snapshot."""
+
+
 class StartupError(RaftosError):
     code = "startup"
 

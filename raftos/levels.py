@@ -61,6 +61,7 @@ never falls.
 |       |         | the age and last use of tokens, disabled users                                    |
 |       |         | the history of moves, a quota counts all parts of a multipart upload              |
 |       |         | a folder is created together with its policy                                      |
+|       |         | the logs and snapshots of replicated classes                                      |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -88,6 +89,9 @@ released.
 
 TASKS_SINCE = 2
 """The feature level that introduced tasks."""
+
+REPLICATED_SINCE = 10
+"""The feature level that introduced the logs of replicated classes."""
 
 AUTHORITY_LINKS_SINCE = 10
 """The feature level from which the cluster records rotations of its secret, and links its CAs."""

@@ -46,6 +46,7 @@ SECTIONS = {
         "lock": "raftos_cli.lock",
         "fs": "raftos_cli.fs.commands",
         "secret": "raftos_cli.secret",
+        "replicated": "raftos_cli.replicated",
         "chat": "raftos_cli.chat.commands",
     },
     "Task Commands": {

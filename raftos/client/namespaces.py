@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from raftos.client.machines import AsyncMachines, BlockingMachines
     from raftos.client.members import AsyncMembers, BlockingMembers
     from raftos.client.quota import AsyncQuota, BlockingQuota
+    from raftos.client.replicated import AsyncReplicated, BlockingReplicated
     from raftos.client.secrets import AsyncSecrets, BlockingSecrets
     from raftos.client.services import AsyncServices, BlockingServices
     from raftos.client.sessions import AsyncSessions, BlockingSessions
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 
 _DOCSTRINGS = {
     "kv": "The key-value store.",
+    "replicated": "Instances of your own replicated classes.",
     "chat": "Chat rooms and messages.",
     "lock": 'Locks that are held while a block runs: `async with client.lock("name"):`.',
     "members": "Cluster membership.",
@@ -92,6 +94,7 @@ class AsyncNouns:
     _core: Core
 
     kv: cached_property[AsyncKv] = _async("kv", "AsyncKv")
+    replicated: cached_property[AsyncReplicated] = _async("replicated", "AsyncReplicated")
     chat: cached_property[AsyncChat] = _async("chat", "AsyncChat")
     lock: cached_property[AsyncLocks] = _async("lock", "AsyncLocks", "kv")
     members: cached_property[AsyncMembers] = _async("members", "AsyncMembers")
@@ -129,6 +132,7 @@ class BlockingNouns(Blocking):
     _verbs: AsyncNouns
 
     kv: cached_property[BlockingKv] = _blocking("kv", "BlockingKv")
+    replicated: cached_property[BlockingReplicated] = _blocking("replicated", "BlockingReplicated")
     chat: cached_property[BlockingChat] = _blocking("chat", "BlockingChat")
     lock: cached_property[BlockingLocks] = _blocking("lock", "BlockingLocks")
     members: cached_property[BlockingMembers] = _blocking("members", "BlockingMembers")

@@ -8,7 +8,19 @@ from __future__ import annotations
 from functools import partial
 
 from raftos.member.auth.ownership import check_id_range, sign_token
-from raftos.member.policy import agents, chat, etcd, files, kv, ledger, secrets, services, tasks, triggers
+from raftos.member.policy import (
+    agents,
+    chat,
+    etcd,
+    files,
+    kv,
+    ledger,
+    replicated,
+    secrets,
+    services,
+    tasks,
+    triggers,
+)
 from raftos.member.policy.rules import PUBLIC, Request, Rule, needs
 
 viewer, user = partial(Request, "viewer"), partial(Request, "user")
@@ -57,6 +69,12 @@ _TABLE: dict[str, Request] = {
     "kv.lock kv.renew kv.unlock": user(Rule(kv.check_lock)),
     "kv.txn": user(Rule(kv.check_txn), simple=True),
     "kv.list": viewer(Rule(answer=kv.list_keys)),
+    # Replicated classes
+    "replicated.records replicated.snapshot": viewer(needs("read", "kv", "name")),
+    "replicated.list": viewer(Rule(answer=replicated.list_readable)),
+    "replicated.create replicated.append replicated.store_snapshot": user(needs("write", "kv", "name")),
+    "replicated.upgrade": user(needs("write", "kv", "name")),
+    "replicated.rewind replicated.remove": user(needs("write", "kv", "name"), audited=True),
     # Chat
     "chat.history chat.markers": viewer(needs("read", "chat", "room")),
     "chat.mark": user(needs("read", "chat", "room"), sign=chat.sign_change),

@@ -22,6 +22,7 @@ from raftos.state.domains.kv import domain as kv
 from raftos.state.domains.ledger import domain as ledger
 from raftos.state.domains.members import domain as members
 from raftos.state.domains.quota import domain as quota
+from raftos.state.domains.replicated import domain as replicated
 from raftos.state.domains.secrets import domain as secrets
 from raftos.state.domains.services import domain as services
 from raftos.state.domains.sessions import domain as sessions
@@ -52,6 +53,7 @@ DOMAINS: tuple[Domain, ...] = (
     ledger.DOMAIN,
     usage.DOMAIN,
     authority.DOMAIN,
+    replicated.DOMAIN,
     secrets.DOMAIN,
 )
 

@@ -32,7 +32,10 @@ def etcd_put(key, **fields):
 
 
 TRANSFER = {"debit": "own-hidden", "credit": MARKER, "amount": 1, "id": "held"}
+CLASS = {"name": KEY, "version": 1, "layout": "a", "data": MARKER}
 SEED = [
+    ("replicated.create", {**CLASS, "state_bytes": 1}),
+    ("replicated.append", CLASS),
     *(("ledger.open", {"name": name, "floor": -9}) for name in ("own-hidden", MARKER)),
     ("ledger.hold", {"transfer": TRANSFER}),
     ("kv.put", {"key": KEY, "value": MARKER}),
@@ -199,6 +202,26 @@ CASES = [
     denied("etcd.changes", since=1),
     denied("etcd.compact", revision=1),
     filtered("etcd.leases"),
+    # Replicated classes
+    denied("replicated.create", **CLASS, state_bytes=1),
+    denied("replicated.append", **CLASS),
+    denied("replicated.upgrade", **CLASS, next_layout="b"),
+    denied(
+        "replicated.store_snapshot",
+        name=KEY,
+        epoch=1,
+        number=1,
+        digest="a",
+        state_bytes=1,
+        part=0,
+        parts=1,
+        data="",
+    ),
+    denied("replicated.rewind", name=KEY, epoch=1, number=0, last=1),
+    denied("replicated.remove", name=KEY),
+    denied("replicated.records", name=KEY),
+    denied("replicated.snapshot", name=KEY),
+    filtered("replicated.list"),
     # Secrets
     denied("triggers.put", name="hidden", spec=SPEC, source={"cron": "@yearly"}),
     *(denied(f"triggers.{verb}", name="hidden") for verb in ("pause", "resume", "fire", "remove", "show")),

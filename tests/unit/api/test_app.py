@@ -379,8 +379,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
     """A client could otherwise delete a live member's record, bypassing `/v1/cluster/remove`."""
     internal = COMMANDS.keys() - OFFERED.keys()
     assert internal == {
-        "authority.link",
-        "authority.report",
+        "authority.link", "authority.report", "replicated.trim",
         "members.announce", "members.register", "members.mark", "members.forget", "cluster.enable",
         "kv.expire", "kv.move_values", "chat.trim", "chat.index", "chat.sweep",
         "secrets.store", "secrets.reencrypt", "secrets.wrap_key", "secrets.add_key", "secrets.drop_keys",

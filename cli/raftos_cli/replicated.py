@@ -1,0 +1,120 @@
+"""`raftos replicated`: the instances of replicated classes, without their code."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.confirm import confirm_in_cluster, yes_option
+from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.sizes import counted, readable_size
+
+if TYPE_CHECKING:
+    from raftos.client.replicated import DecodedRecord
+
+replicated = Group(
+    "replicated",
+    help="Inspect and repair replicated classes' instances.",
+    examples="""
+        raftos replicated ls
+        raftos replicated show seats
+    """,
+)
+
+
+@replicated.command("ls", examples="raftos replicated ls shop/")
+@click.argument("prefix", type=Text(), default="")
+@pass_invocation
+def ls(run: Invocation, prefix: str) -> None:
+    """List the instances with their sizes.
+
+    FIRST and SNAPSHOT are the records of the oldest and the newest snapshot. STATE is the size of the newest,
+    LOG that of the records after it, and STORED all that counts towards the cluster's quota.
+    """
+    with run.client() as client:
+        items = client.replicated.list(prefix)
+    titles = ("VERSION", "FIRST", "SNAPSHOT", "LAST", "STATE", "LOG", "STORED")
+    columns = [Column("NAME", wraps=True), *(Column(title, number=True) for title in titles)]
+    rows = []
+    for item in items:
+        sizes = map(readable_size, (item.state_bytes, item.log_bytes, item.stored_bytes))
+        rows.append([item.name, item.version, item.first, item.snapshot, item.last, *sizes])
+    run.output.data({"items": items}, lambda: print_table(columns, rows))
+
+
+@replicated.command("show", examples="raftos replicated show seats")
+@click.argument("name", type=Text())
+@pass_invocation
+def show(run: Invocation, name: str) -> None:
+    """Print an instance's newest snapshot as JSON.
+
+    Later records are not included, because only the class can apply them. Bytes appear as base64.
+    """
+    with run.client() as client:
+        snapshot = client.replicated.show(name)
+        last = max((item.last for item in client.replicated.list(name) if item.name == name), default=0)
+    shown = _as_json(snapshot)
+    run.output.data(shown, lambda: json.dumps(shown["state"], indent=2))
+    if last > snapshot.number:
+        run.output.warn(f"this is the state after record {snapshot.number}, and the last record is {last}")
+
+
+@replicated.command("rewind", examples="raftos replicated rewind seats --to 0 --dry-run")
+@click.argument("name", type=Text())
+@click.option("--to", type=WholeNumber(0), required=True, metavar="RECORD", help="The last record to keep.")
+@click.option("--dry-run", is_flag=True, help="Only list the calls that would be dropped.")
+@yes_option
+@pass_invocation
+def rewind(run: Invocation, name: str, to: int, *, dry_run: bool, yes: bool) -> None:
+    """List the calls after a record, and permanently drop them.
+
+    This frees an instance that is stuck or has diverged. Its open replicas load it again.
+    """
+    with run.client() as client:
+        plan = client.replicated.plan_rewind(name, to)
+        rows = [[record.number, text] for record in plan.dropped for text in _described(record)]
+        columns = [Column("RECORD", number=True), Column("CALL", wraps=True)]
+        run.output.data({"items": _as_json(plan.dropped)}, lambda: print_table(columns, rows))
+        if dry_run:
+            return
+        records = counted(len(plan.dropped), "record")
+        confirm_in_cluster(run, f"Drop {records} of {name}?", yes=yes)
+        client.replicated.rewind(plan)
+    run.output.say(f"Dropped {records}.")
+
+
+@replicated.command("rm", examples="raftos replicated rm seats")
+@click.argument("name", type=Text())
+@yes_option
+@pass_invocation
+def rm(run: Invocation, name: str, *, yes: bool) -> None:
+    """Permanently delete an instance."""
+    confirm_in_cluster(run, f"Delete the instance {name}?", yes=yes)
+    with run.client() as client:
+        run.output.data(client.replicated.remove(name), lambda: None)
+    run.output.say(f"Deleted {name}.")
+
+
+def _described(record: DecodedRecord) -> list[str]:
+    if record.calls is None:
+        return ["(unreadable)"]
+    return [json.dumps(_as_json(call)) for call in record.calls] or [f"(upgrade to version {record.version})"]
+
+
+def _as_json(value: Any) -> Any:
+    """Convert plain data to what JSON can hold. A key that is no string becomes its own JSON text."""
+    if isinstance(value, msgspec.Struct):
+        value = msgspec.structs.asdict(value)
+    if isinstance(value, dict):
+        keys = [key if isinstance(key, str) else json.dumps(key) for key in map(_as_json, value)]
+        return dict(zip(keys, map(_as_json, value.values()), strict=True))
+    if isinstance(value, list | tuple):
+        return [_as_json(item) for item in value]
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    return value if isinstance(value, int | float | None) else str(value)

@@ -1,0 +1,186 @@
+"""Replicated instances of users' classes. The cluster orders their commands, and each process applies them.
+
+A call goes from `handle.py` through `instance.py` and `replicator.py` to `log.py`, and runs in `replica.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from raftos.client.arguments import Duration, optional_seconds
+from raftos.client.blocking import Blocking, blocking
+from raftos.client.core import Core
+from raftos.client.replicated.base import Replicated, command, migration, query, record_time_ms
+from raftos.client.replicated.handle import Binding, binding_of, handle_for
+from raftos.client.replicated.instance import OpenInstance
+from raftos.client.replicated.log import Log, decompress, unpack_calls
+from raftos.client.replicated.schema import schema_of
+from raftos.client.replicated.work_queue import ItemLease, QueueCounts, WorkQueue
+from raftos.errors import UNDECODABLE, Conflict, Fault
+from raftos.state.domains import replicated
+from raftos.state.domains.replicated import LogRecord, ReplicatedInstance, ReplicatedInstances
+
+__all__ = [
+    "ItemLease",
+    "QueueCounts",
+    "Replicated",
+    "WorkQueue",
+    "command",
+    "migration",
+    "query",
+    "record_time_ms",
+]
+
+Class = TypeVar("Class", bound=Replicated)
+
+
+class InstanceSnapshot(msgspec.Struct, frozen=True):
+    """The fields of an instance after the record `number`, as plain data."""
+
+    name: str
+    version: int
+    number: int
+    state: dict[str, Any]
+
+
+class DecodedRecord(msgspec.Struct, frozen=True):
+    """Each call is a method's name and its arguments. An upgrade has no calls, and a damaged record None."""
+
+    number: int
+    version: int
+    calls: list[list[Any]] | None
+
+
+class RewindPlan(msgspec.Struct, frozen=True):
+    """The records that a rewind to the record `to` deletes."""
+
+    instance: ReplicatedInstance
+    to: int
+    dropped: list[DecodedRecord]
+
+
+class AsyncReplicated:
+    """`client.replicated`: instances of your own classes. They need the `kv:` grant for their name."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._open: WeakValueDictionary[tuple[str, type], OpenInstance] = WeakValueDictionary()
+
+    async def open(self, name: str, cls: type[Replicated]) -> Any:
+        """Open or create an instance, and return a handle with the class's commands and queries.
+
+        Raises InvalidInput if the class cannot be replicated, Conflict if the instance has another class or
+        version, and NotFound if the caller may not create it.
+        """
+        instance = self._open.get((name, cls)) or OpenInstance(self._core, name, schema_of(cls))
+        self._open[name, cls] = instance
+        await instance.in_turn(instance.replicator.open)
+        return handle_for(Binding(instance))
+
+    def stale(self, handle: Class) -> Class:
+        """Return a handle whose queries read this process's replica, also without a quorum."""
+        return cast("Class", handle_for(binding_of(handle)._replace(is_stale=True)))
+
+    async def wait(
+        self, handle: Any, condition: Callable[[Any], Any] | None = None, *, timeout_s: Duration | None = None
+    ) -> Any:
+        """Wait until `condition(state)` is true, or without one for the next record.
+
+        The condition runs like a query. Returns its last result, which is false after the timeout.
+        """
+        limit_s = optional_seconds("timeout_s", timeout_s)
+        return (await binding_of(handle).instance.wait(condition, limit_s)).unwrap()
+
+    async def upgrade(self, handle: Any) -> ReplicatedInstance:
+        """Migrate the instance to the handle's version, unless it has it. Raises Conflict if that fails."""
+        instance = binding_of(handle).instance
+        return await instance.in_turn(instance.replicator.upgrade)
+
+    async def snapshot(self, handle: Any) -> ReplicatedInstance:
+        """Make a snapshot now, which tests that the commands so far are deterministic. Raises Diverged."""
+        instance = binding_of(handle).instance
+        return await instance.in_turn(instance.replicator.snapshot)
+
+    async def list(self, prefix: str = "") -> builtins.list[ReplicatedInstance]:
+        """List the instances that the caller may read, with their sizes."""
+        page = await self._core.query(replicated.ListInstances(prefix), ReplicatedInstances)
+        items = page.items
+        while page.more:
+            page = await self._core.query(
+                replicated.ListInstances(prefix, items[-1].name), ReplicatedInstances
+            )
+            items += page.items
+        return items
+
+    async def show(self, name: str) -> InstanceSnapshot:
+        """Read an instance's newest snapshot, without its class or the later records. Raises NotFound."""
+        snapshot = await Log(self._core, name).read_snapshot()
+        encoded = await asyncio.to_thread(decompress, name, snapshot)
+        try:
+            state = msgspec.msgpack.decode(encoded, type=dict[str, Any])
+        except (TypeError, *UNDECODABLE) as error:
+            raise Fault(f"the snapshot of {name!r} cannot be shown without its class: {error}") from None
+        return InstanceSnapshot(name, snapshot.version, snapshot.number, state)
+
+    async def plan_rewind(self, name: str, to: int) -> RewindPlan:
+        """List the records after the record `to`. Raises Conflict if it is not kept, NotFound."""
+        log = Log(self._core, name)
+        page = await log.read(to)
+        instance = page.instance
+        if not instance.first <= to <= instance.last:
+            raise Conflict(
+                f"{name!r} can be rewound only to a record from {instance.first} to {instance.last}"
+            )
+        dropped: builtins.list[DecodedRecord] = []
+        while records := [record for record in page.items if record.number <= instance.last]:
+            dropped += [_decoded(name, record) for record in records]
+            page = await log.read(records[-1].number)
+        return RewindPlan(instance, to, dropped)
+
+    async def rewind(self, plan: RewindPlan) -> ReplicatedInstance:
+        """Permanently delete the records of a plan. Raises Conflict if the instance has changed since."""
+        instance = plan.instance
+        request = replicated.RewindInstance(instance.name, instance.epoch, plan.to, instance.last)
+        return await self._core.command(request, ReplicatedInstance)
+
+    async def remove(self, name: str) -> ReplicatedInstance:
+        """Permanently delete an instance. Raises NotFound."""
+        return await self._core.command(replicated.RemoveInstance(name), ReplicatedInstance)
+
+
+class BlockingReplicated(Blocking):
+    """`client.replicated`: instances of your own classes. They need the `kv:` grant for their name."""
+
+    _verbs: AsyncReplicated
+
+    def open(self, name: str, cls: type[Class]) -> Class:
+        """Open or create an instance, and return a handle with the class's commands and queries."""
+        handle = self._background.run(self._verbs.open(name, cls))
+        return cast("Class", handle_for(binding_of(handle)._replace(background=self._background)))
+
+    def stale(self, handle: Class) -> Class:
+        """Return a handle whose queries read this process's replica, also without a quorum."""
+        return self._verbs.stale(handle)
+
+    wait = blocking(AsyncReplicated.wait)
+    upgrade = blocking(AsyncReplicated.upgrade)
+    snapshot = blocking(AsyncReplicated.snapshot)
+    list = blocking(AsyncReplicated.list)
+    show = blocking(AsyncReplicated.show)
+    plan_rewind = blocking(AsyncReplicated.plan_rewind)
+    rewind = blocking(AsyncReplicated.rewind)
+    remove = blocking(AsyncReplicated.remove)
+
+
+def _decoded(name: str, record: LogRecord) -> DecodedRecord:
+    try:
+        calls = unpack_calls(name, record, msgspec.msgpack.Decoder(list[list[Any]]).decode)
+    except (Fault, TypeError):
+        return DecodedRecord(record.number, record.version, None)
+    return DecodedRecord(record.number, record.version, calls)

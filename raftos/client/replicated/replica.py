@@ -1,0 +1,156 @@
+"""One copy of an instance's state. It does no I/O, and runs the user's methods in worker threads."""
+
+from __future__ import annotations
+
+import copy
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+
+from raftos.client.replicated.base import Replicated, running
+from raftos.client.replicated.log import decompress, stuck, unpack_calls
+from raftos.client.replicated.schema import UNENCODABLE, Schema
+from raftos.client.replicated.values import SCALARS
+from raftos.errors import UNDECODABLE, Conflict, Diverged, NotReady
+from raftos.state.domains.replicated import LogRecord, SnapshotPart
+
+Reader = Callable[[Replicated], Any]
+
+
+class Outcome(NamedTuple):
+    """A method's result or exception. Futures would change some exceptions, such as StopIteration."""
+
+    value: Any = None
+    error: BaseException | None = None
+
+    def unwrap(self) -> Any:
+        if self.error is not None:
+            raise self.error
+        return self.value
+
+
+class Replica:
+    """The state as of the record `position`. Raises Conflict for a version that is not in `versions`."""
+
+    def __init__(self, name: str, versions: Mapping[int, Schema], snapshot: SnapshotPart) -> None:
+        self._name = name
+        self._versions = versions
+        self.lock = threading.Lock()
+        self.is_intact = True
+        """False once a record could not be applied completely."""
+        self.epoch = snapshot.epoch
+        self.position = snapshot.number
+        self.schema = self._schema_for(snapshot.version, snapshot.layout)
+        try:
+            self._state = self.schema.decode(decompress(name, snapshot))
+        except UNDECODABLE as error:
+            raise stuck(name, snapshot.number, f"has a snapshot that cannot be decoded ({error})") from None
+
+    def apply(self, records: Iterable[LogRecord], own_number: int = 0) -> list[Outcome]:
+        """Apply the next records, and return the outcomes of the one with `own_number`. Raises Fault."""
+        outcomes: list[Outcome] = []
+        with self.lock:
+            self.is_intact = False
+            for record in records:
+                if record.number != self.position + 1:
+                    raise stuck(self._name, self.position + 1, "is missing")
+                self._apply(record, outcomes if record.number == own_number else None)
+                self.position = record.number
+            self.is_intact = True
+        return outcomes
+
+    def _apply(self, record: LogRecord, outcomes: list[Outcome] | None) -> None:
+        schema = self._schema_for(record.version, record.layout)
+        calls = unpack_calls(self._name, record, schema.decode_calls)
+        running.time_ms = record.time_ms
+        try:
+            if schema is not self.schema:
+                self._state = schema.migrate(self._state)
+                self.schema = schema
+            for call in calls:
+                self._run(call, outcomes)
+        except BaseException as error:
+            raise stuck(self._name, record.number, f"raised {error!r}") from error
+        finally:
+            running.time_ms = None
+
+    def _run(self, call: Any, outcomes: list[Outcome] | None) -> None:
+        try:
+            value = self.schema.command_of[type(call)].run(self._state, call)
+            if outcomes is not None:
+                outcomes.append(Outcome(_copied(value)))
+        except (MemoryError, RecursionError):  # Other replicas may have got further.
+            raise
+        except Exception as error:  # noqa: BLE001 - it is the call's result
+            if outcomes is not None:
+                outcomes.append(Outcome(error=error))
+
+    def read(self, readers: Iterable[Reader]) -> list[Outcome]:
+        """Run queries. Raises NotReady if a record has failed since the caller chose this replica."""
+        with self.lock:
+            if not self.is_intact:
+                raise NotReady(f"this process has discarded its replica of {self._name!r}; try again")
+            return [self._read(reader) for reader in readers]
+
+    def _read(self, reader: Reader) -> Outcome:
+        running.is_query = True
+        try:
+            return Outcome(_copied(reader(self._state)))
+        except BaseException as error:  # noqa: BLE001 - it is the call's result
+            return Outcome(error=error)
+        finally:
+            running.is_query = False
+
+    def try_migration(self, schema: Schema) -> Outcome:
+        """Migrate a copy of the state."""
+        with self.lock:
+            running.time_ms = 0
+            try:
+                schema.migrate(copy.deepcopy(self._state))
+            except BaseException as error:  # noqa: BLE001 - it is the upgrade's result
+                return Outcome(error=error)
+            finally:
+                running.time_ms = None
+        return Outcome()
+
+    def encode_verified(self, replayed: Replica) -> bytes:
+        """Encode the state, if a replica that has replayed it from a snapshot agrees. Raises Diverged."""
+        with self.lock:
+            try:
+                state = self.schema.encode_checked(self._state)
+                if state == self.schema.encode(replayed._state):
+                    return state
+                problem = "a replay gave another state, as when a command uses a clock or random numbers"
+            except UNENCODABLE as error:
+                problem = f"its state does not fit its types: {error}"
+            self.is_intact = False
+        raise Diverged(
+            f"the instance {self._name!r} gets no snapshot at record {self.position}, because {problem}; "
+            "correct the class, and then rewind or upgrade the instance"
+        )
+
+    def _schema_for(self, version: int, layout: str) -> Schema:
+        newest = self._versions[max(self._versions)]
+        subject = f"the instance {self._name!r}"
+        if version > newest.version:
+            raise Conflict(
+                f"{subject} was upgraded to version {version}; run a program that has that version"
+            )
+        if version not in self._versions:
+            raise Conflict(f"{subject} still needs version {version}; name that class with `previous=`")
+        schema = self._versions[version]
+        if schema.layout != layout:
+            raise Conflict(
+                f"version {version} of {subject} has other fields or commands than {schema.cls.__name__}; "
+                "a changed class needs a new version"
+            )
+        return schema
+
+
+def _copied(value: Any) -> Any:
+    if type(value) in SCALARS:
+        return value
+    try:
+        return copy.deepcopy(value)
+    except TypeError as error:
+        raise TypeError(f"the method ran, but its result cannot be copied; return a list ({error})") from None

@@ -1,0 +1,214 @@
+"""Keeps this process's replica in step with the log. Its methods must not run concurrently."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Sequence
+from contextlib import suppress
+
+from raftos.client.core import Core
+from raftos.client.replicated.log import Log, compress, pack_calls, stuck
+from raftos.client.replicated.replica import Outcome, Replica
+from raftos.client.replicated.schema import Schema
+from raftos.errors import (
+    Conflict,
+    Denied,
+    LimitReached,
+    NoSpace,
+    NotFound,
+    OutcomeUnknown,
+    RaftosError,
+    TooLarge,
+)
+from raftos.state.domains import replicated
+from raftos.state.domains.replicated import AppendedRecord, LogRecord, LogRecords, ReplicatedInstance
+from raftos.state.limits import MAX_INTEGER
+
+MIN_LOG_BYTES = 64 * 1024
+LOG_SHARE = 0.5
+"""A snapshot is due once the log is this share of the state, so its cost for each command stays constant."""
+LARGE_STATE_BYTES = 32 * 1024 * 1024
+
+_log = logging.getLogger("raftos.replicated")
+
+
+class Replicator:
+    """All methods raise RaftosError."""
+
+    def __init__(self, core: Core, name: str, schema: Schema) -> None:
+        self._core = core
+        self._name = name
+        self._newest = schema
+        self._versions = schema.versions()
+        self._log = Log(core, name)
+        self._replica: Replica | None = None
+        self._instance: ReplicatedInstance
+        """As the cluster last described it."""
+        self._failed_log_bytes = 0
+        """The log's size when a snapshot could not be stored."""
+        self._draw_jitter()
+
+    @property
+    def replica(self) -> Replica | None:
+        """The replica, unless it must be loaded again. One that is applying a record still counts."""
+        replica = self._replica
+        return replica if replica and (replica.lock.locked() or replica.is_intact) else None
+
+    def after_fork(self) -> None:
+        self._draw_jitter()
+        if self._replica and self._replica.lock.locked():  # A thread of the parent was in a method.
+            self._replica = None
+
+    def _draw_jitter(self) -> None:
+        self._jitter = random.uniform(1, 1.5)  # noqa: S311 - only so that writers do not all make a snapshot
+
+    async def open(self) -> None:
+        """Load the instance, and create it first if there is none."""
+        try:
+            await self.catch_up()
+        except NotFound as missing:
+            schema = self._newest
+            state = schema.initial_state
+            command = replicated.CreateInstance(
+                self._name, schema.version, schema.layout, len(state), compress(state)
+            )
+            try:
+                await self._core.command(command, ReplicatedInstance)
+            except Denied as denied:
+                raise missing from denied
+            await self.catch_up()
+
+    async def catch_up(self) -> Replica:
+        """Apply every record that was appended before this call."""
+        replica, _ = await self._advance()
+        return replica
+
+    async def apply_pushed(self, epoch: int, records: Sequence[LogRecord]) -> None:
+        """Apply consecutive records that came with their events, or catch up if they do not come next."""
+        replica = self.replica
+        if replica is None or replica.epoch != epoch or records[0].number > replica.position + 1:
+            await self.catch_up()
+        elif records[-1].number > replica.position:
+            await asyncio.to_thread(replica.apply, records[replica.position + 1 - records[0].number :])
+
+    async def append(self, schema: Schema, calls: Sequence[bytes]) -> list[Outcome]:
+        """Append calls as one record, and apply it. Only after OutcomeUnknown can it be in the log."""
+        data = pack_calls(calls)
+        command = replicated.AppendRecord(self._name, schema.version, schema.layout, data)
+        appended = await self._core.command(command, AppendedRecord)
+        self._instance = instance = appended.instance
+        replica = self.replica
+        try:
+            if replica and replica.epoch == instance.epoch and replica.position == instance.last - 1:
+                record = LogRecord(instance.last, appended.time_ms, schema.version, schema.layout, data)
+                return await asyncio.to_thread(replica.apply, [record], record.number)
+            _, outcomes = await self._advance(own=instance)
+        except RaftosError as error:
+            message = f"the call is record {instance.last}, but its result is unknown: {error.message}"
+            raise OutcomeUnknown(message) from error
+        return outcomes
+
+    async def _advance(self, own: ReplicatedInstance | None = None) -> tuple[Replica, list[Outcome]]:
+        """Apply the log to its end, or to the last record of `own`, whose outcomes are then returned."""
+        target = own.last if own else None
+        latest_start = own.last - 1 if own else MAX_INTEGER
+        while True:  # Each round advances the replica, or follows a rewind.
+            replica = self._replica = self.replica or await self._load(latest_start)
+            page = await self._read(replica)
+            instance = page.instance
+            if own and own.epoch != instance.epoch:
+                raise Conflict(f"the instance {self._name!r} was rewound or restored meanwhile")
+            if replica.epoch != instance.epoch:
+                _log.warning("the instance %r was rewound, restored or created again; reloading", self._name)
+                self._replica = None
+                target = own.last if own else None
+                continue
+            if target is None:
+                target = instance.last
+            if replica.position >= target:
+                return replica, []
+            is_far_behind = page.items and page.items[-1].number < instance.snapshot <= latest_start
+            if replica.position < instance.first or is_far_behind:
+                self._replica = await self._load(latest_start)
+                continue
+            outcomes = await self._apply_page(replica, page, target, own.last if own else 0)
+            if replica.position == target:
+                return replica, outcomes
+
+    async def _apply_page(self, replica: Replica, page: LogRecords, last: int, own: int = 0) -> list[Outcome]:
+        records = [record for record in page.items if record.number <= last]
+        if not records:
+            raise stuck(self._name, replica.position + 1, "is missing")
+        return await asyncio.to_thread(replica.apply, records, own)
+
+    async def _read(self, replica: Replica) -> LogRecords:
+        try:
+            page = await self._log.read(replica.position)
+        except NotFound:
+            self._replica = None
+            raise
+        self._instance = page.instance
+        return page
+
+    async def _load(self, at_most: int) -> Replica:
+        snapshot = await self._log.read_snapshot(at_most)
+        return await asyncio.to_thread(Replica, self._name, self._versions, snapshot)
+
+    async def snapshot_if_due(self) -> None:
+        """Make a snapshot if the log is long. If there is no room for it, warn, and try again later."""
+        if not self._is_snapshot_due():
+            return
+        await self.catch_up()  # Another writer may have made one.
+        try:
+            if self._is_snapshot_due():
+                await self.snapshot()
+        except (TooLarge, LimitReached, NoSpace, Conflict) as error:
+            self._failed_log_bytes = self._instance.log_bytes
+            _log.warning("the instance %r got no snapshot, so its log grows: %s", self._name, error.message)
+
+    def _is_snapshot_due(self) -> bool:
+        instance = self._instance
+        if instance.log_bytes < self._failed_log_bytes:
+            self._failed_log_bytes = 0
+        limit_bytes = max(MIN_LOG_BYTES, instance.state_bytes * LOG_SHARE, 2 * self._failed_log_bytes)
+        return instance.log_bytes >= limit_bytes * self._jitter
+
+    async def snapshot(self) -> ReplicatedInstance:
+        """Store the state, once a replay from the previous snapshot has verified it. Raises Diverged."""
+        replica = await self.catch_up()
+        replayed = await self._load(replica.position)
+        while replayed.position < replica.position:
+            page = await self._read(replayed)
+            if page.instance.epoch != replica.epoch or page.instance.first > replayed.position:
+                raise Conflict(f"the log of {self._name!r} was cut while its snapshot was made; try again")
+            await self._apply_page(replayed, page, replica.position)
+        if replayed.epoch != replica.epoch:
+            raise Conflict(f"the instance {self._name!r} was rewound while its snapshot was made; try again")
+        state = await asyncio.to_thread(replica.encode_verified, replayed)
+        if len(state) > LARGE_STATE_BYTES:
+            _log.warning("the instance %r has %d MiB; snapshots end at 64 MiB", self._name, len(state) >> 20)
+        if replica.position > self._instance.snapshot:
+            self._instance = await self._log.store_snapshot(replica.epoch, replica.position, state)
+        return self._instance
+
+    async def upgrade(self) -> ReplicatedInstance:
+        """Migrate to the newest version, and store a snapshot that needs no older one."""
+        replica = await self.catch_up()
+        while replica.schema is not self._newest:
+            old = replica.schema
+            new = self._versions[old.version + 1]
+            trial = await asyncio.to_thread(replica.try_migration, new)
+            if trial.error is not None:
+                message = (
+                    f"{self._name!r} stays at version {old.version}: its migration raised {trial.error!r}"
+                )
+                raise Conflict(message) from trial.error
+            command = replicated.UpgradeInstance(
+                self._name, old.version, old.layout, pack_calls([]), new.layout
+            )
+            with suppress(Conflict):  # Another process was faster.
+                await self._core.command(command, AppendedRecord)
+            replica = await self.catch_up()
+        return await self.snapshot()

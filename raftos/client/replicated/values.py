@@ -1,0 +1,136 @@
+"""The types that fields and arguments may have, and whether a value returns unchanged from a snapshot."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Hashable
+from typing import Any
+
+import msgspec
+from msgspec import inspect
+
+MAX_DEPTH = 64
+"""Of an argument, so that no replica comes near Python's recursion limit when it decodes one."""
+SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+
+_SIMPLE_NAMES = {
+    inspect.AnyType: "any",
+    inspect.NoneType: "none",
+    inspect.BoolType: "bool",
+    inspect.IntType: "int",
+    inspect.FloatType: "float",
+    inspect.StrType: "str",
+    inspect.BytesType: "bytes",
+}
+_SUBSTITUTES = {
+    "set": "a dict with None as its values, which keeps its order",
+    "frozenset": "a tuple",
+    "deque": "a list",
+    "bytearray": "bytes",
+    "decimal": "an int of the smallest unit",
+    **dict.fromkeys(("defaultdict", "ordereddict", "counter"), "a dict"),
+    **dict.fromkeys(("datetime", "timedelta"), "an int of milliseconds"),
+    **dict.fromkeys(("date", "time", "uuid"), "a str"),
+}
+
+
+def describe(annotation: Any) -> str:
+    """Return a type's shape, without the names of classes. Raises TypeError if it is not supported.
+
+    Instances store a digest of these texts, so they must never change.
+    """
+    return _describe(inspect.type_info(annotation), ())
+
+
+def _describe(kind: inspect.Type, parents: tuple[type, ...]) -> str:
+    def each(*kinds: inspect.Type) -> list[str]:
+        return [_describe(inner, parents) for inner in kinds]
+
+    match kind:
+        case inspect.Metadata():
+            return _describe(kind.type, parents)
+        case inspect.StructType() | inspect.DataclassType() | inspect.NamedTupleType():
+            return _describe_struct(kind, parents)
+        case inspect.ListType():
+            words = ["list", *each(kind.item_type)]
+        case inspect.VarTupleType():
+            words = ["tuples", *each(kind.item_type)]
+        case inspect.TupleType():
+            words = ["tuple", *each(*kind.item_types)]
+        case inspect.DictType():
+            words = ["dict", *each(kind.key_type, kind.value_type)]
+        case inspect.UnionType():
+            words = ["union", *sorted(each(*kind.types))]
+        case inspect.LiteralType():
+            words = ["literal", *sorted(map(ascii, kind.values))]
+        case inspect.EnumType():
+            words = ["enum", *sorted(ascii(member.value) for member in kind.cls)]
+        case _:
+            return _describe_simple(kind)
+    return f"({' '.join(words)})"
+
+
+def _describe_struct(
+    kind: inspect.StructType | inspect.DataclassType | inspect.NamedTupleType, parents: tuple[type, ...]
+) -> str:
+    if kind.cls in parents:
+        return f"parent{parents.index(kind.cls)}"
+    is_array = getattr(kind, "array_like", isinstance(kind, inspect.NamedTupleType))
+    words = ["array" if is_array else "struct", ascii(getattr(kind, "tag", None))]
+    words += [f"{field.encode_name}:{_describe(field.type, (*parents, kind.cls))}" for field in kind.fields]
+    return f"({' '.join(words)})"
+
+
+def _describe_simple(kind: inspect.Type) -> str:
+    if type(kind) in _SIMPLE_NAMES:
+        return _SIMPLE_NAMES[type(kind)]
+    name = type(kind).__name__.removesuffix("Type").lower()
+    if isinstance(kind, inspect.CustomType):
+        name = kind.cls.__name__
+    substitute = _SUBSTITUTES.get(name.lower(), "a dataclass or a msgspec.Struct")
+    raise TypeError(f"a {name} would not return unchanged from a snapshot; use {substitute}")
+
+
+def is_too_deep(encoded: bytes) -> bool:
+    level = [msgspec.msgpack.decode(encoded)]
+    for _ in range(MAX_DEPTH):
+        level = [child for value in level for child in _children(value) if type(child) not in SCALARS]
+        if not level:
+            return False
+    return True
+
+
+def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:
+    """Describe what the decoded copy of a state has lost; empty if nothing."""
+    mutable_ids: set[int] = set()
+    for field, field_value in state.items():
+        pending = [(field_value, decoded[field])]
+        while pending:
+            value, copied = pending.pop()
+            kind = type(value)
+            if kind is not type(copied) and (kind, type(copied)) != (int, float):
+                return f"{field} holds a {kind.__name__}, which would return as a {type(copied).__name__}"
+            if kind in SCALARS:
+                continue
+            if not isinstance(value, Hashable):
+                if id(value) in mutable_ids:
+                    return f"{field} holds a {kind.__name__} that is also in another place; store a copy"
+                mutable_ids.add(id(value))
+            try:
+                pending += zip(_children(value), _children(copied), strict=True)
+            except ValueError:
+                return f"{field} holds a {kind.__name__} with undeclared contents"
+    return ""
+
+
+def _children(value: Any) -> tuple[Any, ...] | list[Any]:
+    if isinstance(value, list | tuple):
+        return value
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.astuple(value)
+    if dataclasses.is_dataclass(value):
+        names = {field.name for field in dataclasses.fields(value)} | getattr(value, "__dict__", {}).keys()
+        return [getattr(value, name) for name in sorted(names)]
+    return ()

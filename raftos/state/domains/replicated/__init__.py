@@ -1,0 +1,3 @@
+"""The logs and snapshots of users' replicated classes."""
+
+from raftos.state.domains.replicated.types import *

@@ -1,0 +1,268 @@
+"""An instance is a numbered log of records, with snapshots. Both are opaque: only clients run the class.
+
+Its **epoch** changes whenever numbers may be reused: by a rewind, a new instance of that name, a restore or a
+recovery. A record with a higher version than the one before it is an upgrade.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+import msgspec
+
+from raftos.errors import TooLarge
+from raftos.levels import REPLICATED_SINCE
+from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
+
+MAX_NAME_BYTES = 200
+MAX_DIGEST_BYTES = 64
+MAX_DATA_BYTES = 512 * 1024
+"""Of a record, and of one part of a snapshot."""
+MAX_PARTS = 128
+MAX_INSTANCES = 10_000
+
+COUNT = "replicated.instances"
+
+Name = Annotated[str, described("The instance.", minLength=1, maxLength=MAX_NAME_BYTES)]
+Number = Annotated[int, described("The number of a record.", minimum=0, maximum=MAX_INTEGER)]
+Version = Annotated[int, described("The class's version.", minimum=1, maximum=MAX_INTEGER)]
+Layout = Annotated[str, described("A digest of that version's fields and commands.")]
+Epoch = Annotated[int, described("The instance's epoch, as it was read.")]
+Data = Annotated[bytes, described("At most 512 KiB.")]
+StateBytes = Annotated[int, described("The state's size before compression.")]
+
+
+def _check_class(version: int, layout: str) -> None:
+    check_number("version", version, 1, MAX_INTEGER)
+    check_name("layout", layout, MAX_DIGEST_BYTES)
+
+
+def _check_data(data: bytes) -> None:
+    if len(data) > MAX_DATA_BYTES:
+        raise TooLarge(f"the data has {len(data):,} bytes, at most {MAX_DATA_BYTES:,} are allowed")
+
+
+# Commands
+
+
+class _OnInstance(Command, frozen=True):
+    since: ClassVar[int] = REPLICATED_SINCE
+
+    name: Name
+
+    def validate(self) -> None:
+        check_name("instance's name", self.name, MAX_NAME_BYTES)
+
+
+class CreateInstance(_OnInstance, frozen=True, tag="replicated.create"):
+    """Create an instance with its first snapshot, unless it exists."""
+
+    version: Version
+    layout: Layout
+    state_bytes: StateBytes
+    data: Data
+
+    def validate(self) -> None:
+        super().validate()
+        _check_class(self.version, self.layout)
+        check_number("state's size", self.state_bytes, 0, MAX_INTEGER)
+        _check_data(self.data)
+
+
+class AppendRecord(_OnInstance, frozen=True, tag="replicated.append"):
+    """Append a record. Rejected with `conflict` unless the instance has this version and layout."""
+
+    version: Version
+    layout: Layout
+    data: Data
+
+    def validate(self) -> None:
+        super().validate()
+        _check_class(self.version, self.layout)
+        _check_data(self.data)
+
+
+class UpgradeInstance(AppendRecord, frozen=True, tag="replicated.upgrade"):
+    """Append the record that begins the version after this one."""
+
+    next_layout: Layout
+
+    def validate(self) -> None:
+        super().validate()
+        _check_class(self.version + 1, self.next_layout)
+
+
+class StoreSnapshotPart(_OnInstance, frozen=True, tag="replicated.store_snapshot"):
+    """Store the next part of a snapshot after the record `number`. The last part completes it."""
+
+    epoch: Epoch
+    number: Number
+    digest: Annotated[str, described("Of all parts together.")]
+    state_bytes: StateBytes
+    part: Annotated[int, described("Counted from 0.")]
+    parts: Annotated[int, described("How many there are.", minimum=1, maximum=MAX_PARTS)]
+    data: Data
+
+    def validate(self) -> None:
+        super().validate()
+        check_number("record", self.number, 1, MAX_INTEGER)
+        check_name("digest", self.digest, MAX_DIGEST_BYTES)
+        check_number("state's size", self.state_bytes, 0, MAX_INTEGER)
+        check_number("number of parts", self.parts, 1, MAX_PARTS)
+        check_number("part", self.part, 0, self.parts - 1)
+        _check_data(self.data)
+
+
+class RewindInstance(_OnInstance, frozen=True, tag="replicated.rewind"):
+    """Delete the records and snapshots after the record `number`, if `last` is still the last one."""
+
+    epoch: Epoch
+    number: Number
+    last: Number
+
+    def validate(self) -> None:
+        super().validate()
+        check_number("record", self.number, 0, min(self.last, MAX_INTEGER))
+
+
+class RemoveInstance(_OnInstance, frozen=True, tag="replicated.remove"):
+    """Delete an instance with its records and snapshots."""
+
+
+class TrimInstance(_OnInstance, frozen=True, tag="replicated.trim"):
+    """Delete some of what a snapshot has superseded, and abandoned snapshots."""
+
+    internal: ClassVar[bool] = True
+
+    before_ms: Annotated[int, described("Snapshots from after this cluster time do not count.")]
+
+
+# Queries
+
+
+class ReadRecords(Query, frozen=True, tag="replicated.records"):
+    """Read an instance, and about 512 KiB of its records. Those up to `first` are no longer kept."""
+
+    min_level: ClassVar[int] = REPLICATED_SINCE
+    listing: ClassVar[bool] = True
+
+    name: Name
+    after: Number = 0
+
+    def validate(self) -> None:
+        check_name("instance's name", self.name, MAX_NAME_BYTES)
+        check_number("record", self.after, 0, MAX_INTEGER)
+
+
+class ReadSnapshotPart(Query, frozen=True, tag="replicated.snapshot"):
+    """Read a part of the newest snapshot up to the record `at_most`; `conflict` if none is kept."""
+
+    min_level: ClassVar[int] = REPLICATED_SINCE
+    listing: ClassVar[bool] = True
+
+    name: Name
+    at_most: Number = MAX_INTEGER
+    part: Annotated[int, described("Counted from 0.", minimum=0, maximum=MAX_PARTS - 1)] = 0
+
+    def validate(self) -> None:
+        check_name("instance's name", self.name, MAX_NAME_BYTES)
+        check_number("record", self.at_most, 0, MAX_INTEGER)
+        check_number("part", self.part, 0, MAX_PARTS - 1)
+
+
+class ListInstances(Query, frozen=True, tag="replicated.list"):
+    """List the instances that the caller may read, by name."""
+
+    min_level: ClassVar[int] = REPLICATED_SINCE
+
+    prefix: Annotated[str, described("Only names that start with this.")] = ""
+    after: Annotated[str, described("The last name of the previous page.")] = ""
+    limit: Annotated[int, described("The page size.", minimum=1, maximum=MAX_ROWS)] = MAX_ROWS
+
+    def validate(self) -> None:
+        check_text("prefix", self.prefix, MAX_NAME_BYTES)
+        check_text("cursor", self.after, MAX_NAME_BYTES)
+        check_number("limit", self.limit, 1, MAX_ROWS)
+
+
+# Answers and events
+
+
+class ReplicatedInstance(msgspec.Struct, frozen=True):
+    """An instance of a replicated class."""
+
+    name: str
+    epoch: int
+    version: int
+    first: Annotated[int, described("The record of the oldest snapshot, to which it can be rewound.")]
+    snapshot: Annotated[int, described("The record of the newest snapshot.")]
+    last: Annotated[int, described("The last record.")]
+    state_bytes: Annotated[int, described("The newest snapshot's size before compression.")]
+    log_bytes: Annotated[int, described("The size of the records after it.")]
+    stored_bytes: Annotated[int, described("The size of all records and snapshots that are kept.")]
+
+
+class ReplicatedInstances(msgspec.Struct, frozen=True):
+    items: list[ReplicatedInstance]
+    more: bool = False
+
+
+class AppendedRecord(msgspec.Struct, frozen=True):
+    """The instance, whose last record is the new one, and that record's cluster time."""
+
+    instance: ReplicatedInstance
+    time_ms: int
+
+
+class LogRecord(msgspec.Struct, frozen=True):
+    number: int
+    time_ms: int
+    version: int
+    layout: str
+    data: bytes
+
+
+class LogRecords(msgspec.Struct, frozen=True):
+    instance: ReplicatedInstance
+    items: list[LogRecord]
+
+
+class SnapshotPart(msgspec.Struct, frozen=True):
+    epoch: int
+    number: int
+    version: int
+    layout: str
+    parts: int
+    data: bytes
+
+
+class RecordAppended(Event, frozen=True, tag="replicated.appended"):
+    """A record was appended. With `values`, the event has its data."""
+
+    name: Name
+    epoch: Epoch
+    number: Number
+    cluster_time_ms: Annotated[int, described("The record's time.")]
+    version: Version
+    layout: Layout
+
+
+class InstanceReset(Event, frozen=True, tag="replicated.reset"):
+    """An instance was created, rewound or deleted."""
+
+    name: Name
+
+
+ANSWERS: Answers = {
+    CreateInstance: ReplicatedInstance,
+    AppendRecord: AppendedRecord,
+    UpgradeInstance: AppendedRecord,
+    StoreSnapshotPart: ReplicatedInstance,
+    RewindInstance: ReplicatedInstance,
+    RemoveInstance: ReplicatedInstance,
+    TrimInstance: ReplicatedInstance,
+    ReadRecords: LogRecords,
+    ReadSnapshotPart: SnapshotPart,
+    ListInstances: ReplicatedInstances,
+}
