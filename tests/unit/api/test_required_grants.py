@@ -26,6 +26,7 @@ from raftos.state.domains import (
     inodes,
     kv,
     ledger,
+    replicated,
     secrets,
     services,
     sessions,
@@ -88,6 +89,7 @@ def db(tmp_path_factory):
             feeder.ok(transfers.StartTransfer("export", "", f"/{name}.tar", "n1", owner=owner, origin=origin))
             feeder.ok(secrets.Store(name, "key", b"1", b"value"))
             feeder.ok(chat.Create(name))
+            feeder.ok(replicated.CreateInstance(name, 1, "layout", 0, b""))
             put(feeder, f"/top/{name}/file", name)
         feeder.ok(ledger.PlaceHold(A_TO_B, origin=Origin("user:ann")))
         feeder.ok(files.Begin(UPLOAD, "/a"))
@@ -278,7 +280,8 @@ def test_tasks_sessions_and_volumes_need_their_owner(db):
 
 
 def test_lists_show_only_readable_or_own_items(db):
-    who, other = user("service:a trigger:a ledger:a files:/a etcd:a etcd:c chat:a secret:a"), user(name="new")
+    who = user("service:a trigger:a ledger:a files:/a etcd:a etcd:c chat:a secret:a kv:a")
+    other = user(name="new")
     for query, field, expected in (
         (services.ListServices(), "name", "a"),
         (services.ReadCatalog(), "name", "a"),
@@ -288,6 +291,7 @@ def test_lists_show_only_readable_or_own_items(db):
         (files.Uploads(), "path", "/a"),
         (chat.Rooms(), "room", "a"),
         (secrets.List(), "name", "a"),
+        (replicated.ListInstances(), "name", "a"),
         (tasks.List(), "owner", "ann"),
         (tasks.ListSubmissions(), "owner", "ann"),
         (sessions.ListSessions(), "owner", "ann"),

@@ -100,13 +100,14 @@ class StoreSnapshotPart(_OnInstance, frozen=True, tag="replicated.store_snapshot
     number: Number
     digest: Annotated[str, described("Of all parts together.")]
     state_bytes: StateBytes
-    part: Annotated[int, described("Counted from 0.")]
+    part: Annotated[int, described("Counted from 0.", minimum=0, maximum=MAX_PARTS - 1)]
     parts: Annotated[int, described("How many there are.", minimum=1, maximum=MAX_PARTS)]
     data: Data
 
     def validate(self) -> None:
         super().validate()
-        check_number("record", self.number, 1, MAX_INTEGER)
+        check_number("record", self.number, 0, MAX_INTEGER)
+        check_number("epoch", self.epoch, 0, MAX_INTEGER)
         check_name("digest", self.digest, MAX_DIGEST_BYTES)
         check_number("state's size", self.state_bytes, 0, MAX_INTEGER)
         check_number("number of parts", self.parts, 1, MAX_PARTS)
@@ -123,7 +124,9 @@ class RewindInstance(_OnInstance, frozen=True, tag="replicated.rewind"):
 
     def validate(self) -> None:
         super().validate()
-        check_number("record", self.number, 0, min(self.last, MAX_INTEGER))
+        check_number("epoch", self.epoch, 0, MAX_INTEGER)
+        check_number("last record", self.last, 0, MAX_INTEGER)
+        check_number("record", self.number, 0, self.last)
 
 
 class RemoveInstance(_OnInstance, frozen=True, tag="replicated.remove"):
@@ -136,6 +139,10 @@ class TrimInstance(_OnInstance, frozen=True, tag="replicated.trim"):
     internal: ClassVar[bool] = True
 
     before_ms: Annotated[int, described("Snapshots from after this cluster time do not count.")]
+
+    def validate(self) -> None:
+        super().validate()
+        check_number("time", self.before_ms, 0, MAX_INTEGER)
 
 
 # Queries
