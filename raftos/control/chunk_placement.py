@@ -126,6 +126,8 @@ def _plan_placement(situation: Situation) -> tuple[Place, ...]:
 
 def _overdue(report: StoreReport) -> Iterable[int]:
     """The placement groups whose chunks a member has been missing for longer than a routine check takes."""
+    if report.is_demoting:  # Replacing it would not end: once it has room, rebalancing returns the group.
+        return ()
     return report.lacking if report.lacking_ms >= STARVED_MS else ()
 
 

@@ -309,6 +309,7 @@ class Files:
             spared_until_s=self.gc.spared_until_s if self.gc.is_sparing else 0.0,
             is_empty=self.store.is_empty,
             lost=self.repair.proved_lost,
+            is_demoting=self._tiers is not None and self._tiers.is_demoting,
             hides_chunks=self.store.is_cold_offline,
         )
 

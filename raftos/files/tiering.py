@@ -23,6 +23,8 @@ from raftos.rpc.cluster import Tiers
 
 CHECK_S = 1.0
 HUNG_S = 30.0
+DEMOTING_S = 10.0
+"""How long after a demotion the hot disk counts as being emptied."""
 SCAN_REST = 100
 """An idle scan is followed by a pause this many times its CPU time."""
 BATCH = 10_000
@@ -45,7 +47,12 @@ class TierWorker:
         self._reads: asyncio.Queue[bytes] = asyncio.Queue(MAX_PENDING_READS)
         self._failure = ""
         self._checked_s = time.monotonic()
+        self._demoting_until_s = 0.0
         self._jobs = Jobs()
+
+    @property
+    def is_demoting(self) -> bool:
+        return time.monotonic() < self._demoting_until_s
 
     def start(self, on_change: Callable[[], None]) -> None:
         """`on_change` is called when the cold disk goes offline or comes back."""
@@ -135,6 +142,7 @@ class TierWorker:
                 break
             if await self._move(self._disk.demote, file.name, file.read_s):
                 self._disk.hot_bytes -= file.size_bytes
+                self._demoting_until_s = time.monotonic() + DEMOTING_S
         else:
             return 0.0 if oldest else pause_s
         return pause_s

@@ -420,6 +420,8 @@ class StoreReport(msgspec.Struct, frozen=True, kw_only=True):
     """Placement groups whose missing chunks every member has reported missing. None before 0.9.0."""
     hides_chunks: bool = False
     """Whether it may have chunks on a cold disk that is offline."""
+    is_demoting: bool = False
+    """Whether chunks are moving to its cold disk, which makes room on the hot one."""
 
     @property
     def is_full(self) -> bool:
