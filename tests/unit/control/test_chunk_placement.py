@@ -227,3 +227,20 @@ def test_rebalancing_drops_no_holder_while_one_is_unresponsive() -> None:
     [placing] = chunk_placement._Round(situation).rebalance([group])
     assert len(placing.holders) == 3
     assert not list(chunk_placement._Round(replace(situation, silent=frozenset({"m3"}))).rebalance([group]))
+
+
+@pytest.mark.parametrize("is_demoting", [False, True])
+def test_full_holder_stays_while_its_cold_tier_makes_room(is_demoting) -> None:
+    cluster = Cluster(2)
+    cluster.settle()
+    group = next(each.group for each in cluster.groups.values() if each.holders == ("m0",))
+    full = StoreReport(
+        revision=cluster.revision,
+        capacity_bytes=GIGABYTE,
+        lacking={group: 1},
+        lacking_ms=chunk_placement.STARVED_MS,
+        is_demoting=is_demoting,
+    )
+    view = cluster.view()
+    view.reports["m0"] = full
+    assert bool(chunk_placement.plan(view)) is not is_demoting
