@@ -152,7 +152,7 @@ def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) ->
             cluster.podman("kill", member("n2"))
         elif re.search("raftos (task submit|fs|chat)", command):  # The other outputs depend on the cluster.
             assert normalize(cluster.shell(f"{ALIAS}\n{command}")) == normalize(expected)
-    (program,) = blocks(ROOT / "README.md", "python")
+    program = next(blocks(ROOT / "README.md", "python"))
     workstation = f"export PATH={HERE}:$PATH RAFTOS_HOME={tmp_path}\n{documented_block('--name compose')}"
     printed = cluster.shell(f"{ALIAS}\n{workstation}python - <<'END'\n{program.text}END")
     assert printed.endswith("earth\n")

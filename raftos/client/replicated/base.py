@@ -96,7 +96,7 @@ def migration(method: Function) -> Function:
 def record_time_ms() -> int:
     """In a command or a migration, return the cluster time of its record. Raises InvalidInput elsewhere."""
     if running.time_ms is None:
-        raise InvalidInput("only a command of an open instance has a record's time")
+        raise InvalidInput("only a command of an open instance has a record's time; a query has none")
     return running.time_ms
 
 

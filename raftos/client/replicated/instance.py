@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from raftos.client import at_fork
 from raftos.client.core import Core
 from raftos.client.replicated.base import Replicated
-from raftos.client.replicated.follower import follow
+from raftos.client.replicated.follower import Step, follow
 from raftos.client.replicated.replica import Outcome, Reader, Replica
 from raftos.client.replicated.replicator import Replicator
 from raftos.client.replicated.schema import MAX_CALL_BYTES, Schema, schema_of
@@ -46,6 +46,9 @@ class OpenInstance:
 
     def _reset(self) -> None:
         self._turn = asyncio.Lock()
+        self._stale_read = asyncio.Lock()
+        """Keeps the readers behind a slow method from occupying all of the loop's worker threads."""
+        self._waiting_steps: dict[Step, asyncio.Task[Any]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._commands: deque[_Command] = deque()
         self._queries: list[tuple[Reader, asyncio.Future[Outcome]]] = []
@@ -66,8 +69,19 @@ class OpenInstance:
         return task
 
     async def in_turn(self, step: Callable[[], Awaitable[Value]]) -> Value:
-        """Run a step of the replicator, to its end even if the caller is cancelled."""
-        return await asyncio.shield(self._spawn(self._take_turn(step)))
+        """Run a step of the replicator, to its end even if the caller is cancelled.
+
+        Callers share a step that has not begun, so their timeouts do not add up in an outage.
+        """
+
+        async def begin() -> Value:
+            del self._waiting_steps[step]
+            return await step()
+
+        if step not in self._waiting_steps:
+            self._waiting_steps[step] = self._spawn(self._take_turn(begin))
+        task: asyncio.Task[Value] = self._waiting_steps[step]
+        return await asyncio.shield(task)
 
     async def _take_turn(self, step: Callable[[], Awaitable[Value]]) -> Value:
         async with self._turn:
@@ -194,7 +208,8 @@ class OpenInstance:
             if self._follower is None or self._follower.done():
                 self._follower = self._spawn(self._follow())
         replica = self.replicator.replica or await self._catch_up()
-        [outcome] = await asyncio.to_thread(replica.read, [reader])
+        async with self._stale_read:
+            [outcome] = await asyncio.to_thread(replica.read, [reader])
         return outcome
 
     async def _follow(self) -> None:

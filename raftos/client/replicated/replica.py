@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import threading
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raftos.client.replicated.base import Replicated, running
@@ -50,16 +51,18 @@ class Replica:
         """Apply the next records, and return the outcomes of the one with `own_number`. Raises Fault."""
         outcomes: list[Outcome] = []
         with self.lock:
-            self.is_intact = False
-            for record in records:
-                if record.number != self.position + 1:
-                    raise stuck(self._name, self.position + 1, "is missing")
-                self._apply(record, outcomes if record.number == own_number else None)
-                self.position = record.number
-            self.is_intact = True
+            try:
+                for record in records:
+                    self._apply(record, outcomes if record.number == own_number else None)
+                    self.position = record.number
+            except BaseException:
+                self.is_intact = False
+                raise
         return outcomes
 
     def _apply(self, record: LogRecord, outcomes: list[Outcome] | None) -> None:
+        if record.number != self.position + 1:
+            raise stuck(self._name, self.position + 1, "is missing")
         schema = self._schema_for(record.version, record.layout)
         calls = unpack_calls(self._name, record, schema.decode_calls)
         running.time_ms = record.time_ms
@@ -83,7 +86,7 @@ class Replica:
             raise
         except Exception as error:  # noqa: BLE001 - it is the call's result
             if outcomes is not None:
-                outcomes.append(Outcome(error=error))
+                outcomes.append(_failure(error))
 
     def read(self, readers: Iterable[Reader]) -> list[Outcome]:
         """Run queries. Raises NotReady if a record has failed since the caller chose this replica."""
@@ -97,7 +100,7 @@ class Replica:
         try:
             return Outcome(_copied(reader(self._state)))
         except BaseException as error:  # noqa: BLE001 - it is the call's result
-            return Outcome(error=error)
+            return _failure(error)
         finally:
             running.is_query = False
 
@@ -145,6 +148,14 @@ class Replica:
                 "a changed class needs a new version"
             )
         return schema
+
+
+def _failure(error: BaseException) -> Outcome:
+    """Replace what an exception carries with copies, since it may be part of the state."""
+    with suppress(Exception):  # The state has nothing that cannot be copied.
+        error.args = copy.deepcopy(error.args)
+        vars(error).update(copy.deepcopy(vars(error)))
+    return Outcome(error=error)
 
 
 def _copied(value: Any) -> Any:

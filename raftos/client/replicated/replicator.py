@@ -52,13 +52,16 @@ class Replicator:
 
     @property
     def replica(self) -> Replica | None:
-        """The replica, unless it must be loaded again. One that is applying a record still counts."""
+        """The replica, unless it must be loaded again."""
         replica = self._replica
-        return replica if replica and (replica.lock.locked() or replica.is_intact) else None
+        return replica if replica and replica.is_intact else None
 
     def after_fork(self) -> None:
         self._draw_jitter()
-        if self._replica and self._replica.lock.locked():  # A thread of the parent was in a method.
+        # Before Python 3.13, `locked` misses a thread that has just got the lock and waits for the GIL.
+        if self._replica and self._replica.lock.acquire(blocking=False):
+            self._replica.lock.release()
+        else:  # A thread of the parent was in a method.
             self._replica = None
 
     def _draw_jitter(self) -> None:

@@ -5,6 +5,8 @@ A call is a MessagePack array of the method's name and all its arguments. A stat
 
 from __future__ import annotations
 
+import copy
+import dataclasses
 import functools
 import hashlib
 import inspect
@@ -35,11 +37,10 @@ class CommandMethod:
         _, *parameters = self._signature.parameters.values()
         hints = get_type_hints(function, include_extras=True)
         for parameter in parameters:
-            if parameter.name not in hints or parameter.kind in {
-                parameter.VAR_POSITIONAL,
-                parameter.VAR_KEYWORD,
-            }:
-                raise TypeError(f"the parameter {parameter} of {name} must be a single value with a type")
+            if parameter.kind in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}:
+                raise TypeError(f"the command {name} cannot take {parameter}; use a list or a dict")
+            if parameter.name not in hints:
+                raise TypeError(f"annotate the parameter {parameter.name} of {name} with a type, or with Any")
         self._types = {parameter.name: hints[parameter.name] for parameter in parameters}
         self._keywords = [each.name for each in parameters if each.kind == each.KEYWORD_ONLY]
         shapes = [_describe(f"{parameter} of {name}", hint) for parameter, hint in self._types.items()]
@@ -56,13 +57,14 @@ class CommandMethod:
                 bound = self._signature.bind(None, *args, **kwargs)
                 bound.apply_defaults()
                 args = tuple(bound.arguments.values())[1:]
-            call = _encode((self._name, *args))
+            decoded = self._decode(_encode((self._name, *args)))
+            call = _encode(decoded)  # With the defaults of its structs, whose factories may read a clock.
             if len(call) > MAX_CALL_BYTES:
                 raise TooLarge(f"this call of {self._name} has {len(call):,} bytes, over {MAX_CALL_BYTES:,}")
             self._decode(call)
         except UNENCODABLE as error:
             raise WrongType(f"invalid arguments for {self._name}: {self._with_names(str(error))}") from None
-        if len(call) > values.MAX_DEPTH and values.is_too_deep(call):
+        if len(call) > values.MAX_DEPTH and values.is_too_deep(decoded):
             raise TooLarge(f"an argument of {self._name} is nested {values.MAX_DEPTH} levels deep, or more")
         return call
 
@@ -126,8 +128,9 @@ class Schema:
 
     def migrate(self, old: Replicated) -> Replicated:
         """Return this version's state for that of the previous one. Raises what the migration raises."""
-        kept = {name: getattr(old, name) for name in self._kept_fields()}
-        state = self.decode(_encode(vars(self.cls()) | kept))
+        state = self.decode(self.initial_state)
+        for name in self._kept_fields():
+            setattr(state, name, _carry_over(getattr(old, name), fields_of(self.cls)[name]))
         for method in self._migrations:
             method(state, old)
         return self.decode(_encode(vars(state)))
@@ -162,6 +165,14 @@ def schema_of(cls: object) -> Schema:
     return _schemas[cls]
 
 
+def _carry_over(value: Any, annotation: Any) -> Any:
+    """Copy a field into the next version's types, or unchanged if the migration must repair it first."""
+    try:
+        return msgspec.msgpack.decode(_encode(value), type=annotation)
+    except UNENCODABLE:
+        return copy.deepcopy(value)
+
+
 def _describe(what: str, annotation: Any) -> str:
     try:
         return values.describe(annotation)
@@ -179,6 +190,8 @@ def _check_attributes(cls: type[Replicated]) -> None:
     for name in fields_of(cls):
         if not hasattr(cls, name):
             raise TypeError(f"the field {name} needs a default")
+        if isinstance(getattr(cls, name), dataclasses.Field | type(msgspec.field())):
+            raise TypeError(f"the field {name} needs a plain default, such as []; each instance gets a copy")
     declared = get_type_hints(cls)
     for name, member in inspect.getmembers_static(cls):
         is_mutable = not isinstance(member, Hashable) or isinstance(member, functools.cached_property)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Hashable
+import math
 from typing import Any
 
 import msgspec
@@ -91,8 +91,8 @@ def _describe_simple(kind: inspect.Type) -> str:
     raise TypeError(f"a {name} would not return unchanged from a snapshot; use {substitute}")
 
 
-def is_too_deep(encoded: bytes) -> bool:
-    level = [msgspec.msgpack.decode(encoded)]
+def is_too_deep(call: msgspec.Struct) -> bool:
+    level = [call]
     for _ in range(MAX_DEPTH):
         level = [child for value in level for child in _children(value) if type(child) not in SCALARS]
         if not level:
@@ -111,8 +111,10 @@ def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:
             if kind is not type(copied) and (kind, type(copied)) != (int, float):
                 return f"{field} holds a {kind.__name__}, which would return as a {type(copied).__name__}"
             if kind in SCALARS:
+                if value != copied and kind is type(copied) and not (kind is float and math.isnan(value)):
+                    return f"{field} holds a value that decoding would change, as a __post_init__ can"
                 continue
-            if not isinstance(value, Hashable):
+            if _is_mutable(value):
                 if id(value) in mutable_ids:
                     return f"{field} holds a {kind.__name__} that is also in another place; store a copy"
                 mutable_ids.add(id(value))
@@ -121,6 +123,14 @@ def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:
             except ValueError:
                 return f"{field} holds a {kind.__name__} with undeclared contents"
     return ""
+
+
+def _is_mutable(value: Any) -> bool:
+    if isinstance(value, list | dict):
+        return True
+    if isinstance(value, msgspec.Struct):
+        return not value.__struct_config__.frozen
+    return hasattr(value, "__dataclass_params__") and not value.__dataclass_params__.frozen
 
 
 def _children(value: Any) -> tuple[Any, ...] | list[Any]:

@@ -1,0 +1,49 @@
+"""`raftos replicated` inspects and repairs an instance without its class."""
+
+import json
+
+import pytest
+
+from raftos import Client
+from raftos.errors import NotFound
+from tests.unit.replicated.classes import Guest, Seats
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def seats(cluster):
+    """An instance with a snapshot after record 2, and a booking as record 3."""
+    with Client() as client:
+        handle = client.replicated.open("shop/seats", Seats)
+        handle.seat(1, guests=[Guest("ada")])
+        handle.write(b"\xff")
+        client.replicated.snapshot(handle)
+        handle.book("12A")
+        yield handle
+
+
+def test_ls_and_show_say_how_old_the_snapshot_is(raftos, seats):
+    row = raftos("replicated", "ls", "shop/").stdout.splitlines()[-1]
+    assert row.split()[:5] == ["shop/seats", "1", "0", "2", "3"]
+    shown = raftos("replicated", "show", "shop/seats")
+    rows = {'[1, "A"]': [{"name": "ada", "meals": []}]}
+    assert json.loads(shown.stdout) == {"taken": {}, "rows": rows, "note": "/w=="}
+    assert "the last record is 3" in shown.stderr
+
+
+def test_rewind_lists_the_calls_and_drops_them_only_with_consent(raftos, seats):
+    rewind = ("replicated", "rewind", "shop/seats", "--to")
+    assert '["book", "12A", "ada"]' in raftos(*rewind, "2", "--dry-run", "--yes").stdout
+    assert raftos(*rewind, "2").exit_code != 0
+    assert "from 0 to 3" in raftos(*rewind, "4", "--yes").stderr
+    assert seats.get("taken") == {"12A": "ada"}
+    assert raftos(*rewind, "2", "--yes").exit_code == 0
+    assert seats.get("taken") == {}
+
+
+def test_rm_needs_consent(raftos, seats):
+    assert raftos("replicated", "rm", "shop/seats").exit_code != 0
+    assert raftos("replicated", "rm", "shop/seats", "--yes").exit_code == 0
+    with pytest.raises(NotFound):
+        seats.book("1")
