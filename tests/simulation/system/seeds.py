@@ -11,12 +11,13 @@ from raftos.errors import Expired, Unavailable
 from tests.simulation.system import faults
 from tests.simulation.system.bursts import Bursts
 from tests.simulation.system.cluster import TOKEN, simulate
+from tests.simulation.system.replicas import ShortLivedReplicas
 from tests.simulation.system.teams import Teams
 from tests.simulation.system.workloads import Files, Keys, Locks, PausingTasks, Services, Tasks
 
 FAULTS_S = 25
 CHECK_S = 0.05
-MIXES = ((Keys, Locks, Bursts), (Files,), (PausingTasks, Services, Bursts), (Teams,))
+MIXES = ((Keys, Locks, Bursts), (Files,), (PausingTasks, Services, Bursts), (Teams,), (ShortLivedReplicas,))
 
 
 def run_seed(seed, *, trace=False):
@@ -31,7 +32,7 @@ def run_seed(seed, *, trace=False):
         tasks=has_tasks and random.random() < 0.5,
         agent_clock_rate=random.uniform(0.85, 1.15),
         trace=trace,
-        snapshot_interval_ms=15_000 if seed % 5 == 4 else 0,
+        snapshot_interval_ms=15_000 if seed % 6 == 4 else 0,
     )
 
 

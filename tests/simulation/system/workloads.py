@@ -48,9 +48,7 @@ class Keys(Workload):
         value, compare = next(self._values), self.random.choice(({}, {key: cell.version}))
         call = {"client": name, "invoked": self.runtime.now_s, "writes": {key: value}, "compare": compare}
         try:
-            call["versions"] = {
-                key: (await client.kv.put(key, value, expect_version=compare.get(key))).version
-            }
+            call["versions"] = {key: await self._put(client, key, value, compare.get(key))}
         except Conflict:
             call["outcome"] = Outcome.CONFLICT
         except (OutcomeUnknown, Expired):
@@ -59,9 +57,16 @@ class Keys(Workload):
             call["outcome"] = Outcome.REFUSED
         self._history.append(Write(**{"returned": self.runtime.now_s, **call}))
 
+    async def _put(self, client, key, value, expect_version):
+        return (await client.kv.put(key, value, expect_version=expect_version)).version
+
+    async def _get(self, client, key):
+        item = await client.kv.get(key, default=None)
+        return ABSENT if item is None else Cell(item.version, item.value.decode())
+
     async def _read(self, client, name, key):
-        invoked_s, item = self.runtime.now_s, await client.kv.get(key, default=None)
-        cell = ABSENT if item is None else Cell(item.version, item.value.decode())
+        invoked_s = self.runtime.now_s
+        cell = await self._get(client, key)
         self._history.append(
             Read(client=name, invoked=invoked_s, returned=self.runtime.now_s, found={key: cell})
         )

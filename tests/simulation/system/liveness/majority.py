@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from raftos.errors import Expired, RaftosError, Unavailable
 from tests.simulation.system import faults
 from tests.simulation.system.liveness import followers
+from tests.simulation.system.replicas import Replicas
 from tests.simulation.system.workloads import FOREVER, LARGE_BYTES, Keys, durable_replicas
 
 RANDOM_FAULTS_S = 4
@@ -27,14 +28,15 @@ MISSING_CHUNK = "no reachable member has chunk"
 class WorkingMajority:
     """Old clients run from before the faults. After the settling time, each check also gets a new one."""
 
-    def __init__(self, cluster, fault):
+    def __init__(self, cluster, fault, *, has_replicas):
         self._cluster = cluster
         self._runtime = cluster.runtime
         self._random = cluster.random
         self._require = cluster.runtime.require
         self._fault = fault
         self._broken = []
-        self._keys = Keys(cluster)
+        self._replicas = Replicas(cluster) if has_replicas else None
+        self._workloads = [Keys(cluster), self._replicas] if has_replicas else [Keys(cluster)]
         self._files = {}
         self._numbers = itertools.count()
         self._is_settled = False
@@ -59,11 +61,13 @@ class WorkingMajority:
                 "the old clients", lambda: all(host.process.main.done() for host in old_clients)
             )
             async with self._new_client() as client:
-                await self._keys.verify(client)
+                for workload in self._workloads:
+                    await workload.verify(client)
 
     async def _prepare(self):
         async with self._cluster.client() as client:
-            await self._keys.prepare(client)
+            for workload in self._workloads:
+                await workload.prepare(client)
             await followers.prepare(client)
             for agent in self._cluster.agents:
                 await client.tasks.submit(FOREVER, cpu=0.1, where={"node": agent.name}, losses=9)
@@ -108,7 +112,8 @@ class WorkingMajority:
         ):
             while not self._is_settled:
                 with suppress(Unavailable, Expired):
-                    await self._keys.step(client, f"old{number}")
+                    for workload in self._workloads:
+                        await workload.step(client, f"old{number}")
                     await followers.publish(client)
                 await asyncio.sleep(self._random.uniform(0, 3))
             async with self._within(CALL_S, "an old client's lock"):
@@ -135,6 +140,7 @@ class WorkingMajority:
             run(self._check_new_followers),
             run(self._check_status),
             run(self._check_long_rpc),
+            *([run(self._check_waiting_replica)] if self._replicas else []),
             *(run(self._check_task, agent) for agent in agents),
             *(run(self._check_download, path) for path in self._files),
             *(run(self._check_upload, size_bytes, timeout_s=UPLOAD_S) for size_bytes in (100, LARGE_BYTES)),
@@ -144,8 +150,13 @@ class WorkingMajority:
         self._require(set(agents) <= set(running.values()), "a lost task has not started again")
 
     async def _check_keys(self, client):
-        async with self._within(CALL_S, "a read and a write"):
-            await self._keys.step(client, f"client{next(self._numbers)}")
+        for workload in self._workloads:
+            async with self._within(CALL_S, f"a read and a write of {type(workload).__name__}"):
+                await workload.step(client, f"client{next(self._numbers)}")
+
+    async def _check_waiting_replica(self, client):
+        async with self._new_client() as writer, self._within(CALL_S + DELIVERY_S, "a waiting replica"):
+            await self._replicas.check_delivery(writer, client)
 
     async def _check_keys_beside_stale_reads(self, client):
         """A broken member's responses to stale reads must not draw the other calls back to it."""

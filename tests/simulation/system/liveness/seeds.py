@@ -18,7 +18,7 @@ def run_seed(seed, *, trace=False):
     def scenario(cluster):
         kind = seed % KINDS
         if kind < len(lasting_faults.ALL):
-            return WorkingMajority(cluster, lasting_faults.ALL[kind]).run()
+            return WorkingMajority(cluster, lasting_faults.ALL[kind], has_replicas=seed % 2 == 1).run()
         return Outage(cluster, cluster.random.choice(lasting_faults.WITHOUT_QUORUM)).run()
 
     return simulate(scenario, seed, members=SIZES[seed % len(SIZES)], agents=2, trace=trace)
