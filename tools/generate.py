@@ -2,11 +2,13 @@
 
 Each of the PAGES has a maintained introduction up to the MARKER line. The rest is generated from the CLI's
 commands, the domains or the SDK's docstrings. `tests/docs` fails if a page is out of date.
+It also copies the alert rules and the Grafana dashboard into the Helm chart.
 """
 
 from __future__ import annotations
 
 import re
+import shutil
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -25,6 +27,10 @@ from tools import sdk_reference
 
 FOLDER = Path(__file__).parents[1] / "docs"
 MARKER = "<!-- From here on: python -m tools.generate -->"
+DEPLOY = FOLDER.parent / "deploy"
+CHART_FILES = DEPLOY / "helm/raftos/files"
+COPIED_TO_CHART = (DEPLOY / "prometheus/alerts.yml", DEPLOY / "grafana/raftos.json")
+"""A chart reads only its own files, and a symbolic link breaks when the chart is copied."""
 
 EXAMPLE_REMARK = re.compile(r"(?<=\S) {2,}(.+)")
 COMMON_OPTIONS = {name for option in common_options() for name in option.opts} | {"-h", "--help"}
@@ -204,6 +210,8 @@ def whole(page: str) -> str:
 
 
 def main() -> None:
+    for file in COPIED_TO_CHART:
+        shutil.copy(file, CHART_FILES)
     for page in PAGES:
         text = whole(page)
         if text != (FOLDER / page).read_text(encoding="utf-8"):

@@ -28,7 +28,7 @@ from tests.network.namespaces import Switch, inside
 CONTROL = "control"
 DOMAIN = "cluster.local"
 SERVICES = "10.96.0.0/16"
-VOLUMES = 12
+VOLUMES = 24
 """Persistent volumes per node. A volume is never reused after it is bound to a claim."""
 STORAGE_CLASS = "local"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -33,6 +34,10 @@ kubectl get pods -A -o wide
 kubectl get events --field-selector=type=Warning
 kubectl logs --prefix --tail=30 --ignore-errors --all-containers -l app.kubernetes.io/name=raftos
 """
+PRIVATE_CA = {
+    "extraVolumes": [{"name": "ca", "configMap": {"name": "storage-ca"}}],
+    "extraVolumeMounts": [{"name": "ca", "mountPath": "/etc/storage"}],
+}
 
 
 def documented_block(text: str, language: str = "sh") -> str:
@@ -71,12 +76,16 @@ def nodes(folder: Path, kept: Path, *, releases: Sequence[str] = (), count: int 
             chart,
         )
         tools.output("tar", "-C", folder, "-xf", folder / "chart.tar")
-    # All nodes share this host's CPUs, so request less.
+    request_less_cpu(folder)
+    with kubernetes(folder, images, (*VERSIONS, f"docker.io/library/{IMAGE}"), count) as made:
+        yield made
+
+
+def request_less_cpu(folder: Path) -> None:
+    """Lower the members' request in the copied manifests and charts: all nodes share this host's CPUs."""
     for name in ("members.yaml", "values.yaml"):
         for file in (*(folder / "deploy").rglob(name), *folder.glob(f"released/*/{name}")):
             file.write_text(file.read_text().replace('cpu: "1"', "cpu: 50m"))
-    with kubernetes(folder, images, (*VERSIONS, f"docker.io/library/{IMAGE}"), count) as made:
-        yield made
 
 
 def follow(cluster: Kubernetes, text: str | None, more: str = "", *, stdin: str = "") -> str:
@@ -139,3 +148,45 @@ def logged_in(cluster: Kubernetes) -> Iterator[None]:
     with background(cluster, forward.removesuffix("&"), listens(4001)):
         cluster.run(on_workstation(cluster, login))
         yield
+
+
+@contextmanager
+def s3_bucket(cluster: Kubernetes) -> Iterator[str]:
+    """The variables for the S3 bucket `backups`, which a raftos member on the control node serves."""
+
+    def run(script: str) -> str:
+        return cluster.run(on_workstation(cluster, script, "storage"))
+
+    start = on_workstation(cluster, f"raftos init --advertise {cluster.address} --port 9000", "storage")
+    with background(cluster, start, on_workstation(cluster, "raftos fs mkdir /backups", "storage")):
+        run("raftos token ca > ca.pem; kubectl create configmap storage-ca --from-file=ca.pem")
+        keys = dict(re.findall(r"(AWS_\w+_KEY\w*)='?([^'\s]+)", run("raftos token show --s3")))
+        keys |= {
+            "AWS_ENDPOINT_URL_S3": f"https://{cluster.address}:9000",
+            "AWS_CA_BUNDLE": "/etc/storage/ca.pem",
+            "RAFTOS_BACKUP_PASSPHRASE": "sesame",
+        }
+        yield "".join(f"{name}={value}\n" for name, value in keys.items())
+
+
+def volume_of(cluster: Kubernetes, claim: str) -> Path:
+    node, number = cluster.run(f"kubectl get pvc {claim} -o jsonpath={{.spec.volumeName}}").split("-")
+    return cluster.volume(node, int(number))
+
+
+def home(cluster: Kubernetes, pod: str) -> Path:
+    return volume_of(cluster, f"data-{pod}") / "member"
+
+
+@contextmanager
+def down(cluster: Kubernetes, pod: str) -> Iterator[None]:
+    """The member cannot read its directory, so it exits at each start."""
+    directory = home(cluster, pod)
+    mode = directory.stat().st_mode
+    directory.chmod(0)
+    try:
+        cluster.run(f"kubectl delete pod {pod} --now")
+        yield
+    finally:
+        directory.chmod(mode)
+        cluster.run(f"kubectl delete pod {pod} --now")

@@ -18,7 +18,12 @@ from tests.deploy.manual import documented_block
 from tests.deploy.tools import output, program
 
 CHART = DEPLOY / "helm" / "raftos"
-EVERYTHING = (*manifests.EVERYTHING, "serviceMonitor.enabled=true")
+EVERYTHING = (
+    *manifests.EVERYTHING,
+    "serviceMonitor.enabled=true",
+    "prometheusRule.enabled=true",
+    "certificate.issuerRef.name=ca",
+)
 
 
 def members(*values):
@@ -63,6 +68,12 @@ def test_agents_grace_period_covers_a_checkpoints_upload(drain_s):
     "value",
     [
         "replicaCount=5",
+        "backup.maxAge=36",
+        "certificate.secretName=tls",
+        "certificate.names={a.example}",
+        "certificate.names={release-name.default.svc},certificate.secretName=tls",
+        "certificate.names={a.example},certificate.secretName=tls,service.hosts={a.example}",
+        "networkPolicy.egress.extraRules[0].ports[0].port=443",
         "image.tga=1",
         "safeRollout.override=true",
         "unhealthyPodEvictionPolicy=Always",

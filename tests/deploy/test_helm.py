@@ -19,6 +19,7 @@ from tests.deploy.containers import ROOT
 from tests.deploy.kubernetes import Kubernetes
 from tests.deploy.manual import (
     DIAGNOSIS,
+    PRIVATE_CA,
     REGISTRY,
     background,
     documented_block,
@@ -27,6 +28,7 @@ from tests.deploy.manual import (
     logged_in,
     nodes,
     on_workstation,
+    s3_bucket,
 )
 from tools.markdown import first_block
 
@@ -205,10 +207,6 @@ EXAMPLES = {
     ),
     "python": Example("bonjour", "cat > app.py <<'END'", FLASK),
 }
-PRIVATE_CA = {
-    "extraVolumes": [{"name": "ca", "configMap": {"name": "storage-ca"}}],
-    "extraVolumeMounts": [{"name": "ca", "mountPath": "/etc/storage"}],
-}
 
 
 @pytest.fixture(scope="module")
@@ -331,21 +329,8 @@ def test_members_use_their_cold_disks(cluster: Kubernetes) -> None:
 
 @pytest.fixture
 def bucket(cluster: Kubernetes) -> Iterator[str]:
-    """The variables for the S3 bucket `backups`, which a raftos member on the control node serves."""
-
-    def run(script: str) -> str:
-        return cluster.run(on_workstation(cluster, script, "storage"))
-
-    start = on_workstation(cluster, f"raftos init --advertise {cluster.address} --port 9000", "storage")
-    with background(cluster, start, on_workstation(cluster, "raftos fs mkdir /backups", "storage")):
-        run("raftos token ca > ca.pem; kubectl create configmap storage-ca --from-file=ca.pem")
-        keys = dict(re.findall(r"(AWS_\w+_KEY\w*)='?([^'\s]+)", run("raftos token show --s3")))
-        keys |= {
-            "AWS_ENDPOINT_URL_S3": f"https://{cluster.address}:9000",
-            "AWS_CA_BUNDLE": "/etc/storage/ca.pem",
-            "RAFTOS_BACKUP_PASSPHRASE": "sesame",
-        }
-        yield "".join(f"{name}={value}\n" for name, value in keys.items())
+    with s3_bucket(cluster) as variables:
+        yield variables
 
 
 def test_new_release_restores_the_cronjobs_backup_from_s3(cluster: Kubernetes, bucket: str) -> None:

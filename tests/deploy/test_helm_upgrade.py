@@ -60,7 +60,7 @@ def cluster(machines: Kubernetes) -> Kubernetes:
     check_unreachable_agent_stops_upgrade(machines)
     with writing(machines):
         machines.run(MARK_AGENT_NOT_READY)
-        follow(machines, "image.tag=0.9.0", f"{READY}\n{AGENTS_READY}")
+        follow(machines, "safeRollout.enabled=true --set", f"{READY}\n{AGENTS_READY}")
     assert machines.run(SECRET) == secret
     return machines
 
@@ -74,7 +74,7 @@ def check_unreachable_agent_stops_upgrade(cluster: Kubernetes) -> None:
     )
     rule = f"OUTPUT -p tcp -d {address} --dport 10250 -j REJECT --reject-with tcp-reset"
     cluster.run(f"iptables -A {rule}")
-    done = cluster.tried(documented_block("image.tag=0.9.0"), cluster.folder)
+    done = cluster.tried(documented_block("safeRollout.enabled=true --set"), cluster.folder)
     cluster.run(f"iptables -D {rule}")
     assert done.returncode != 0
     assert cluster.run(templates) == before
@@ -119,7 +119,7 @@ def test_volumes_grow_without_a_restart(cluster: Kubernetes) -> None:
         assert f"{value.partition('=')[0]} differs from the installed" in done.stderr
     follow(cluster, None, f"{UPGRADE} --dry-run=server --set storage.size=51200Mi")
     pods = cluster.run(PODS)
-    follow(cluster, "--cascade=orphan", READY)
+    follow(cluster, "storage.size=80Gi", READY)
     sizes = cluster.run("kubectl get pvc,statefulset -o jsonpath={..spec.resources.requests.storage}")
     assert sizes.split() == ["80Gi"] * 4
     assert cluster.run(PODS) == pods

@@ -31,7 +31,7 @@ from tests.deploy.statefulset import Writers
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 RELEASE = "14b60f5"
-UPGRADE = "image.tag=0.9.0"
+UPGRADE = "safeRollout.enabled=true --set"
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,6 @@ import json
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -22,7 +21,9 @@ from tests.deploy.manual import (
     READY,
     VERSIONS,
     documented_block,
+    down,
     follow,
+    home,
     nodes,
     writing,
 )
@@ -67,25 +68,6 @@ def cluster(machine: Kubernetes) -> Kubernetes:
     machine.run("kubectl delete quota requests")
     follow(machine, None, f"raftos kv put greeting hello\nraftos kv put canary {CANARY}")
     return machine
-
-
-def home(cluster: Kubernetes, pod: str) -> Path:
-    node, number = cluster.run(f"kubectl get pvc data-{pod} -o jsonpath={{.spec.volumeName}}").split("-")
-    return cluster.volume(node, int(number)) / "member"
-
-
-@contextmanager
-def down(cluster: Kubernetes, pod: str) -> Iterator[None]:
-    """The member cannot read its directory, so it exits at each start."""
-    directory = home(cluster, pod)
-    mode = directory.stat().st_mode
-    directory.chmod(0)
-    try:
-        cluster.run(f"kubectl delete pod {pod} --now")
-        yield
-    finally:
-        directory.chmod(mode)
-        cluster.run(f"kubectl delete pod {pod} --now")
 
 
 def rejected(cluster: Kubernetes, command: str) -> str:

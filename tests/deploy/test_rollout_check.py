@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from raftos.levels import LEVEL
 from tests.deploy.manifests import DEPLOY
 
 PROGRAM = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")
@@ -105,3 +106,84 @@ def test_node_that_is_not_ready_is_not_taken_for_a_lost_quorum(is_serving):
         assert PROGRAM["is_ready"](pod) is is_serving
         conditions[1]["status"] = "False"
         assert not PROGRAM["is_ready"](pod)
+
+
+def template(checksum="a", restarted="", **container):
+    annotations = {"checksum/raftos": checksum} | ({PROGRAM["RESTARTED_AT"]: restarted} if restarted else {})
+    limits = {"memory": "2048Mi", "cpu": 0.5}
+    chart = {
+        "name": "raftos",
+        "image": "r:1",
+        "env": [{"name": "A", "value": ""}],
+        "resources": {"limits": limits},
+    }
+    return {
+        "metadata": {"annotations": annotations, "labels": {}},
+        "spec": {"containers": [chart | container]},
+    }
+
+
+def stored(changes):
+    """The template as Kubernetes returns it: with defaults, canonical quantities and no empty values."""
+    limits = {"memory": "2Gi", "cpu": "500m"}
+    canonical = {"env": [{"name": "A"}], "resources": {"limits": limits}, "imagePullPolicy": "IfNotPresent"}
+    return template(**canonical | changes)
+
+
+RESTARTED = {"restarted": "noon"}
+OTHER_IMAGE = {"image": "r:2"}
+ADDED_VARIABLE = {"env": [{"name": "A"}, {"name": "B"}]}
+
+
+@pytest.mark.parametrize(
+    ("in_pod", "in_statefulset", "restarts"),
+    [
+        ({}, {}, False),
+        ({"checksum": "b"}, {"checksum": "b"}, True),
+        (RESTARTED, RESTARTED, False),
+        (ADDED_VARIABLE, ADDED_VARIABLE, False),
+        (OTHER_IMAGE, OTHER_IMAGE, True),
+        ({"env": []}, {"env": []}, True),
+        # The StatefulSet was deleted.
+        ({}, None, False),
+        (RESTARTED, None, True),
+        (ADDED_VARIABLE, None, True),
+        (OTHER_IMAGE, None, True),
+        # A rollout has not reached the pod.
+        ({}, {"checksum": "b"}, False),
+        ({}, OTHER_IMAGE, False),
+        ({}, {"checksum": "b"} | RESTARTED, True),
+        (ADDED_VARIABLE, {}, True),
+    ],
+)
+def test_restart_is_predicted_after_changes_with_kubectl(in_pod, in_statefulset, restarts):
+    pod = stored(in_pod)
+    pod["metadata"]["labels"]["controller-revision-hash"] = str(in_pod)
+    live = None
+    if in_statefulset is not None:
+        live = {
+            "spec": {"template": stored(in_statefulset)},
+            "status": {"updateRevision": str(in_statefulset)},
+        }
+    assert PROGRAM["will_restart"](pod, live, template()) is restarts
+
+
+@pytest.mark.parametrize(("level", "is_rejected"), [(LEVEL - 1, False), (LEVEL, False), (LEVEL + 1, True)])
+def test_image_must_support_the_enabled_level(level, is_rejected):
+    assert bool(PROGRAM["impossible_change"](None, {}, {"level": level})) is is_rejected
+
+
+@pytest.mark.parametrize(
+    ("sizes", "is_rejected"),
+    [({"data": "1024Mi"}, False), ({"data": "1G"}, True), ({"cold": "1Gi", "data": "1Gi"}, True)],
+)
+def test_claims_must_not_change(sizes, is_rejected):
+    def spec(sizes):
+        claims = [
+            {"metadata": {"name": name}, "spec": {"resources": {"requests": {"storage": size}}}}
+            for name, size in sizes.items()
+        ]
+        return {"volumeClaimTemplates": claims}
+
+    live = {"spec": spec({"data": "1Gi"})}
+    assert bool(PROGRAM["impossible_change"](live, spec(sizes), None)) is is_rejected

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tools.generate import CHART_FILES, COPIED_TO_CHART
+
 PREPARE = Path(__file__).parents[2] / "deploy/helm/raftos/files/prepare.py"
 
 
@@ -41,3 +43,8 @@ def test_token_is_replaced_only_if_it_is_rejected(tmp_path, monkeypatch, codes, 
     store_tokens.__globals__.update(call=kubernetes, RETRY_S=0)
     store_tokens("agents=agent")
     assert patches == ([{"stringData": {"agent": "new"}}] if is_replaced else [])
+
+
+@pytest.mark.parametrize("file", COPIED_TO_CHART, ids=lambda file: file.name)
+def test_chart_has_a_current_copy(file: Path) -> None:
+    assert (CHART_FILES / file.name).read_bytes() == file.read_bytes(), "run `python -m tools.generate`"

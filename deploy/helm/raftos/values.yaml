@@ -10,7 +10,7 @@ existingSecret: ""
 # A string such as registry.example/raftos:0.9.0, or a map. Left unset so that Helm merges either form.
 # image:
 #   repository: ""   # default: imageRepository in Chart.yaml
-#   tag: ""          # default: the chart's appVersion
+#   tag: ""          # default: the chart's appVersion, so that a newer chart upgrades raftos
 #   digest: ""
 #   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -85,6 +85,8 @@ runtimeClassName: ""
 podAnnotations: {}
 podLabels: {}
 initContainers: []
+# Sidecars. In `backup`, whose pod must end, use `initContainers` with `restartPolicy: Always` instead.
+extraContainers: []
 extraVolumes: []
 extraVolumeMounts: []
 # With `annotations` or a `name`, these pods get an account of their own. `create: false` uses an existing one.
@@ -96,6 +98,10 @@ extraEnvFrom: []
 # user, group and fsGroup 10001, with a read-only root file system and no capabilities.
 podSecurityContext: {}
 securityContext: {}
+
+# Set no user, group or fsGroup, so that OpenShift assigns them. Agents still run as root.
+openshift:
+  enabled: false
 
 # The clients' service. Also accepts clusterIP, nodePort, externalTrafficPolicy, loadBalancerClass and
 # loadBalancerSourceRanges.
@@ -115,10 +121,25 @@ ingress:
   hosts: []
   tls: []
 
+# Your own certificate, which the members serve under these DNS names.
+certificate:
+  names: []
+  # A Secret with `tls.crt` and `tls.key`. Default with `issuerRef`: NAME-tls.
+  secretName: ""
+  # Have cert-manager issue it, such as {name: company, kind: ClusterIssuer}.
+  issuerRef: {}
+
 networkPolicy:
   enabled: true
   # The peers that may reach the client ports, besides the chart's own pods. Empty admits all.
   from: []
+  # For a namespace that denies by default: let the chart's pods reach each other and DNS, and nothing else.
+  egress:
+    enabled: false
+    # The Jobs' rule for the Kubernetes API, with `to` and `ports`. Default: ports 443, 6443 and 8443 of any address.
+    apiServer: {}
+    # More rules for all pods, such as for S3 or for what tasks download.
+    extraRules: []
 
 # Service discovery over DNS, on port 53 of the service NAME-dns. It has no authentication.
 dns:
@@ -170,6 +191,22 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
+# The alert rules, for the Prometheus Operator. They cover every raftos cluster that a Prometheus scrapes.
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# The dashboard as a ConfigMap, for Grafana's sidecar.
+grafanaDashboard:
+  enabled: false
+  # Default: {grafana_dashboard: "1"}.
+  labels: {}
+  annotations: {}
+
+# A pod for `helm test`, which runs `raftos status --check` through the clients' service.
+test:
+  enabled: false
+
 # A CronJob that runs `raftos backup create`, then `prune`. Set either `target` or `existingClaim`.
 backup:
   enabled: false
@@ -180,6 +217,8 @@ backup:
   existingClaim: ""
   # Fail instead of starting a new target. Set it after the first backup.
   requireExisting: false
+  # Raise BACKUP_OVERDUE if no backup completes for this long, such as 36h. 0 for never; empty keeps the cluster's setting.
+  maxAge: ""
   # Keep the newest backups, and the newest of each of that many days, weeks and months.
   keep: 7
   keepDaily: 0

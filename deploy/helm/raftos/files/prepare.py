@@ -5,8 +5,10 @@
     homes POD ...               copy the homes of agents that keep them in an emptyDir to their nodes
     check NAME TARGET           remove the members that TARGET (REPLICAS-CHECKSUM) drops, and fail if unsafe
     revive NAME                 replace the outdated pods of a StatefulSet that has no quorum
+    maxage DURATION             set the maximum age of backups
 
-It uses only the standard library and the `raftos` command, so it also runs in older images.
+`check` runs in the image that the members will get. TARGET_SPEC has their StatefulSet's new spec, in base64.
+The program uses only the standard library, the `raftos` command and its level, so older images can run it.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ import base64
 import http.client
 import json
 import os
+import re
 import secrets
 import socket
 import ssl
@@ -23,6 +26,7 @@ import sys
 import time
 from contextlib import suppress
 from datetime import datetime
+from fractions import Fraction
 from http import HTTPStatus
 from itertools import takewhile
 from pathlib import Path
@@ -55,6 +59,15 @@ done
 MALFORMED, DENIED = 2, 6
 """The CLI's exit codes for a token that cannot be used."""
 NO_STATUS = "cannot read the members' status, so none can be removed or restarted; first restore the quorum"
+MANUAL = "docs/operations/kubernetes.md"
+CHECKSUM = "checksum/raftos"
+RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
+UNITS = {
+    "": Fraction(1),
+    "m": Fraction(1, 1000),
+    **{unit: Fraction(1000**power) for power, unit in enumerate("kMGTPE", 1)},
+    **{f"{unit}i": Fraction(1024**power) for power, unit in enumerate("KMGTPE", 1)},
+}
 STATUS_CHANNEL = b"\x03"
 """The first byte of the WebSocket message that has the result of an `exec` request."""
 
@@ -130,6 +143,14 @@ def store_tokens(*wanted: str) -> None:
                 call("PATCH", f"secrets/{name}", {"stringData": {role: created.stdout.strip()}})
                 break
             time.sleep(RETRY_S)
+
+
+def set_max_age(duration: str) -> None:
+    """Set the maximum age of backups. Waits for the members as long as the Job's deadline allows."""
+    while code := raftos("backup", "status", f"--max-age={duration}").returncode:
+        if code == MALFORMED:
+            sys.exit(code)
+        time.sleep(RETRY_S)
 
 
 def execute(pod: str, script: str) -> bytes:
@@ -261,13 +282,104 @@ def restart_blockers(name: str, status: Any, kept: list[str], ready: set[str], s
     ] or [f"{pod} is not ready" for pod in sorted(set(kept) - ready - first)]
 
 
-def prepare_change(name: str, kept: list[str], checksum: str) -> str:
+def normalized(value: Any) -> Any:
+    """Convert a value to a number if it is a quantity, because the API server stores 1024Mi as 1Gi."""
+    match = re.fullmatch(rf"(\d*\.?\d+(?:[eE]\d\d?)?)({'|'.join(UNITS)})", str(value))
+    return Fraction(match[1]) * UNITS[match[2]] if match else value
+
+
+def contains(live: Any, wanted: Any) -> bool:
+    """Return whether `live` has all that `wanted` sets. Kubernetes adds defaults, and omits empty values."""
+    if isinstance(wanted, dict):
+        return all(contains((live or {}).get(key), value) for key, value in wanted.items())
+    if isinstance(wanted, list):
+        return all(any(contains(each, item) for each in live or ()) for item in wanted)
+    if live is None or wanted is None:
+        return not wanted
+    return bool(normalized(live) == normalized(wanted))
+
+
+def annotation(pod: Any, key: str) -> Any:
+    return pod["metadata"].get("annotations", {}).get(key)
+
+
+def additions(pod: Any) -> dict[str, Any]:
+    """Return the parts of a pod or template to which an operator may add, and Kubernetes adds no defaults."""
+    spec = pod["spec"]
+    containers = [
+        {key: each.get(key) for key in ("name", "command", "args", "envFrom")}
+        | {
+            "env": [variable["name"] for variable in each.get("env", ())],
+            "limits": each.get("resources", {}).get("limits"),
+            "mounts": [mount["mountPath"] for mount in each.get("volumeMounts", ())],
+        }
+        for each in (*spec["containers"], *spec.get("initContainers", ()))
+    ]
+    return {key: spec.get(key) for key in ("nodeSelector", "affinity", "priorityClassName")} | {
+        "annotations": pod["metadata"].get("annotations"),
+        "labels": [key for key in pod["metadata"]["labels"] if not is_kubernetes_key(key)],
+        "tolerations": [
+            each for each in spec.get("tolerations", ()) if not is_kubernetes_key(each.get("key", ""))
+        ],
+        "containers": containers,
+    }
+
+
+def is_kubernetes_key(key: str) -> bool:
+    return key == "controller-revision-hash" or ".kubernetes.io/" in key
+
+
+def will_restart(pod: Any, live: Any, template: Any) -> bool:
+    """Return whether a pod is replaced once Helm applies `template` to the StatefulSet `live`, if any."""
+    if annotation(pod, CHECKSUM) != annotation(template, CHECKSUM):
+        return True
+    if live is None:  # A new StatefulSet has none of the changes that kubectl made.
+        return not contains(pod, template) or not contains(additions(template), additions(pod))
+    # Helm reverts what kubectl changed, and keeps what it added.
+    current = live["spec"]["template"]
+    if pod["metadata"]["labels"]["controller-revision-hash"] == live["status"].get("updateRevision"):
+        return not contains(current, template)
+    # The pod is spared only if this change undoes the rollout that it is waiting for.
+    return (
+        contains(current, template)
+        or not contains(pod, template)
+        or annotation(pod, RESTARTED_AT) != annotation(current, RESTARTED_AT)
+    )
+
+
+def claims(spec: Any) -> dict[str, Any]:
+    """Return the size and class of each claim template of a StatefulSet."""
+    return {
+        each["metadata"]["name"]: (
+            normalized(each["spec"]["resources"]["requests"]["storage"]),
+            each["spec"].get("storageClassName"),
+        )
+        for each in spec["volumeClaimTemplates"]
+    }
+
+
+def impossible_change(live: Any, spec: Any, status: Any) -> str:
+    """Return why the StatefulSet can never have `spec` and this image; empty if it can."""
+    with suppress(ImportError):  # A derived image may put another Python first.
+        from raftos.levels import LEVEL
+
+        if status and status.get("level", 0) > LEVEL:
+            return (
+                f"the cluster has enabled feature level {status['level']}, and this image supports up to "
+                f"{LEVEL}. Keep the newer image, or restore a backup from before the upgrade"
+            )
+    if live and claims(live["spec"]) != claims(spec):
+        return (
+            "this revision has other volumes, and Kubernetes cannot change the claims of a StatefulSet. "
+            "Apply its other values with `helm upgrade`, and keep `storage` and `coldStorage`"
+        )
+    return ""
+
+
+def prepare_change(name: str, kept: list[str], pods: dict[str, Any], stale: set[str], status: Any) -> str:
     """Remove the surplus members. Return why the pods must not change; empty if they may."""
-    pods = member_pods(name)
-    ready, dropped = ready_pods(pods), pods.keys() - kept
-    checksums = {pod: pods[pod]["metadata"].get("annotations", {}).get("checksum/raftos") for pod in ready}
-    stale = {pod for pod in kept if checksums.get(pod, checksum) != checksum}
-    if not ready or not (status := read_status()):
+    dropped = pods.keys() - kept
+    if not status:
         # Without a quorum, any change may be the repair, except one that stops a possible voter.
         return NO_STATUS if stale or any(pods[pod]["spec"].get("nodeName") for pod in dropped) else ""
     service = f"{name}-members.{(ACCOUNT / 'namespace').read_text()}.svc"
@@ -286,12 +398,25 @@ def prepare_change(name: str, kept: list[str], checksum: str) -> str:
 
 
 def check_rollout(name: str, target: str) -> None:
-    replicas, checksum = target.split("-")
-    if error := prepare_change(name, [f"{name}-{number}" for number in range(int(replicas))], checksum):
+    spec = json.loads(base64.b64decode(os.environ["TARGET_SPEC"]))
+    live = call("GET", f"statefulsets/{name}", tolerated=HTTPStatus.NOT_FOUND)
+    pods = member_pods(name)
+    ready = ready_pods(pods)
+    status = read_status() if ready else None
+    next_step = (
+        "After a rejected rollback, roll back to the revision that `helm history` shows as deployed"
+        if live
+        else "The StatefulSet is deleted, so no pod is replaced until you repeat the change or recreate it"
+    )
+    advice = f"{next_step}; see {MANUAL}#after-a-rejection"
+    if error := impossible_change(live, spec, status):
+        sys.exit(f"{error}. {advice}")
+    kept = [f"{name}-{number}" for number in range(spec["replicas"])]
+    stale = {pod for pod in ready.intersection(kept) if will_restart(pods[pod], live, spec["template"])}
+    if error := prepare_change(name, kept, pods, stale, status):
         sys.exit(
-            f"{error}. To accept an outage, upgrade with `--set safeRollout.override={target}`, "
-            "or roll back with `--no-hooks`. Before a rollback, and after a rejected one, see Rollouts in "
-            "docs/operations/kubernetes.md"
+            f"{error}. Repeat the change once `raftos status --check-members` passes. To accept an outage, "
+            f"upgrade with `--set safeRollout.override={target}`, or roll back with `--no-hooks`. {advice}"
         )
 
 
@@ -332,5 +457,6 @@ if __name__ == "__main__":
         "homes": copy_homes,
         "check": check_rollout,
         "revive": revive,
+        "maxage": set_max_age,
     }
     steps[sys.argv[1]](*sys.argv[2:])

@@ -1,12 +1,12 @@
 {{- /*
 A Job that runs one step of files/prepare.py, with a service account of its own. Arguments, as a map: `root`,
-`args`, the account's `rules`, `hook`, the Helm hooks at which it runs, and `target`, if it belongs to one rollout.
+`args`, the account's `rules`, `hook`, the Helm hooks at which it runs, `target`, if it belongs to one rollout,
+and more `env`.
 */ -}}
 {{- define "raftos.job" -}}
 {{- $root := .root }}
 {{- $name := include "raftos.jobName" (list $root (first .args)) }}
-{{- $values := pick $root.Values "nodeSelector" "tolerations" "priorityClassName" "podLabels" "podSecurityContext" "securityContext" }}
-{{- $values = mergeOverwrite (deepCopy $values) ($root.Values.setup | default dict) (dict "serviceAccount" (dict "name" $name)) }}
+{{- $values := set (include "raftos.setupValues" $root | fromYaml) "serviceAccount" (dict "name" $name) }}
 {{- $spec := include "raftos.jobSpec" (merge (dict "values" $values) .) | fromYaml }}
 {{- /* A Job cannot be changed or restarted, so each revision has a new one. */}}
 {{- $job := printf "%s-%s" $name (list $spec .target $root.Release.Revision | toJson | sha256sum | trunc 6) }}
@@ -22,6 +22,12 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
   (dict "apiVersion" "rbac.authorization.k8s.io/v1" "kind" "RoleBinding"
     "roleRef" (dict "apiGroup" "rbac.authorization.k8s.io" "kind" "Role" "name" $name)
     "subjects" (list (dict "kind" "ServiceAccount" "name" $name))) }}
+{{- if not $rules }}
+{{- $objects = slice $objects 0 1 }}
+{{- else if (($root.Values.networkPolicy).egress).enabled }}
+{{- /* A hook runs before the release's other policies exist. */}}
+{{- $objects = append $objects (include "raftos.jobPolicy" $root | fromYaml) }}
+{{- end }}
 {{- $objects = append $objects (dict "apiVersion" "batch/v1" "kind" "Job" "spec" $spec) }}
 {{- range $object := $objects }}
 {{- $isJob := eq $object.kind "Job" }}
@@ -38,6 +44,12 @@ A Job that runs one step of files/prepare.py, with a service account of its own.
 ---
 {{ set $object "metadata" $metadata | toYaml }}
 {{- end }}
+{{- end }}
+
+{{- /* The pod settings of the Jobs and of `helm test`. */ -}}
+{{- define "raftos.setupValues" -}}
+{{- $values := pick .Values "nodeSelector" "tolerations" "priorityClassName" "podLabels" "podSecurityContext" "securityContext" }}
+{{- mergeOverwrite (deepCopy $values) (.Values.setup | default dict) | toYaml }}
 {{- end }}
 
 {{- /* Arguments: the root context and the step. A Job's name has at most 63 characters. */ -}}
@@ -59,7 +71,7 @@ template:
     {{- include "raftos.pod" (list .root .values "setup") | nindent 4 }}
     restartPolicy: Never
     securityContext:
-      {{- include "raftos.override" (list "raftos.podSecurity" .values.podSecurityContext) | nindent 6 }}
+      {{- include "raftos.podSecurityContext" (list .root .values.podSecurityContext) | nindent 6 }}
     containers:
       - name: setup
         {{- include "raftos.container" (list .root .values) | nindent 8 }}
@@ -69,11 +81,12 @@ template:
         securityContext:
           {{- include "raftos.override" (list "raftos.security" .values.securityContext) | nindent 10 }}
         resources: {{ include "raftos.resources" .values }}
-    {{- if has (first .args) (list "tokens" "check") }}
+    {{- if has (first .args) (list "tokens" "check" "maxage" "status") }}
         env:
           - {name: RAFTOS_ENDPOINTS, value: {{ include "raftos.endpoint" .root | quote }}}
           - {name: RAFTOS_SECRET_FILE, value: /etc/raftos/secret}
           - {name: RAFTOS_HOME, value: /tmp/raftos}
+          {{- include "raftos.items" .env | nindent 10 }}
         volumeMounts:
           - {name: secret, mountPath: /etc/raftos, readOnly: true}
           - {name: tmp, mountPath: /tmp}

@@ -7,6 +7,10 @@
 {{- .Values.existingSecret | default (include "raftos.name" .) }}
 {{- end }}
 
+{{- define "raftos.certificateSecretName" -}}
+{{- .Values.certificate.secretName | default (printf "%s-tls" (include "raftos.name" .)) }}
+{{- end }}
+
 {{- /* Who provided the cluster secret: `chart` or `user`. Empty if it does not exist yet. */ -}}
 {{- define "raftos.secretOrigin" -}}
 {{- if .Values.existingSecret }}user
@@ -65,6 +69,12 @@ app.kubernetes.io/component: {{ index . 1 }}
 {{- $names := (.Values.service).hosts | default list }}
 {{- if (.Values.ingress).enabled }}
 {{- $names = concat $names (.Values.ingress.hosts | default list) }}
+{{- end }}
+{{- with (.Values.certificate).names }}
+{{- range . }}{{ $names = without $names . }}{{ end }}
+RAFTOS_CERTIFICATE_NAMES: {{ join "," . | quote }}
+RAFTOS_CERTIFICATE_FILE: /etc/raftos-tls/tls.crt
+RAFTOS_CERTIFICATE_KEY_FILE: /etc/raftos-tls/tls.key
 {{- end }}
 {{- with $names }}
 RAFTOS_NAMES: {{ uniq . | join "," | quote }}

@@ -85,13 +85,23 @@ topologySpreadConstraints: {{ toJson $constraints }}
 {{- toYaml $result }}
 {{- end }}
 
-{{- define "raftos.podSecurity" -}}
+{{- /* Arguments: the root context and a component's overrides. */ -}}
+{{- define "raftos.podSecurityContext" -}}
+{{- $defaults := empty ((index . 0).Values.openshift).enabled | ternary "raftos.podSecurity" "raftos.podSecurityWithoutIds" }}
+{{- include "raftos.override" (list $defaults (index . 1)) }}
+{{- end }}
+
+{{- define "raftos.podSecurityWithoutIds" -}}
 runAsNonRoot: true
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "raftos.podSecurity" -}}
+{{ include "raftos.podSecurityWithoutIds" . }}
 runAsUser: 10001
 runAsGroup: 10001
 fsGroup: 10001
-fsGroupChangePolicy: OnRootMismatch
-seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
 {{- define "raftos.security" -}}

@@ -80,6 +80,7 @@ spec:
               mountPath: /dev/shm
             {{- end }}
             {{- include "raftos.items" $agent.extraVolumeMounts | nindent 12 }}
+        {{- include "raftos.items" $agent.extraContainers | nindent 8 }}
       volumes:
         - name: data
           {{- $hostPath := dict "hostPath" (dict "path" "/var/lib/raftos-agent" "type" "DirectoryOrCreate") }}

@@ -24,6 +24,12 @@ volumeMounts:
 
 {{- $name := include "raftos.name" . }}
 {{- $backup := .Values.backup | default dict }}
+{{- /* A Job of its own, so that the alarm also reports a CronJob that never starts. */}}
+{{- $maxAge := kindIs "invalid" $backup.maxAge | ternary "" (toString $backup.maxAge) }}
+{{- if and $maxAge (int .Values.replicas) }}
+{{- include "raftos.job" (dict "root" . "args" (list "maxage" $maxAge)) }}
+---
+{{- end }}
 {{- if $backup.enabled }}
 {{- if eq (empty $backup.target) (empty $backup.existingClaim) }}
 {{- fail "backup.enabled needs exactly one of backup.target and backup.existingClaim" }}
@@ -51,7 +57,7 @@ spec:
           {{- include "raftos.pod" (list . (omit $backup "initContainers") "backup") | nindent 10 }}
           restartPolicy: Never
           securityContext:
-            {{- include "raftos.override" (list "raftos.podSecurity" $backup.podSecurityContext) | nindent 12 }}
+            {{- include "raftos.podSecurityContext" (list . $backup.podSecurityContext) | nindent 12 }}
           # Prune only after a successful backup.
           initContainers:
             {{- include "raftos.items" $backup.initContainers | nindent 12 }}

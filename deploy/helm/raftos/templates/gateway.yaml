@@ -18,7 +18,7 @@ spec:
     spec:
       {{- include "raftos.pod" (list . $gateway "gateway") | nindent 6 }}
       securityContext:
-        {{- include "raftos.override" (list "raftos.podSecurity" $gateway.podSecurityContext) | nindent 8 }}
+        {{- include "raftos.podSecurityContext" (list . $gateway.podSecurityContext) | nindent 8 }}
       containers:
         - name: gateway
           {{- include "raftos.container" (list . $gateway) | nindent 10 }}
@@ -56,6 +56,7 @@ spec:
             - {name: token, mountPath: /etc/raftos, readOnly: true}
             - {name: tmp, mountPath: /tmp}
             {{- include "raftos.items" $gateway.extraVolumeMounts | nindent 12 }}
+        {{- include "raftos.items" $gateway.extraContainers | nindent 8 }}
       volumes:
         - name: token
           secret:

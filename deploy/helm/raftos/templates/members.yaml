@@ -40,7 +40,7 @@ spec:
       {{- include "raftos.pod" (list . $pod "member") | nindent 6 }}
       terminationGracePeriodSeconds: 60
       securityContext:
-        {{- include "raftos.override" (list "raftos.podSecurity" .Values.podSecurityContext) | nindent 8 }}
+        {{- include "raftos.podSecurityContext" (list . .Values.podSecurityContext) | nindent 8 }}
       containers:
         - name: raftos
           {{- include "raftos.container" (list . $pod) | nindent 10 }}
@@ -118,7 +118,11 @@ spec:
             - name: cold
               mountPath: /mnt/cold
             {{- end }}
+            {{- if (.Values.certificate).names }}
+            - {name: raftos-tls, mountPath: /etc/raftos-tls, readOnly: true}
+            {{- end }}
             {{- include "raftos.items" .Values.extraVolumeMounts | nindent 12 }}
+        {{- include "raftos.items" .Values.extraContainers | nindent 8 }}
       volumes:
         - name: secret
           secret:
@@ -126,6 +130,10 @@ spec:
             defaultMode: 0440
         - name: tmp
           emptyDir: {}
+        {{- if (.Values.certificate).names }}
+        - name: raftos-tls
+          secret: {secretName: {{ include "raftos.certificateSecretName" . | quote }}, defaultMode: 0440}
+        {{- end }}
         {{- include "raftos.items" .Values.extraVolumes | nindent 8 }}
       {{- include "raftos.spread" (list . $pod "member" (list "kubernetes.io/hostname" "topology.kubernetes.io/zone")) | nindent 6 }}
   volumeClaimTemplates:

@@ -14,7 +14,7 @@
 {{- $settings := include "raftos.memberSettings" . | fromYaml }}
 {{- range .Values.extraEnv }}
 {{- if hasKey $settings .name }}
-{{- fail (printf "extraEnv sets %s, which service.hosts, ingress.hosts, etcd, dns, coldStorage or restoreFrom also sets; remove it from extraEnv" .name) }}
+{{- fail (printf "extraEnv sets %s, which service.hosts, ingress.hosts, certificate, etcd, dns, coldStorage or restoreFrom also sets; remove it from extraEnv" .name) }}
 {{- end }}
 {{- end }}
 {{- range (.Values.agent).extraEnv }}
@@ -66,11 +66,28 @@
 {{- if and (.Values.networkPolicy).from (not (dig "enabled" true .Values.networkPolicy)) }}
 {{- fail "networkPolicy.from has no effect with networkPolicy.enabled=false; remove one of them" }}
 {{- end }}
+{{- $egress := (.Values.networkPolicy).egress | default dict }}
+{{- if and $egress.enabled (not (dig "enabled" true .Values.networkPolicy)) }}
+{{- fail "networkPolicy.egress.enabled needs networkPolicy.enabled" }}
+{{- else if and (or $egress.extraRules $egress.apiServer) (not $egress.enabled) }}
+{{- fail "networkPolicy.egress.extraRules and apiServer need networkPolicy.egress.enabled" }}
+{{- end }}
 {{- if and (.Values.etcd).clientCertificates (not .Values.etcd.enabled) }}
 {{- fail "etcd.clientCertificates needs etcd.enabled" }}
 {{- end }}
 {{- if and (.Values.dns).enabled (eq (include "raftos.etcdPort" .) "8600") }}
 {{- fail "etcd.port is 8600, which dns.enabled uses; choose another port" }}
+{{- end }}
+
+{{- $certificate := .Values.certificate | default dict }}
+{{- if ne (empty $certificate.names) (empty (or $certificate.secretName $certificate.issuerRef)) }}
+{{- fail "set certificate.names together with certificate.secretName or certificate.issuerRef" }}
+{{- end }}
+{{- $internal := printf `^(localhost|%[1]s(-[0-9]+)?|(%[1]s|(%[1]s-[0-9]+\.)?%[1]s-members)(\.%[2]s(\.svc(\..+)?)?)?)$` (include "raftos.name" .) .Release.Namespace }}
+{{- range $certificate.names }}
+{{- if or (regexMatch $internal .) (has . (($.Values.service).hosts | default list)) }}
+{{- fail (printf "certificate.names has %s, a name of the release or of service.hosts, where clients expect the cluster's own certificate; choose another DNS name" .) }}
+{{- end }}
 {{- end }}
 
 {{- $restore := .Values.restoreFrom | default dict }}

@@ -1,0 +1,226 @@
+"""The steps of a release's life. Each runs the manual's commands, with only the reader's substitutions."""
+
+import json
+import random
+import time
+
+import yaml
+
+from raftos.levels import LEVEL, VERSION
+from tests.deploy.containers import LAST_RELEASE
+from tests.deploy.lifecycle.observers import Application, Prometheus
+from tests.deploy.manual import PRIVATE_CA, s3_bucket, volume_of
+
+CHAINS = (
+    ("upgrade", "roll_back", "enable_level", "downgrade", "rotate"),
+    ("scale_up", "scale_down"),
+    ("restart", "grow"),
+    ("add_cold_disks",),
+    ("lose_disk",),
+    ("reinstall",),
+    ("restore",),
+)
+"""A seed interleaves these, and keeps the order within each."""
+MAY_BEGIN_BROKEN = ("upgrade", "roll_back", "rotate", "scale_up", "scale_down", "restart", "add_cold_disks")
+OUTAGES = {"reinstall", "restore"}
+UPGRADE = "helm upgrade raftos deploy/helm/raftos --reuse-values"
+HOLD_LEVEL = "--set-string 'extraEnv[0].name=RAFTOS_HOLD_LEVEL,extraEnv[0].value=true'"
+
+
+def plan(seed):
+    """Return a seed's steps. One such as `grow:raftos-0` begins with that member down."""
+    generator = random.Random(seed)
+    turns = [chain for chain in CHAINS for _ in chain]
+    generator.shuffle(turns)
+    remaining = {chain: iter(chain) for chain in CHAINS}
+    names = [next(remaining[chain]) for chain in turns]
+    broken = {"grow", *generator.sample(MAY_BEGIN_BROKEN, 3)}
+    # A change may restart the highest member while it is down, because that may repair it.
+    return [f"{name}:raftos-{generator.randrange(2)}" if name in broken else name for name in names]
+
+
+class Life:
+    """Installs the last release and its clients. The steps use the clone's chart, as after `git pull`."""
+
+    def __init__(self, release, stack):
+        self._release = release
+        self._stack = stack
+        self._install()
+        self._application = Application(release)
+        self._prometheus = Prometheus(release)
+        stack.enter_context(self._prometheus.running())
+
+    def _install(self):
+        script = self._release.documented("helm.md", "--create-namespace")
+        script = script.replace("deploy/helm/raftos", f"./released/{LAST_RELEASE}")
+        self._release.run(script.replace(VERSION, LAST_RELEASE).replace("agents=true", "shareMachines=true"))
+        self._save_secret()
+        self._release.settle()
+
+    def _save_secret(self):
+        self._release.follow("helm.md", "> raftos.secret")
+
+    def take(self, step):
+        """Run a step. The application runs throughout, or resumes after a planned outage."""
+        name, *broken = step.split(":")
+        if name in OUTAGES:
+            getattr(self, name)()
+            self.check_clients()
+            return
+        started_s = time.time()
+        with self._application.running():
+            getattr(self, name)(*broken)
+            self._prometheus.wait_until_healthy(self._release.expected.replicas)
+        assert not self._prometheus.serious_alerts(started_s)
+
+    def check_clients(self):
+        with self._application.running():
+            self._prometheus.wait_until_healthy(self._release.expected.replicas)
+
+    def run_helm_test(self):
+        self._release.run(f"{UPGRADE} --set test.enabled=true")
+        self._release.expect()
+        assert "leader" in self._release.follow("helm.md", "helm test")
+
+    def restart(self, broken=None):
+        release = self._release
+        release.change(release.documented("kubernetes.md", "kubectl rollout restart"), broken)
+        release.settle()
+
+    def upgrade(self, broken=None):
+        release = self._release
+        script = release.documented("upgrade.md", "helm upgrade")
+        assert f":{LAST_RELEASE} to " in release.change(f"{script} {HOLD_LEVEL}", broken)
+        release.expect(version=VERSION)
+
+    def _rollback_script(self, number):
+        is_old = self._release.history[number].has_released_chart
+        script = self._release.documented("kubernetes.md", "input.level <= 9")
+        return (script if is_old else script.splitlines()[-1]).replace("REVISION", str(number))
+
+    def _released_revisions(self):
+        return [number for number, each in self._release.history.items() if each.version == LAST_RELEASE]
+
+    def roll_back(self, broken=None):
+        """Return to the last release: by a rollback, or by an upgrade if no revision has today's volumes."""
+        release = self._release
+        number = max(self._released_revisions(), default=None)
+        if number and release.history[number].claims == release.expected.claims:
+            release.change(self._rollback_script(number), broken)
+            release.expected = release.history[number]
+            release.settle()
+        else:
+            release.change(f"{UPGRADE} --set image.tag={LAST_RELEASE}", broken)
+            release.expect(version=LAST_RELEASE)
+
+    def enable_level(self):
+        if self._release.expected.version != VERSION:
+            self.upgrade()
+        self._release.follow("upgrade.md", "raftos level enable")
+        assert self._release.read("raftos status")["level"] == LEVEL
+
+    def downgrade(self):
+        """Every way back to the last release is rejected: an upgrade, and a rollback to either chart."""
+        release = self._release
+        reason = f"has enabled feature level {LEVEL}"
+        assert reason in release.rejected(f"{UPGRADE} --set image.tag={LAST_RELEASE}")
+        by_chart = {release.history[each].has_released_chart: each for each in self._released_revisions()}
+        for is_old, number in by_chart.items():
+            assert ("\nfalse\n" if is_old else reason) in release.rejected(self._rollback_script(number))
+
+    def _scale(self, replicas, broken):
+        script = self._release.documented("membership.md", "--set replicas=5")
+        notes = self._release.change(script.replace("=5", f"={replicas}"), broken)
+        assert "changes the members' image" not in notes
+        self._release.expect(replicas=replicas)
+
+    def scale_up(self, broken=None):
+        self._scale(5, broken)
+
+    def scale_down(self, broken=None):
+        self._scale(3, broken)
+
+    def grow(self, broken=None):
+        """The test's volumes are directories, so this checks the claims and not the file systems."""
+        release = self._release
+        before = max(release.history)
+        for value in ("storage.size=80Gi", "storage.class=other"):
+            assert "differs from the installed" in release.rejected(f"{UPGRADE} --set {value}")
+        release.run(f"{UPGRADE} --dry-run=server --set storage.size=51200Mi")
+        release.change(release.documented("kubernetes.md", "storage.size=80Gi"), broken)
+        release.expect(size="80Gi")
+        for pod in release.pods():
+            claim = release.read(f"kubectl get pvc data-{pod}")
+            assert claim["spec"]["resources"]["requests"]["storage"] == "80Gi"
+        reason = "Forbidden" if release.history[before].has_released_chart else "has other volumes"
+        assert reason in release.rejected(self._rollback_script(before))
+
+    def add_cold_disks(self, broken=None):
+        release = self._release
+        assert "differs from the installed" in release.rejected(f"{UPGRADE} --set coldStorage.enabled=true")
+        release.change(release.documented("kubernetes.md", "coldStorage.enabled=true"), broken)
+        release.expect(has_cold_disks=True)
+        for pod in release.pods():
+            assert list(volume_of(release.cluster, f"cold-{pod}").glob("raftos-cold-*"))
+
+    def rotate(self, broken=None):
+        release = self._release
+        saved = release.cluster.folder / "raftos.secret"
+        old = saved.read_text()
+        release.change(release.documented("access-control.md", "old=$(kubectl get secret raftos"), broken)
+        self._save_secret()
+        assert old not in saved.read_text()
+        release.settle()
+
+    def lose_disk(self):
+        release = self._release
+        old = volume_of(release.cluster, "data-raftos-1")
+        release.follow("membership.md", "kubectl delete pvc data-raftos-1")
+        release.settle()
+        assert volume_of(release.cluster, "data-raftos-1") != old
+        release.run("raftos fs fsck --deep")
+
+    def _save_values(self):
+        script = self._release.documented("helm.md", "> values.yaml")
+        self._release.run(f"{script} --revision {max(self._release.history)}")
+
+    def _expect_new_release(self):
+        self._release.history.clear()
+        self._release.expect()
+        assert "name: raftos-setup-check" in self._release.run("helm get hooks raftos")
+
+    def reinstall(self):
+        self._save_values()
+        self._release.follow("helm.md", "helm uninstall raftos")
+        self._release.follow("helm.md", "-f values.yaml")
+        self._expect_new_release()
+
+    def _enable_backups(self):
+        release = self._release
+        folder = release.cluster.folder
+        (folder / "backup.env").write_text(self._stack.enter_context(s3_bucket(release.cluster)))
+        values = yaml.safe_load(release.documented("helm.md", "backup:", "yaml"))
+        # The daily backup must not become the newest one.
+        values["backup"] |= PRIVATE_CA | {"schedule": f"0 {(time.localtime().tm_hour + 12) % 24} * * *"}
+        (folder / "backup.yaml").write_text(json.dumps(values))
+        release.follow("helm.md", "-f backup.yaml")
+        release.expect()
+        release.cluster.wait("kubectl exec raftos-0 -- raftos status | grep BACKUP_OVERDUE")
+
+    def restore(self):
+        """The namespace is lost some time after a backup."""
+        release = self._release
+        with self._application.running():
+            self._enable_backups()
+        release.follow("helm.md", "--from=cronjob")
+        backed_up = self._application.count
+        self.check_clients()
+        self._save_values()
+        release.run("kubectl delete namespace raftos\nkubectl create namespace raftos")
+        release.run("kubectl create configmap storage-ca --from-file=storage/ca.pem")
+        values = yaml.safe_load(release.documented("helm.md", "restoreFrom:", "yaml"))
+        (release.cluster.folder / "restore.yaml").write_text(json.dumps(values | PRIVATE_CA))
+        release.follow("kubernetes.md", "-f restore.yaml")
+        self._expect_new_release()
+        self._application.count = backed_up
+        release.follow("helm.md", "--from=cronjob")

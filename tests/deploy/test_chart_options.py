@@ -1,0 +1,150 @@
+"""The chart's optional objects, and that released values get none of them."""
+
+import json
+import shutil
+
+import pytest
+import yaml
+
+from raftos.config.env import read_overrides
+from raftos.levels import VERSION
+from tests.deploy.containers import LAST_RELEASE, RELEASES, ROOT
+from tests.deploy.manifests import ADDED_IN_0_9, DEPLOY, EVERYTHING, chart, container, named, parsed
+from tests.deploy.manual import documented_block
+from tests.deploy.tools import output, program
+
+pytestmark = pytest.mark.nightly
+CHART = DEPLOY / "helm" / "raftos"
+OWN_PODS = {
+    "podSelector": {
+        "matchLabels": {"app.kubernetes.io/name": "raftos", "app.kubernetes.io/instance": "raftos"}
+    }
+}
+
+
+@pytest.fixture
+def documented(tmp_path):
+    """Renders the manual's values that contain a text."""
+
+    def render(text, *settings):
+        file = tmp_path / "values.yaml"
+        file.write_text(documented_block(text, "yaml"))
+        return template(CHART, "-f", file, *(f"--set={each}" for each in settings))
+
+    return render
+
+
+def template(folder, *options):
+    return parsed(output(program("helm"), "template", "raftos", folder, *options))
+
+
+def pods(objects):
+    for each in objects:
+        spec = each.get("spec", {}).get("jobTemplate", each).get("spec", {})
+        if "template" in spec or each["kind"] == "Pod":
+            yield spec.get("template", each)
+
+
+@pytest.mark.parametrize("settings", [(), [each for each in EVERYTHING if each not in ADDED_IN_0_9]])
+def test_released_values_render_the_same_objects(settings, tmp_path):
+    """The version changes the checksum, the Jobs have a new program, and agents a longer grace period."""
+
+    def comparable(folder):
+        objects = template(folder, "--set", ",".join(("image.tag=same", *settings)))
+        named(objects, "StatefulSet", "raftos")["spec"]["template"]["metadata"].pop("annotations")
+        for each in objects:
+            if each["kind"] == "DaemonSet":
+                each["spec"]["template"]["spec"].pop("terminationGracePeriodSeconds")
+        return [each["kind"] if each["kind"] in {"Job", "Role"} else each for each in objects]
+
+    source = f"{RELEASES[LAST_RELEASE]}:deploy/helm/raftos"
+    output("git", "-C", ROOT, "archive", "--prefix=released/", f"--output={tmp_path}/chart.tar", source)
+    output("tar", "-C", tmp_path, "-xf", tmp_path / "chart.tar")
+    assert comparable(CHART) == comparable(tmp_path / "released")
+
+
+def test_rule_has_the_shipped_alerts(documented):
+    rule = named(documented("prometheusRule:"), "PrometheusRule", "raftos")
+    assert rule["spec"] == yaml.safe_load((DEPLOY / "prometheus/alerts.yml").read_text())
+    assert rule["metadata"]["labels"]["release"] == "prometheus"
+
+
+def test_config_map_has_the_shipped_dashboard(documented):
+    dashboard = named(documented("grafanaDashboard:"), "ConfigMap", "raftos-dashboard")
+    assert dashboard["data"] == {"raftos.json": (DEPLOY / "grafana/raftos.json").read_text()}
+    assert dashboard["metadata"]["labels"]["grafana_dashboard"] == "1"
+
+
+def test_members_read_the_secret_that_cert_manager_writes(documented):
+    objects = documented("issuerRef:", "ingress.enabled=true,ingress.hosts={raftos.example.com,b.example}")
+    request = named(objects, "Certificate", "raftos")["spec"]
+    members = named(objects, "StatefulSet", "raftos")
+    volume = members["spec"]["template"]["spec"]["volumes"][-1]
+    (mount,) = (each for each in container(members)["volumeMounts"] if each["name"] == volume["name"])
+    settings = read_overrides({each["name"]: each.get("value", "") for each in container(members)["env"]})
+    assert volume["secret"]["secretName"] == request["secretName"]
+    assert str(settings["certificate_file"]) == f"{mount['mountPath']}/tls.crt"
+    assert str(settings["certificate_key_file"]) == f"{mount['mountPath']}/tls.key"
+    assert list(settings["certificate_names"]) == request["dnsNames"]
+    assert list(settings["names"]) == ["b.example"]
+
+
+def test_existing_certificate_needs_no_cert_manager():
+    objects = parsed(chart("certificate.secretName=mine,certificate.names={a.example}"))
+    volume = named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["volumes"][-1]
+    assert volume["secret"]["secretName"] == "mine"
+    assert "Certificate" not in {each["kind"] for each in objects}
+
+
+def test_openshift_assigns_all_ids_also_under_a_parent_chart(tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts" / "raftos")
+    (tmp_path / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "shop", "version": "1.0.0"}))
+    (tmp_path / "values.yaml").write_text("raftos: {openshift: {enabled: true}}")
+    settings = ",".join((*EVERYTHING, "agents=false")).split(",")
+    for pod in pods(template(tmp_path, *(f"--set=raftos.{each}" for each in settings))):
+        context = pod["spec"]["securityContext"]
+        assert not context.keys() & {"runAsUser", "runAsGroup", "fsGroup"}
+        assert context["runAsNonRoot"]
+
+
+@pytest.mark.parametrize(("prefix", "main"), [("", "raftos"), ("agent.", "agent"), ("gateway.", "gateway")])
+def test_sidecar_follows_the_main_container_of_one_component(prefix, main):
+    sidecar = f"{prefix}extraContainers[0]"
+    objects = parsed(chart(*EVERYTHING, f"{sidecar}.name=logs,{sidecar}.image=i"))
+    names = [[each["name"] for each in pod["spec"]["containers"]] for pod in pods(objects)]
+    assert [each for each in names if "logs" in each] == [[main, "logs"]]
+
+
+def test_every_pod_may_reach_the_others_dns_and_the_extra_peers(documented):
+    objects = documented("extraRules:", *EVERYTHING)
+    policy = named(objects, "NetworkPolicy", "raftos-egress")["spec"]
+    for pod in pods(objects):
+        assert policy["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    own, dns, extra = policy["egress"]
+    assert own == {"to": [OWN_PODS]}
+    assert {"port": 53, "protocol": "UDP"} in dns["ports"]
+    assert extra["ports"] == [{"port": 443}]
+    for component in ("agent", "gateway"):
+        assert (
+            OWN_PODS in named(objects, "NetworkPolicy", f"raftos-{component}")["spec"]["ingress"][0]["from"]
+        )
+
+
+def test_each_job_gets_its_policy_together_with_its_role():
+    objects = parsed(chart(*EVERYTHING, "networkPolicy.egress.apiServer.ports[0].port=7443"))
+    for role in (each for each in objects if each["kind"] == "Role"):
+        policy = named(objects, "NetworkPolicy", role["metadata"]["name"])
+        assert policy["metadata"] == role["metadata"]
+        assert policy["spec"]["egress"][-1] == {"ports": [{"port": 7443}]}
+
+
+@pytest.mark.parametrize("age", ["36h", "0"])
+def test_maximum_age_is_set_without_a_role(age):
+    objects = parsed(chart(f"existingSecret=s,backup.maxAge={age}"))
+    (job,) = (each for each in objects if each["kind"] == "Job")
+    assert container(job)["args"] == ["maxage", age]
+    assert "Role" not in {each["kind"] for each in objects}
+
+
+def test_manuals_install_names_the_version():
+    assert f"image.tag={VERSION}" in documented_block("--create-namespace")
