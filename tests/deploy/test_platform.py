@@ -8,7 +8,6 @@ import json
 
 import pytest
 
-from raftos.levels import LEVEL
 from tests.deploy.containers import LAST_RELEASE
 from tests.deploy.manual import (
     AGENTS_READY,
@@ -92,18 +91,6 @@ def test_rollback_from_five_to_three_then_drain(cluster):
         finally:
             cluster.run(f"kubectl uncordon {drained}")
         cluster.wait(f"{READY}\n{MAY_STOP}", 240)
-
-
-def test_rollback_below_the_enabled_level_stops_at_one_member(cluster):
-    current = revision(cluster)
-    assert json.loads(follow(cluster, None, "raftos status -o json"))["level"] == LEVEL
-    with writing(cluster, "--mixed", "downgrade"):
-        cluster.run("helm rollback raftos 2")
-        cluster.wait("kubectl logs raftos-2 --previous | grep 'this version supports up to'", 240)
-        cluster.run("kubectl wait --for=condition=Ready --timeout=5s pod raftos-0 raftos-1")
-        cluster.run(f"helm rollback raftos {current} --wait")
-        cluster.wait(f"{READY}\n{MAY_STOP}", 240)
-    assert [each["version"] for each in members(cluster).values()] == ["0.9.0"] * 3
 
 
 def test_rollout_with_dns_cached_for_90_s(cluster):

@@ -31,7 +31,11 @@ class Application:
         access = f"--env=RAFTOS_ENDPOINTS=https://raftos.raftos.svc:4001 --env=RAFTOS_TOKEN={token}"
         self._cluster.run("kubectl create namespace shop")
         self._cluster.wait("kubectl get -n shop serviceaccount default")
-        self._cluster.run(f"kubectl run -n shop shop --image={VERSIONS[0]} {access} --command -- sleep inf")
+        options = f"--image={VERSIONS[0]} {access}"
+        pod = f"kubectl run shop -n shop {options} --dry-run=client -o json --command -- sleep inf"
+        # Without a request, it would get almost no CPU while a member starts.
+        request = "kubectl set resources --local -f - --requests=cpu=50m -o json"
+        self._cluster.run(f"{pod} | {request} | kubectl create -n shop -f -")
         self._cluster.run("kubectl wait -n shop --for=condition=Ready pod/shop --timeout=120s")
 
     @contextmanager
