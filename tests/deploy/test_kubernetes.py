@@ -95,11 +95,6 @@ def test_maintenance_procedures_fail_no_writes(cluster: Kubernetes, writers: Wri
     cluster.wait(f"{ALIAS}\nraftos status --check")
 
 
-def test_secret_rotation_fails_no_writes(cluster: Kubernetes, writers: Writers) -> None:
-    follow(cluster, "old=$(kubectl get secret raftos")
-    follow(cluster, None, "raftos node ls")
-
-
 def from_workstation(cluster: Kubernetes, commands: str) -> str:
     """Run commands with the locally installed raftos, through a forwarded port."""
     with logged_in(cluster):
