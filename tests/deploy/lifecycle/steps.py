@@ -205,7 +205,7 @@ class Life:
         (folder / "backup.yaml").write_text(json.dumps(values))
         release.follow("helm.md", "-f backup.yaml")
         release.expect()
-        release.cluster.wait("kubectl exec raftos-0 -- raftos status | grep BACKUP_OVERDUE")
+        release.cluster.wait("kubectl exec raftos-0 -- raftos status 2>&1 | grep BACKUP_OVERDUE")
 
     def restore(self):
         """The namespace is lost some time after a backup."""
