@@ -103,4 +103,4 @@ def test_invalid_credential_has_no_identity(authorization: str) -> None:
 def test_both_admin_tokens_work_during_secret_rotation() -> None:
     for secret in (SECRET, OTHER):
         token = token_of(request(authorization=f"Bearer {administrator(secret)}"))
-        assert Credentials([SECRET, OTHER]).identify(token) is HOLDER
+        assert Credentials([SECRET, OTHER]).identify(token).is_holder
