@@ -73,7 +73,8 @@ class Release:
         return {each["uid"]: each["name"] for each in every if "deletionTimestamp" not in each}
 
     def _configuration(self):
-        return self.run("kubectl get statefulset/raftos secret/raftos -o jsonpath={..spec}{..data}")
+        members, secret = self.read("kubectl get statefulset/raftos secret/raftos")["items"]
+        return members["spec"], secret["data"]
 
     def change(self, script, broken=None):
         """Run a procedure and return its output. The member `broken` is down during a first attempt.
