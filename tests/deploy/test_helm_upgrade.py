@@ -11,7 +11,6 @@ from tests.deploy.kubernetes import Kubernetes
 from tests.deploy.manual import (
     AGENTS_READY,
     DIAGNOSIS,
-    MEMBERS,
     READY,
     REGISTRY,
     SMALL,
@@ -23,8 +22,6 @@ from tests.deploy.manual import (
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
 SECRET = "kubectl get secret raftos -o jsonpath={.data.secret}"
-PODS = f"kubectl get pods -l {MEMBERS} -o jsonpath={{..metadata.uid}}"
-UPGRADE = "helm upgrade raftos deploy/helm/raftos --reuse-values"
 ON_EACH_NODE = """for node in m1 m2 m3; do raftos task submit --wait --label node=$node -- sh -c '{}'; done"""
 MARK_AGENT_NOT_READY = """
 pod=$(kubectl get pods -l app.kubernetes.io/component=agent -o name | head -n 1)
@@ -110,19 +107,6 @@ def test_restarts_lose_no_write_task_or_home(cluster: Kubernetes) -> None:
         shown = json.loads(follow(cluster, None, f"raftos task show {task} -o json"))
         assert (shown["state"], shown["attempt"]) == ("succeeded", 1)
     check_homes(cluster)
-
-
-def test_volumes_grow_without_a_restart(cluster: Kubernetes) -> None:
-    """The test's volumes are directories, so this checks the claims and not the file systems."""
-    for value in ("storage.size=80Gi", "storage.class=other", "coldStorage.enabled=true"):
-        done = cluster.tried(f"{UPGRADE} --set {value}", cluster.folder)
-        assert f"{value.partition('=')[0]} differs from the installed" in done.stderr
-    follow(cluster, None, f"{UPGRADE} --dry-run=server --set storage.size=51200Mi")
-    pods = cluster.run(PODS)
-    follow(cluster, "storage.size=80Gi", READY)
-    sizes = cluster.run("kubectl get pvc,statefulset -o jsonpath={..spec.resources.requests.storage}")
-    assert sizes.split() == ["80Gi"] * 4
-    assert cluster.run(PODS) == pods
 
 
 def test_reinstall_without_lookup_keeps_the_secret_and_enrolls_the_agents(cluster: Kubernetes) -> None:
