@@ -12,8 +12,9 @@ from raftos.state.domains.table import DOMAINS
 
 each_domain = pytest.mark.parametrize("domain", DOMAINS, ids=lambda domain: domain.name)
 FROZEN_SCHEMAS = {"access", "agents", "audit", "chat", "etcd", "files", "kv", "members", "tasks"}
-WITHOUT_STORAGE_QUOTA = {"authority", 
-    "access", "agents", "audit", "cluster", "members", "quota", "sessions", "transfers", "usage", "volumes",
+WITHOUT_STORAGE_QUOTA = {
+    "access", "agents", "audit", "authority", "cluster", "members", "quota", "sessions", "transfers", "usage",
+    "volumes",
 }  # fmt: skip
 
 
