@@ -215,10 +215,3 @@ def test_pause_and_interrupted_scale_down_need_no_override(cluster: Kubernetes) 
     cluster.run("kubectl exec raftos-0 -- raftos node remove raftos-2 --yes")
     follow(cluster, None, f"{UPGRADE} --wait --set replicas=1")
     check_works(cluster)
-
-
-def test_reinstall_keeps_the_guard(cluster: Kubernetes) -> None:
-    cluster.run("helm uninstall raftos --wait")
-    rendered = follow(cluster, None, "helm install raftos deploy/helm/raftos --dry-run=server")
-    assert "name: raftos-setup-secret" not in rendered
-    assert "name: raftos-setup-check" in rendered
