@@ -34,7 +34,7 @@ from tools.markdown import first_block
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 HOWTOS = ROOT / "docs" / "howto"
-NOT_RUN = {"resilience", "undo", "containers", "from-other-tools", "dask", "bundled-jobs"}
+NOT_RUN = {"resilience", "undo", "containers", "from-other-tools", "dask", "bundled-jobs", "replicated"}
 """They need podman, a local cluster, the image's Python or the package index, or have no shell example."""
 VALUES = """
 etcd: {enabled: true}

@@ -185,5 +185,7 @@ def test_claims_must_not_change(sizes, is_rejected):
         ]
         return {"volumeClaimTemplates": claims}
 
-    live = {"spec": spec({"data": "1Gi"})}
+    live = {"metadata": {}, "spec": spec({"data": "1Gi"})}
+    assert not PROGRAM["impossible_change"](live, spec(sizes), None)  # As under Argo CD.
+    live["metadata"]["annotations"] = {"meta.helm.sh/release-name": "raftos"}
     assert bool(PROGRAM["impossible_change"](live, spec(sizes), None)) is is_rejected

@@ -368,7 +368,9 @@ def impossible_change(live: Any, spec: Any, status: Any) -> str:
                 f"the cluster has enabled feature level {status['level']}, and this image supports up to "
                 f"{LEVEL}. Keep the newer image, or restore a backup from before the upgrade"
             )
-    if live and claims(live["spec"]) != claims(spec):
+    # Argo CD sets no such annotation, and can be told to ignore the claims.
+    is_from_helm = live and annotation(live, "meta.helm.sh/release-name")
+    if is_from_helm and claims(live["spec"]) != claims(spec):
         return (
             "this revision has other volumes, and Kubernetes cannot change the claims of a StatefulSet. "
             "Apply its other values with `helm upgrade`, and keep `storage` and `coldStorage`"
