@@ -130,8 +130,13 @@ def _authority(endpoint: str, timeout_s: float, *, yes: bool) -> str:
 
     parts = urlsplit(endpoint)
     address = (parts.hostname or "", parts.port or 0)
+
+    async def fetch() -> list[str]:
+        async with asyncio.timeout(timeout_s):
+            return await fetch_authorities(*address)
+
     try:
-        found = asyncio.run(asyncio.wait_for(fetch_authorities(*address), timeout_s))
+        found = asyncio.run(fetch())
     except TimeoutError:
         raise Unreachable(f"{endpoint} did not respond within {timeout_s:g} s") from None
     except ssl.SSLError as error:
