@@ -94,7 +94,8 @@ class Audit:
         self._flushed.clear()
         self._summarize(counts)
         try:
-            await asyncio.wait_for(self._flushed.wait(), STOP_S)
+            async with asyncio.timeout(STOP_S):
+                await self._flushed.wait()
         except TimeoutError:
             _log.warning("audit entries were not committed before the stop", count=len(self._waiting))
 
