@@ -10,7 +10,6 @@ from raftos.api.auth import Gate, token_of
 from raftos.api.http.connection import Request
 from raftos.errors import Denied, RaftosError
 from raftos.member.auth.credentials import Credentials
-from raftos.rpc.base import HOLDER
 from raftos.security.keys import administrator
 
 SECRET, OTHER = bytes(range(32)), b"o" * 32
