@@ -61,7 +61,9 @@ class Ending:
             self._handlers.discard(pid)
             self._has_died_of_stop |= is_main
         elif code < 0 or code in CRASH_CODES:
-            if is_program or self._change_at_exit_s is None:
+            # Under a dying shell, a helper's death can arrive before its handler's exit, or without it.
+            is_helper = code < 0 and self._is_main_a_shell and bool(self._handlers)
+            if is_program or (self._change_at_exit_s is None and not is_helper):
                 self._note_kill()
         elif is_program:
             self._is_settled |= is_main and not self._is_main_a_shell
