@@ -150,7 +150,8 @@ class OpenInstance:
 
     async def _serve_waiting(self) -> None:
         # Only a query that has begun before the next request can be answered from its response.
-        queries, self._queries = self._queries, []
+        queries = self._queries
+        self._queries = []
         commands = self._take_commands()
         is_current = False
         try:
