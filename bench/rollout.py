@@ -18,7 +18,7 @@ from tests.deploy.containers import LAST_RELEASE, REGISTRY, ROOT
 from tests.deploy.kubernetes import Kubernetes
 from tests.deploy.manual import READY, nodes
 
-CHARTS = {"released": "./released", "current": "deploy/helm/raftos"}
+CHARTS = {"released": f"./released/{LAST_RELEASE}", "current": "deploy/helm/raftos"}
 FILL = "head -c 20000000 /dev/urandom | raftos fs put - /data.bin"
 
 
@@ -53,7 +53,10 @@ def main() -> None:
     arguments = parser.parse_args()
     kept = ROOT / ".pytest_cache" / "d" / "debian"
     kept.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder, nodes(Path(folder), kept, release=LAST_RELEASE) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        nodes(Path(folder), kept, releases=[LAST_RELEASE]) as cluster,
+    ):
         compare(cluster, arguments.rounds, arguments.dns_cache)
 
 
