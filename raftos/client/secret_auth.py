@@ -7,7 +7,6 @@ seeds. The CA certificate and token are derived from the secret, so no login or 
 from __future__ import annotations
 
 import os
-import re
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import API_PORT, EVERYWHERE, split_address, with_port
@@ -32,8 +31,7 @@ def credential(*, tls: bool) -> tuple[str, str]:
     """Derive the administrator's token and the CA certificate from the secret. Raises InvalidInput."""
     file = os.environ[SECRET_FILE]
     try:
-        words = read_text(file, MAX_SECRET_BYTES).split()
-        secret = bytes.fromhex(words[0])
+        secret = bytes.fromhex(read_text(file, MAX_SECRET_BYTES).split()[0])
     except (OSError, ValueError, IndexError, InvalidInput) as error:
         raise InvalidInput(f"cannot read the cluster's secret in {file} ({SECRET_FILE}): {error}") from error
     if not tls:
@@ -41,7 +39,6 @@ def credential(*, tls: bool) -> tuple[str, str]:
     # Imported lazily, because the certificate library is slow to load.
     from raftos.security.certificates import Authority
 
-    secrets = [secret, *(bytes.fromhex(word) for word in words[1:] if re.fullmatch("[0-9a-fA-F]{64}", word))]
-    # At the start of round 2, no member signs with the first CA yet.
-    authority = "".join(Authority(each).pem for each in secrets)
+    # Only this CA: the second secret may be retired, and its holder must not receive this token.
+    authority = Authority(secret).pem
     return str(administrator(secret, pin_of(authority))), authority

@@ -43,14 +43,29 @@ class MemberTls:
         self._config = config
         self._names = list(certificate_names(config))
         self._owner = _owner_certificate(config, self._names)
+        self._on_request: dict[bytes, Certificates] = {}
         self._owner_pem = self._owner.pem if self._owner else ""
         self._use(secrets, Signing(secrets[0], ""))
+        self._serve_on_request(secrets[1:])
 
     def follow(self, secrets: Sequence[bytes], record: RotationRecord | None) -> None:
         """Adapt new connections to the record. Without one, the second CA signs the first."""
         signing = None if record is None else signing_of(secrets, record)
         if (secrets, signing) != self._inputs:
             self._use(secrets, signing)
+        linked = [secret for secret in secrets if record is None or secret_id(secret) == record.current]
+        signer = signing.secret if signing else secrets[0]
+        self._serve_on_request([secret for secret in secrets if secret not in (signer, *linked)])
+
+    def _serve_on_request(self, secrets: Sequence[bytes]) -> None:
+        """Prepare certificates from the CAs that the usual chain does not reach, as the new one in round 1.
+
+        A host that derives its token from such a secret trusts no other CA, which might be retired.
+        """
+        known = self._on_request
+        self._on_request = {
+            secret: known.get(secret) or Certificates([secret], self._names) for secret in secrets
+        }
 
     def _use(self, secrets: Sequence[bytes], signing: Signing | None) -> None:
         self._inputs = (secrets, signing)
@@ -61,6 +76,9 @@ class MemberTls:
 
     def api_context(self, client_hello: bytes) -> ssl.SSLContext:
         """Return the context for a new connection to the API's port."""
+        for certificates in self._on_request.values():
+            if tls.asks_for_authority(client_hello, certificates.authorities_pem):
+                return certificates.api
         return self.certificates.api if tls.asks_for_cluster_certificate(client_hello) else self._api
 
     def etcd_context(self, _client_hello: bytes) -> ssl.SSLContext:

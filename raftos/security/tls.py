@@ -16,6 +16,8 @@ from __future__ import annotations
 import ssl
 from typing import NamedTuple
 
+from raftos.security.keys import pin_of
+
 _IGNORE_DATES = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not expose."""
 _CLUSTER_PROTOCOL = "raftos-cluster"
@@ -39,7 +41,7 @@ class Links(NamedTuple):
 
 def trusting(authority_pem: str) -> ssl.SSLContext:
     """Return a client context that trusts the CA certificates in `authority_pem`."""
-    return _trust(_cluster_client(), authority_pem)
+    return _trust(_cluster_client(_authority_protocol(authority_pem)), authority_pem)
 
 
 def unverified() -> ssl.SSLContext:
@@ -51,16 +53,25 @@ def unverified() -> ssl.SSLContext:
     return context
 
 
-def _cluster_client() -> ssl.SSLContext:
+def _cluster_client(*protocols: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.set_alpn_protocols(["http/1.1", _CLUSTER_PROTOCOL])
+    context.set_alpn_protocols(["http/1.1", _CLUSTER_PROTOCOL, *protocols])
     return context
 
 
 def asks_for_cluster_certificate(client_hello: bytes) -> bool:
     """Search the raw message for our ALPN name, which `ssl` shows only after the certificate is chosen."""
     return b"http/1.1" + bytes([len(_CLUSTER_PROTOCOL)]) + _CLUSTER_PROTOCOL.encode() in client_hello
+
+
+def asks_for_authority(client_hello: bytes, authority_pem: str) -> bool:
+    """Whether a raftos client has named this CA as the first that it trusts."""
+    return _authority_protocol(authority_pem).encode() in client_hello
+
+
+def _authority_protocol(authority_pem: str) -> str:
+    return f"raftos-ca-{pin_of(authority_pem)}"
 
 
 def accepting(authority_pem: str) -> ssl.SSLContext:

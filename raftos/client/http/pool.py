@@ -39,6 +39,7 @@ from raftos.client.http.watchdog import abort_if_hung
 from raftos.common.body_reader import PATIENCE_S
 from raftos.errors import (
     Compacted,
+    Denied,
     ErrorBody,
     Expired,
     Fault,
@@ -58,6 +59,7 @@ from raftos.errors import (
     error_for,
 )
 from raftos.levels import LEVEL, VERSION
+from raftos.security import keys
 from raftos.state.command import RequestIds
 
 FIRST_PAUSE_S = 0.01
@@ -94,6 +96,10 @@ MEMBERS_VALID_S = 5.0
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
 _VERSION_HEADER = f"Raftos-Client: {VERSION}; level={LEVEL}\r\n"
 _STREAM_HEADERS = "Accept: text/event-stream\r\nAccept-Encoding: gzip\r\n"
+
+
+class OutdatedToken(Unauthorized, Denied):
+    """A rejected token that names a former CA. Programs catch either class after a rotation."""
 
 
 class _ErrorAnswer(msgspec.Struct, frozen=True):
@@ -252,7 +258,7 @@ class Pool:
         self._has_streamed = False
         self.clock = ClusterClock()
         self._identity = _identity_of(token)
-        self._has_token = bool(token)
+        self._token = token
         self._task_token = own_task_token(token)
         self._on_members = on_members
         self._members, self._members_due_s = "", 0.0 if on_members else math.inf
@@ -373,6 +379,10 @@ class Pool:
     def _error(self, answer: Answer, endpoint: Endpoint, head: bytes) -> RaftosError:
         """Without TLS, only an unknown token shows that a host may belong to another cluster."""
         error, address = _parse_error(answer, endpoint), endpoint.address
+        if isinstance(error, Unauthorized) and address.trust:
+            credential = keys.read(self._token)
+            if credential and credential.pin not in keys.pins_of(address.trust.authority):
+                error = OutdatedToken(error.message)
         is_rejected = isinstance(error, Unauthorized) or error.message.startswith(_UNKNOWN_TOKEN)
         if is_rejected and self._token_file and not head.startswith(_LOGINS):
             file = self._token_file
@@ -381,7 +391,7 @@ class Pool:
             self._identity = _identity_of(file.token)
             if may_retry:
                 return self.retryable_rejection(error)
-        if self._has_token and not address.trust and error.message.startswith(_UNKNOWN_TOKEN):
+        if self._token and not address.trust and error.message.startswith(_UNKNOWN_TOKEN):
             self.clock.valid_until_s = 0.0
             return self._endpoints.mark_foreign(address, error)
         return error

@@ -92,10 +92,13 @@ async def find_cluster(start: Start, folder: Folder, port: Port) -> Config | Non
 
 
 async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: Port) -> Config:
-    from raftos.node.member_tls import MemberTls  # Slow to import.
+    # Slow to import.
+    from raftos.node.member_tls import MemberTls
+    from raftos.security.certificates import Authority
 
     member_tls = MemberTls(folder.preview(), secrets)
-    access = own_access((start.endpoint,), secrets[0], member_tls.certificates.authorities_pem)
+    # Only the token's own CA is trusted, because the second secret may be retired.
+    access = own_access((start.endpoint,), secrets[0], Authority(secrets[0]).pem)
     if folder.config() is None:  # It gets a new id, under which it could not stop the tasks of an old one.
         ran_here = await asyncio.to_thread(stop_tasks, folder.data)
         folder.stopped_id = folder.own_id() if ran_here else None
@@ -122,7 +125,8 @@ async def _bootstrap(
     access: Target,
 ) -> Config:
     bootstrapper = Bootstrapper(start, folder, access)
-    app = BootstrapApp(bootstrapper.seed, lambda: bootstrapper.reason, secrets, access.authority)
+    authorities = member_tls.certificates.authorities_pem
+    app = BootstrapApp(bootstrapper.seed, lambda: bootstrapper.reason, secrets, authorities)
     with port.open() as listener:
         server = Server(app, listener, member_tls.api_context)
         server.start()

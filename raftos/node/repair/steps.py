@@ -134,7 +134,7 @@ class Repairer:
         if config.tls:
             from raftos.security.certificates import Authority  # Slow to import.
 
-            authority = "".join(Authority(each).pem for each in secrets)
+            authority = Authority(secrets[0]).pem  # The second secret may be retired.
         core = Core(own_access(endpoints, secrets[0], authority), timeout_s=CALL_S, attempt_timeout_s=CALL_S)
         try:
             yield core

@@ -12,12 +12,15 @@ from msgspec.structs import replace
 
 from raftos.api.bootstrap import BootstrapApp
 from raftos.api.server import Server, listen
+from raftos.client import secret_auth
+from raftos.client.http.pool import Pool, Request
 from raftos.client.http.trust import Trust, fetch_by_system_roots
 from raftos.config import validate
-from raftos.errors import StartupError
+from raftos.errors import Denied, StartupError, Unauthorized
 from raftos.host.home import JOIN_TOKEN_ID
 from raftos.member.rotation.tracker import link_between
 from raftos.node.member_tls import MemberTls, signing_of
+from raftos.rpc.cluster import SEED
 from raftos.security import tls
 from raftos.security.certificates import Authority
 from raftos.security.keys import mint, pin_of, secret_id
@@ -234,3 +237,44 @@ async def test_starting_agent_sends_its_credential_to_no_retired_ca(config, tmp_
         run = SimpleNamespace(endpoints=[f"https://127.0.0.1:{port}"], context=None)
         await asyncio.to_thread(start._is_for_another_cluster, run, SimpleNamespace(folder=tmp_path), known)
     assert not any(credentials)
+
+
+@pytest.fixture
+def both_secrets(tmp_path, monkeypatch):
+    """A host whose file is that of round 2: B is new, and A is old."""
+    (tmp_path / "both").write_text(f"{B.hex()}\n{A.hex()}\n")
+    monkeypatch.setenv(secret_auth.SECRET_FILE, str(tmp_path / "both"))
+
+
+@pytest.mark.usefixtures("both_secrets")
+async def test_token_of_the_new_secret_goes_to_no_server_with_only_the_old_one(config):
+    _, authority = secret_auth.credential(tls=True)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        await presented(MemberTls(config, [A]).api_context, tls.trusting(authority))
+
+
+@pytest.mark.usefixtures("both_secrets")
+@pytest.mark.parametrize("is_starting", [True, False])
+async def test_member_in_round_1_proves_that_it_has_the_new_secret(config, is_starting):
+    member_tls = MemberTls(config, [A, B])
+    if not is_starting:
+        member_tls.follow([A, B], RotationRecord(current=secret_id(A), incoming=secret_id(B)))
+    _, authority = secret_auth.credential(tls=True)
+    assert await presented(member_tls.api_context, tls.trusting(authority))
+
+
+async def test_client_of_the_old_ca_meets_the_new_one_in_round_2(config):
+    member_tls = MemberTls(config, [B, A])
+    member_tls.follow([B, A], RotationRecord(current=secret_id(A), incoming=secret_id(B)))
+    to_old_client = await presented(member_tls.api_context, tls.trusting(root(A)))
+    assert to_old_client == await presented(member_tls.api_context, tls.trusting(root(B)))
+
+
+async def test_rejected_token_of_a_former_ca_raises_both_released_classes(config):
+    async with serving(MemberTls(config, [A]).api_context) as port:
+        for secret, is_denied in ((A, False), (INTRUDER, True)):
+            pool = Pool([f"https://127.0.0.1:{port}"], str(mint(pin_of(root(secret)))), Trust(root(A)))
+            with pytest.raises(Unauthorized) as raised:
+                await pool.send(pool.pick(), Request("GET", SEED.route), 5)
+            await pool.close()
+            assert isinstance(raised.value, Denied) == is_denied
