@@ -109,6 +109,7 @@ PAIR = placed("m1", "m2", copies=2)
 FULL = {"failed": [2], "capacity_bytes": 10**9}
 LOST = store(failed=[2], lost=[2])
 EMPTY = store(unchecked=[2], is_empty=True)
+UNMOUNTED = store(failed=[2], lost=[], hides_chunks=True)
 NEW_STORES = {
     "filled": ({}, ALL, None),
     "no files": ({"m3": SILENT}, Placement(), None),
@@ -124,6 +125,9 @@ NEW_STORES = {
     "lost, unless a cold disk has it": ({"m1": LOST, "m3": store(hides_chunks=True)}, PAIR, "mount"),
     "restore": (dict.fromkeys(VOTERS, EMPTY), ALL, None),
     "restore beside a silent member": ({"m1": EMPTY, "m2": EMPTY, "m3": SILENT}, PAIR, "m3"),
+    "own cold disk is offline": ({"m1": UNMOUNTED}, ALL, "mount"),
+    "all cold disks are offline": (dict.fromkeys(VOTERS, UNMOUNTED), ALL, None),
+    "offline beside a silent member": ({"m1": UNMOUNTED, "m2": UNMOUNTED, "m3": SILENT}, ALL, "m3"),
     "0.8.0 has lost a chunk": ({"m2": store(failed=[2])}, ALL, None),
     "0.8.0 is full": ({"m2": store(**FULL)}, ALL, "enlarge"),
 }
@@ -147,7 +151,7 @@ def check_removal(poll):
 def random_poll(random):
     voters = (*FOUR, "m5")[: random.randint(3, 5)]
     troubles = [LOST, EMPTY, store(**FULL, lost=[]), store(revision=6), store(hides_chunks=True)]
-    usual = random.choice(({}, {}, {}, LOST, EMPTY))
+    usual = random.choice(({}, {}, {}, LOST, EMPTY, UNMOUNTED))
     changes = {}
     for each in voters:
         unlinked = [peer for peer in voters if peer != each and random.random() < 0.05]

@@ -247,7 +247,10 @@ def stat(run: Invocation, path: str) -> None:
     """Show the metadata and replicas of a file or folder."""
     with run.client() as client:
         known = client.files.stat(remote(path))
-    run.output.data(known, lambda: _description(known))
+    if known.kind == "file":  # Its lines and names are those of its replicas.
+        run.output.data(known, lambda: _description(known))
+    else:
+        run.output.record(known, known.path, lambda: _description(known))
 
 
 def _description(known: FileStatus) -> str:

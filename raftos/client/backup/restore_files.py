@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, contextmanager, suppress
@@ -23,7 +22,6 @@ from raftos.client.files.bundler import Chunk
 from raftos.client.files.sender import Sender
 from raftos.client.files.trees import batches
 from raftos.client.files.upload import Upload, bytes_source, upload
-from raftos.common.textinput import WARNINGS
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotEnabled, NotFound, RateLimited
 from raftos.state.domains import files, inodes
 
@@ -212,8 +210,10 @@ class _Restore:
             try:
                 await self._core.command(policy, files.Status)
             except Denied:
-                text = "%r returns without its folder policy, which an operator can set with `raftos fs set`"
-                logging.getLogger(WARNINGS).warning(text, path)
+                self._result.skipped[path] = (
+                    f"its files return, but its policy ({_policy_text(folder)}) needs an operator's "
+                    "`raftos fs set`"
+                )
 
     async def _set_time(self, path: str, folder: StoredFolder) -> None:
         """Set a new folder's time again, because its files have changed it."""
@@ -292,6 +292,15 @@ async def _existing(core: Core, path: str) -> dict[str, Version]:
         if not page.more:
             return found
         after = page.items[-1].name
+
+
+def _policy_text(folder: StoredFolder) -> str:
+    settings = {
+        "{} copies": folder.copies,
+        "versions kept for {} ms": folder.keep_ms,
+        "a quota of {} bytes": folder.quota_bytes,
+    }
+    return ", ".join(text.format(value) for text, value in settings.items() if value is not None)
 
 
 def _ancestors(path: str) -> Iterator[str]:

@@ -66,6 +66,8 @@ def new_store_obstacle(poll: Poll) -> str | None:
     stores = poll.stores
     silent = set(poll.member_ids) - stores.keys()
     hiding = {each for each, store in stores.items() if store.hides_chunks}
+    if hiding.issuperset({*poll.member_ids, poll.own_id}):
+        return None  # The cluster has started without its cold disks, and waiting would stop all other work.
     verified = {
         each: placement.verified(each, store, _unproved(store, trusts_losses=not (silent or hiding)))
         for each, store in stores.items()

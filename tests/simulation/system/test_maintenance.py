@@ -8,13 +8,14 @@ import pytest
 
 from raftos.chunks.disk import Disk
 from raftos.client.http.pool import Request
-from raftos.errors import Busy, Conflict, NotReady
+from raftos.errors import Busy, Conflict, NotReady, Unavailable
 from raftos.files import repair
 from raftos.files.store import Store
 from raftos.member.health import startup
 from raftos.member.health.monitor import ClusterMonitor
 from raftos.rpc.cluster import REPAIR, RequestRepair
 from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
+from tests.simulation.system.operator.storage import COLD, directories
 from tests.simulation.system.test_files import store
 from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
 
@@ -89,6 +90,32 @@ def test_new_disk_is_not_ready_while_its_state_lacks_the_uploads():
             await cluster.until("it is ready", lambda: is_ready(cluster, late))
 
     simulate(scenario)
+
+
+@slow
+def test_cold_disk_without_its_directory_waits_like_a_new_one():
+    def add_cold_disks(cluster):
+        for host in cluster.members:
+            host.has_cold_disk = True
+            (host.disk.path / COLD).mkdir()
+
+    async def scenario(cluster):
+        replaced = cluster.followers()[0]
+        cluster.kill(replaced)
+        [directory] = directories(replaced, COLD)
+        shutil.rmtree(directory)
+        replaced.disk.crash(loses_unsynced=False)
+        async with cluster.client(cluster.leader()) as client:
+            await client.files.put("/new", cluster.random.randbytes(LARGE_BYTES))
+        with cluster.network.delayed(cluster.members, [replaced], port=API_PORT):
+            cluster.boot(replaced)
+            await asyncio.sleep(4)
+            assert not await is_ready(cluster, replaced)
+        await cluster.until("it is ready", lambda: is_ready(cluster, replaced))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(startup, "MAX_WAIT_S", -1)
+        simulate(scenario, prepare=add_cold_disks)
 
 
 def test_new_disk_waits_for_another_member_that_is_refilling():
@@ -396,6 +423,30 @@ def test_missing_report_permits_no_removal_of_the_last_spare_voter():
                     await client.members.remove(leaving.name)
 
     simulate(scenario, members=4)
+
+
+@slow
+@pytest.mark.parametrize("silent_s", [0, 20], ids=["unresponsive", "marked down"])
+def test_missing_report_drops_no_file(silent_s):
+    async def scenario(cluster):
+        async with cluster.client(timeout_s=30) as client:
+            await client.files.mkdir("/d")
+            await client.files.set("/d", copies=1)
+            content = cluster.random.randbytes(LARGE_BYTES)
+            await client.files.put("/d/single", content)
+            await cluster.until(
+                "one replica is left", lambda: len(durable_replicas(cluster, content)) == 1, 90, 1
+            )
+            [holder] = durable_replicas(cluster, content)
+            cluster.kill(holder)
+            await asyncio.sleep(silent_s)
+            with pytest.raises(Unavailable):
+                await client.files.drop_lost()
+            cluster.boot(holder)
+            await until_clear(cluster, client)
+            assert await client.files.cat("/d/single") == content
+
+    simulate(scenario)
 
 
 @slow

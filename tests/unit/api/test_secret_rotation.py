@@ -263,3 +263,14 @@ async def test_member_that_missed_every_round_is_the_one_named(tmp_path):
         await report(api, NEW, OLD)
         with pytest.raises(Conflict, match=r"on n2$"):
             await admin.secrets.rotate()
+
+
+@pytest.mark.parametrize("silent", ["n2", "n3"])
+async def test_missing_report_fails_the_rotation_check(tmp_path, silent):
+    async with Api(tmp_path, names=["n1", "n2", "n3"], secrets=[NEW, OLD]) as api, client_of(api) as admin:
+        for member in api.members.values():
+            progress.RotationProgress(member).serve_peers()
+        await SecretService(api.member).wrap_for_both_secrets(deadline())
+        assert not await named(admin)
+        del api.members[silent].peer_handlers[progress.ASK]
+        assert "does not respond" in await named(admin)

@@ -174,3 +174,14 @@ def test_restricted_user_restores_only_granted_paths(client, target):
         assert ann.backup.restore_files(target, "/team/d").created == ["/team/d/a", "/team/d/large"]
         with pytest.raises(Denied):
             ann.backup.restore_files(target, "/team/d", to="/other")
+
+
+def test_folder_policy_that_a_user_cannot_set_is_a_failure(client, target):
+    client.files.put("/d/a", b"a")
+    client.files.set("/d", quota_bytes=1000)
+    client.backup.create(target)
+    lose(client, "/d")
+    with Client(token=client.access.create_token("user").token) as user:
+        result = user.backup.restore_files(target, "/d")
+    assert result.created == ["/d/a"]
+    assert "quota of 1000 bytes" in result.skipped["/d"]

@@ -29,8 +29,8 @@ class Lagging(Others):
 
 @pytest.mark.parametrize(
     "others",
-    [Others("abc", "bc"), Unresponsive("abc", "ab"), Lagging(WITH_THIS_MEMBER, (*WITH_THIS_MEMBER, "c"))],
-    ids=["first-lacks", "unresponsive", "moved-back"],
+    [Others("abc", "bc"), Lagging(WITH_THIS_MEMBER, (*WITH_THIS_MEMBER, "c"))],
+    ids=["first-lacks", "moved-back"],
 )
 async def test_needed_chunk_stays_unless_all_replicas_are_confirmed_elsewhere(tmp_path, others):
     store = Store(tmp_path, floor_bytes=0)
@@ -38,6 +38,18 @@ async def test_needed_chunk_stays_unless_all_replicas_are_confirmed_elsewhere(tm
         await store.keep_small([(NAME, b"survivor")])
         await GarbageCollector(store, others, others, 0.0).collect([NAME])
         assert await store.has([NAME])
+    finally:
+        await store.close()
+
+
+@pytest.mark.parametrize("responding", ["abc", "ab", "ac", "bc"])
+async def test_missing_report_keeps_a_replica_that_has_moved(tmp_path, responding):
+    others = Unresponsive("abc", responding)
+    store = Store(tmp_path, floor_bytes=0)
+    try:
+        await store.keep_small([(NAME, b"survivor")])
+        await GarbageCollector(store, others, others, 0.0).collect([NAME])
+        assert bool(await store.has([NAME])) == (responding != "abc")
     finally:
         await store.close()
 
