@@ -1,6 +1,7 @@
 """The chart's optional objects, and that released values get none of them."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -148,3 +149,40 @@ def test_maximum_age_is_set_without_a_role(age):
 
 def test_manuals_install_names_the_version():
     assert f"image.tag={VERSION}" in documented_block("--create-namespace")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"raftos": {"uid": "a", "generation": 1}}, {"raftos": {"uid": "a", "generation": 2}}),
+        ({"raftos": {"uid": "a", "generation": 1}}, {"raftos-1": {"uid": "b"}}),
+        ({"raftos-1": {"uid": "b"}}, {"raftos-1": {"uid": "c"}}),
+    ],
+)
+def test_reused_override_does_not_cover_a_later_change(before, after, tmp_path):
+    """Each argument has the metadata of the live objects, which a copy of the chart reads from its values."""
+    shutil.copytree(CHART, tmp_path, dirs_exist_ok=True)
+    file = tmp_path / "templates" / "rollout.yaml"
+    file.write_text(re.sub(r'lookup "\S+" "\w+" \S+', "get $.Values.global", file.read_text()))
+
+    def check(live, code=""):
+        found = json.dumps({name: {"metadata": metadata} for name, metadata in live.items()})
+        objects = template(tmp_path, f"--set-json=global={found}", f"--set=safeRollout.override={code}")
+        return next(each for each in objects if "-check-" in each["metadata"]["name"])
+
+    code = container(check(before))["args"][-1]
+    assert "pre-upgrade" not in check(before, code)["metadata"]["annotations"]["helm.sh/hook"]
+    assert "pre-upgrade" in check(after, code)["metadata"]["annotations"]["helm.sh/hook"]
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "extraContainers[0].name=raftos,extraContainers[0].image=i",
+        "agent.extraContainers[0].name=agent,agent.extraContainers[0].image=i",
+        "extraVolumes[0].name=raftos-tls,extraVolumes[0].secret.secretName=s",
+    ],
+)
+def test_names_of_the_charts_containers_and_volumes_are_rejected(setting):
+    with pytest.raises(AssertionError, match="is taken"):
+        chart(*EVERYTHING, setting)

@@ -101,7 +101,8 @@ def test_node_that_is_not_ready_is_not_taken_for_a_lost_quorum(is_serving):
         member.bind(("127.0.0.1", 0))
         if is_serving:
             member.listen()
-        spec = {"containers": [{"ports": [{"name": "api", "containerPort": member.getsockname()[1]}]}]}
+        ports = [{"name": "api", "containerPort": member.getsockname()[1]}]
+        spec = {"containers": [{"name": "raftos", "ports": ports}]}
         pod = {"spec": spec, "status": {"conditions": conditions, "podIP": "127.0.0.1"}}
         assert PROGRAM["is_ready"](pod) is is_serving
         conditions[1]["status"] = "False"
@@ -189,3 +190,63 @@ def test_claims_must_not_change(sizes, is_rejected):
     assert not PROGRAM["impossible_change"](live, spec(sizes), None)  # As under Argo CD.
     live["metadata"]["annotations"] = {"meta.helm.sh/release-name": "raftos"}
     assert bool(PROGRAM["impossible_change"](live, spec(sizes), None)) is is_rejected
+
+
+def restarts_after(edit, wanted, *, is_deleted):
+    """Whether Helm's template `wanted` restarts a pod to whose spec kubectl has applied `edit`."""
+    pod = stored({})
+    pod["metadata"]["labels"]["controller-revision-hash"] = "1"
+    pod["spec"] |= edit
+    live = {"spec": {"template": pod}, "status": {"updateRevision": "1"}}
+    target = template()
+    target["spec"] |= wanted
+    return PROGRAM["will_restart"](pod, None if is_deleted else live, target)
+
+
+@pytest.mark.parametrize(
+    ("edit", "wanted"),
+    [
+        ({"tolerations": [{"key": "a"}, {"key": "b"}]}, {"tolerations": [{"key": "a"}]}),
+        ({"nodeSelector": {"a": "1", "b": "1"}}, {"nodeSelector": {"a": "1"}}),
+        (stored({"args": ["start", "--verbose"]})["spec"], template(args=["start"])["spec"]),
+    ],
+)
+def test_helm_reverts_additions_to_a_field_that_it_replaces_whole(edit, wanted):
+    assert restarts_after(edit, wanted, is_deleted=False)
+    assert not restarts_after(wanted, wanted, is_deleted=False)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"hostAliases": [{"ip": "10.0.0.1"}]},
+        {"dnsConfig": {"searches": ["example"]}},
+        {"imagePullSecrets": [{"name": "registry"}]},
+        {"securityContext": {"supplementalGroups": [5]}},
+        stored({"securityContext": {"capabilities": {"add": ["SYS_PTRACE"]}}})["spec"],
+        stored({"livenessProbe": {"initialDelaySeconds": 60}})["spec"],
+        stored({"ports": [{"containerPort": 9000}]})["spec"],
+    ],
+)
+def test_new_statefulset_drops_what_kubectl_added(edit):
+    assert restarts_after(edit, {}, is_deleted=True)
+    assert not restarts_after(edit, edit, is_deleted=True)
+
+
+def test_member_beside_a_broken_sidecar_still_counts():
+    with socket.create_server(("127.0.0.1", 0)) as member:
+        ports = [{"name": "api", "containerPort": member.getsockname()[1]}]
+        spec = {"containers": [{"name": "proxy"}, {"name": "raftos", "ports": ports}]}
+        containers = [{"name": "proxy", "ready": False}, {"name": "raftos", "ready": True}]
+        pod = {"spec": spec, "status": {"containerStatuses": containers, "podIP": "127.0.0.1"}}
+        assert PROGRAM["is_ready"](pod)
+        containers[0]["ready"] = True
+        containers[1]["ready"] = False
+        assert not PROGRAM["is_ready"](pod)
+
+
+def test_members_are_called_directly_if_the_service_has_none():
+    found = {"db-0": {"status": {}}, "db-1": {"status": {}}}
+    assert PROGRAM["direct_endpoints"]("db", found, {"db-1"}) == "https://db-1.db-members:4001"
+    found["db-1"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
+    assert not PROGRAM["direct_endpoints"]("db", found, {"db-1"})

@@ -3,7 +3,7 @@
     secret NAME CLAIM JOB       create the cluster secret, unless it exists
     tokens SECRET=ROLE ...      store a token of each role in its Secret, unless a valid one is there
     homes POD ...               copy the homes of agents that keep them in an emptyDir to their nodes
-    check NAME TARGET           remove the members that TARGET (REPLICAS-CHECKSUM) drops, and fail if unsafe
+    check NAME CODE             remove the members that a change drops; if it is unsafe, fail and print CODE
     revive NAME                 replace the outdated pods of a StatefulSet that has no quorum
     maxage DURATION             set the maximum age of backups
 
@@ -62,6 +62,22 @@ NO_STATUS = "cannot read the members' status, so none can be removed or restarte
 MANUAL = "docs/operations/kubernetes.md"
 CHECKSUM = "checksum/raftos"
 RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
+CONTAINER = "raftos"
+OPTIONAL_POD_FIELDS = (
+    "affinity",
+    "dnsConfig",
+    "hostAliases",
+    "hostNetwork",
+    "hostPID",
+    "imagePullSecrets",
+    "nodeSelector",
+    "priorityClassName",
+    "runtimeClassName",
+    "securityContext",
+    "shareProcessNamespace",
+    "topologySpreadConstraints",
+)
+PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 UNITS = {
     "": Fraction(1),
     "m": Fraction(1, 1000),
@@ -197,12 +213,21 @@ def member_pods(name: str, *, deleted: bool = False) -> dict[str, Any]:
     }
 
 
+def conditions(pod: Any) -> set[str]:
+    return {each["type"] for each in pod["status"].get("conditions", ()) if each["status"] == "True"}
+
+
 def is_ready(pod: Any) -> bool:
-    """A node that stops reporting ends Ready but not ContainersReady, whether or not its pods still work."""
-    met = {each["type"] for each in pod["status"].get("conditions", ()) if each["status"] == "True"}
-    if "Ready" in met or "ContainersReady" not in met:
-        return "Ready" in met
-    ports = {each["name"]: each["containerPort"] for each in pod["spec"]["containers"][0]["ports"]}
+    """Return whether the member serves. It may, although a sidecar or its node makes the pod not ready."""
+    met = conditions(pod)
+    if "Ready" in met:
+        return True
+    ready = {each["name"] for each in pod["status"].get("containerStatuses", ()) if each["ready"]}
+    if "ContainersReady" not in met and CONTAINER not in ready:
+        return False
+    # A node that stops reporting leaves its containers ready, whether or not they still work.
+    (member,) = (each for each in pod["spec"]["containers"] if each["name"] == CONTAINER)
+    ports = {each.get("name"): each["containerPort"] for each in member["ports"]}
     with suppress(OSError), socket.create_connection((pod["status"]["podIP"], ports["api"]), RETRY_S):
         return True
     return False
@@ -210,6 +235,13 @@ def is_ready(pod: Any) -> bool:
 
 def ready_pods(pods: dict[str, Any]) -> set[str]:
     return {pod for pod in pods if is_ready(pods[pod])}
+
+
+def direct_endpoints(name: str, pods: dict[str, Any], ready: set[str]) -> str:
+    """Return the endpoints of the members `ready` if the clients' service has no pod; otherwise empty."""
+    if any("Ready" in conditions(pod) for pod in pods.values()):
+        return ""
+    return ",".join(f"https://{pod}.{name}-members:4001" for pod in sorted(ready))
 
 
 def read_status() -> Any:
@@ -307,15 +339,17 @@ def additions(pod: Any) -> dict[str, Any]:
     """Return the parts of a pod or template to which an operator may add, and Kubernetes adds no defaults."""
     spec = pod["spec"]
     containers = [
-        {key: each.get(key) for key in ("name", "command", "args", "envFrom")}
+        {key: each.get(key) for key in ("name", "command", "args", "envFrom", "securityContext")}
         | {
             "env": [variable["name"] for variable in each.get("env", ())],
             "limits": each.get("resources", {}).get("limits"),
+            "ports": [port["containerPort"] for port in each.get("ports", ())],
+            "delays": {probe: each.get(probe, {}).get("initialDelaySeconds") for probe in PROBES},
             "mounts": [mount["mountPath"] for mount in each.get("volumeMounts", ())],
         }
         for each in (*spec["containers"], *spec.get("initContainers", ()))
     ]
-    return {key: spec.get(key) for key in ("nodeSelector", "affinity", "priorityClassName")} | {
+    return {key: spec.get(key) for key in OPTIONAL_POD_FIELDS} | {
         "annotations": pod["metadata"].get("annotations"),
         "labels": [key for key in pod["metadata"]["labels"] if not is_kubernetes_key(key)],
         "tolerations": [
@@ -329,16 +363,27 @@ def is_kubernetes_key(key: str) -> bool:
     return key == "controller-revision-hash" or ".kubernetes.io/" in key
 
 
+def drops_additions(current: Any, template: Any) -> bool:
+    """Return whether kubectl has added to a field that Helm replaces whole, instead of merging it."""
+    containers = {each["name"]: each for each in current["spec"]["containers"]}
+    pairs = [(containers.get(each["name"], {}), each) for each in template["spec"]["containers"]]
+    return any(
+        key in wanted and not contains(wanted[key], found.get(key))
+        for found, wanted in [(current["spec"], template["spec"]), *pairs]
+        for key in ("affinity", "args", "command", "envFrom", "nodeSelector", "tolerations")
+    )
+
+
 def will_restart(pod: Any, live: Any, template: Any) -> bool:
     """Return whether a pod is replaced once Helm applies `template` to the StatefulSet `live`, if any."""
     if annotation(pod, CHECKSUM) != annotation(template, CHECKSUM):
         return True
     if live is None:  # A new StatefulSet has none of the changes that kubectl made.
         return not contains(pod, template) or not contains(additions(template), additions(pod))
-    # Helm reverts what kubectl changed, and keeps what it added.
+    # Helm reverts what kubectl changed, and keeps most of what it added.
     current = live["spec"]["template"]
     if pod["metadata"]["labels"]["controller-revision-hash"] == live["status"].get("updateRevision"):
-        return not contains(current, template)
+        return not contains(current, template) or drops_additions(current, template)
     # The pod is spared only if this change undoes the rollout that it is waiting for.
     return (
         contains(current, template)
@@ -399,11 +444,13 @@ def prepare_change(name: str, kept: list[str], pods: dict[str, Any], stale: set[
     return ""
 
 
-def check_rollout(name: str, target: str) -> None:
+def check_rollout(name: str, code: str) -> None:
     spec = json.loads(base64.b64decode(os.environ["TARGET_SPEC"]))
     live = call("GET", f"statefulsets/{name}", tolerated=HTTPStatus.NOT_FOUND)
     pods = member_pods(name)
     ready = ready_pods(pods)
+    if endpoints := direct_endpoints(name, pods, ready):
+        os.environ["RAFTOS_ENDPOINTS"] = endpoints
     status = read_status() if ready else None
     next_step = (
         "After a rejected rollback, roll back to the revision that `helm history` shows as deployed"
@@ -418,7 +465,7 @@ def check_rollout(name: str, target: str) -> None:
     if error := prepare_change(name, kept, pods, stale, status):
         sys.exit(
             f"{error}. Repeat the change once `raftos status --check-members` passes. To accept an outage, "
-            f"upgrade with `--set safeRollout.override={target}`, or roll back with `--no-hooks`. {advice}"
+            f"upgrade with `--set safeRollout.override={code}`, or roll back with `--no-hooks`. {advice}"
         )
 
 

@@ -8,10 +8,23 @@
 {{- $list := dict "apiGroups" (list "") "resources" (list "pods") "verbs" (list "list") }}
 {{- $get := dict "apiGroups" (list "apps") "resources" (list "statefulsets") "verbs" (list "get") "resourceNames" (list $name) }}
 
-{{- /* The override names one target, because `--reuse-values` carries it into later upgrades. */}}
-{{- $hook := eq $target ($safe.override | default "") | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
+{{- /*
+The override's code names the target and the live state, because `--reuse-values` carries it into later upgrades,
+which can restart the members with the same target.
+*/}}
+{{- $state := list }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $state = list .metadata.uid .metadata.generation }}
+{{- else }}
+{{- range until $replicas }}
+{{- with lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) }}{{ $state = append $state .metadata.uid }}{{ end }}
+{{- end }}
+{{- end }}
+{{- $code := $target }}
+{{- with $state }}{{ $code = printf "%d-%s" $replicas (list $target . | toJson | sha256sum | trunc 10) }}{{ end }}
+{{- $hook := eq $code ($safe.override | default "") | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
 {{- $env := list (dict "name" "TARGET_SPEC" "value" (toJson $members.spec | b64enc)) }}
-{{- include "raftos.job" (dict "root" . "args" (list "check" $name $target) "env" $env "rules" (list $list $get) "hook" $hook "target" $target) }}
+{{- include "raftos.job" (dict "root" . "args" (list "check" $name $code) "env" $env "rules" (list $list $get) "hook" $hook "target" $target) }}
 
 {{- /* Not a hook: `helm upgrade --wait` would wait for the members before it ran. */}}
 {{- $pods := list }}

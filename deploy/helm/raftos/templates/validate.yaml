@@ -27,6 +27,14 @@
 {{- range $component, $values := include "raftos.components" . | fromYaml }}
 {{- $prefix := eq $component "member" | ternary "" (printf "%s." $component) }}
 {{- $volumes := get $ownVolumes $component }}
+{{- if ($values.certificate).names }}{{ $volumes = append $volumes "raftos-tls" }}{{ end }}
+{{- $containers := list (eq $component "member" | ternary "raftos" $component) }}
+{{- range $values.extraContainers }}
+{{- if has .name $containers }}
+{{- fail (printf "%sextraContainers: the name %q is taken; choose another" $prefix .name) }}
+{{- end }}
+{{- $containers = append $containers .name }}
+{{- end }}
 {{- $extra := list }}
 {{- range $values.extraVolumes }}
 {{- if has .name (concat $volumes $extra) }}
@@ -108,7 +116,7 @@
 {{- $remedy := "Kubernetes cannot change the claims of a StatefulSet; see docs/operations/kubernetes.md#grow-the-volumes" }}
 {{- $claims := include "raftos.claims" $ | fromYaml }}
 {{- if ne (len $claims) (len .spec.volumeClaimTemplates) }}
-{{- fail (printf "coldStorage.enabled differs from the installed release. %s" $remedy) }}
+{{- fail (printf "coldStorage.enabled differs from the installed release. %s" (replace "grow-the-volumes" "add-cold-disks" $remedy)) }}
 {{- end }}
 {{- range .spec.volumeClaimTemplates }}
 {{- $wanted := get $claims .metadata.name }}
