@@ -38,5 +38,5 @@ def test_a_tag_publishes_only_after_the_gate(parts_of):
     assert "if" not in jobs["publish"]
     gate = parts_of(jobs["gate"])
     assert gate >= {*MAIN_FAULT_PARTS, "table", "compat", "upgrades", "programs", "maintenance", "helm"}
-    assert "kernels" in gate
-    assert sum(PARTS[name].duration_s for name in gate) <= 3 * 3600
+    assert gate >= {"kernels", "lifecycle"}
+    assert sum(PARTS[name].duration_s for name in gate) <= 3.5 * 3600
