@@ -21,7 +21,6 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
     if not tracker.secrets:
         raise retired
     first_secret = tracker.secrets[0]
-    has_state = tracker.has_state()
 
     def apply() -> None:
         if first_secret not in tracker.secrets:  # This process's own credentials come from it.
@@ -30,7 +29,7 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
         if member_tls is None:
             driver.replace_secrets(tracker.secrets, None)
             return
-        is_unrecorded = has_state and not tracker.record.current
+        is_unrecorded = not tracker.awaits_record and not tracker.record.current
         member_tls.follow(tracker.secrets, None if is_unrecorded else tracker.record)
         member.credentials.authorities_pem = member_tls.certificates.authorities_pem
         driver.replace_secrets(tracker.secrets, member_tls.certificates.links)

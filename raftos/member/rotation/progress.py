@@ -107,6 +107,9 @@ class RotationProgress:
     async def report_secrets(self, deadline: float) -> None:
         """Bring the record up to date with this member's secrets. Raises Unavailable."""
         member = self._member
+        if member.rotation.awaits_record and self._credentials.is_rotating:
+            await member.consensus.read_barrier(deadline)
+            member.rotation.mark_caught_up()
         report = member.rotation.due_report(is_leader=member.consensus.status().role == Role.LEADER)
         if report is not None:
             await member.submit_own(report, deadline)

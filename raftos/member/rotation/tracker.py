@@ -37,6 +37,8 @@ class RotationTracker:
         self._seen_changes = -1
         self.record = RotationRecord()
         self.changed = asyncio.Event()
+        self.awaits_record = not self.has_state()
+        """Whether this member has started empty, and cannot tell yet whether the cluster has a record."""
         self.refresh()
 
     @property
@@ -47,6 +49,11 @@ class RotationTracker:
     def has_state(self) -> bool:
         """False for a new member, which has yet to receive the record if there is one."""
         return self._machine.level > 0
+
+    def mark_caught_up(self) -> None:
+        self.refresh()
+        self.awaits_record = False
+        self._notify()
 
     def on_change(self, listener: Callable[[], object]) -> None:
         self._listeners.append(listener)
@@ -62,6 +69,9 @@ class RotationTracker:
             return
         self._seen_changes = changes
         self.changed.set()
+        self._notify()
+
+    def _notify(self) -> None:
         for listener in self._listeners:
             listener()
 

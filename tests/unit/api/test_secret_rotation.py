@@ -274,3 +274,13 @@ async def test_missing_report_fails_the_rotation_check(tmp_path, silent):
         assert not await named(admin)
         del api.members[silent].peer_handlers[progress.ASK]
         assert "does not respond" in await named(admin)
+
+
+async def test_new_member_learns_that_a_rotation_has_no_record(tmp_path):
+    """Only then does it send a link from its second CA, which older clients need."""
+    async with after_round_2(tmp_path) as (api, _):
+        tracker = api.member.rotation
+        awaited = [tracker.awaits_record]
+        tracker.on_change(lambda: awaited.append(tracker.awaits_record))
+        await progress.RotationProgress(api.member).report_secrets(deadline())
+        assert awaited == [True, False]
