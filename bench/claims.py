@@ -1,42 +1,46 @@
-"""The ratios that the README claims, and their bounds. A claim with a range is listed with its weaker end."""
+"""The ratios that docs/performance.md publishes, by the name of their row, and their bounds."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
+
+from bench.harness.figures import Load, Row, median, median_load
 
 TOLERANCE = 0.76
 """The share of a claimed speed that must remain: noise stays above it, and a loss of a third does not."""
 
-RATES = {
-    "batched writes": 1.6,
-    "writes for a minute": 1.2,
-    "large writes": 0.9,
-    "YCSB A": 1.65,
-    "YCSB B": 2.2,
-    "YCSB E": 1.6,
-    "YCSB F": 2.7,
-    "gets, puts and listings": 2.0,
-    "short tasks": 0.9,
-    "small objects": 1.0,
-}
-COSTS = {
-    "single write": 2.0,
-    "gRPC write": 4.2,
-    "idle memory": 2.6,
-    "idle CPU": 1.6,
-    "killed leader": 0.075,  # The slower runs' 90 ms, against etcd's 1.2 s.
-    "frozen leader": 1.0,  # Against the last release, since a timeout decides it.
-}
-STRICTER = {
-    "batched writes": 1.824,
-    "writes for a minute": 0.988,
-    "YCSB A": 1.444,
-    "short tasks": 0.8,
-    "idle CPU": 1.974,
-}
-"""Bounds that are closer to their claim than the tolerance requires."""
+RATES: dict[str, float] = {}
+COSTS: dict[str, float] = {}
 
 
-def bound(claim: str) -> float:
-    """The lowest ratio of a rate, or the highest of a cost."""
-    if claim in STRICTER:
-        return STRICTER[claim]
-    return round(RATES[claim] * TOLERANCE if claim in RATES else COSTS[claim] / TOLERANCE, 3)
+def bound(claim: str) -> float | None:
+    """Return the lowest ratio of a rate, or the highest of a cost; None if it is not published."""
+    if claim in RATES:
+        return round(RATES[claim] * TOLERANCE, 3)
+    if claim in COSTS:
+        return round(COSTS[claim] / TOLERANCE, 3)
+    return None
+
+
+def compare(claim: str, ours: Sequence[float], unit: str, peer: Sequence[float], note: str = "") -> Row:
+    """Return the medians of rounds that were taken in turns, with the spread of their ratios."""
+    ratios = [our_figure / peer_figure for our_figure, peer_figure in zip(ours, peer, strict=True)]
+    return Row(
+        claim,
+        median(ours),
+        unit,
+        median(peer),
+        bound(claim),
+        at_most=claim in COSTS,
+        note=note,
+        spread=(min(ratios), max(ratios)),
+    )
+
+
+def compare_rates(claim: str, ours: Sequence[Load], peer: Sequence[Load]) -> Row:
+    note = f"p99 {median_load(ours).p99_ms:.0f} and {median_load(peer).p99_ms:.0f} ms"
+    return compare(claim, [load.ops_per_s for load in ours], "/s", [load.ops_per_s for load in peer], note)
+
+
+def compare_times(claim: str, ours: Sequence[Load], peer: Sequence[Load]) -> Row:
+    return compare(claim, [load.p50_ms for load in ours], "ms", [load.p50_ms for load in peer])

@@ -8,6 +8,7 @@ first. See docs/performance.md.
 from __future__ import annotations
 
 import argparse
+import re
 import shutil
 import subprocess
 import sys
@@ -17,21 +18,22 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
+from importlib.metadata import version
 from pathlib import Path
 
 import msgspec
 
 from bench import growth, release, steady
-from bench.claims import bound
+from bench.claims import compare, compare_rates, compare_times
 from bench.compute.tasks import measured
 from bench.consensus import distance, partitions
-from bench.data import jetstream, mixed, value_sizes
+from bench.data import arrivals, jetstream, mixed, value_sizes
 from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
 from bench.harness.figures import (
     HEAD,
-    Footprint,
     Load,
+    Rounds,
     Row,
     footprint,
     line,
@@ -43,11 +45,22 @@ from bench.harness.figures import (
 from bench.harness.raftos_cluster import Raftos
 
 PROGRAMS = ("etcd", "go", "strace", "wrk")
-PACKAGES = "etcd-server strace wrk golang-go golang-etcd-server-dev"
 DATA_DIR = "/var/tmp"  # noqa: S108 - on disk, unlike /tmp on many hosts; we use a fresh subdirectory
+VERSION = re.compile(r"\d+(?:\.\d+)+")
 IN_FLIGHT = (1, 64, 256)
 CONNECTIONS = 64
 WATCHERS = 1_000
+RATE_ROWS = {
+    "writes, 64 in flight": ("put 64", "etcd put 64"),
+    "writes, 256 in flight": ("put 256", "etcd put 256"),
+    "writes over plain HTTP, 64 connections": ("post", "etcd put 64"),
+    "linearizable reads, 64 in flight": ("read", "etcd read"),
+    "linearizable reads over plain HTTP, 64 connections": ("get", "etcd read"),
+    "writes through a follower, 256 in flight": ("follower put 256", "put 256"),
+    "writes with 1,000 watchers, 64 in flight": ("watched put 64", "unwatched put 64"),
+    "chat posts to ten rooms, 64 in flight": ("chat post", "put 64"),
+}
+"""The two measurements that each row compares."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -114,36 +127,29 @@ def cold_starts(folders: Folders, plan: Plan) -> Iterator[Row]:
             seconds["ours"].append(timed_start(ours))
         with closing(Etcd(folders.fresh())) as peer:
             seconds["peer"].append(timed_start(peer))
-    ours_s, peer_s = median(seconds["ours"]), median(seconds["peer"])
-    yield Row("from an empty directory to the first write", ours_s, "s", peer=peer_s, wanted=9, at_most=True,
-              note="raftos's figure includes its CLI")  # fmt: skip
+    yield compare("from an empty directory to the first write", seconds["ours"], "s", seconds["peer"])
 
 
 def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:
     """Measure the largest member's memory and CPU when idle, and its memory after many keys."""
-    with closing(Raftos(folders.fresh())) as ours, closing(Etcd(folders.fresh())) as peer:
-        clusters: Clusters = (ours, peer)
-        for cluster in clusters:
-            cluster.start()
-        time.sleep(plan.idle_seconds)
-        idle = [footprint(cluster.pids(), plan.idle_seconds) for cluster in clusters]
-        full: list[Footprint] = []
-        for cluster in clusters:
-            cluster.fill(plan.keys)
-            full.append(footprint(cluster.pids(), 1))
-    yield Row(
-        "idle member, memory", idle[0].rss_mib, "MiB", idle[1].rss_mib, bound("idle memory"), at_most=True
-    )
-    yield Row(
-        "idle member, CPU",
-        idle[0].cpu_percent,
-        "% of a core",
-        idle[1].cpu_percent,
-        bound("idle CPU"),
-        at_most=True,
-    )
-    yield Row(f"member after {plan.keys:,} keys, memory", full[0].rss_mib, "MiB", wanted=170, at_most=True,
-              note=f"etcd {full[1].rss_mib:.0f}")  # fmt: skip
+    ours = Rounds()
+    peer = Rounds()
+    for _ in range(plan.rounds):
+        for kind, figures in ((Raftos, ours), (Etcd, peer)):
+            with closing(kind(folders.fresh())) as cluster:
+                cluster.start()
+                time.sleep(plan.idle_seconds / 2)
+                idle = footprint(cluster.pids(), plan.idle_seconds)
+                figures.note("idle memory", idle.rss_mib)
+                figures.note("idle CPU", idle.cpu_percent)
+                cluster.fill(plan.keys)
+                figures.note("memory with many keys", footprint(cluster.pids(), 1).rss_mib)
+    for claim, unit in {
+        "idle memory": "MiB",
+        "idle CPU": "% of a core",
+        "memory with many keys": "MiB",
+    }.items():
+        yield compare(claim, ours.all(claim), unit, peer.all(claim))
 
 
 def measures(clusters: Clusters, seconds: float) -> list[dict[str, Callable[[], Load]]]:
@@ -184,8 +190,8 @@ def watched(ours: Raftos, seconds: float) -> Load:
     return load
 
 
-def load_rounds(clusters: Clusters, plan: Plan) -> dict[str, Load]:
-    """Return the median run of each measurement. The order within a group reverses every round."""
+def load_rounds(clusters: Clusters, plan: Plan) -> dict[str, list[Load]]:
+    """Return the runs of each measurement. The order within a group reverses every round."""
     runs: dict[str, list[Load]] = defaultdict(list)
     for number in range(plan.rounds):
         for group in measures(clusters, plan.load_seconds):
@@ -193,7 +199,7 @@ def load_rounds(clusters: Clusters, plan: Plan) -> dict[str, Load]:
                 load = run().check()
                 say(f"round {number + 1}: {name}: {load}")
                 runs[name].append(load)
-    return {name: median_load(loads) for name, loads in runs.items()}
+    return runs
 
 
 def throughput(what: str, ours: Load, peer: Load, wanted: float | None) -> Row:
@@ -208,26 +214,10 @@ def loads(folders: Folders, plan: Plan) -> Iterator[Row]:
         peer.start()
         load = load_rounds((ours, peer), plan)
         used = footprint(ours.pids(), 1)
-    yield throughput("SDK writes, 1 in flight", load["put 1"], load["etcd put 1"], None)
-    yield Row("SDK writes, 1 in flight, p50", load["put 1"].p50_ms, "ms",
-              peer=load["etcd put 1"].p50_ms, wanted=bound("single write"), at_most=True)  # fmt: skip
-    yield throughput("SDK writes, 64 in flight", load["put 64"], load["etcd put 64"], bound("batched writes"))
-    yield throughput(
-        "SDK writes, 256 in flight", load["put 256"], load["etcd put 256"], bound("batched writes")
-    )
-    yield throughput("SDK writes, 256 in flight, a follower against our leader",
-                     load["follower put 256"], load["put 256"], 0.7)  # fmt: skip
-    yield throughput("one JSON POST a write, 64 connections", load["post"], load["etcd put 64"], 1.0)
-    yield throughput("SDK linearizable reads, 64 in flight", load["read"], load["etcd read"], 1.5)
-    yield throughput("one GET a linearizable read, 64 connections", load["get"], load["etcd read"], 0.5)
-    yield throughput(
-        "SDK chat posts, 64 in flight, against our own puts", load["chat post"], load["put 64"], 0.6
-    )
-    yield Row("from a write's start to its event at a follower's watcher, p50", load["watch"].p50_ms, "ms",
-              peer=load["etcd watch"].p50_ms, wanted=2.8, at_most=True,
-              note=f"p99 {load['watch'].p99_ms:.1f} and {load['etcd watch'].p99_ms:.1f} ms")  # fmt: skip
-    yield throughput(f"SDK writes, 64 in flight, {WATCHERS:,} watchers on one member, against none",
-                     load["watched put 64"], load["unwatched put 64"], 0.6)  # fmt: skip
+    yield compare_times("one write", load["put 1"], load["etcd put 1"])
+    yield compare_times("from a write to a follower's watcher", load["watch"], load["etcd watch"])
+    for claim, (our_name, peer_name) in RATE_ROWS.items():
+        yield compare_rates(claim, load[our_name], load[peer_name])
     yield Row("member after the load rounds, memory", used.rss_mib, "MiB")
 
 
@@ -263,8 +253,7 @@ def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
     with closing(Etcd(folders.fresh())) as peer:
         peer.start()
         peers = [peer.failover_gap_ms(6) for _ in range(plan.failovers)]
-    yield Row("failover gap, kill -9 of the leader", median(killed), "ms", median(peers),
-              bound("killed leader"), at_most=True, note=f"largest {max(killed):.0f}")  # fmt: skip
+    yield compare("write outage after a killed leader", killed, "ms", peers)
     yield Row("failover gap, SIGSTOP of the leader", median(paused), "ms", note=f"largest {max(paused):.0f}")
 
 
@@ -272,12 +261,12 @@ def chat(folders: Folders, plan: Plan) -> Iterator[Row]:
     """Measure history and search latency in a large chat."""
     with closing(Raftos(folders.fresh())) as ours:
         ours.start()
+        write_ms = ours.write_ms()
         readings = ours.chat_readings(plan.messages)
         used = footprint(ours.pids(), 1)
     for name, load in readings.items():
-        target = 50
-        yield Row(f"chat, {plan.messages:,} messages: {name}, p99", load.p99_ms, "ms", wanted=target,
-                  at_most=True, note=f"p50 {load.p50_ms:.1f}")  # fmt: skip
+        what = f"chat, {plan.messages:,} messages: {name}, p99, against one write"
+        yield Row(what, load.p99_ms, "ms", write_ms, 40, at_most=True, note=f"p50 {load.p50_ms:.1f}")
     yield Row(
         f"member after {plan.messages:,} messages, memory", used.rss_mib, "MiB", wanted=200, at_most=True
     )
@@ -306,6 +295,7 @@ PARTS = {
     "snapshots": lambda folders, plan: steady.large_state(folders.fresh(), plan.state_bytes),
     "release": lambda folders, plan: release.rows(folders.fresh(), 2 * plan.rounds - 1),
     "loads": loads,
+    "arrivals": lambda folders, plan: arrivals.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "sizes": lambda folders, plan: value_sizes.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "distance": lambda folders, plan: distance.keys(folders.fresh, plan.rounds, min(plan.load_seconds, 3)),
     "transfers": lambda folders, plan: distance.transfers(folders.fresh, plan.file_bytes),
@@ -339,9 +329,20 @@ WITHOUT_ETCD = {
 }
 
 
-def etcd_version() -> str:
-    output = subprocess.run(["etcd", "--version"], check=True, capture_output=True, text=True).stdout
-    return f"etcd {output.split()[2]}"
+def peer_versions(parts: list[str]) -> Iterator[str]:
+    """Yield the name and version of each peer that these parts run."""
+    commands = {
+        "etcd --version": not WITHOUT_ETCD.issuperset(parts),
+        "nats-server --version": "jetstream" in parts,
+        "weed version": "seaweedfs" in parts,
+    }
+    for command, is_used in commands.items():
+        if is_used:
+            words = command.split()
+            output = subprocess.check_output(words, text=True)
+            yield f"{words[0]} {VERSION.findall(output)[0]}"
+    if "tasks" in parts:
+        yield f"Dask {version('distributed')}"
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -359,16 +360,16 @@ def main() -> int:
     needs_etcd = not WITHOUT_ETCD.issuperset(chosen)
     missing = [program for program in PROGRAMS if needs_etcd and shutil.which(program) is None]
     if missing:
-        say(f"missing: {', '.join(missing)}; on Debian: apt-get install {PACKAGES}")
+        say(f"missing: {', '.join(missing)}; see bench/README.md")
         return 2
     if "seaweedfs" in chosen and shutil.which("weed") is None:
         say("missing: weed; install the package seaweedfs from conda-forge, and put it on PATH")
         return 2
     if "jetstream" in chosen and shutil.which("nats-server") is None:
-        say("missing: nats-server; on Debian: apt-get install nats-server")
+        say("missing: nats-server; see bench/README.md")
         return 2
     root = Path(tempfile.mkdtemp(prefix="raftos-bench-", dir=arguments.dir))
-    measured_on = machine(*[etcd_version()] * needs_etcd)
+    measured_on = machine(*peer_versions(chosen))
     say(measured_on)
     try:
         plan = QUICK if arguments.quick else Plan()

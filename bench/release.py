@@ -13,7 +13,6 @@ from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 
-from bench.claims import bound
 from bench.compute.tasks import assignments_per_s
 from bench.files.backup import store
 from bench.files.contents import timed
@@ -172,7 +171,7 @@ GUARDED = {
     "short tasks": ("/s", 0.85, 3),
     "assignments": ("/s", 0.75, 1),
     "write outage after a killed leader": ("ms", 1.5, 1),
-    "write outage after a frozen leader": ("ms", bound("frozen leader"), 1),
+    "write outage after a frozen leader": ("ms", 1.3, 1),
     "restart under load": ("s", 1.3, 1),
 }
 """The main comparison: each measure's unit, its bound, and a factor for the number of rounds.

@@ -15,7 +15,7 @@ from urllib.request import Request, urlopen
 
 import psutil
 
-from bench.claims import bound
+from bench.claims import compare_rates
 from bench.files.contents import timed
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, footprint, median, median_load, percentile
@@ -67,9 +67,7 @@ def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[R
             peer.start()
             loads["etcd"].append(peer.load("put", IN_FLIGHT, seconds, keys=KEYS).check())
     warm, cold, etcd = (median_load(loads[name]) for name in ("warm", "cold", "etcd"))
-    what = f"writes on {KEYS:,} keys, {IN_FLIGHT} in flight, for {seconds:.0f} s, against etcd"
-    yield Row(what, warm.ops_per_s, "/s", etcd.ops_per_s, bound("writes for a minute"),
-              note=f"p99 {warm.p99_ms:.0f} and {etcd.p99_ms:.0f} ms")  # fmt: skip
+    yield compare_rates("writes for a minute", loads["warm"], loads["etcd"])
     yield Row("the same after the state is evicted, against warm", cold.ops_per_s, "/s", warm.ops_per_s, 0.7)
     yield Row("their worst second, against their mean", warm.worst_per_s, "/s", warm.ops_per_s, 0.15,
               note=f"etcd {etcd.worst_per_s / etcd.ops_per_s:.2f}")  # fmt: skip

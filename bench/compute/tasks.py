@@ -14,9 +14,9 @@ from typing import Any
 
 import uvloop
 
-from bench.claims import bound
+from bench.claims import compare
 from bench.files.contents import client_of
-from bench.harness.figures import Row, median
+from bench.harness.figures import Row
 from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
 
@@ -67,8 +67,7 @@ def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
             peer.stdin.write("go\n")
             peer.stdin.flush()
             peers.append(json.loads(peer.stdout.readline())["per_s"])
-    yield Row("`echo` on 10 machines, beside Dask's 10 workers", median(ours), "/s", peer=median(peers),
-              wanted=bound("short tasks"))  # fmt: skip
+    yield compare("short tasks", ours, "/s", peers)
 
 
 def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
@@ -79,8 +78,8 @@ def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
         yield Row(f"from submit to the machine, 300/s, against a put, {part[:3]}", assigned[part], "ms",
                   peer=put[part], wanted=10 if part == "p50_ms" else 5, at_most=True)  # fmt: skip
     lost = cluster.machines("lost", seconds)
-    yield Row("from `down` of a machine until its last task runs elsewhere", lost["ms"], "ms", wanted=1_000,
-              at_most=True, note=f"{lost['tasks']} tasks")  # fmt: skip
+    what = "from `down` of a machine until its last task runs elsewhere, against a put"
+    yield Row(what, lost["ms"], "ms", put["p50_ms"], 500, at_most=True, note=f"{lost['tasks']} tasks")
     with cluster.simulated_nodes():
         for verb in ("status", "ps"):
             began_s = time.perf_counter()
@@ -111,9 +110,11 @@ def with_half_the_cpu(folder: Path, seconds: float) -> Row:
 
 
 def idle(cluster: Raftos, seconds: float) -> Iterator[Row]:
+    write_ms = cluster.write_ms()
     found: dict[str, Any] = cluster.machines("idle", seconds, "--pid", str(cluster.pids()[0]))
-    yield Row("leader with 1,000 idle machines, CPU", found["cpu_percent"], "% of a core", wanted=20,
-              at_most=True, note=f"the log grew by {found['entries']} entries")  # fmt: skip
+    what = "the leader's CPU time per second with 1,000 idle machines, against one write"
+    note = f"the log grew by {found['entries']} entries"
+    yield Row(what, 10 * found["cpu_percent"], "ms", write_ms, 160, at_most=True, note=note)
 
 
 def assignments_per_s(cluster: Raftos) -> float:

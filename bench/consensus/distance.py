@@ -18,11 +18,11 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from bench.files.contents import Rounds, make_random_file, timed, wait_clean
+from bench.files.contents import make_random_file, timed, wait_clean
 from bench.harness.client import VALUE, key
 from bench.harness.distant_cluster import DistantRaftos
 from bench.harness.etcd import Etcd
-from bench.harness.figures import Row, median
+from bench.harness.figures import Rounds, Row, median
 from bench.harness.network import NEAR, Network
 from raftos import AsyncClient
 
@@ -64,7 +64,7 @@ def _base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-async def median_ms(call: Call, seconds: float, seed: int) -> float:
+async def median_ms(call: Call, seconds: float, seed: int, per_s: int = ARRIVALS_PER_S) -> float:
     """Return the median latency of calls that arrive at random times. The seed fixes those times."""
 
     async def timed_call(number: int) -> float:
@@ -72,10 +72,13 @@ async def median_ms(call: Call, seconds: float, seed: int) -> float:
         await call(key(number))
         return (time.perf_counter() - began_s) * 1000
 
-    calls, arrivals = [], random.Random(seed)
-    for number in range(int(ARRIVALS_PER_S * seconds)):
+    calls = []
+    arrivals = random.Random(seed)
+    due_s = time.perf_counter()
+    for number in range(int(per_s * seconds)):
         calls.append(asyncio.create_task(timed_call(number)))
-        await asyncio.sleep(arrivals.expovariate(ARRIVALS_PER_S))
+        due_s += arrivals.expovariate(per_s)
+        await asyncio.sleep(max(0.0, due_s - time.perf_counter()))
     return median(await asyncio.gather(*calls))
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -22,6 +23,7 @@ from typing import Any
 import msgspec
 
 from bench.compare import DATA_DIR, Folders, say
+from bench.files.contents import timed
 from bench.harness.figures import HEAD, Row, line, machine, median, parse_when_idle, percentile
 from bench.harness.members import WAIT_S, Members, started
 from bench.harness.raftos_cluster import Raftos
@@ -237,7 +239,9 @@ def restart_row(cluster: Members, what: str) -> Row:
     wait_until("it has caught up", lambda: cluster.is_caught_up(first, leader), WAIT_S)
     caught_up_s = time.perf_counter() - began
     say(f"restart with {what}: the others {others_s:.2f} s, then {ready_s:.2f} s, {caught_up_s:.2f} s")
-    return Row(f"restart after kill -9, {what}, until ready", ready_s, "s", wanted=5, at_most=True,
+    import_s = timed(lambda: subprocess.run([sys.executable, "-c", "import raftos.node.main"], check=True))
+    what = f"restart after kill -9, {what}, until ready, against importing the daemon"
+    return Row(what, ready_s, "s", import_s, 8, at_most=True,
                note=f"{caught_up_s:.2f} s until all is applied; the other two, both at once and without a "
                f"leader, {others_s:.2f} s")  # fmt: skip
 
@@ -250,12 +254,13 @@ def failovers(folders: Folders, plan: Plan) -> Iterator[Row]:
     gaps_ms = []
     with closing(Raftos(folders.fresh())) as ours:
         ours.start()
+        write_ms = ours.write_ms()
         for _ in range(plan.failovers):
             gaps_ms.append(ours.failover_gap_ms(FAILOVER_S))
             say(f"kill -9: {gaps_ms[-1]:.0f} ms")
-    what = f"failover gap, kill -9 of the leader, {plan.failovers} times"
-    yield Row(f"{what}, median", median(gaps_ms), "ms", wanted=450, at_most=True)
-    yield Row(f"{what}, p95", percentile(gaps_ms, 95), "ms", wanted=900, at_most=True,
+    what = f"failover gap, kill -9 of the leader, {plan.failovers} times, against one write"
+    yield Row(f"{what}, median", median(gaps_ms), "ms", write_ms, 360, at_most=True)
+    yield Row(f"{what}, p95", percentile(gaps_ms, 95), "ms", write_ms, 720, at_most=True,
               note=f"from {min(gaps_ms):.0f} to {max(gaps_ms):.0f}")  # fmt: skip
 
 
@@ -287,10 +292,9 @@ def transfers(folders: Folders, plan: Plan) -> Iterator[Row]:
             target = cluster.leader_first()[1 + number % 2]
             gaps_ms.append(cluster.gap_ms(TRANSFER_S, lambda target=target: hand_over(target)))  # type: ignore[misc]
             say(f"transfer to {target.name}: {gaps_ms[-1]:.0f} ms; without one {quiet_ms[-1]:.0f} ms")
-    what = f"gap, leadership handed on, {plan.transfers} times"
-    yield Row(f"{what}, median", median(gaps_ms), "ms", wanted=60, at_most=True,
-              note=f"without a transfer {median(quiet_ms):.0f}")  # fmt: skip
-    yield Row(f"{what}, largest", max(gaps_ms), "ms", wanted=60, at_most=True,
+    what = f"gap, leadership handed on, {plan.transfers} times, against the median gap without"
+    yield Row(f"{what}, median", median(gaps_ms), "ms", median(quiet_ms), 6, at_most=True)
+    yield Row(f"{what}, largest", max(gaps_ms), "ms", median(quiet_ms), 6, at_most=True,
               note=f"without a transfer {max(quiet_ms):.0f}")  # fmt: skip
 
 

@@ -14,7 +14,6 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from bench.claims import bound
 from bench.harness.etcd import Etcd
 from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.network import PEERS
@@ -23,7 +22,7 @@ from bench.steady import wait_until_quiet
 
 LARGE = "-prefix=/large/ -keys=5000 -value-bytes=2048"
 LOADS = (
-    ("put, 256 bytes, 64 in flight", "-op=put -in-flight=64", bound("gRPC write")),
+    ("put, 256 bytes, 64 in flight", "-op=put -in-flight=64", 5.5),
     ("get, 64 in flight", "-op=get -in-flight=64", 2.5),
     ("single put", "-op=put", 2.0),
     ("list 5,000 keys of 2 KiB, in pages", f"-op=list {LARGE}", 3.0),

@@ -1,7 +1,7 @@
-"""Chat against our own puts and NATS JetStream: `tox -e bench -- --only jetstream`.
+"""Chat against our own keys and NATS JetStream: `tox -e bench -- --only jetstream`.
 
-JetStream has three replicas in files. With its defaults it syncs periodically, and not before it
-acknowledges. Both sides use their Python client, and a round lasts for many rounds of indexing.
+JetStream has three replicas in files. It runs twice: syncing before it acknowledges, and with its defaults,
+which sync every two minutes. Both sides use their Python client, and each follower has a client of its own.
 """
 
 from __future__ import annotations
@@ -9,88 +9,150 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import uvloop
 
-from bench.files.contents import client_of
+from bench.claims import compare
 from bench.harness.client import TEXT, VALUE, Call, closed_loop
-from bench.harness.figures import Row, median
+from bench.harness.figures import Rounds, Row, median
 from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
+from tests.ports import free_port
 
-PORTS, ROUTE_OFFSET = (14222, 14223, 14224), 2000
-FOLLOWERS, MESSAGES, START_S = 100, 50, 60
+if TYPE_CHECKING:
+    from nats.js import JetStreamContext
+
+FOLLOWERS = 100
+MESSAGES = 50
+IN_FLIGHT = 64
+START_S = 60
+SETTLE_S = 2.0
+"""The pause after a turn, in which raftos indexes its last posts."""
+SETTINGS = {
+    "JetStream that syncs": "jetstream { sync_interval: always }",
+    "JetStream's defaults": "jetstream {}",
+}
 
 
 @contextmanager
-def nats_servers(folder: Path) -> Iterator[None]:
-    routes = [f"nats://127.0.0.1:{port + ROUTE_OFFSET}" for port in PORTS]
+def nats_servers(folder: Path, settings: str) -> Iterator[int]:
+    """Start three servers, each named after its port, and yield the port of one."""
+    routes = {free_port(): f"nats://127.0.0.1:{free_port()}" for _ in range(3)}
+    folder.mkdir(parents=True)
+    (folder / "nats.conf").write_text(settings)
     with ExitStack() as stack:
-        for port, route in zip(PORTS, routes, strict=True):
-            options = f"-js -a 127.0.0.1 -p {port} -n {port} --cluster_name bench --cluster {route}".split()
-            command = ["nats-server", *options, "--routes", ",".join(routes), "-sd", str(folder / str(port))]
-            stack.callback(stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL)).kill)
-        yield
+        for port, route in routes.items():
+            command = f"nats-server -c nats.conf -a 127.0.0.1 -p {port} -n {port} -sd {port}".split()
+            command += ["--cluster_name", "bench", "--cluster", route, "--routes", ",".join(routes.values())]
+            server = stack.enter_context(subprocess.Popen(command, cwd=folder, stderr=subprocess.DEVNULL))
+            stack.callback(server.kill)
+        yield next(iter(routes))
+
+
+@asynccontextmanager
+async def jetstream_at(port: int) -> AsyncIterator[JetStreamContext]:
+    import nats
+
+    async with await nats.connect(f"127.0.0.1:{port}") as connection:
+        yield connection.jetstream()
+
+
+async def create_stream(port: int) -> int:
+    """Create the stream once the servers are ready, and return the port of its leader."""
+    import nats
+
+    async with asyncio.timeout(START_S), jetstream_at(port) as peer:
+        while True:
+            with suppress(nats.errors.Error):
+                stream = await peer.add_stream(name="chat", subjects=["busy", "followed"], num_replicas=3)
+                if stream.cluster.leader:
+                    return int(stream.cluster.leader)
+            await asyncio.sleep(0.5)
 
 
 async def rate(call: Call, seconds: float) -> float:
-    (load := await closed_loop(call, 64, seconds)).check()
-    return load.ops_per_s
+    load = await closed_loop(call, IN_FLIGHT, seconds)
+    await asyncio.sleep(SETTLE_S)
+    return load.check().ops_per_s
 
 
-async def delivery_ms(post: Call, followers: Sequence[AsyncIterator[object]]) -> float:
-    """The median time from a post until the last follower has it."""
+async def delivery_ms(
+    post: Callable[[], Awaitable[object]], followers: Sequence[AsyncIterator[object]]
+) -> float:
+    """Return the median time from a post until the last follower has it."""
     times_ms = []
     for _ in range(MESSAGES):
         began_s = time.perf_counter()
-        await asyncio.wait_for(asyncio.gather(post("followed"), *map(anext, followers)), START_S)
+        async with asyncio.timeout(START_S):
+            await asyncio.gather(post(), *map(anext, followers))
         times_ms.append(1000 * (time.perf_counter() - began_s))
     return median(times_ms)
 
 
-async def compare(client: AsyncClient, rounds: int, seconds: float) -> list[Row]:
-    import nats
+async def our_delivery_ms(connect: Callable[[], AsyncClient], *, is_chat: bool) -> float:
+    async with connect() as writer, AsyncExitStack() as stack:
+        followers = []
+        for _ in range(FOLLOWERS):
+            client = await stack.enter_async_context(connect())
+            follower = client.chat.follow("followed") if is_chat else client.kv.watch("followed", values=True)
+            followers.append(await stack.enter_async_context(follower))
+        write = writer.chat.send if is_chat else writer.kv.put
+        return await delivery_ms(lambda: write("followed", TEXT), followers)
 
-    async with client, AsyncExitStack() as stack:
 
-        async def connect(port: int = PORTS[0]) -> nats.js.JetStreamContext:
-            return (await stack.enter_async_context(await nats.connect(f"127.0.0.1:{port}"))).jetstream()
+async def peer_delivery_ms(port: int) -> float:
+    async with jetstream_at(port) as writer, AsyncExitStack() as stack:
+        followers = []
+        for _ in range(FOLLOWERS):
+            client = await stack.enter_async_context(jetstream_at(port))
+            consumer = await client.subscribe("followed", ordered_consumer=True, deliver_policy="new")
+            # An abandoned consumer would slow the following turns.
+            stack.push_async_callback(client.delete_consumer, "chat", (await consumer.consumer_info()).name)
+            followers.append(consumer.messages)
+        return await delivery_ms(lambda: writer.publish("followed", VALUE), followers)
 
-        peer, stream = await connect(), None
-        async with asyncio.timeout(START_S):
-            while not (stream and stream.cluster.leader):
-                await asyncio.sleep(0.5)
-                with suppress(nats.errors.Error):
-                    stream = await peer.add_stream(name="chat", subjects=["busy", "followed"], num_replicas=3)
-        peer = await connect(leader := int(stream.cluster.leader))
-        await asyncio.gather(*map(client.chat.create, ("busy", "followed")))
-        rooms = [await stack.enter_async_context(client.chat.follow("followed")) for _ in range(FOLLOWERS)]
-        ours_ms = await delivery_ms(lambda room: client.chat.send(room, TEXT), rooms)
-        consumers = [
-            await (await connect(leader)).subscribe("followed", ordered_consumer=True) for _ in rooms
-        ]
-        peer_ms = await delivery_ms(
-            lambda room: peer.publish(room, VALUE), [each.messages for each in consumers]
-        )
-        await asyncio.gather(*(each.aclose() for each in rooms), *(each.unsubscribe() for each in consumers))
-        calls = (
-            lambda key: client.kv.put(key, VALUE),
-            lambda _: client.chat.send("busy", TEXT),
-            lambda _: peer.publish("busy", VALUE),
-        )
-        rates = [[await rate(call, seconds) for call in calls] for _ in range(rounds)]
-    puts, posts, published = map(median, zip(*rates, strict=True))
+
+async def peer_rate(port: int, seconds: float) -> float:
+    async with jetstream_at(port) as peer:
+        return await rate(lambda _: peer.publish("busy", VALUE), seconds)
+
+
+async def measure(
+    connect: Callable[[], AsyncClient], ports: dict[str, int], rounds: int, seconds: float
+) -> list[Row]:
+    leaders = {name: await create_stream(port) for name, port in ports.items()}
+    times = Rounds()
+    rates = Rounds()
+    async with connect() as client:
+        await client.chat.create("busy")
+        await client.chat.create("followed")
+        for _ in range(rounds):
+            times.note("chat", await our_delivery_ms(connect, is_chat=True))
+            times.note("a put", await our_delivery_ms(connect, is_chat=False))
+            for name, port in leaders.items():
+                times.note(name, await peer_delivery_ms(port))
+        for _ in range(rounds):
+            rates.note("chat", await rate(lambda _: client.chat.send("busy", TEXT), seconds))
+            for name, port in leaders.items():
+                rates.note(name, await peer_rate(port, seconds))
+    delivery = f"a post to {FOLLOWERS} followers"
     return [
-        Row("posts to one room, 64 in flight, against our own puts", posts, "/s", puts, 0.4),
-        Row("the same, against JetStream", posts, "/s", published),
-        Row(f"from a post to {FOLLOWERS} followers, against JetStream", ours_ms, "ms", peer_ms, at_most=True),
+        *(
+            compare(f"{delivery}, against {name}", times.all("chat"), "ms", times.all(name))
+            for name in ("a put", *ports)
+        ),
+        *(compare(f"posts, against {name}", rates.all("chat"), "/s", rates.all(name)) for name in ports),
     ]
 
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
-    with nats_servers(fresh()), closing(Raftos(fresh())) as ours:
+    with closing(Raftos(fresh())) as ours, ExitStack() as stack:
+        ports = {name: stack.enter_context(nats_servers(fresh(), text)) for name, text in SETTINGS.items()}
         ours.start()
-        yield from uvloop.run(compare(client_of(ours), rounds, seconds))
+        leader = [ours.nodes()[0].endpoint]
+        token = ours.cli("token", "show").strip()
+        yield from uvloop.run(measure(lambda: AsyncClient(leader, token=token), ports, rounds, seconds))

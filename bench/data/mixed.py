@@ -10,19 +10,19 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
-from bench.claims import bound
+from bench.claims import compare_rates
 from bench.harness.etcd import Etcd
-from bench.harness.figures import Load, Row, median_load
+from bench.harness.figures import Load, Row
 from bench.harness.raftos_cluster import Raftos
 from bench.steady import wait_until_quiet
 
 IN_FLIGHT = 64
 MIXES = {
-    "YCSB A": "get:50,put:50",
-    "YCSB B": "get:95,put:5",
-    "YCSB E": "list:95,put:5",
-    "YCSB F": "get:50,update:50",
-    "gets, puts and listings": "get:70,put:25,list:5",
+    "A: 50 % gets, 50 % puts": "get:50,put:50",
+    "B: 95 % gets, 5 % puts": "get:95,put:5",
+    "E: 95 % listings, 5 % puts": "list:95,put:5",
+    "F: 50 % gets, 50 % updates": "get:50,update:50",
+    "70 % gets, 25 % puts, 5 % listings": "get:70,put:25,list:5",
 }
 
 
@@ -39,8 +39,4 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float, keys: int) -> I
                     loads[cluster].append(cluster.load(mix, IN_FLIGHT, seconds, keys=keys))
                     if cluster is raftos:
                         wait_until_quiet(raftos)  # Its snapshot must not slow etcd's turn.
-            ours = median_load(loads[raftos])
-            peer = median_load(loads[etcd])
-            what = f"{name} ({mix}) on {keys:,} keys, {IN_FLIGHT} in flight, against etcd"
-            note = f"p99 {ours.p99_ms:.0f} and {peer.p99_ms:.0f} ms"
-            yield Row(what, ours.ops_per_s, "/s", peer.ops_per_s, bound(name), note=note)
+            yield compare_rates(name, loads[raftos], loads[etcd])

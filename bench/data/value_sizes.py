@@ -6,23 +6,23 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
-from bench.claims import bound
+from bench.claims import compare
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, median
 from bench.harness.raftos_cluster import Raftos
 
 
-def in_turns(rounds: int, *runs: Callable[[], Load]) -> list[float]:
+def in_turns(rounds: int, *runs: Callable[[], Load]) -> list[list[float]]:
     rates: dict[Callable[[], Load], list[float]] = {run: [] for run in runs}
     for number in range(rounds):
         for run in runs[:: -1 if number % 2 else 1]:
             rates[run].append(run().check().ops_per_s)
-    return [median(rates[run]) for run in runs]
+    return [rates[run] for run in runs]
 
 
 def beside_etcd(
     fresh: Callable[[], Path], rounds: int, in_flight: int, seconds: float, keys: int, size: int
-) -> list[float]:
+) -> list[list[float]]:
     """Each run has a new cluster, so that no snapshot of one run slows the next."""
 
     def run(cluster: Raftos | Etcd) -> Load:
@@ -42,14 +42,10 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
         ours, peer = in_turns(
             rounds, lambda: crowded.load("cas", 64, seconds), lambda: plain.load("cas", 64, seconds)
         )
-    yield Row("conditional puts beside 100 values of 500 kB, against none", ours, "/s", peer, 0.65)
-    ours, peer = beside_etcd(fresh, rounds, 64, 2 * seconds, 10_000, 2_048)
-    yield Row("SDK writes of 2 KiB on 10,000 keys, 64 in flight", ours, "/s", peer)
-    ours, peer = beside_etcd(fresh, 1, 16, 15 * seconds, 1_000, 65_536)
     yield Row(
-        f"SDK writes of 64 KiB for {15 * seconds:.0f} s, 16 in flight",
-        ours,
-        "/s",
-        peer,
-        bound("large writes"),
+        "conditional puts beside 100 values of 500 kB, against none", median(ours), "/s", median(peer), 0.65
     )
+    ours, peer = beside_etcd(fresh, rounds, 64, 2 * seconds, 10_000, 2_048)
+    yield compare("writes of 2 KiB", ours, "/s", peer)
+    ours, peer = beside_etcd(fresh, rounds, 16, 5 * seconds, 1_000, 65_536)
+    yield compare("writes of 64 KiB", ours, "/s", peer)

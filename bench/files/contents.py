@@ -22,7 +22,7 @@ from pathlib import Path
 
 import psutil
 
-from bench.harness.figures import Row, median
+from bench.harness.figures import Rounds, Row
 from bench.harness.raftos_cluster import Raftos
 from raftos.client import AsyncClient
 
@@ -81,23 +81,11 @@ def cpu_time_s(pids: list[int]) -> float:
     return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids)
 
 
-class Rounds:
-    """Collects named measurements across rounds. Indexing by name returns the median."""
-
-    def __init__(self) -> None:
-        self._figures: dict[str, list[float]] = {}
-
-    def note(self, name: str, value: float) -> None:
-        say(f"{name}: {value:.4g}")
-        self._figures.setdefault(name, []).append(value)
-
-    def __getitem__(self, name: str) -> float:
-        return median(self._figures[name])
-
-
 def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Row]:
     """Measure the upload and download of a large file, and a second upload with one chunk changed."""
-    found, mb = Rounds(), size_bytes / 1e6
+    found = Rounds()
+    mb = size_bytes / 1e6
+    write_ms = ours.write_ms()
     folders = [root / str(number) for number in range(COPIES)]
     for folder in folders:
         folder.mkdir()
@@ -121,8 +109,10 @@ def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Ro
         found.note("sent again, MiB", sent / 2**20)
     yield Row(f"put of {mb:,.0f} MB, against `cp` to three folders and `sync`", found["put, MB/s"], "MB/s",
               peer=found["cp to three, MB/s"], wanted=0.4)  # fmt: skip
-    yield Row("the same: CPU time of all members", found["processor, s"], "s",
-              wanted=16 * size_bytes / 1e9, at_most=True)  # fmt: skip
+    cpu_ms = 1000 * found["processor, s"] / mb
+    yield Row(
+        "the same: all members' CPU time per MB, against one write", cpu_ms, "ms", write_ms, 13, at_most=True
+    )
     yield Row(f"get of {mb:,.0f} MB to a file, against `cp` and `sync`", found["get, MB/s"], "MB/s",
               peer=found["cp to one, MB/s"], wanted=0.35)  # fmt: skip
     yield Row(
@@ -196,12 +186,15 @@ def wait_clean(ours: Raftos) -> float:
 
 def writes_during_upload(ours: Raftos, root: Path, size_bytes: int) -> Iterator[Row]:
     """Measure the latency of `kv.put` during a large upload, and the members' memory afterwards."""
+    write_ms = ours.write_ms()
     source = make_random_file(root / "beside", size_bytes)
     with ThreadPoolExecutor(1) as thread:
         putting = thread.submit(ours.cli, "fs", "put", str(source), "/beside")
         load = ours.load("put", 1, 3)
         putting.result()
-    yield Row("p99 of `kv put` during such a put", load.p99_ms, "ms", wanted=100, at_most=True)
+    yield Row(
+        "p99 of `kv put` during such a put, against one write", load.p99_ms, "ms", write_ms, 80, at_most=True
+    )
     largest = max(psutil.Process(pid).memory_info().rss for pid in ours.pids()) / 2**20
     yield Row("the largest member afterwards, memory", largest, "MiB", wanted=250, at_most=True)
 
@@ -210,7 +203,7 @@ def repair(folder: Path, source: Path) -> Iterator[Row]:
     """Measure re-replication after one of four members fails permanently."""
     with closing(Raftos(folder)) as ours:
         ours.cli("dev", "start", "--nodes", "4", "--detach")
-        ours.cli("fs", "put", str(source), "/file")
+        put_s = timed(lambda: ours.cli("fs", "put", str(source), "/file"))
         wait_clean(ours)
         quiet = ours.load("put", 1, 3)
         # Kill a member with replicas: one of the four has none and would need no repair.
@@ -222,8 +215,10 @@ def repair(folder: Path, source: Path) -> Iterator[Row]:
         time.sleep(11)  # Repair starts after this grace period.
         load = ours.load("put", 1, 10)
         wait_clean(ours)
-        yield Row("one of four members is lost: until all copies are there", time.perf_counter() - began_s,
-                  "s", wanted=70, at_most=True)  # fmt: skip
+        what = (
+            "one of four members is lost: until all copies are there, against the upload and the grace period"
+        )
+        yield Row(what, time.perf_counter() - began_s, "s", put_s + 11, 4, at_most=True)
         yield Row("p99 of `kv put` meanwhile, against before", load.p99_ms, "ms", peer=quiet.p99_ms, wanted=4,
                   at_most=True)  # fmt: skip
 

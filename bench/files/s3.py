@@ -23,8 +23,8 @@ import boto3
 import urllib3
 from botocore.config import Config
 
-from bench.files.contents import Rounds, client_of, cpu_time_s, make_random_file, timed, wait_clean
-from bench.harness.figures import Row
+from bench.files.contents import client_of, cpu_time_s, make_random_file, timed, wait_clean
+from bench.harness.figures import Rounds, Row
 from bench.harness.raftos_cluster import Raftos
 
 SMALL_BYTES = 16 * 1024
@@ -131,6 +131,7 @@ async def put_small(ours: Raftos, number: int, count: int) -> None:
 
 def listing(ours: Raftos, keys: Keys, count: int) -> Iterator[Row]:
     """Measure listing pages at offsets across `count` keys, created as copies to avoid moving data."""
+    write_ms = ours.write_ms()
     asyncio.run(fill(ours, count))
     s3, times_ms, pool = keys.client(), [], urllib3.PoolManager()
     for number in range(LISTINGS):
@@ -144,8 +145,8 @@ def listing(ours: Raftos, keys: Keys, count: int) -> Iterator[Row]:
         assert page.count(b"<Key>") == min(PAGE, count - 1 - number * count // LISTINGS)
     times_ms.sort()
     p50_ms, p99_ms = times_ms[LISTINGS // 2], times_ms[int(LISTINGS * 0.99) - 1]
-    yield Row(f"ListObjectsV2 of {PAGE:,} keys among {count:,}, p99", p99_ms, "ms", wanted=50, at_most=True,
-              note=f"p50 {p50_ms:.0f}")  # fmt: skip
+    what = f"ListObjectsV2 of {PAGE:,} keys among {count:,}, p99, against one write"
+    yield Row(what, p99_ms, "ms", write_ms, 40, at_most=True, note=f"p50 {p50_ms:.0f}")
 
 
 async def fill(ours: Raftos, count: int) -> None:

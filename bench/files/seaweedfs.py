@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from bench.claims import bound
-from bench.files.contents import Rounds, wait_clean
-from bench.harness.figures import Row
+from bench.claims import compare
+from bench.files.contents import wait_clean
+from bench.harness.figures import Rounds, Row
 from bench.harness.raftos_cluster import Raftos
 
 MASTER_PORT, FILER_PORT, S3_PORT, VOLUME_PORTS = 9333, 8888, 8333, (8081, 8082, 8083)
@@ -96,9 +96,9 @@ def rows(fresh: Callable[[], Path], rounds: int) -> Iterator[Row]:
         sides = [("raftos", remote_of(ours)), ("SeaweedFS", peer)]
         for _, remote in sides:
             remote.wait_writable()
-        for what, count, size_bytes, amount, unit, targets in (
-            ("16 KiB objects", 1_500, 16_384, 1_500, "/s", {"put": bound("small objects"), "get": 0.75}),
-            ("250 MB", 1, 250_000_000, 250, "MB/s", {"put": 1.0, "get": 0.75}),
+        for what, count, size_bytes, amount, unit in (
+            ("16 KiB", 1_500, 16_384, 1_500, "/s"),
+            ("250 MB", 1, 250_000_000, 250, "MB/s"),
         ):
             found = Rounds()
             for _ in range(rounds):
@@ -112,6 +112,7 @@ def rows(fresh: Callable[[], Path], rounds: int) -> Iterator[Row]:
                     wait_clean(ours)
                     found.note(f"{name} get", amount / remote.seconds("copy", stored, source.with_name(name)))
                 shutil.rmtree(source.parent)
-            for verb, wanted in targets.items():
-                figures = found[f"raftos {verb}"], unit, found[f"SeaweedFS {verb}"]
-                yield Row(f"{what} through rclone, {verb}, against SeaweedFS", *figures, wanted)
+            for verb in ("put", "get"):
+                yield compare(
+                    f"S3 {verb} of {what}", found.all(f"raftos {verb}"), unit, found.all(f"SeaweedFS {verb}")
+                )

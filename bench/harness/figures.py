@@ -70,6 +70,8 @@ class Row(msgspec.Struct, frozen=True):
     wanted: float | None = None
     at_most: bool = False
     note: str = ""
+    spread: tuple[float, float] | None = None
+    """The lowest and the highest ratio of a round."""
 
     @property
     def ratio(self) -> float | None:
@@ -85,6 +87,23 @@ class Row(msgspec.Struct, frozen=True):
 
 def median(values: Sequence[float]) -> float:
     return float(statistics.median(values))
+
+
+class Rounds:
+    """Collects named measurements across rounds. Indexing by name returns the median."""
+
+    def __init__(self) -> None:
+        self._figures: dict[str, list[float]] = {}
+
+    def note(self, name: str, value: float) -> None:
+        print(f"{name}: {value:.4g}", file=sys.stderr, flush=True)
+        self._figures.setdefault(name, []).append(value)
+
+    def all(self, name: str) -> list[float]:
+        return self._figures[name]
+
+    def __getitem__(self, name: str) -> float:
+        return median(self._figures[name])
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
@@ -120,6 +139,8 @@ def line(row: Row) -> str:
     of_what = "x" if row.ratio is not None else f" {row.unit}".rstrip()
     wanted = "" if row.wanted is None else f"{sign} {row.wanted:g}{of_what}"
     ratio = "" if row.ratio is None else f"**{row.ratio:.2f}**"
+    if row.spread:
+        ratio += " ({:.2f} to {:.2f})".format(*row.spread)
     verdict = {True: "", False: " (missed)", None: ""}[row.reached]
     cells = (row.what, ratio, wanted + verdict, _number(row.ours), _number(row.peer), row.unit, row.note)
     return "| " + " | ".join(cells) + " |"

@@ -128,6 +128,10 @@ class Raftos:
         )
         return self._run_load(command, self._environment)
 
+    def write_ms(self) -> float:
+        """Return the median time of a single write, which scales other bounds to this machine."""
+        return self.load("put", 1, 2).p50_ms
+
     def wrk(self, script: str, connections: int, seconds: float) -> Load:
         """Run `wrk` against the leader, with one plain HTTP/1.1 request per `put` or `get`."""
         environment = {

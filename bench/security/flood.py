@@ -8,8 +8,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench.files.contents import Rounds
-from bench.harness.figures import HEAD, Row, line, parse_when_idle, percentile
+from bench.harness.figures import HEAD, Rounds, Row, line, parse_when_idle, percentile
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.security.test_flood import CONNECTIONS, KINDS, flood, write_latencies_ms
 
