@@ -110,6 +110,7 @@ class Core:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pool: Pool
         self._default_batcher: Batcher
+        self._read_batcher: Batcher
         self._stale_batcher: Batcher
         self._renewal_batcher: Batcher
         self._followers: WeakSet[Closable] = WeakSet()
@@ -127,7 +128,7 @@ class Core:
     def _forked(self) -> None:
         """In a forked child, drop the parent's event loop and everything bound to it."""
         if self._loop is not None:
-            batchers = self._default_batcher, self._stale_batcher, self._renewal_batcher
+            batchers = self._default_batcher, self._read_batcher, self._stale_batcher, self._renewal_batcher
             _inherited.append((self._loop, self._pool, *batchers))
         self._loop = None
         self._followers = WeakSet()
@@ -147,7 +148,12 @@ class Core:
             return await self.repeatable(partial(self.query, query, decode, stale=stale))
         self._enter()
         check(query)
-        batcher = self._stale_batcher if stale else self._default_batcher
+        if stale:
+            batcher = self._stale_batcher
+        elif self._default_batcher.has_slow_writes:
+            batcher = self._read_batcher
+        else:  # Separate batches would be smaller, which costs up to a third of the rate.
+            batcher = self._default_batcher
         call = batcher.query(query, stale=stale)
         return _decode_response(await call.answer, _decoder(decode), call)
 
@@ -320,6 +326,7 @@ class Core:
         if was_open:
             await asyncio.gather(*(follower.aclose() for follower in self._followers))
             await self._default_batcher.close()
+            await self._read_batcher.close()
             await self._stale_batcher.close()
             await self._renewal_batcher.close()
             await self._pool.close()
@@ -380,6 +387,7 @@ class Core:
             self._on_stranded,
         )
         self._default_batcher = self._batcher(self._attempt_timeout_at)
+        self._read_batcher = self._batcher(self._attempt_timeout_at)
         self._stale_batcher = self._batcher(self._attempt_timeout_at)
         # A renewal does not queue, and must fail over before its lock expires.
         self._renewal_batcher = self._batcher(lambda _: self.attempt_timeout_s)

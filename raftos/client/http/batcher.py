@@ -62,6 +62,12 @@ MIN_WINDOW = 64
 """Overload never lowers the limit on the calls in flight below this, so that calls are still batched."""
 WINDOW_STEP = 16
 """What each successful batch adds to that limit: it recovers gradually, as TCP's window does."""
+SLOW_WRITE_S = 0.005
+"""A batch of writes is slow if it takes longer than this, plus `CALL_S` for each of its calls."""
+CALL_S = 0.00025
+"""Ample CPU time for one call, so that a batch does not count as slow merely because it is large."""
+SLOW_BATCHES = 8
+"""After this many slow batches in a row, the cause is no passing stall."""
 OLD_ID_S = 1.0
 """A command that was queued for longer gets a new request id: busy members accept only recent ones."""
 CALL_BYTES = 4 * 1024 * 1024 - 1024
@@ -169,9 +175,15 @@ class Batcher:
         self._writes = PipelineDepth(FLIGHTS)
         self._reads = PipelineDepth(FLIGHTS)
         self._stale_reads = PipelineDepth(FLIGHTS)
+        self._slow_batches = 0
         self._launching = False
         self._closed = False
         self._deadline_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def has_slow_writes(self) -> bool:
+        """Whether the latest writes have all waited for a disk or the network, as a read among them would."""
+        return self._slow_batches >= SLOW_BATCHES
 
     def command(self, command: Command) -> Call:
         """Send a command with a fresh request id. Raises TooLarge."""
@@ -397,7 +409,7 @@ class Batcher:
         except RaftosError as error:
             outcomes = [error] * len(batch)
         if isinstance(outcomes[0], msgspec.Raw):
-            batch[0].depth.record(sent_at, time.monotonic(), len(batch))
+            self._record_time(batch, sent_at)
         if may_split and len(batch) >= SPLIT_ITEMS and set(map(type, outcomes)) == {msgspec.Raw}:
             half = len(batch) // 2
             retryable_error = self._settle(batch[:half], outcomes[:half])
@@ -415,6 +427,13 @@ class Batcher:
             used_window = min(self._window, self._calls_in_flight())
             self._window = max(MIN_WINDOW, used_window // 2)
         return False
+
+    def _record_time(self, batch: Sequence[Call], sent_at: float) -> None:
+        now = time.monotonic()
+        batch[0].depth.record(sent_at, now, len(batch))
+        if any(call.may_write for call in batch):
+            is_slow = now - sent_at > SLOW_WRITE_S + CALL_S * len(batch)
+            self._slow_batches = self._slow_batches + 1 if is_slow else 0
 
     def _settle(self, batch: Sequence[Call], outcomes: Sequence[Outcome]) -> RaftosError | None:
         """Deliver each call's outcome, and return one of the retryable errors, if any."""

@@ -1,0 +1,59 @@
+"""A read does not wait for the slow writes of its own client."""
+
+import asyncio
+
+import pytest
+
+from raftos.client.http.pool import Pool
+from tests.simulation.system.cluster import simulate
+
+SLOW_SYNC_S = 0.02
+HELD_SYNC_S = 0.8
+
+
+async def write_for_a_while(cluster, client, sync_s):
+    for host in cluster.members:
+        host.sync_s = sync_s
+    for _ in range(20):
+        await client.kv.put("read", "old")
+
+
+@pytest.mark.parametrize("writes", [1, 40])
+def test_read_returns_before_earlier_writes_whose_sync_is_held(writes):
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await write_for_a_while(cluster, client, SLOW_SYNC_S)
+            for host in cluster.members:
+                host.sync_s = HELD_SYNC_S
+            held = []
+            for _ in range(writes):
+                await asyncio.sleep(0.002)
+                held.append(asyncio.create_task(client.kv.put("written", "new")))
+
+            item = await asyncio.create_task(client.kv.get("read"))
+
+            assert item.value == b"old"
+            assert not any(write.done() for write in held)
+            await asyncio.gather(*held)
+            assert (await client.kv.get("written")).version == writes
+
+    simulate(scenario)
+
+
+def test_reads_share_the_batches_of_writes_again_once_those_are_quick(monkeypatch):
+    bodies = []
+    begin = Pool.begin
+
+    def record(pool, endpoint, request, *rest):
+        bodies.append(request.body)
+        return begin(pool, endpoint, request, *rest)
+
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await write_for_a_while(cluster, client, SLOW_SYNC_S)
+            await write_for_a_while(cluster, client, 0.0001)
+            monkeypatch.setattr(Pool, "begin", record)
+            await asyncio.gather(client.kv.put("written", "new"), client.kv.get("read"))
+        assert any(b"kv.put" in body and b"kv.get" in body for body in bodies)
+
+    simulate(scenario)
