@@ -73,6 +73,7 @@ class AsyncClient(AsyncNouns):
         since: int | None = None,
         stale: bool = False,
         give_up_s: Duration | None = None,
+        values: bool = False,
     ) -> AsyncFollowing[Event]:
         """Follow cluster events. Returns an async iterator that is also a context manager.
 
@@ -80,6 +81,7 @@ class AsyncClient(AsyncNouns):
         filter on an event's subject, such as a key. `since` is the revision to start after; -20 means the
         last 20. By default the stream starts at its first bookmark, so a disconnect before that moves the
         start. The client leaves a member that is partitioned from the cluster, unless `stale` is set.
+        With `values`, a written key has its `value`, and a chat post its `message`.
 
         The stream fails over without losing, reordering or repeating events. It retries indefinitely, or
         until no member has been reachable for `give_up_s` seconds. Raises Compacted (events after `since` are
@@ -91,6 +93,7 @@ class AsyncClient(AsyncNouns):
             prefix=prefix,
             subject=subject,
             since=since,
+            values=values,
             stale=stale,
             give_up_s=optional_seconds("give_up_s", give_up_s),
         )

@@ -3,13 +3,14 @@
 Each post has a request id, so retries do not duplicate it. The user name defaults to `RAFTOS_USER`, then the
 Unix account's name. Members replace it with the login's name if the role is `user`.
 
-**Following** a room reads its history from the last delivered sequence; events only trigger the reads. That
-sequence is enough to resume on any member without losing, reordering or repeating messages.
+**Following** a room receives each new message with its event, and reads the history only to catch up. The
+last delivered sequence is enough to resume on any member without losing, reordering or repeating messages.
 
 | trigger                        | condition                     | action                                   |
 |--------------------------------|-------------------------------|------------------------------------------|
 | the follower starts            | the event stream is connected | read from `since`, or from the end       |
-| a message is posted            | it is not delivered yet       | read the new messages                    |
+| a message is posted            | it is the next, and recent    | deliver the event's copy                 |
+| a message is posted            | otherwise, if not delivered   | read the new messages                    |
 | a message is edited            | `changes` is set              | read that message again                  |
 | the follower was offline       | its events were compacted     | restart the stream and read new messages |
 """
@@ -17,7 +18,6 @@ sequence is enough to resume on any member without losing, reordering or repeati
 from __future__ import annotations
 
 import asyncio
-import getpass
 import logging
 import os
 import time
@@ -31,6 +31,7 @@ from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News, following
+from raftos.common.account import account_name
 from raftos.errors import Compacted, InvalidInput, NotFound, RaftosError
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.chat import (
@@ -59,11 +60,16 @@ from raftos.state.domains.chat import (
     RoomInfo,
     RoomPage,
     Rooms,
+    RoomTrimmed,
     Search,
     SetRetention,
 )
 from raftos.state.limits import MAX_INTEGER
 
+MAX_PUSH_AGE_MS = 1_000
+"""An older event has waited in a buffer, so its copy of the message may have been redacted since."""
+
+_TRIMMED = tag_of(RoomTrimmed)
 _POSTED = tag_of(MessagePosted)
 _CHANGED = (tag_of(MessageEdited), tag_of(MessageRedacted))
 _DELETED = tag_of(RoomDeleted)
@@ -330,7 +336,9 @@ class RoomSource:
         on_gap: OnGap = None,
     ) -> None:
         self._on_gap = on_gap
-        self._topics = (_POSTED, _DELETED, *(_CHANGED if changes else ()))
+        self._wants_changes = changes
+        self._is_member_old = False
+        """Whether a member before 0.4.0 has rejected the subscription."""
         self._core = core
         self._chat = chat
         self._room = room
@@ -346,6 +354,8 @@ class RoomSource:
         self._was_read = False
         """Whether a history read has succeeded, so the room exists and the starting point is known."""
         self._entering = False
+        self._pushed: list[Message] = []
+        """The messages directly after `_last` that came with their events. Empty while `_behind`."""
         self._changed: set[int] = set()
         """Sequences of messages that were edited or redacted and must be read again."""
         self._markers: list[Bookmark | Interruption] = []
@@ -386,10 +396,9 @@ class RoomSource:
             self._events, self._began = self._follow(), False
             return []
         except InvalidInput:
-            if _DELETED not in self._topics:
+            if self._is_member_old:
                 raise
-            # A member older than 0.4.0 rejects this topic.
-            self._topics = tuple(each for each in self._topics if each != _DELETED)
+            self._is_member_old = True
             self._events, self._began = self._follow(), False
             if self._entering:
                 self._events.begin(self._core.timeout_s)
@@ -399,7 +408,12 @@ class RoomSource:
         return []
 
     def _follow(self) -> EventSource[Event]:
-        subscription = Wanted(topics=self._topics, subject=self._room, give_up_s=self._give_up_s)
+        topics = [_POSTED, *_CHANGED]
+        if not self._is_member_old:
+            topics += [_DELETED, _TRIMMED]
+        subscription = Wanted(
+            topics=topics, subject=self._room, values=not self._is_member_old, give_up_s=self._give_up_s
+        )
         return EventSource(self._core, subscription, lambda event: event)
 
     def _on_event(self, item: Event | Bookmark | Interruption) -> None:
@@ -407,15 +421,43 @@ class RoomSource:
         if not self._began and not isinstance(item, Interruption):
             # The event stream is now connected and reports every later post, so one history read covers all
             # earlier posts.
-            self._began = self._behind = True
+            self._began = True
+            self._fall_behind()
         if isinstance(item, Bookmark | Interruption):
             self._markers.append(item)
         elif item.type == _DELETED:
             raise NotFound(f"the room {self._room!r} was deleted")
-        elif item.type != _POSTED:
-            self._changed.add(item.fields["sequence"])
-        elif self._last is None or item.fields["sequence"] > self._last:
-            self._behind = True
+        elif item.type == _POSTED:
+            self._on_post(item)
+        elif item.type == _TRIMMED:
+            self._on_outdated(item.fields["first"] - 1)
+        else:
+            self._on_outdated(item.fields["sequence"])
+            if self._wants_changes:
+                self._changed.add(item.fields["sequence"])
+
+    def _on_post(self, event: Event) -> None:
+        if self._behind or self._last is None:
+            return  # The pending read of the history starts after this event, and so covers it.
+        sequence = event.fields["sequence"]
+        expected = self._last + len(self._pushed) + 1
+        if sequence < expected:
+            return
+        copy = event.fields.get("message")  # Members before 0.9.0 send none.
+        age_ms = self._core.open_pool().clock.wall_ms() - event.time_ms
+        if copy and sequence == expected and age_ms < MAX_PUSH_AGE_MS and not self._may_be_restored:
+            self._pushed.append(msgspec.convert(copy, Message))
+        else:
+            self._fall_behind()
+
+    def _on_outdated(self, sequence: int) -> None:
+        """Drop the pushed messages if the one that has changed or expired is among them."""
+        if self._pushed and sequence >= self._pushed[0].sequence:
+            self._fall_behind()
+
+    def _fall_behind(self) -> None:
+        self._pushed.clear()
+        self._behind = True
 
     async def _read(self) -> list[Heard]:
         """Return the items that are ready for delivery, if any, reading the history as needed."""
@@ -436,6 +478,11 @@ class RoomSource:
             self._mark, self._may_be_restored = mark, False
             self._last = page.items[-1].sequence if page.more else page.last
             self._behind, self._was_read, self._entering = page.more, True, False
+        if self._pushed:
+            items += self._pushed
+            self._mark = self._pushed[-1]
+            self._last = self._mark.sequence
+            self._pushed.clear()
         if not self._behind:
             items += map(self._with_room_position, self._markers)
             self._markers.clear()
@@ -480,6 +527,7 @@ class RoomSource:
         """Raise a non-retryable read error; otherwise return an `Interruption`, and retry later."""
         now_s, self._may_be_restored = time.monotonic(), True
         self._failing_since_s = self._failing_since_s or now_s
+        self._fall_behind()
         if (
             self._entering
             or not error.retryable
@@ -516,7 +564,7 @@ def user(name: str | None = None) -> str:
     """
     if name is not None:
         return name
-    try:
-        return os.environ.get("RAFTOS_USER") or getpass.getuser()
-    except (KeyError, OSError) as error:
-        raise InvalidInput("cannot determine the user name; set RAFTOS_USER") from error
+    default = os.environ.get("RAFTOS_USER") or account_name()
+    if not default:
+        raise InvalidInput("cannot determine the user name; set RAFTOS_USER")
+    return default

@@ -73,7 +73,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     subject: str | None = None
     since: int | None = None
     values: bool = False
-    """Whether `kv.written` events include the value."""
+    """Whether `kv.written` events include the value, and `chat.posted` events the message."""
     stale: bool = False
     give_up_s: float | None = None
 

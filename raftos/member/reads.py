@@ -128,6 +128,13 @@ class StateReads:
         self._trust.require()
         return self._loop_reader.events(after_revision, most_bytes, wants)
 
+    def complete_contents(
+        self, entries: Sequence[events.EventBatch], wants: Wants
+    ) -> list[events.EventBatch]:
+        """Read the contents that new events lack, on the event loop. Raises NotReady."""
+        self._trust.require()
+        return self._loop_reader.complete_contents(entries, wants)
+
     async def read_at_once(self, read: Callable[[sqlite3.Connection], Value]) -> tuple[int, Value]:
         """Run `read` on one consistent view of the state; return (revision, result). Raises NotReady."""
         return await self._scan(lambda reader: reader.at_once(read))

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
+from itertools import zip_longest
 from typing import Any, NamedTuple
 
 import msgspec
@@ -160,10 +161,19 @@ def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | Non
     for entry in found.entries:
         if size_bytes >= max_bytes:
             return Page(entries, more=True, dropped=found.dropped)
-        contents = [read(*stamped) for stamped in _decode_plain(entry.body)]
-        entries.append(entry._replace(contents=contents))
-        size_bytes += sum(len(content) for content in contents if content)
+        completed = complete_contents(entry, read)
+        entries.append(completed)
+        size_bytes += sum(len(content) for content in completed.contents if content)
     return found._replace(entries=entries)
+
+
+def complete_contents(entry: EventBatch, read: Callable[[int, dict[str, Any]], bytes | None]) -> EventBatch:
+    """Add the contents that `read(revision, event)` finds for the events that have none."""
+    contents = [
+        read(*stamped) if content is None else content
+        for stamped, content in zip_longest(_decode_plain(entry.body), entry.contents)
+    ]
+    return entry._replace(contents=contents)
 
 
 def _following(entry: EventBatch, revision: int) -> EventBatch:

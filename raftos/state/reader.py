@@ -15,6 +15,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -23,6 +24,7 @@ from raftos.state import events, storage
 from raftos.state.command import Command, Query
 from raftos.state.db_files import Place
 from raftos.state.domain import Ask, ContentOf, Domain, Due
+from raftos.state.events import EventBatch
 from raftos.state.tally import enabled_level
 
 Seen = TypeVar("Seen")
@@ -109,20 +111,29 @@ class Reader:
 
         Events that `wants` accepts come with their contents, which are limited to about `most_bytes` too.
         """
-
-        def content(revision: int, event: dict[str, Any]) -> bytes | None:
-            read = self._contents.get(event["type"])
-            if read and wants and wants(event):
-                return read(self._db, event, revision)
-            return None
-
         self._ticks = 0
         try:
             self._reopen_if_replaced()
             page = events.page(self._db, after_revision, most_bytes)
-            return events.with_contents(page, content, most_bytes) if wants else page
+            return events.with_contents(page, partial(self._content, wants), most_bytes) if wants else page
         except sqlite3.Error as error:
             raise self._unreadable(error) from error
+
+    def complete_contents(
+        self, entries: Sequence[EventBatch], wants: Callable[[dict[str, Any]], bool]
+    ) -> list[EventBatch]:
+        """Read the contents that these events lack, for those that `wants` accepts. Raises NotReady."""
+        read = partial(self._content, wants)
+        _, completed = self.at_once(lambda _: [events.complete_contents(entry, read) for entry in entries])
+        return completed
+
+    def _content(
+        self, wants: Callable[[dict[str, Any]], bool], revision: int, event: dict[str, Any]
+    ) -> bytes | None:
+        read = self._contents.get(event["type"])
+        if read and wants(event):
+            return read(self._db, event, revision)
+        return None
 
     def at_once(self, read: Callable[[sqlite3.Connection], Seen]) -> tuple[int, Seen]:
         """Call `read` in one read transaction; return the state's revision and the result. Raises NotReady.

@@ -5,7 +5,8 @@
     data: {"revision":42,"time_ms":1763700000000,"type":"kv.written","key":"a","version":1}
 
 A watcher that asks for values also receives a written key's `value` (or `value_base64`). It is null if the
-key has changed again, in which case a later event carries the new value.
+key has changed again, in which case a later event carries the new value. A post has its `message`, as the
+history would show it at that moment, or null if it is gone.
 
     event: bookmark                         all matching events up to this revision have been sent
     id: 57
@@ -31,6 +32,8 @@ from raftos.api.http.codec import readable
 from raftos.api.http.compat_locks import KEY_EVENTS, LOCK_EVENTS, TAKEN, as_key_event
 from raftos.api.http.responses import encode_json, error_body
 from raftos.errors import InvalidInput, RaftosError
+from raftos.state.command import tag_of
+from raftos.state.domains.chat import MessagePosted
 from raftos.state.domains.kv import LOCKED
 from raftos.state.domains.table import CONTENTS, EVENTS
 from raftos.state.events import EventBatch
@@ -41,7 +44,8 @@ MIN_DEFLATE_BYTES = 1024
 GZIP_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _DOMAINS = frozenset(tag.partition(".")[0] for tag in EVENTS)
-_WITH_VALUE = CONTENTS - {TAKEN}
+POSTED = tag_of(MessagePosted)
+_WITH_VALUE = CONTENTS - {TAKEN, POSTED}
 """Event types that can include a value. A lock's owner is sent only in the event for the lock's key."""
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
@@ -59,6 +63,8 @@ class Filter(msgspec.Struct, frozen=True):
     values: bool = False
     audience: Callable[[dict[str, Any]], dict[str, Any] | None] | None = None
     """A hashable function that returns the part of an event that the watcher may read, or None."""
+    messages: bool = False
+    """Whether posts include their message."""
 
     @property
     def names_lock_keys(self) -> bool:
@@ -66,6 +72,10 @@ class Filter(msgspec.Struct, frozen=True):
 
     def accepts(self, event: dict[str, Any]) -> bool:
         return self.select(event) is not None
+
+    def needs_content(self, event: dict[str, Any]) -> bool:
+        is_wanted = self.messages if event["type"] == POSTED else self.values
+        return is_wanted and self.accepts(event)
 
     def select(self, event: dict[str, Any]) -> dict[str, Any] | None:
         """Return the event as this filter's watcher receives it, or None if it is filtered out.
@@ -138,6 +148,8 @@ def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:
         if (event := event_filter.select(stored)) is not None:
             if event_filter.values and event["type"] in _WITH_VALUE:
                 event = readable({**event, "value": entry.contents[index]})
+            elif event_filter.messages and event["type"] == POSTED:
+                event = {**event, "message": msgspec.Raw(entry.contents[index] or b"null")}
             mark = b"" if revision == marked else b"id: %d\n" % revision
             fields = encode_json(event)[1:]
             head = b'event: %b\n%bdata: {"revision":%d,"time_ms":%d,' % (

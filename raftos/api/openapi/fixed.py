@@ -126,7 +126,13 @@ def _event_parameters() -> list[Schema]:
         _query("subject", "Only those whose subject is this.", text),
         _query(
             "values",
-            "Include the values of written keys, as `value` or `value_base64`; null if changed since.",
+            "Include the values of written keys, as `value` or `value_base64`; null if changed since. "
+            "It implies `messages`.",
+            {"type": "boolean"},
+        ),
+        _query(
+            "messages",
+            "Include each chat post's current form, as `message`; null if it is gone.",
             {"type": "boolean"},
         ),
         CONSISTENCY,

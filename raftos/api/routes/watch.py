@@ -35,7 +35,7 @@ from contextlib import suppress
 
 import msgspec
 
-from raftos.api.http import codec, compat_locks, sse
+from raftos.api.http import codec, sse
 from raftos.api.http.connection import Request, chunk
 from raftos.api.http.requests import MEMBERS, deadline
 from raftos.api.http.responses import Outlet, StreamResponse
@@ -215,8 +215,9 @@ class Streams:
 
     async def _catch_up(self, watcher: Watcher) -> None:
         member, event_filter = self._member, watcher.wish.wanted
-        accepts = event_filter.accepts if event_filter.values else None
-        latest_bytes = VALUES_BYTES if event_filter.values else PAGE_BYTES
+        has_contents = event_filter.values or event_filter.messages
+        accepts = event_filter.needs_content if has_contents else None
+        latest_bytes = VALUES_BYTES if has_contents else PAGE_BYTES
         more = True
         while more:
             if watcher.position < member.machine.revision:
@@ -296,16 +297,16 @@ class Streams:
         if self._credentials_changed:
             self._check_access()
         batches, self._pending = self._pending, []
-        if batches and any(
-            event_filter.values and event_filter.names_lock_keys for event_filter, _ in self._groups
-        ):
-            batches = self._with_holders(batches)
-        # Watchers of one exact key or name are skipped, without rendering, if no event concerns it.
-        is_exact = any(event_filter.subject is not None for event_filter, _ in self._groups)
-        subjects = sse.subjects_of(batches) if batches and is_exact else frozenset()
-        for (event_filter, gzip), group in self._groups.items() if batches else ():
-            if event_filter.subject is not None and event_filter.subject not in subjects:
-                continue
+        if not batches:
+            return
+        groups = self._groups_for(batches)
+        try:
+            batches = self._with_stored_contents(batches, [event_filter for event_filter, _ in groups])
+        except RaftosError as error:
+            for watcher in self._watchers:
+                watcher.end(error)
+            return
+        for (event_filter, gzip), group in groups.items():
             try:
                 data = sse.render(batches, event_filter)
             except RaftosError as error:
@@ -315,13 +316,29 @@ class Streams:
             if data:
                 self._enqueue(group, data, gzip=gzip)
 
-    def _with_holders(self, batches: list[EventBatch]) -> list[EventBatch]:
-        try:
-            return self._member.read_now(lambda db: compat_locks.with_holders(db, batches))
-        except RaftosError as error:
-            for watcher in self._watchers:
-                watcher.end(error)
-            return []
+    def _groups_for(self, batches: list[EventBatch]) -> dict[tuple[sse.Filter, bool], Group]:
+        """Return the groups, except those of one exact key or name that no event concerns."""
+        if all(event_filter.subject is None for event_filter, _ in self._groups):
+            return self._groups
+        subjects = {None, *sse.subjects_of(batches)}
+        return {key: group for key, group in self._groups.items() if key[0].subject in subjects}
+
+    def _with_stored_contents(self, batches: list[EventBatch], filters: list[sse.Filter]) -> list[EventBatch]:
+        """Read the messages and lock holders that the filters need, once for all. Raises NotReady.
+
+        A message comes from the state and not from its command, so that a redaction has already taken effect.
+        """
+        has_posts = any(sse.POSTED.encode() in batch.body for batch in batches)
+        needy = [
+            event_filter
+            for event_filter in filters
+            if (event_filter.messages and has_posts) or (event_filter.values and event_filter.names_lock_keys)
+        ]
+        if not needy:
+            return batches
+        return self._member.reads.complete_contents(
+            batches, lambda event: any(event_filter.needs_content(event) for event_filter in needy)
+        )
 
     def _enqueue(self, group: Group, data: bytes, *, gzip: bool) -> None:
         group.last_sent_at = time.monotonic()
@@ -469,22 +486,30 @@ def parse_watch_options(request: Request) -> WatchOptions:
     since = fields.pop("since", request.header(b"last-event-id"))
     topics = fields.pop("topic", None)
     prefix, subject = fields.pop("prefix", ""), fields.pop("subject", None)
-    values = fields.pop("values", "false")
-    if values not in {"true", "false"}:
-        raise InvalidInput(f"`values` is {values!r}; use true, or omit it")
+    values = _flag(fields, "values")
+    messages = _flag(fields, "messages") or values
     if fields:
         raise InvalidInput(
             f"unknown parameter {next(iter(fields))!r}; valid parameters are since, topic, prefix, subject, "
-            "values, consistency"
+            "values, messages, consistency"
         )
+    event_types = None if topics is None else sse.topics_of(topics)
+    has_messages = messages and (event_types is None or sse.POSTED in event_types)
     return WatchOptions(
-        sse.Filter(None if topics is None else sse.topics_of(topics), prefix, subject, values == "true"),
+        sse.Filter(event_types, prefix, subject, values, messages=has_messages),
         None if since is None else _revision(since),
         stale,
         # Do not gzip streams with values: compressing a large value would block the event loop.
-        values == "false" and "gzip" in (request.header(b"accept-encoding") or ""),
+        not messages and "gzip" in (request.header(b"accept-encoding") or ""),
         MEMBERS in request.headers,
     )
+
+
+def _flag(fields: dict[str, str], name: str) -> bool:
+    text = fields.pop(name, "false")
+    if text not in {"true", "false"}:
+        raise InvalidInput(f"`{name}` is {text!r}; use true, or omit it")
+    return text == "true"
 
 
 def _revision(text: str) -> int:

@@ -33,7 +33,6 @@ not interrupt the block, so check `lost` or wait for `until_lost`.
 from __future__ import annotations
 
 import asyncio
-import getpass
 import os
 import secrets
 import socket
@@ -52,6 +51,7 @@ from raftos.client.kv import AsyncKv, Item
 from raftos.client.lock.acquire import RENEWALS as RENEWALS
 from raftos.client.lock.acquire import Claim, Holder, Lease, holder_of, lease_end_s, now_s, renewal_due_s
 from raftos.client.lock.leases import Leases
+from raftos.common.account import account_name
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.state.domains.kv import LOCKED, MAX_LOCK_TTL_MS
 from raftos.state.limits import check_name
@@ -508,12 +508,9 @@ def _holder(owner: str | None, pid: int | None) -> Holder:
 
 
 def _user() -> str:
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError, ImportError):  # A container may run as a user that has no name.
-        if sys.platform == "win32":
-            return "unknown"
-        return str(os.getuid())
+    if sys.platform == "win32":
+        return account_name() or "unknown"
+    return account_name() or str(os.getuid())
 
 
 def _left_s(ends_s: float) -> float:

@@ -171,6 +171,8 @@ class Model:
         match event.type:
             case "chat.posted":
                 room.last = max(room.last, fields["sequence"])
+                if fields.get("message") and room is self.room and self.misses_newer:
+                    self.append([msgspec.convert(fields["message"], Message)], room.last)
             case "chat.edited" | "chat.redacted":
                 self._invalidate(room, fields["sequence"])
             case "chat.marked" if fields["reader"] == self.user:

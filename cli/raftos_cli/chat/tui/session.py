@@ -3,8 +3,8 @@
 Four loops run concurrently while the chat is open:
 
 * *follow*: one event stream reports changes in all rooms, and which member serves it.
-* *fetch*: events only signal changes; messages are fetched from history by sequence number. The window
-  therefore has no gaps or duplicates, even if the stream breaks.
+* *fetch*: a message that did not come with its event, or out of turn, is fetched from history by sequence
+  number. The window therefore has no gaps or duplicates, even if the stream breaks.
 * *send*: messages are sent one at a time, in order.
 * *presence*: announces this user, lists the others and advances the read marker.
 
@@ -25,6 +25,7 @@ from raftos.client.events import Event
 from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
 from raftos.errors import (
     Compacted,
+    InvalidInput,
     NotFound,
     NotReady,
     OutcomeUnknown,
@@ -69,6 +70,7 @@ class Session:
         self._to_fetch = asyncio.Event()
         self._to_send = asyncio.Event()
         self._stream: AsyncFollowing[Event] | None = None
+        self._asks_for_values = True
         self._age_ms: int | None = None
         self._overlapping: dict[object, list[Event]] = {}
         """For each history read in flight, the edits and redactions that were reported meanwhile."""
@@ -169,7 +171,13 @@ class Session:
     # Following the cluster's chat events.
 
     async def _follow(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        await self._follow_once(ready)
+        try:
+            await self._follow_once(ready)
+        except InvalidInput as error:
+            if "unknown parameter" not in error.message:
+                raise
+            self._asks_for_values = False  # The member runs 0.1.0.
+            await self._follow_once(ready)
         while True:
             # The events to resume from were compacted, so reload the current state and follow from there.
             with suppress(Unavailable):
@@ -179,7 +187,7 @@ class Session:
     async def _follow_once(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Load the rooms and follow events. Return if the events to resume from have been compacted."""
         with suppress(Compacted):
-            async with self._client.events(["chat"]) as self._stream:
+            async with self._client.events(["chat"], values=self._asks_for_values) as self._stream:
                 # Load the rooms only after the event stream is open, so that no change in between is missed.
                 await self._list_rooms()
                 await ready()

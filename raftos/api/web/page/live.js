@@ -338,6 +338,7 @@ export function on(topic, heard) {
 const isOldBookmark = (message) => message.event === "bookmark" && JSON.parse(message.data).age_ms > SILENT_MS;
 
 async function stream(aborted) {
+  let asksForMessages = true;
   while (!aborted.aborted) {
     const silence = new AbortController();
     let timer;
@@ -347,13 +348,15 @@ async function stream(aborted) {
     };
     try {
       alive();
-      const answer = await fetch(`/v1/events?consistency=stale&since=${last ?? -40}`, {
+      const answer = await fetch(`/v1/events?consistency=stale&since=${last ?? -40}${asksForMessages ? "&messages=true" : ""}`, {
         headers: credential(), signal: AbortSignal.any([aborted, silence.signal]),
       });
       if (answer.status === 410) { // What followed is kept no more: everybody asks anew.
         last = null;
         for (const [topic, heard] of listeners) heard({ type: topic, missed: true });
       }
+      // Behind a proxy, the stream may reach a member before 0.9.0, which rejects the parameter.
+      asksForMessages = answer.status !== 400;
       if (!answer.ok) throw new Error(answer.status);
       streaming.value = true;
       for await (const messages of read(answer)) {
@@ -423,7 +426,8 @@ function take(messages) {
     if (found.id) last = found.id;
     if (!found.event || found.event === "bookmark" || found.event === "end") continue;
     const event = JSON.parse(found.data);
-    gathered.push(event);
+    // The feed must not keep a text, which may be redacted later.
+    gathered.push(event.type === "chat.posted" ? { ...event, message: undefined } : event);
     for (const [topic, heard] of listeners) if (event.type.startsWith(topic)) heard(event);
   }
   soon ??= setTimeout(() => {

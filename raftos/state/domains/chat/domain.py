@@ -25,7 +25,7 @@ from raftos.state.domains.chat.apply import (
     buffer_post,
     indexes,
 )
-from raftos.state.domains.chat.queries import due, history, list_rooms, markers, search
+from raftos.state.domains.chat.queries import due, history, list_rooms, markers, message_of, search
 from raftos.state.domains.chat.types import (
     ANSWERS,
     MAX_ROOMS,
@@ -174,6 +174,7 @@ DOMAIN = Domain(
         MessageRedacted,
         MarkerMoved,
     ),
+    contents={MessagePosted: message_of},
     tallies={
         ROOMS: Tally(MAX_ROOMS),
         FULL_TEXT.tally: Tally(),

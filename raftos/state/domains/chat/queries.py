@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from typing import Any
@@ -79,6 +79,10 @@ _FOUND = f"""
     FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
     WHERE revision IN (SELECT value FROM json_each(?)) AND text <> '' ORDER BY revision DESC
 """  # noqa: S608 - constants only
+_POSTED = f"""
+    SELECT {_COLUMNS} FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
+    WHERE revision = ? AND chat_rooms.room = ?
+"""  # noqa: S608 - constants only
 _REMAINING = "SELECT count(*) FROM (SELECT 1 FROM chat_messages WHERE room = ? LIMIT ?)"
 _FULL = """
     SELECT room, trimmed, last - keep_messages FROM chat_rooms WHERE last - trimmed - keep_messages > 0
@@ -119,6 +123,12 @@ def history(db: sqlite3.Connection, query: History) -> Messages:
     items = [Message(**_fields(each[2:])) for each in kept]
     more = rows.fetchone() is not None
     return Messages(query.room, items if query.last is None else items[::-1], more, first, last)
+
+
+def message_of(db: sqlite3.Connection, posted: Mapping[str, Any], revision: int) -> bytes | None:
+    """Return the current form of the message that was posted at `revision`, as JSON; None if it is gone."""
+    row = db.execute(_POSTED.format(login=_login_column(db)), (revision, posted["room"])).fetchone()
+    return None if row is None else msgspec.json.encode(Message(**_fields(row)))
 
 
 def _login_column(db: sqlite3.Connection) -> str:

@@ -1,4 +1,4 @@
-// Chat: rooms whose order everybody shares. Messages are fetched by sequence, so none is missed or doubled.
+// Chat: rooms whose order everybody shares. A message arrives with its event, and any gap is filled from the history.
 
 import { Back, Command, Empty, Icon, Split, date, html, shell, to, useEffect, useLayoutEffect, useRef, useState } from "../lib.js";
 import { command, may, on, query, useAnswer } from "../live.js";
@@ -71,6 +71,13 @@ function useMessages(room) {
     more();
     const stop = on(["chat.posted", "chat.edited", "chat.redacted", "chat.deleted"], (event) => {
       if (!event.missed && event.room !== room) return;
+      const isNext = event.message && event.sequence === items.at(-1)?.sequence + 1;
+      if (isNext && !asking && !outdated.length) {
+        const isFull = items.length >= most;
+        items = [...items, event.message].slice(-most);
+        setFound((old) => ({ items, hasOlder: old.hasOlder || isFull }));
+        return;
+      }
       if (event.type !== "chat.posted") outdated.push(event.sequence ?? 0);
       more();
     });

@@ -1,0 +1,32 @@
+"""The name of the account that runs this process."""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import cache
+
+_VARIABLES = ("LOGNAME", "USER", "LNAME", "USERNAME")
+"""Those that `getpass.getuser` reads, in its order."""
+
+
+def account_name() -> str | None:
+    """Return what `getpass.getuser` would, or None. The password database is read once for each user id."""
+    for variable in _VARIABLES:
+        name = os.environ.get(variable)
+        if name:
+            return name
+    if sys.platform == "win32":
+        return None
+    return _name_of(os.getuid())
+
+
+if sys.platform != "win32":
+    import pwd
+
+    @cache
+    def _name_of(user_id: int) -> str | None:
+        try:
+            return pwd.getpwuid(user_id).pw_name
+        except KeyError:  # A container may run as a user that has no name.
+            return None
