@@ -47,5 +47,5 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
     )
     ours, peer = beside_etcd(fresh, rounds, 64, 2 * seconds, 10_000, 2_048)
     yield compare("writes of 2 KiB", ours, "/s", peer)
-    ours, peer = beside_etcd(fresh, rounds, 16, 5 * seconds, 1_000, 65_536)
+    ours, peer = beside_etcd(fresh, rounds, 16, 15 * seconds, 1_000, 65_536)
     yield compare("writes of 64 KiB", ours, "/s", peer)
