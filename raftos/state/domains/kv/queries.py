@@ -6,6 +6,7 @@ import sqlite3
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -29,19 +30,20 @@ from raftos.state.domains.kv.types import (
     Seen,
 )
 
-_EXPIRES = wall_of("expires_ms")
+_EXPIRES = f"iif(expires_ms IS NULL, NULL, {wall_of('expires_ms')})"
 # Only constants are interpolated into this SQL, so injection is impossible.
 _GET = f"SELECT key, version, revision, value, {_EXPIRES} FROM kv WHERE key = ?"  # noqa: S608
 _IS_CURRENT = "SELECT 1 FROM kv WHERE key = ? AND revision = ?"
-# The first row of this query's result holds the state machine's revision; reading it in the same statement
-# keeps it consistent with the listed keys.
-_PAGE = f"""
-    SELECT '', 0, revision, NULL, NULL FROM machine UNION ALL SELECT * FROM (
-        SELECT key, version, revision, {{}}, {_EXPIRES} FROM kv WHERE key {{}} ? AND key < ? AND {{}}
-        ORDER BY key LIMIT ?
-    )
-"""  # noqa: S608 - constants only
+_REVISION = "SELECT revision FROM machine"
 _EXPIRED = "SELECT key, revision FROM kv WHERE expires_ms <= ? ORDER BY expires_ms, key LIMIT ?"
+
+
+@cache
+def _page_statement(value: str, comparison: str, condition: str) -> str:
+    return f"""
+        SELECT key, version, revision, {value}, {_EXPIRES} FROM kv
+        WHERE key {comparison} ? AND key < ? AND {condition} ORDER BY key LIMIT ?
+    """  # noqa: S608 - constants only
 
 
 def _cursor_of(key: str) -> str:
@@ -98,15 +100,18 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
             return list_keys(db, query, prefixes)
     value = "NULL" if query.keys_only else "value"
     last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
-    condition = "TRUE" if query.prefix.startswith(LOCKED) else NO_LOCK
+    spans_locks = LOCKED.startswith(query.prefix) and query.prefix != LOCKED
+    condition = NO_LOCK if spans_locks else "TRUE"
     if query.by_folder:
         return _list_folder(db, query, prefixes or [query.prefix], last, condition)
     items: list[Item] = []
-    size_bytes = at_revision = 0
+    size_bytes = 0
+    [(at_revision,)] = db.execute(_REVISION)
     for prefix in prefixes or [query.prefix]:
         first, comparison = (last, ">") if last >= prefix else (prefix, ">=")
-        rows = db.execute(_PAGE.format(value, comparison, condition), (first, after(prefix), query.limit + 1))
-        _, _, at_revision, _, _ = next(rows)
+        rows = db.execute(
+            _page_statement(value, comparison, condition), (first, after(prefix), query.limit + 1)
+        )
         for key, version, revision, content, expires_ms in rows:
             if len(items) == query.limit or size_bytes >= MAX_PAGE_BYTES:
                 return Page(items, _cursor_of(items[-1].key), at_revision)
@@ -122,22 +127,24 @@ def _list_folder(
     """Each key or folder after `last` takes one seek, however many keys the folders have."""
     items: list[Item] = []
     folders: list[str] = []
+    [(at_revision,)] = db.execute(_REVISION)
     for prefix in prefixes:
         while True:
             is_folder = "/" in last[len(query.prefix) :]
             first, comparison = (f"{last[:-1]}0", ">=") if is_folder else (last, ">")
             first, comparison = (first, comparison) if first >= prefix else (prefix, ">=")
-            head, *rows = db.execute(_PAGE.format("NULL", comparison, condition), (first, after(prefix), 1))
+            statement = _page_statement("NULL", comparison, condition)
+            rows = db.execute(statement, (first, after(prefix), 1)).fetchall()
             if not rows:
                 break
             if len(items) + len(folders) == query.limit:
-                return Page(items, _cursor_of(last), head[2], folders)
+                return Page(items, _cursor_of(last), at_revision, folders)
             [(key, version, revision, _, expires_ms)] = rows
             if slash := key.find("/", len(query.prefix)) + 1:
                 folders.append(last := key[:slash])
             else:
                 items.append(Item(last := key, version, revision, expires_ms=expires_ms))
-    return Page(items, None, head[2], folders)
+    return Page(items, None, at_revision, folders)
 
 
 def value_of(db: sqlite3.Connection, written: Mapping[str, Any], revision: int) -> bytes | None:

@@ -513,7 +513,7 @@ class Expired(msgspec.Struct, frozen=True):
     expired: int
 
 
-class Item(msgspec.Struct, frozen=True, omit_defaults=True):
+class Item(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A key with its value and metadata; `value` is omitted if only keys were requested."""
 
     key: str
