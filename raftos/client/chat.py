@@ -386,9 +386,11 @@ class RoomSource:
         await self._events.aclose()
 
     async def step(self) -> Sequence[Heard]:
-        """Return unread messages if there are any; otherwise wait for an event and return nothing."""
-        if items := await self._read():
-            return items
+        """Read the history if that is due; otherwise wait for events. Returns the items that are ready."""
+        if self._behind or self._changed:
+            items = await self._read()
+            if items:
+                return items
         try:
             updates = await self._events.step()
         except Compacted:
@@ -405,7 +407,7 @@ class RoomSource:
             return []
         for item in updates:
             self._on_event(item)
-        return []
+        return [] if self._changed else self._take_ready()
 
     def _follow(self) -> EventSource[Event]:
         topics = [_POSTED, *_CHANGED]
@@ -423,7 +425,7 @@ class RoomSource:
             # earlier posts.
             self._began = True
             self._fall_behind()
-        if isinstance(item, Bookmark | Interruption):
+        if not isinstance(item, Event):
             self._markers.append(item)
         elif item.type == _DELETED:
             raise NotFound(f"the room {self._room!r} was deleted")
@@ -478,12 +480,17 @@ class RoomSource:
             self._mark, self._may_be_restored = mark, False
             self._last = page.items[-1].sequence if page.more else page.last
             self._behind, self._was_read, self._entering = page.more, True, False
+        return items + self._take_ready()
+
+    def _take_ready(self) -> list[Heard]:
+        """Remove and return the pushed messages, and the markers that no unread message precedes."""
+        items: list[Heard] = []
         if self._pushed:
             items += self._pushed
             self._mark = self._pushed[-1]
             self._last = self._mark.sequence
             self._pushed.clear()
-        if not self._behind:
+        if self._markers and not self._behind:
             items += map(self._with_room_position, self._markers)
             self._markers.clear()
         return items

@@ -39,10 +39,17 @@ class MessageParser:
         """Return the messages that `piece` completes. Raises ValueError if a message is too long."""
         messages: list[Message] = []
         for line in self._lines(piece):
-            if not line:
+            self._block_bytes += len(line)
+            name, _, value = line.partition(b":")
+            # Comments, unknown fields and `retry` are ignored; the client has its own reconnect backoff.
+            if name == b"data":
+                self._data.append(value.removeprefix(b" "))
+            elif name == b"event":
+                self._event = value.removeprefix(b" ")
+            elif name == b"id" and b"\0" not in value:
+                self._id = value.removeprefix(b" ")
+            elif not line:
                 self._end_block(messages)
-            else:
-                self._field(line)
         if self._block_bytes + len(self._line) > MAX_BLOCK_BYTES:
             raise ValueError(f"a message has more than {MAX_BLOCK_BYTES} bytes")
         return messages
@@ -57,22 +64,11 @@ class MessageParser:
             if _BYTE_ORDER_MARK.startswith(self._line):
                 return []  # So far the data is only a byte order mark or a prefix of one.
             self._line, self._at_start = self._line.removeprefix(_BYTE_ORDER_MARK), False
-        lines = self._line.splitlines(keepends=True)
-        self._line = lines.pop() if lines and not lines[-1].endswith((b"\n", b"\r")) else b""
-        self._after_return = bool(lines) and not self._line and lines[-1].endswith(b"\r")
-        return [line.rstrip(b"\r\n") for line in lines]
-
-    def _field(self, line: bytes) -> None:
-        self._block_bytes += len(line)
-        name, _, value = line.partition(b":")
-        value = value.removeprefix(b" ")
-        if name == b"data":
-            self._data.append(value)
-        elif name == b"event":
-            self._event = value
-        elif name == b"id" and b"\0" not in value:
-            self._id = value
-        # SSE comments, unknown fields and `retry` are ignored; the client has its own reconnect backoff.
+        lines = self._line.splitlines()
+        self._after_return = self._line.endswith(b"\r")
+        is_complete = self._after_return or self._line.endswith(b"\n")
+        self._line = lines.pop() if lines and not is_complete else b""
+        return lines
 
     def _end_block(self, messages: list[Message]) -> None:
         if self._data:

@@ -40,7 +40,8 @@ class Stream(asyncio.Protocol):
         self._inflate: zlib._Decompress | None = None
         self._paused = False
         self._loop = asyncio.get_running_loop()
-        self._change = asyncio.Event()
+        self._waiter: asyncio.Future[bool] | None = None
+        """Resolves to whether the reader's wait has timed out."""
         self._lost = asyncio.Event()
 
     async def begin(self, request: bytes, url: str, timeout_s: float) -> int:
@@ -94,12 +95,19 @@ class Stream(asyncio.Protocol):
         """Wait for data or a disconnect. Raises Silent on timeout, Broken if the connection is lost."""
         if self._broken:
             raise Broken(f"lost the connection to {self._url}: {self._broken}")
-        self._change.clear()
+        # `asyncio.timeout` around an Event would cost as much as decoding the event that arrives.
+        self._waiter = self._loop.create_future()
+        timer = self._loop.call_later(patience_s, self._wake, True)
         try:
-            async with asyncio.timeout(patience_s):
-                await self._change.wait()
-        except TimeoutError as error:
-            raise Silent(f"{self._url} sent no data for {patience_s:.3g} s") from error
+            has_timed_out = await self._waiter
+        finally:
+            timer.cancel()
+        if has_timed_out:
+            raise Silent(f"{self._url} sent no data for {patience_s:.3g} s")
+
+    def _wake(self, has_timed_out: bool = False) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(has_timed_out)
 
     def _take(self) -> bytes:
         """Remove and return up to PIECE_BYTES of buffered data, decompressed; empty if there is none."""
@@ -127,7 +135,7 @@ class Stream(asyncio.Protocol):
         if not self._complete:
             self._broken = self._broken or reason
         self._transport.abort()
-        self._change.set()
+        self._wake()
 
     # Callbacks of `asyncio.Protocol`, which the event loop calls
 
@@ -140,7 +148,7 @@ class Stream(asyncio.Protocol):
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
             self._fail(f"invalid HTTP response ({error})")
-        self._change.set()
+        self._wake()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._fail("the connection was closed")
