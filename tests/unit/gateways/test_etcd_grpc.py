@@ -13,6 +13,7 @@ from raftos.errors import NoSpace, RateLimited
 from raftos.gateways.etcd import errors, ranges, watch
 from raftos.gateways.etcd.grpc import call, connection, gateway
 from raftos.gateways.etcd.range_index import RangeIndex
+from raftos.gateways.etcd.service import EtcdService
 from raftos.state.domains import etcd
 from tests.unit.api.harness import TOKEN, run
 from tests.unit.api.test_roles import token_of
@@ -348,3 +349,34 @@ def test_malformed_and_truncated_frames_affect_no_other_client(served, capsys, c
     served(scenario)
     assert "internal error" not in "".join(capsys.readouterr())
     assert not caplog.records
+
+
+@pytest.mark.parametrize(("writes", "size_bytes"), [(gateway.MAX_RUNNING, 1), (connection.MAX_LARGE, 70_000)])
+def test_range_and_keep_alive_do_not_wait_for_writes_of_their_connection(
+    served, monkeypatch, writes, size_bytes
+):
+    started = asyncio.Semaphore(0)
+    synced = asyncio.Event()
+    put = EtcdService.put
+
+    async def held_put(*arguments):
+        started.release()
+        await synced.wait()
+        return await put(*arguments)
+
+    monkeypatch.setattr(EtcdService, "put", held_put)
+
+    async def scenario(client, *_):
+        held = asyncio.gather(*(client.call("Put", key=b"z", value=bytes(size_bytes)) for _ in range(writes)))
+        for _ in range(writes):
+            await started.acquire()
+
+        stream = client.start("Lease/LeaseKeepAlive")
+        await client.send(stream, framed("LeaseRequest", ID=7))
+        assert (await client.receive(stream, "LeaseResponse")).ID == 7
+        assert not (await client.call("Range", key=b"a", range_end=b"b")).kvs
+
+        synced.set()
+        await held
+
+    served(scenario)

@@ -31,13 +31,21 @@ class StatusError(Exception):
         self.code, self.message = code, message
 
 
+class Slots:
+    """Limits how many calls run at a time, and how many have large messages."""
+
+    def __init__(self, max_large: int) -> None:
+        self.running: FairQueue | None = None
+        self.large = asyncio.Semaphore(max_large)
+
+
 class Carrier(Protocol):
     """What a call needs from its connection."""
 
     remote: str
     certificate: dict[str, Any] | None
-    running_slots: FairQueue | None
-    large_slots: asyncio.Semaphore
+    slots: Slots
+    read_slots: Slots
 
     def release(self, size_bytes: int) -> None: ...
 
@@ -53,6 +61,8 @@ class Call:
         self.arrived_s, self.queued_s = arrived_s, 0.0
         """When the headers arrived, and how long the latest data waited for the parser."""
         self.connection = connection
+        self.slots = connection.slots
+        """The handler may choose others before it receives a message."""
         self.stream_id = stream_id
         self.headers = headers
         self.task: asyncio.Task[None]
@@ -123,7 +133,7 @@ class Call:
     async def reserve_large_slot(self) -> None:
         """Wait until the connection has room for a large request or response; the call keeps it."""
         if not self._holds_large_slot:
-            await self.connection.large_slots.acquire()
+            await self.slots.large.acquire()
             self._holds_large_slot = True
 
     def send(self, *parts: bytes) -> None:
@@ -199,4 +209,4 @@ class Call:
             self._reservation.release()
         if self._holds_large_slot:
             self._holds_large_slot = False
-            self.connection.large_slots.release()
+            self.slots.large.release()

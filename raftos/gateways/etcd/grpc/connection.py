@@ -21,9 +21,8 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
 
-from raftos.common.fair_queue import FairQueue
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE
-from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
+from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, Slots, StatusError
 from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 
 MAX_STREAMS = 1_000
@@ -93,8 +92,9 @@ class Http2Connection:
         self.remote = remote
         self.certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
         """The client's verified certificate."""
-        self.running_slots: FairQueue | None = None
-        self.large_slots = asyncio.Semaphore(MAX_LARGE)
+        self.slots = Slots(MAX_LARGE)
+        self.read_slots = Slots(MAX_LARGE)
+        """Separate, because a write keeps its slot while the disks sync."""
         self.input_s = time.monotonic()
         self._application = application
         self._transport = transport

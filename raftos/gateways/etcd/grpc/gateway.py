@@ -41,12 +41,22 @@ MAX_RANGE_BYTES = 256 * 1024 * 1024
 MAX_OPERATIONS = 4_096
 """The limit on the comparisons and operations of a request, nested ones included, while it is decoded."""
 MAX_RUNNING = 128
-"""How many unary calls of a connection run, or have a response that is not sent yet. Further calls wait."""
+"""How many reads of a connection, and how many other unary calls, run or have an unsent response."""
 MAX_RENEWALS = 128
 """How many renewals of one stream are in flight."""
 
 _PACKAGE = "/etcdserverpb."
 _LOCK, _ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
+_READS = frozenset(
+    {
+        "KV/Range",
+        "Lease/LeaseTimeToLive",
+        "Lease/LeaseLeases",
+        "Cluster/MemberList",
+        "Maintenance/Status",
+        f"{_ELECTION}Leader",
+    }
+)
 _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNITS_S = {b"H": 3_600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _INSTEAD = {
@@ -118,6 +128,8 @@ class GrpcGateway:
         name = call.headers.get(b":path", b"").decode("latin-1").removeprefix(_PACKAGE)
         if name not in self.methods and name not in self._streams:
             raise StatusError(UNIMPLEMENTED, _not_implemented(name))
+        if name in _READS:
+            call.slots = call.connection.read_slots
         deadline = call.arrived_s + min(MAX_DEADLINE_S, _timeout_s(call, DEADLINE_S))
         try:
             if _requires_leader(call) and self._has_lost_leader():
@@ -193,9 +205,9 @@ class GrpcGateway:
         request, encode = _decode(method.request, data), partial(_encode, method.response)
         if _may_return_much(request):
             await call.reserve_large_slot()
-        if call.connection.running_slots is None:
-            call.connection.running_slots = FairQueue(MAX_RUNNING, admission.rejection)
-        async with call.connection.running_slots.request("", 0, 1, deadline):
+        if call.slots.running is None:
+            call.slots.running = FairQueue(MAX_RUNNING, admission.rejection)
+        async with call.slots.running.request("", 0, 1, deadline):
             if self._cannot_serve(request):
                 raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
             result = await method.handler(request, who, deadline)
