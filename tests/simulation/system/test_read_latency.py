@@ -1,4 +1,4 @@
-"""A read does not wait for the slow writes of its own client."""
+"""A read or a renewal does not wait for the slow writes of its own client."""
 
 import asyncio
 
@@ -55,5 +55,25 @@ def test_reads_share_the_batches_of_writes_again_once_those_are_quick(monkeypatc
             monkeypatch.setattr(Pool, "begin", record)
             await asyncio.gather(client.kv.put("written", "new"), client.kv.get("read"))
         assert any(b"kv.put" in body and b"kv.get" in body for body in bodies)
+
+    simulate(scenario)
+
+
+@pytest.mark.slow
+def test_lock_renewal_overtakes_large_writes():
+    sync_s = 0.3
+
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client, client.lock("held", ttl_s=60) as lock:
+            for host in cluster.members:
+                host.sync_s = sync_s
+            writes = asyncio.gather(*(client.kv.put("written", bytes(500_000)) for _ in range(16)))
+            await asyncio.sleep(0.05)
+
+            async with asyncio.timeout(3 * sync_s):
+                await client.lock.renew("held", lock.token, ttl_s=60)
+
+            assert not writes.done()
+            await writes
 
     simulate(scenario)
