@@ -407,6 +407,8 @@ class RoomSource:
             return []
         for item in updates:
             self._on_event(item)
+        if self._changed and self._pushed:
+            self._fall_behind()  # The copies would grow old while the changed messages are read.
         return [] if self._changed else self._take_ready()
 
     def _follow(self) -> EventSource[Event]:
@@ -428,6 +430,7 @@ class RoomSource:
         if not isinstance(item, Event):
             self._markers.append(item)
         elif item.type == _DELETED:
+            self._fall_behind()
             raise NotFound(f"the room {self._room!r} was deleted")
         elif item.type == _POSTED:
             self._on_post(item)

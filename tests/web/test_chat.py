@@ -165,3 +165,19 @@ def test_two_users_agree_on_500_messages_while_the_leader_freezes(team, page):
         texts = [each.text for each in history]
         expect(page.locator(TEXTS)).to_have_text(texts)
         scroll_through(terminal, texts)
+
+
+def test_post_reaches_the_page_without_a_history_query(team, page):
+    chat = team.client().chat
+    chat.create("pushed")
+    chat.send("pushed", "first")
+    enter(page, "pushed")
+    expect(page.locator(TEXTS)).to_have_text(["first"])
+
+    # A post that arrives during the periodic query is left to the history, so start just after one.
+    with page.expect_event("requestfailed", lambda request: "chat/history" in request.url):
+        page.route("**/chat/history*", lambda route: route.abort())
+    expect(page.locator(".pane .problem")).to_be_visible()
+    chat.send("pushed", "second")
+
+    expect(page.locator(TEXTS)).to_have_text(["first", "second"])

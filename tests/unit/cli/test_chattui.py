@@ -7,6 +7,7 @@ import importlib.util
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import reduce
+from unittest.mock import AsyncMock
 
 import pytest
 from textual import events
@@ -502,5 +503,21 @@ def test_edit_that_overtakes_a_history_response_is_shown(monkeypatch: pytest.Mon
         await screen.shows("meet at 5")
         await screen.chat.reopen("general")
         await screen.hides("read-only")
+
+    run_scenario(scenario)
+
+
+@pytest.mark.usefixtures("cluster")
+def test_post_appears_without_a_history_query(monkeypatch: pytest.MonkeyPatch) -> None:
+
+    async def scenario(screen: Screen) -> None:
+        await screen.shows("hello, all", "following n")
+        page = AsyncMock(side_effect=Unreachable("the history is unavailable"))
+        monkeypatch.setattr(AsyncChat, "page", page)
+
+        await screen.chat.send("general", "pushed", sender="bob")
+
+        await screen.shows("pushed")
+        page.assert_not_called()
 
     run_scenario(scenario)

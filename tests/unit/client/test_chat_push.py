@@ -8,6 +8,7 @@ import pytest
 from raftos import AsyncClient
 from raftos.api.routes import watch
 from raftos.client import chat
+from raftos.errors import NotFound
 from raftos.state.command import encode_request, new_request_id
 from raftos.state.domains.chat import Trim
 
@@ -71,8 +72,7 @@ async def test_text_that_is_redacted_in_the_buffer_is_not_delivered():
         async with client.chat.follow("r") as messages:
             await client.chat.send("r", "secret")
             await client.chat.redact("r", 1)
-            while b"chat.redacted" not in messages.source._events._stream._buffer:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+            await until_buffered(messages, b"chat.redacted")
 
             assert (await anext(messages)).redacted
 
@@ -106,3 +106,44 @@ async def test_pushed_messages_obey_the_readers_grants():
             await admin.chat.send("open", "hello")
 
             assert (await anext(events)).fields["message"]["text"] == "hello"
+
+
+async def until_buffered(messages, event_type):
+    while event_type not in messages.source._events._stream._buffer:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.usefixtures("queries")
+async def test_text_of_a_deleted_room_is_not_delivered_after_the_error():
+    async with AsyncClient() as client:
+        await client.chat.create("r")
+        async with client.chat.follow("r") as messages:
+            await client.chat.send("r", "secret")
+            await client.chat.delete("r")
+            await until_buffered(messages, b"chat.deleted")
+
+            for _ in range(2):
+                with pytest.raises(NotFound):
+                    await anext(messages)
+
+
+@pytest.mark.usefixtures("queries")
+async def test_text_that_is_redacted_after_a_cancelled_read_is_not_delivered(monkeypatch):
+    async def cancel(*_):
+        reading.cancel()
+
+    async with AsyncClient() as client:
+        await client.chat.create("r")
+        await client.chat.send("r", "draft")
+        async with client.chat.follow("r", changes=True) as messages:
+            await client.chat.send("r", "secret")
+            await client.chat.edit("r", 1, "final")
+            await until_buffered(messages, b"chat.edited")
+            with monkeypatch.context() as patch:
+                patch.setattr(chat.RoomSource, "_message", cancel)
+                reading = asyncio.ensure_future(anext(messages))
+                await asyncio.wait([reading])
+            await client.chat.redact("r", 2)
+
+            assert (await anext(messages)).text == "final"
+            assert (await anext(messages)).redacted
