@@ -22,10 +22,11 @@ def account_name() -> str | None:
 
 
 if sys.platform != "win32":
-    import pwd
 
     @cache
     def _name_of(user_id: int) -> str | None:
+        import pwd
+
         try:
             return pwd.getpwuid(user_id).pw_name
         except KeyError:  # A container may run as a user that has no name.
