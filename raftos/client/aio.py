@@ -105,18 +105,20 @@ class AsyncClient(AsyncNouns):
         Returns a response or a RaftosError for each, in input order. To order two requests, wait for the
         first before sending the second.
         """
-        outcomes = await asyncio.gather(
-            *(self._send(request, stale=stale) for request in requests), return_exceptions=True
-        )
+        requests = list(requests)
+        # The caller waits for its commands anyway, so its queries gain nothing from a separate batch.
+        with_writes = any(isinstance(request, Command) for request in requests)
+        calls = [self._send(request, stale=stale, with_writes=with_writes) for request in requests]
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
         for outcome in outcomes:
             if isinstance(outcome, BaseException) and not isinstance(outcome, RaftosError):
                 raise outcome
         return outcomes
 
-    async def _send(self, request: Command | Query, *, stale: bool) -> Any:
+    async def _send(self, request: Command | Query, *, stale: bool, with_writes: bool) -> Any:
         answer = sys.modules[type(request).__module__].ANSWERS[type(request)]
         if isinstance(request, Query):
-            return await self._core.query(request, answer, stale=stale)
+            return await self._core.query(request, answer, stale=stale, with_writes=with_writes)
         return await self._core.command(request, answer)
 
     async def close(self) -> None:

@@ -142,15 +142,18 @@ class Core:
         call = batcher.command(command)
         return _decode_response(await call.answer, _decoder(decode), call)
 
-    async def query(self, query: Query, decode: Decode[Value], *, stale: bool = False) -> Value:
-        """Run a query and return its result. Raises RaftosError."""
+    async def query(
+        self, query: Query, decode: Decode[Value], *, stale: bool = False, with_writes: bool = False
+    ) -> Value:
+        """Run a query; if `with_writes`, in the batches of writes even if slow. Raises RaftosError."""
         if current_wait() is not None:
-            return await self.repeatable(partial(self.query, query, decode, stale=stale))
+            step = partial(self.query, query, decode, stale=stale, with_writes=with_writes)
+            return await self.repeatable(step)
         self._enter()
         check(query)
         if stale:
             batcher = self._stale_batcher
-        elif self._default_batcher.has_slow_writes:
+        elif self._default_batcher.has_slow_writes and not with_writes:
             batcher = self._read_batcher
         else:  # Separate batches would be smaller, which costs up to a third of the rate.
             batcher = self._default_batcher

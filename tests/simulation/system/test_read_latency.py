@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from raftos.client.http.pool import Pool
+from raftos.state.domains.kv import Get, Put
 from tests.simulation.system.cluster import simulate
 
 SLOW_SYNC_S = 0.02
@@ -75,5 +76,17 @@ def test_lock_renewal_overtakes_large_writes():
 
             assert not writes.done()
             await writes
+
+    simulate(scenario)
+
+
+def test_explicit_batch_stays_together_while_writes_are_slow():
+    async def scenario(cluster):
+        async with cluster.client(cluster.leader()) as client:
+            await write_for_a_while(cluster, client, SLOW_SYNC_S)
+
+            _, item = await client.batch([Put("read", b"new"), Get("read")])
+
+            assert item.value == b"new"
 
     simulate(scenario)
