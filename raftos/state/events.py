@@ -18,7 +18,8 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
-from itertools import zip_longest
+from itertools import groupby, zip_longest
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -161,9 +162,19 @@ def with_contents(found: Page, read: Callable[[int, dict[str, Any]], bytes | Non
     for entry in found.entries:
         if size_bytes >= max_bytes:
             return Page(entries, more=True, dropped=found.dropped)
-        completed = complete_contents(entry, read)
-        entries.append(completed)
-        size_bytes += sum(len(content) for content in completed.contents if content)
+        stamped = _decode_plain(entry.body)
+        contents: list[bytes | None] = []
+        for revision, group in groupby(stamped, itemgetter(0)):
+            for _, event in group:
+                content = read(revision, event)
+                contents.append(content)
+                size_bytes += len(content or b"")
+            # Edits can make the messages of one entry far larger than the entry was.
+            if size_bytes >= max_bytes and len(contents) < len(stamped):
+                body = _encode(stamped[: len(contents)])
+                entries.append(entry._replace(last_revision=revision, body=body, contents=contents))
+                return Page(entries, more=True, dropped=found.dropped)
+        entries.append(entry._replace(contents=contents))
     return found._replace(entries=entries)
 
 

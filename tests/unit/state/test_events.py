@@ -157,3 +157,16 @@ def test_failing_listener_does_not_reapply_the_entry(feeder: Feeder) -> None:
     assert feeder.machine.applied_index == 1
     assert feeder.machine.revision == 1
     assert len(stored_events(feeder)) == 1
+
+
+def test_page_with_contents_ends_inside_an_entry_but_not_inside_a_revision():
+    stamped = [(revision, {"type": "chat.posted"}) for revision in (1, 2, 2, 3)]
+    entry = events.EventBatch(3, 0, msgspec.msgpack.encode(stamped), 0)
+
+    page = events.with_contents(events.Page([entry], more=False, dropped=0), lambda *_: bytes(60), 100)
+
+    assert page.more
+    [cut] = page.entries
+    assert cut.last_revision == 2
+    assert [revision for revision, _ in msgspec.msgpack.decode(cut.body)] == [1, 2, 2]
+    assert len(cut.contents) == 3
