@@ -237,16 +237,7 @@ class Heartbeats:
             if number > self._applied:
                 # A drain must not end on a response whose assignments were ignored.
                 self._applied, self._sent_about = number, about if self.accepts_work else self._sent_about
-                self._introduce, self._cluster_level = response.introduce, response.level
-                if response.is_copy and not self._is_copy:
-                    _log.warning("this node is a copy, and gets no tasks", reason=response.refused)
-                self._is_copy = response.is_copy
-                self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
-                if response.lease_ms:
-                    self._volumes.delete(response.delete_volumes, self._attempts.volumes_in_use)
-                    self._lease_ms, self._renewed_s = response.lease_ms, sent_s
-                    self.registered.set()
-                    self._on_secrets(response.secret_ids)
+                self._apply_response(heartbeat, sent_s, response)
             delay_s = self._delay_after(heartbeat, response)
         except RaftosError as error:
             self._on_error(error)
@@ -257,6 +248,18 @@ class Heartbeats:
                 self._reporting = None
         if number == self._last_regular:
             self._schedule_next(delay_s)
+
+    def _apply_response(self, heartbeat: Sync, sent_s: float, response: agents.Told) -> None:
+        self._introduce, self._cluster_level = response.introduce, response.level
+        if response.is_copy and not self._is_copy:
+            _log.warning("this node is a copy, and gets no tasks", reason=response.refused)
+        self._is_copy = response.is_copy
+        self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
+        if response.lease_ms:
+            self._volumes.delete(response.delete_volumes, self._attempts.volumes_in_use)
+            self._lease_ms, self._renewed_s = response.lease_ms, sent_s
+            self.registered.set()
+            self._on_secrets(response.secret_ids)
 
     def _usable_part(self, heartbeat: Sync, response: agents.Told) -> agents.Told:
         is_anonymous = heartbeat.holder != self._settings.holder and not heartbeat.held

@@ -26,12 +26,12 @@ from typing import TypeAlias
 
 import msgspec
 
+from raftos.client.account import account_name
 from raftos.client.arguments import Duration, milliseconds, normalized, optional_seconds
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News, following
-from raftos.common.account import account_name
 from raftos.errors import Compacted, InvalidInput, NotFound, RaftosError
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.chat import (

@@ -279,7 +279,7 @@ async def running(
     address: OwnAddress | None = None,
 ) -> AsyncIterator[Driver]:
     """Start all parts of a member in order, and stop them in reverse when the block ends."""
-    path, (host, port) = directory.path, listener.getsockname()[:2]
+    path = directory.path
     foreign = etcd.listener_of(config)
     member_tls = _member_tls(config, secrets)
     refusals = AuthThrottle()
@@ -320,7 +320,7 @@ async def running(
         access = _access_of(member)
         files = _open_files(member, path / "files", access, key)
         own = _local_agent(member, driver, path, access, probe, files)
-        gate, s3 = Gate(host, port, tls=config.tls), Gateway(member, files, refusals)
+        gate, s3 = Gate(*listener.getsockname()[:2], tls=config.tls), Gateway(member, files, refusals)
         app = App(member, gate, own.served, refusals=refusals, files=files, foreign=s3)
         server = Server(app, listener, member_tls.api_context if member_tls else None)
         server.start()

@@ -13,10 +13,9 @@ names, because the CA signs only members. Neither holds for any other CA.
 
 from __future__ import annotations
 
+import hashlib
 import ssl
 from typing import NamedTuple
-
-from raftos.security.keys import pin_of
 
 _IGNORE_DATES = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not expose."""
@@ -66,12 +65,13 @@ def asks_for_cluster_certificate(client_hello: bytes) -> bool:
 
 
 def asks_for_authority(client_hello: bytes, authority_pem: str) -> bool:
-    """Whether a raftos client has named this CA as the first that it trusts."""
+    """Whether a raftos client has named this CA as the only one that it trusts."""
     return _authority_protocol(authority_pem).encode() in client_hello
 
 
 def _authority_protocol(authority_pem: str) -> str:
-    return f"raftos-ca-{pin_of(authority_pem)}"
+    digest = hashlib.sha256("".join(authority_pem.split()).encode())
+    return f"raftos-ca-{digest.hexdigest()[:16]}"
 
 
 def accepting(authority_pem: str) -> ssl.SSLContext:

@@ -44,6 +44,7 @@ from typing import Any, Self
 import msgspec
 
 from raftos.client import at_fork
+from raftos.client.account import account_name
 from raftos.client.arguments import Duration, normalized, optional_seconds, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
@@ -51,7 +52,6 @@ from raftos.client.kv import AsyncKv, Item
 from raftos.client.lock.acquire import RENEWALS as RENEWALS
 from raftos.client.lock.acquire import Claim, Holder, Lease, holder_of, lease_end_s, now_s, renewal_due_s
 from raftos.client.lock.leases import Leases
-from raftos.common.account import account_name
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError, Unauthorized
 from raftos.state.domains.kv import LOCKED, MAX_LOCK_TTL_MS
 from raftos.state.limits import check_name

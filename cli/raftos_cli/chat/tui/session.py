@@ -173,10 +173,8 @@ class Session:
     async def _follow(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:
             await self._follow_once(ready)
-        except InvalidInput as error:
-            if "unknown parameter" not in error.message:
-                raise
-            self._asks_for_values = False  # The member runs 0.1.0.
+        except InvalidInput:  # 0.1.0 rejects the parameter. Any other cause fails the second attempt too.
+            self._asks_for_values = False
             await self._follow_once(ready)
         while True:
             # The events to resume from were compacted, so reload the current state and follow from there.
