@@ -63,7 +63,9 @@ def cost_us(
     cluster: Raftos, operation: Operation, numbers: Iterable[int], in_flight: int = IN_FLIGHT
 ) -> float:
     """The member's CPU time per operation."""
-    pids, client, left = cluster.pids(), client_of(cluster), iter(numbers)
+    pids = cluster.pids()
+    client = client_of(cluster)
+    left = iter(numbers)
 
     async def work() -> int:
         count = 0

@@ -21,8 +21,10 @@ from bench.harness.raftos_cluster import Raftos
 from bench.steady import wait_until_quiet
 from tests.compat.releases import RELEASED, Installation, build
 
-ROUNDS, ROUND_S = 16, 2.0
-JOBS, SMALL_FILES = 3, 10_000
+ROUNDS = 16
+ROUND_S = 2.0
+JOBS = 3
+SMALL_FILES = 10_000
 BACKUP_BYTES = 200 * 10**6
 JOB = '# /// script\n# dependencies = ["pandas"]\n# ///\nimport time\nprint(time.time())\n'
 
@@ -219,7 +221,8 @@ def main() -> None:
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name, clusters(Path(name), arguments.commit) as (release, old, new):
         for words in (("kv", "get", "first"), ("status",), ("task", "ls")):
-            now, before = partial(new.cli, *words), partial(release.cli, *words, home=old.folder)
+            now = partial(new.cli, *words)
+            before = partial(release.cli, *words, home=old.folder)
             starts = [timed(now) / timed(before) for _ in range(4 * arguments.rounds)]
             print(f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {arguments.commit}")
         for what in arguments.only or MEASURES:

@@ -23,10 +23,16 @@ from bench.harness.large_state import Shape, start_with
 from bench.harness.raftos_cluster import Raftos
 from raftos import Client
 
-KEYS, IN_FLIGHT, COLD_S = 100_000, 256, 10.0
+KEYS = 100_000
+IN_FLIGHT = 256
+COLD_S = 10.0
 VALUE_BYTES = 65_536
-LIGHT_PAUSE_S, LIGHT_S, SCAN_S, SNAPSHOT_TIMEOUT_S = 0.005, 10.0, 20.0, 60
-BUSY_PERCENT, MAX_BUSY_S = 15, 300
+LIGHT_PAUSE_S = 0.005
+LIGHT_S = 10.0
+SCAN_S = 20.0
+SNAPSHOT_TIMEOUT_S = 60
+BUSY_PERCENT = 15
+MAX_BUSY_S = 300
 
 
 def evict(folder: Path) -> None:
@@ -43,7 +49,8 @@ def written_bytes(pids: list[int]) -> int:
 
 def wait_until_quiet(cluster: Raftos) -> None:
     """Let the members finish a snapshot."""
-    pids, end_s = cluster.pids(), time.monotonic() + MAX_BUSY_S
+    pids = cluster.pids()
+    end_s = time.monotonic() + MAX_BUSY_S
     while footprint(pids, 2).cpu_percent > BUSY_PERCENT and time.monotonic() < end_s:
         pass
     os.sync()
@@ -52,7 +59,8 @@ def wait_until_quiet(cluster: Raftos) -> None:
 def minute(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:
     """Each round has new clusters, and lasts long enough to include their snapshots."""
     loads: dict[str, list[Load]] = defaultdict(list)
-    disk_bytes, memory_mib = [], []
+    disk_bytes = []
+    memory_mib = []
     for _ in range(rounds):
         with closing(Raftos(fresh())) as ours:
             ours.start()
@@ -86,7 +94,8 @@ def confine(cluster: Raftos) -> None:
 def snapshot(cluster: Raftos) -> Callable[[], None]:
     """Return a call that has the leader make a snapshot, and ends once that is on its disk."""
     cluster.cli("kv", "put", "first", "changed")
-    headers, leader = {"Authorization": f"Bearer {cluster.cli('token', 'show').strip()}"}, cluster.nodes()[0]
+    headers = {"Authorization": f"Bearer {cluster.cli('token', 'show').strip()}"}
+    leader = cluster.nodes()[0]
     has_progress = json.loads(cluster.cli("status", "-o", "json"))["nodes"][0]["version"] != "0.7.0"
     request = Request(f"{leader.endpoint}/v1/snapshot{'?progress=true' * has_progress}", headers=headers)
 
@@ -101,7 +110,8 @@ def snapshot(cluster: Raftos) -> Callable[[], None]:
 
 def light_p99_ms(cluster: Raftos, meanwhile: Callable[[], object]) -> float:
     """The p99 of a client that pauses between its writes to the leader, until `meanwhile` returns."""
-    token, times_ms = cluster.cli("token", "show").strip(), []
+    token = cluster.cli("token", "show").strip()
+    times_ms = []
     with Client([cluster.nodes()[0].endpoint], token=token) as client, ThreadPoolExecutor() as threads:
         running = threads.submit(meanwhile)
         while not running.done():
@@ -125,8 +135,10 @@ def large_state(folder: Path, size_bytes: int) -> Iterator[Row]:
         confine(new)
         wait_until_quiet(new)
         quiet_ms = light_p99_ms(new, lambda: time.sleep(LIGHT_S))
-        call, began_s = snapshot(new), time.monotonic()
-        snapshot_ms, busy_s = light_p99_ms(new, call), time.monotonic() - began_s
+        call = snapshot(new)
+        began_s = time.monotonic()
+        snapshot_ms = light_p99_ms(new, call)
+        busy_s = time.monotonic() - began_s
         wait_until_quiet(new)
         # The first writes after a start can be slow, which would make the bounds meaningless.
         quiet_ms = min(quiet_ms, light_p99_ms(new, lambda: time.sleep(LIGHT_S)))

@@ -24,7 +24,8 @@ def main() -> None:
         return
     path = sys.argv[1] if len(sys.argv) > 1 else "/livez"
     trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    trust.check_hostname, trust.verify_mode = False, ssl.CERT_NONE
+    trust.check_hostname = False
+    trust.verify_mode = ssl.CERT_NONE
     connection = http.client.HTTPSConnection("127.0.0.1", 4001, timeout=TIMEOUT_S, context=trust)
     try:
         connection.request("GET", path)

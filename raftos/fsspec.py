@@ -91,7 +91,8 @@ def _follow_or_keep(files: BlockingFiles, path: str) -> Any:
 class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """A cluster's files. The options are those of `Client`, and each process resolves the omitted ones."""
 
-    protocol, root_marker = "raftos", "/"
+    protocol = "raftos"
+    root_marker = "/"
 
     def __init__(
         self,
@@ -214,7 +215,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if isinstance(path2, list):
             moves = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
         else:
-            sources, to = self._matches(path1), self._strip_protocol(path2)
+            sources = self._matches(path1)
+            to = self._strip_protocol(path2)
             is_one = sources == [self._strip_protocol(path1)]
             is_into = sources != [to] and (not is_one or str(path2).endswith("/") or self.isdir(to))
             moves = [

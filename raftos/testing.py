@@ -82,7 +82,8 @@ class Cluster:
             raise InvalidInput("`agents` must be 0 or more")
         self.agents = [f"n{size + number}" for number in range(1, agents + 1)]
         self.members = [f"n{number}" for number in range(1, size + 1)]
-        self._timeout_s, self._stack = seconds("timeout_s", timeout_s), ExitStack()
+        self._timeout_s = seconds("timeout_s", timeout_s)
+        self._stack = ExitStack()
         self._started: DevCluster | None = None
         self._paused_leaders: list[str] = []
         self._report: Report
@@ -124,7 +125,8 @@ class Cluster:
             self._wait_until_caught_up(name)
 
     def _stop(self) -> None:
-        dev, self._started = self._dev, None
+        dev = self._dev
+        self._started = None
         dev.kill(dev.machines)
         dev.stop(dev.machines)  # Stops their tasks.
 

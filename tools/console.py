@@ -111,10 +111,12 @@ class Follower:
     def printed(self, lines: int) -> str:
         """Return the output once it has `lines` lines and has stopped growing, or after a timeout."""
         deadline = time.monotonic() + FOLLOWED_TIMEOUT_S
-        output, since = self._read(), time.monotonic()
+        output = self._read()
+        since = time.monotonic()
         while (now := time.monotonic()) < deadline:
             if (latest := self._read()) != output:
-                output, since = latest, now
+                output = latest
+                since = now
             if len(output.splitlines()) >= lines and now - since >= QUIET_S:
                 break
             time.sleep(0.05)

@@ -179,7 +179,8 @@ def command_reference() -> str:
 
 
 def endpoint_reference() -> str:
-    public, internal = [], []
+    public = []
+    internal = []
     for endpoint, kind, response in endpoints():
         if endpoint.split()[1] in INTERNAL:
             internal.append(_internal_section(endpoint, kind))

@@ -46,7 +46,8 @@ def first_block(file: Path, heading: str, *languages: str) -> Block:
 def sections(file: Path) -> dict[str, str]:
     """Map each heading to its text, excluding subsections. A `#` in a code block is not a heading."""
     found: dict[str, list[str]] = {}
-    title, fenced = "", False
+    title = ""
+    fenced = False
     for line in file.read_text(encoding="utf-8").splitlines():
         fenced ^= line.startswith("```")
         heading = None if fenced else re.match(r"#+ (.*)", line)

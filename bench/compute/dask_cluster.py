@@ -35,7 +35,8 @@ def main() -> None:
     parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--tasks", type=int, default=5_000)
     parser.add_argument("--rounds", type=int, default=5)
-    options, distributed = parse_when_idle(parser), importlib.import_module("distributed")
+    options = parse_when_idle(parser)
+    distributed = importlib.import_module("distributed")
     with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name) / "home")) as nodes:
         nodes.start()
         os.environ["RAFTOS_HOME"] = f"{name}/home"

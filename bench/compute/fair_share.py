@@ -64,7 +64,8 @@ def start_only_with_room(actor: Actor, cores: int) -> None:
     report_all = actor.report
 
     def report_some() -> Sync:
-        sync, room = report_all(), cores - len(running([actor]))
+        sync = report_all()
+        room = cores - len(running([actor]))
         starts = sync.starts[: max(0, room)]
         return replace(sync, starts=starts, wait_ms=0 if starts or sync.ends or sync.about else 100)
 
@@ -72,7 +73,8 @@ def start_only_with_room(actor: Actor, cores: int) -> None:
 
 
 async def measure_turns(admin: AsyncClient, queued: int) -> None:
-    nodes, cores = 3, 10
+    nodes = 3
+    cores = 10
     async with (
         acting(resolve(None, None, None), nodes, {"cpu": cores * CORE}, LABELS) as actors,
         users(admin, 3) as team,
@@ -81,7 +83,8 @@ async def measure_turns(admin: AsyncClient, queued: int) -> None:
             start_only_with_room(actor, cores)
         arrays = [await team[0].tasks.submit(["true"], count=queued, where=ACTING)]
         await until(lambda: len(running(actors)) == nodes * cores)
-        late, freed = await team[1].tasks.submit(["true"], where=ACTING), 0
+        late = await team[1].tasks.submit(["true"], where=ACTING)
+        freed = 0
         while not any(task == late.id for task, _ in running(actors)) and freed < 100:
             await free_slot(actors)
             freed += 1

@@ -45,7 +45,8 @@ def submit_twice(cluster: Raftos, home: Path, count: int) -> None:
     # No node has the label, so the tasks stay pending and only the submission is measured.
     line = "run job.py --input in --each items --detach --label absent=yes -- {}"
     for turn in ("first", "second"):
-        before, started_s = staged_versions(cluster), time.monotonic()
+        before = staged_versions(cluster)
+        started_s = time.monotonic()
         _, memory_mib = measure(cluster, home, *line.split())
         print(
             f"{count:,} inputs, {turn} submission: {time.monotonic() - started_s:.1f} s, "

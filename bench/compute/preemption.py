@@ -22,10 +22,14 @@ from raftos.state.domains.tasks.groups import RestartGroup
 from tests.unit.scheduler.planned import Cluster
 from tests.unit.scheduler.team import Team
 
-NODES, CORES, JOBS, HOUR_MS = 25, 4, 400, 3_600_000
+NODES = 25
+CORES = 4
+JOBS = 400
+HOUR_MS = 3_600_000
 SIZES = {"up to 4 cores": (1, 4), "5 to 31 cores": (5, 31), "32 cores or more": (32, 100)}
 MAX_RATIOS = {"up to 4 cores": 0.2, "32 cores or more": 1.0}
-MAX_REPEATED, MAX_REPEATED_SEEDED = 0.12, 0.25
+MAX_REPEATED = 0.12
+MAX_REPEATED_SEEDED = 0.25
 
 
 class Job(NamedTuple):
@@ -59,7 +63,8 @@ class Replay:
     """Runs jobs through the real state machine and scheduler. A preempted job starts again from zero."""
 
     def __init__(self, cluster: Cluster, jobs: list[Job], *, is_preemptible: bool) -> None:
-        self._cluster, self._spec = cluster, Spec(("true",), preemptible=is_preemptible)
+        self._cluster = cluster
+        self._spec = Spec(("true",), preemptible=is_preemptible)
         team = Team(cluster)
         for number in range(NODES):
             team.node(f"n{number}", CORES)

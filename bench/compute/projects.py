@@ -33,7 +33,8 @@ FLOW = '[steps.parts]\neach = "in/*"\ncommand = "cp {} $RAFTOS_RESULT"\ncpu = 0.
 
 def until_start_s(program: str, arguments: str, home: Path) -> float:
     """The time until the script, which prints the time, has started."""
-    command, started_s = [str(Path(sys.executable).with_name(program)), *arguments.split()], time.time()
+    command = [str(Path(sys.executable).with_name(program)), *arguments.split()]
+    started_s = time.time()
     environment = {**os.environ, "RAFTOS_HOME": str(home)}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -52,7 +53,8 @@ def edit_one_file(cluster: Raftos, home: Path, count: int) -> None:
     subprocess.run(["git", "init", "--quiet"], check=True)
     until_start_s("uv", "run main.py", home)
     print(f"{count:,} files, first run: {until_start_s('raftos', 'run --project . main.py', home):.1f} s")
-    before, rounds = staged_versions(cluster), []
+    before = staged_versions(cluster)
+    rounds = []
     for turn in range(ROUNDS):
         Path("src/app/__init__.py").write_text(f"TURN = {turn}")
         ours_s = until_start_s("raftos", "run --project . main.py", home)
@@ -73,7 +75,8 @@ def reuse_flow(cluster: Raftos, count: int) -> None:
     run = cluster.cli("flow", "run", "flow.toml", "--detach").strip()
     while json.loads(cluster.cli("flow", "show", run, "-o", "json"))["state"] == "running":
         time.sleep(2)
-    before, started_s = set(cluster.cli("task", "ls", "-o", "name").split()), time.monotonic()
+    before = set(cluster.cli("task", "ls", "-o", "name").split())
+    started_s = time.monotonic()
     cluster.cli("flow", "run", "flow.toml", "--reuse", run)
     took_s = time.monotonic() - started_s
     started = set(cluster.cli("task", "ls", "-o", "name").split()) - before

@@ -44,7 +44,9 @@ server.bind(("127.0.0.1", int(os.environ["PORT"])))
 server.listen()
 while True: os.close(server._accept()[0])
 """
-RATE, STARTED, IDLE = 200, 100, 300
+RATE = 200
+STARTED = 100
+IDLE = 300
 STREAM_PATHS = ("/events/20", "/events/44", "/events/44", "/api/events/6", "/api/events/7")
 """One kept connection each, with two events a second. The updated service's streams end within its drain."""
 Result = TypeVar("Result")
@@ -61,7 +63,8 @@ async def start_time(client: AsyncClient, folder: Path) -> Row:
 
     async def timed(request: Awaitable[Result]) -> tuple[Result, float]:
         marks.write_bytes(b"")
-        began_s, result = time.perf_counter(), await request
+        began_s = time.perf_counter()
+        result = await request
         await until(have_started, limit_s=120)
         return result, time.perf_counter() - began_s
 
@@ -214,7 +217,8 @@ async def updates_and_scaling(
     client: AsyncClient, shop: Shop, link: Path, updates: int, size: int
 ) -> list[Row]:
     """`link` names the socket of HAProxy's current worker."""
-    services, workers = client.services, set()
+    services = client.services
+    workers = set()
 
     async def watch_workers() -> None:
         while not shop.is_done:

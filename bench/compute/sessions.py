@@ -20,7 +20,8 @@ from raftos.client.sessions.streams import AsyncSessionStream
 
 
 async def exchange(terminal: AsyncSessionStream, keys: bytes, pattern: bytes) -> re.Match[bytes]:
-    typing, screen = asyncio.create_task(terminal.write(keys)), b""
+    typing = asyncio.create_task(terminal.write(keys))
+    screen = b""
     async with asyncio.timeout(30):
         while not (found := re.search(pattern, screen)):
             screen += await terminal.read()
@@ -30,7 +31,8 @@ async def exchange(terminal: AsyncSessionStream, keys: bytes, pattern: bytes) ->
 
 async def measure_echo(terminal: AsyncSessionStream, seconds: float) -> None:
     await exchange(terminal, b"echo ready$$; cat\n", rb"ready\d")
-    times_ms, deadline = [], time.monotonic() + seconds
+    times_ms = []
+    deadline = time.monotonic() + seconds
     while (start := time.monotonic()) < deadline:
         await exchange(terminal, b"%", b"%")
         times_ms.append((time.monotonic() - start) * 1000)

@@ -73,7 +73,8 @@ def commands(cluster: Raftos, rounds: int) -> Iterator[Row]:
 def simulated(cluster: Raftos, seconds: float) -> Iterator[Row]:
     """Measure scheduling latency, rescheduling and status commands with simulated nodes."""
     found = cluster.machines("latency", seconds)
-    put, assigned = found["put"], found["assigned"]
+    put = found["put"]
+    assigned = found["assigned"]
     for part in ("p50_ms", "p99_ms"):
         yield Row(f"from submit to the machine, 300/s, against a put, {part[:3]}", assigned[part], "ms",
                   peer=put[part], wanted=10 if part == "p50_ms" else 5, at_most=True)  # fmt: skip

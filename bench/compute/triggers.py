@@ -34,7 +34,8 @@ def idle_cost(cluster: Raftos, seconds: float) -> str:
             int(node["applied_index"]) for node in json.loads(cluster.cli("status", "-o", "json"))["nodes"]
         )
 
-    index, members = applied(), [psutil.Process(pid) for pid in cluster.pids()]
+    index = applied()
+    members = [psutil.Process(pid) for pid in cluster.pids()]
     for member in members:
         member.cpu_percent()
     time.sleep(seconds)

@@ -38,9 +38,12 @@ from raftos_cli.bench.fake_agents import Actor
 from raftos_cli.bench.tasks import ACTING, SLOW_HEARTBEAT, connected
 from tests.varied_work import GIB, Job, draw_jobs, draw_node
 
-NODES, OWNERS, IN_FLIGHT = 100, 20, 200
+NODES = 100
+OWNERS = 20
+IN_FLIGHT = 200
 ENDS_PER_S = 50
-SETTLE_S, MEASURE_S = 15, 15
+SETTLE_S = 15
+MEASURE_S = 15
 Figures = dict[str, float]
 
 
@@ -50,7 +53,8 @@ class Nodes:
         self.runners: list[asyncio.Task[None]] = []
         self.killed = 0
         self._leases: dict[Actor, float] = {}
-        self._send, self._random = send, Random(0)
+        self._send = send
+        self._random = Random(0)
 
     def add(self) -> Actor:
         capacity, labels = draw_node(self._random)
@@ -64,7 +68,9 @@ class Nodes:
             await self._heartbeat(actor)
 
     async def _heartbeat(self, actor: Actor) -> None:
-        sent_s, until_s, held = time.monotonic(), self._leases, len(actor.held)
+        sent_s = time.monotonic()
+        until_s = self._leases
+        held = len(actor.held)
         with suppress(Unavailable):
             response = await actor.heartbeat()
             self.killed += held if time.monotonic() > until_s.get(actor, 0) else 0
@@ -87,7 +93,8 @@ class Nodes:
 
     async def placed_per_s(self, count: int) -> float:
         """End every task as soon as it has started, and report it as a long one."""
-        began_s, before = time.monotonic(), self.started
+        began_s = time.monotonic()
+        before = self.started
         while self.started - before < count and time.monotonic() < began_s + 60:
             busy = [actor for actor in self.actors if actor.held]
             for actor in busy:
@@ -112,7 +119,8 @@ async def simulated_nodes() -> AsyncIterator[Nodes]:
 
 
 async def in_batches(calls: Iterable[Awaitable[Any]]) -> list[Any]:
-    results, remaining = [], iter(calls)
+    results = []
+    remaining = iter(calls)
     while batch := list(islice(remaining, IN_FLIGHT)):
         results += await asyncio.gather(*batch)
     return results
@@ -135,7 +143,8 @@ async def cancel_pending(admin: AsyncClient, nodes: Nodes, ids: list[str]) -> No
 
 def write_p99_ms() -> float:
     """Run this in a process of its own, so that the simulated nodes do not delay it."""
-    times, end_s = [], time.monotonic() + MEASURE_S
+    times = []
+    end_s = time.monotonic() + MEASURE_S
     with Client() as client:
         while (began_s := time.monotonic()) < end_s:
             client.kv.put("light", b"x")
@@ -166,15 +175,15 @@ async def busy_queue(jobs: Iterable[Job], count: int, cluster: Raftos) -> Figure
         found["rate"] = await nodes.placed_per_s(count // 5)
         ids += await submit(team, jobs, count // 5)
         found["memory"] = psutil.Process(leader.pid).memory_info().rss / 2**20
-        found["elections"], found["killed"] = (
-            (await admin.status()).term - term,
-            nodes.killed + nodes.repeated,
-        )
+        found["elections"] = (await admin.status()).term - term
+        found["killed"] = nodes.killed + nodes.repeated
         await asyncio.to_thread(cluster.cli, "dev", "kill", str(leader.number))
-        began_s, added = time.monotonic(), nodes.add()
+        began_s = time.monotonic()
+        added = nodes.add()
         while not added.ran and time.monotonic() < began_s + 60:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.05)
-        found["resumed"], term = time.monotonic() - began_s, (await admin.status()).term
+        found["resumed"] = time.monotonic() - began_s
+        term = (await admin.status()).term
         await cancel_pending(admin, nodes, ids)
         await asyncio.sleep(6)
         found["elections"] += (await admin.status()).term - term
@@ -183,7 +192,8 @@ async def busy_queue(jobs: Iterable[Job], count: int, cluster: Raftos) -> Figure
 
 async def idle_objects(count: int, cluster: Raftos, *, has_nodes: bool) -> Figures:
     """Without the nodes' heartbeats, an empty cluster is a much harder baseline."""
-    pid, names = cluster.pids()[0], [f"s{number}" for number in range(1_000)]
+    pid = cluster.pids()[0]
+    names = [f"s{number}" for number in range(1_000)]
     async with AsyncClient(timeout_s=60) as admin, users(admin, OWNERS) as team, AsyncExitStack() as stack:
         if has_nodes:
             await stack.enter_async_context(simulated_nodes())

@@ -59,10 +59,14 @@ class Bench:
         best_s = float("inf")
         for _ in range(count):
             payload = self.payload(size, make)
-            wall, cpu = time.perf_counter(), time.process_time()
+            wall = time.perf_counter()
+            cpu = time.process_time()
             self.apply(payload)
-            cpu, wall = time.process_time() - cpu, time.perf_counter() - wall
-            cpu_s, wall_s, best_s = cpu_s + cpu, wall_s + wall, min(best_s, wall)
+            cpu = time.process_time() - cpu
+            wall = time.perf_counter() - wall
+            cpu_s = cpu_s + cpu
+            wall_s = wall_s + wall
+            best_s = min(best_s, wall)
         figures = (cpu_s / count, wall_s / count, best_s)
         print(f"{title:52}", *(f"{seconds / size * 1e6:9.2f}" for seconds in figures))
 

@@ -30,7 +30,9 @@ def restart(cluster: Raftos, scan_interval_ms: int) -> None:
 
 def peak_mib(cluster: Raftos, scan_interval_ms: int) -> float:
     restart(cluster, scan_interval_ms)
-    members, deadline, peak = list(map(psutil.Process, cluster.pids())), time.monotonic() + MEMORY_S, 0
+    members = list(map(psutil.Process, cluster.pids()))
+    deadline = time.monotonic() + MEMORY_S
+    peak = 0
     while time.monotonic() < deadline:
         peak = max(peak, *(member.memory_info().rss for member in members))
         time.sleep(0.05)
@@ -48,7 +50,8 @@ def main() -> None:
         cluster.start()
         for keys in (arguments.keys // 10, arguments.keys):
             cluster.fill(keys)
-            without, with_check = peak_mib(cluster, 0), peak_mib(cluster, 1000)
+            without = peak_mib(cluster, 0)
+            with_check = peak_mib(cluster, 1000)
             print(line(Row(f"{keys:,} keys: memory added by the check", with_check - without, "MiB")))
         loads: dict[int, list[Load]] = {0: [], 1000: []}
         for _ in range(arguments.rounds):

@@ -27,7 +27,9 @@ from bench.harness.network import NEAR, Network
 from raftos import AsyncClient
 
 ARRIVALS_PER_S = 200
-FAR_MS, NEAR_MS, SLOW_SYNC_MS = 20, 2, 5
+FAR_MS = 20
+NEAR_MS = 2
+SLOW_SYNC_MS = 5
 IN_FLIGHT = 256
 LARGE_VALUE_BYTES = 100_000
 
@@ -84,7 +86,9 @@ async def median_ms(call: Call, seconds: float, seed: int, per_s: int = ARRIVALS
 
 async def latencies(ours: DistantRaftos, peer: Etcd, rounds: int, seconds: float, *, reads: bool) -> Rounds:
     """Measure each kind of call in turns."""
-    value, found, their_leader = _base64(VALUE), Rounds(), peer.leader()
+    value = _base64(VALUE)
+    found = Rounds()
+    their_leader = peer.leader()
     with ExitStack() as stack:
         leader, follower = (
             stack.enter_context(closing(Poster(node.endpoint, ours.secret))) for node in ours.nodes()[:2]
@@ -163,7 +167,8 @@ def keys(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
 
 def transfer_rates(folder: Path, source: Path, round_trip_ms: int) -> dict[str, float]:
     """Return the MB/s of an upload and a download by a distant client, and of a snapshot transfer."""
-    size_bytes, back = source.stat().st_size, source.with_name("back")
+    size_bytes = source.stat().st_size
+    back = source.with_name("back")
     with raftos_at(folder, round_trip_ms) as (ours, _):
         leader, follower, _ = ours.nodes()
         distant = ("--endpoint", ours.distant_endpoints[leader.number - 1])

@@ -38,8 +38,12 @@ MAX_MEMORY_MIB = 350
 MAX_UNKNOWN_PERCENT = 0.1
 MIN_RECOVERY = 0.7
 """The rate after the load against that of a control cluster, which has had no load."""
-RECOVERY_S, PROBE_S, PROBE_TURNS, PROBE_IN_FLIGHT = 2.0, 0.2, 6, 64
-QUIET_S, QUIET_TRIES = 1.5, 40
+RECOVERY_S = 2.0
+PROBE_S = 0.2
+PROBE_TURNS = 6
+PROBE_IN_FLIGHT = 64
+QUIET_S = 1.5
+QUIET_TRIES = 40
 Access = tuple[list[str], str]
 FAILURES = (RaftosError, RuntimeError, OSError, subprocess.SubprocessError)
 
@@ -89,14 +93,16 @@ class Run:
     """The figures of one run. etcd has no tasks, lock or recovery figure."""
 
     def __init__(self, stage: Stage, elections: int) -> None:
-        self.elections, self.elapsed_s = elections, stage.elapsed_s
+        self.elections = elections
+        self.elapsed_s = stage.elapsed_s
         self.ok_per_s = stage.outcomes["ok"] / stage.elapsed_s
         self.errors = {code: count for code, count in stage.outcomes.items() if code != "ok"}
         self.unknown_percent = 100 * stage.outcomes["outcome_unknown"] / max(1, stage.outcomes.total())
         self.p50_ms, self.p99_ms = (percentile(stage.writes.latencies_ms, each) for each in (50, 99))
         self.light_failures = dict(stage.writes.failures)
         self.peak_mib = max(map(peak_mib, stage.pids))
-        self.killed, self.is_lock_lost = 0, False
+        self.killed = 0
+        self.is_lock_lost = False
         self.recovery: float | None = None
 
     def __str__(self) -> str:
@@ -189,13 +195,15 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
         cluster.start("--etcd")
         pauses = scenario.is_outage and "--on-disconnect" in cluster.cli("task", "submit", "--help")
         sleepers = start_sleepers(cluster, folder / "pids", ["--on-disconnect=pause"] if pauses else [])
-        nodes, token = cluster.nodes(), cluster.cli("token", "show").strip()
+        nodes = cluster.nodes()
+        token = cluster.cli("token", "show").strip()
         endpoints = [node.endpoint for node in nodes]
         listener = json.loads((folder / "dev/data" / nodes[0].name / "member.json").read_text())[
             "etcd_listen"
         ]
         stage = new_stage(stack, folder, [node.pid for node in nodes], f"http://{listener}", given)
-        stage.raftos, stage.client = cluster, stack.enter_context(Client(endpoints, token=token))
+        stage.raftos = cluster
+        stage.client = stack.enter_context(Client(endpoints, token=token))
         stage.variables = {
             "RAFTOS_HOME": str(folder), "RAFTOS_ENDPOINTS": ",".join(endpoints), "RAFTOS_TOKEN": token
         }  # fmt: skip
@@ -208,7 +216,8 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
         time.sleep(RECOVERY_S)
         recovery = asyncio.run(rate_against((endpoints, token), given.control))
         run = Run(stage, observer.status().term - term)
-        run.killed, run.is_lock_lost = sum(not is_alive(each) for each in sleepers), lock.lost
+        run.killed = sum(not is_alive(each) for each in sleepers)
+        run.is_lock_lost = lock.lost
         run.recovery = recovery
         return run
 
@@ -216,7 +225,8 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
 def run_etcd(scenario: Scenario, folder: Path, given: argparse.Namespace) -> Run:
     with closing(Etcd(folder)) as cluster, ExitStack() as stack:
         cluster.start()
-        leader, pids = cluster.leader(), cluster.pids()
+        leader = cluster.leader()
+        pids = cluster.pids()
         stage = new_stage(stack, folder, pids[leader:] + pids[:leader], cluster.endpoints[leader], given)
         term = int(stage.etcd("maintenance/status")["raftTerm"])
         scenario.load(stage)

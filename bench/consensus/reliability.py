@@ -172,7 +172,8 @@ def catch_up(folders: Folders, plan: Plan) -> Iterator[Row]:
     meanwhile = writes.per_s(began_s, caught_up_s)
     after = writes.per_s(caught_up_s, caught_up_s + plan.around_seconds)
     took = f"{fetch.seconds:.2f} s from the first request until it was whole and durable{unrest}"
-    state_mb, file_mb = fetch.state_bytes / MB, fetch.file_bytes / MB
+    state_mb = fetch.state_bytes / MB
+    file_mb = fetch.file_bytes / MB
     yield Row(f"catching up on {plan.commands:,} writes: bytes of state", state_mb / fetch.seconds, "MB/s",
               wanted=50, note=f"{state_mb:,.0f} MB in {took}")  # fmt: skip
     yield Row("catching up: bytes of the file", file_mb / fetch.seconds, "MB/s", wanted=50,
@@ -279,7 +280,8 @@ def calm(folders: Folders, plan: Plan) -> Iterator[Row]:
 
 def transfers(folders: Folders, plan: Plan) -> Iterator[Row]:
     """Measure the write gap of planned leadership transfers, under the failover benchmark's load."""
-    gaps_ms, quiet_ms = [], []
+    gaps_ms = []
+    quiet_ms = []
     with started(folders.fresh()) as cluster, cluster.sdk() as client:
 
         def hand_over(target: Member) -> None:

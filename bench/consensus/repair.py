@@ -23,7 +23,10 @@ from raftos.dev.cluster import DevCluster
 from raftos.dev.startup import has_caught_up
 from raftos_cli.dev import faults
 
-KEYS, IN_FLIGHT, ROUNDS, REPEATS = 20_000, 64, 10, 3
+KEYS = 20_000
+IN_FLIGHT = 64
+ROUNDS = 10
+REPEATS = 3
 
 
 async def write(cluster: Raftos, count: int, size_bytes: int) -> float:
@@ -47,7 +50,8 @@ async def write(cluster: Raftos, count: int, size_bytes: int) -> float:
 
 
 def wait_caught_up(directory: Path, number: int) -> None:
-    dev, deadline = DevCluster.open(directory), time.monotonic() + faults.REPAIR_TIMEOUT_S
+    dev = DevCluster.open(directory)
+    deadline = time.monotonic() + faults.REPAIR_TIMEOUT_S
     while not has_caught_up(dev, dev.member(number)):
         if time.monotonic() > deadline:
             raise TimeoutError(f"member {number} did not catch up")
@@ -82,7 +86,8 @@ def main() -> None:
         closing(Raftos(Path(name, "old"), given.python)) as old,
         closing(Raftos(Path(name, "new"))) as new,
     ):
-        spent_s, directory = {old: 0.0, new: 0.0}, Path(name, "new/dev/data")
+        spent_s = {old: 0.0, new: 0.0}
+        directory = Path(name, "new/dev/data")
         for cluster in spent_s:
             cluster.start()
         for number in range(ROUNDS):

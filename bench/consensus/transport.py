@@ -77,12 +77,15 @@ class Pinger:
 
 async def measure(pinger: Pinger, generation: int, batch_size: int, seconds: float) -> str:
     pinger.batch = [FRAME] * (batch_size - 1) + [b"\x01" + FRAME[1:]]
-    pinger.round_trips, pinger.stopping = 0, False
-    wall, cpu = time.perf_counter(), time.process_time()
+    pinger.round_trips = 0
+    pinger.stopping = False
+    wall = time.perf_counter()
+    cpu = time.process_time()
     pinger.transport.send("b", generation, pinger.batch)
     await asyncio.sleep(seconds)
     pinger.stopping = True
-    wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
+    wall = time.perf_counter() - wall
+    cpu = time.process_time() - cpu
     await asyncio.sleep(0.05)
     frames = pinger.round_trips * (batch_size + 1)
     cost_us = cpu / frames * 1e6
@@ -101,7 +104,9 @@ def member(member_id: str, peers: dict[str, str], listener: Echo | Pinger, secre
 
 
 async def main(seconds: float) -> None:
-    echo, pinger, secret = Echo(), Pinger(), os.urandom(32)
+    echo = Echo()
+    pinger = Pinger()
+    secret = os.urandom(32)
     echo.transport = member("b", {"a": "127.0.0.1:1"}, echo, secret)
     await echo.transport.start()
     pinger.transport = member("a", {"b": echo.transport.address}, pinger, secret)

@@ -32,12 +32,14 @@ def main() -> None:
     items = parse_when_idle(parser).items
     with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name, "home"))) as cluster:
         cluster.start()
-        node, token = cluster.nodes()[0], cluster.cli("token", "show").strip()
+        node = cluster.nodes()[0]
+        token = cluster.cli("token", "show").strip()
         with Client([node.endpoint], token=token) as client:
             client.kv.put("large", bytes(VALUE_BYTES))
         body = msgspec.msgpack.encode({"items": [{"query": {"type": "kv.get", "key": "large"}}] * items})
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/msgpack"}
-        request, began_s = Request(f"{node.endpoint}/v1/batch", body, headers), time.perf_counter()
+        request = Request(f"{node.endpoint}/v1/batch", body, headers)
+        began_s = time.perf_counter()
         with ThreadPoolExecutor(CLIENTS) as pool:
             sizes = list(pool.map(download, [request] * CLIENTS))
         took_s = time.perf_counter() - began_s

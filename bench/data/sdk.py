@@ -21,7 +21,8 @@ from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from raftos import AsyncClient, Client
 from raftos.testing import Cluster
 
-ROUNDS, COLUMNS = 5, 20
+ROUNDS = 5
+COLUMNS = 20
 
 
 async def increments() -> Row:
@@ -42,13 +43,15 @@ def one_column(client: Client, megabytes: int, group_rows: int) -> Iterator[Row]
     import pyarrow.parquet as pq
 
     def read(fs: fsspec.AbstractFileSystem) -> tuple[float, int]:
-        began_s, before = time.perf_counter(), psutil.net_io_counters(pernic=True)["lo"].bytes_sent
+        began_s = time.perf_counter()
+        before = psutil.net_io_counters(pernic=True)["lo"].bytes_sent
         found = pq.read_table("data/a.parquet", columns=["7"], filesystem=fs)
         took_s = time.perf_counter() - began_s
         assert found["7"].equals(table["7"])
         return took_s, psutil.net_io_counters(pernic=True)["lo"].bytes_sent - before
 
-    rng, keys = np.random.default_rng(1), client.access.s3_keys()
+    rng = np.random.default_rng(1)
+    keys = client.access.s3_keys()
     table = pa.table(
         {str(number): rng.random(megabytes * 10**6 // COLUMNS // 8) for number in range(COLUMNS)}
     )

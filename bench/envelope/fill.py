@@ -21,8 +21,12 @@ class Filler:
     """It stops early once it has used its time, or half of the free disk space."""
 
     def __init__(self, stage: Stage, kind: Kind, seconds: float) -> None:
-        self._stage, self._kind, self._left_s = stage, kind, seconds
-        self._numbers, self._added, self._is_full = count(), 0, False
+        self._stage = stage
+        self._kind = kind
+        self._left_s = seconds
+        self._numbers = count()
+        self._added = 0
+        self._is_full = False
         self._reserve_bytes = shutil.disk_usage(stage.folder).free // 2
 
     async def size(self) -> int:
@@ -40,7 +44,8 @@ class Filler:
         return True
 
     async def _add(self, calls: int) -> None:
-        numbers, end_s = islice(self._numbers, calls), time.monotonic() + self._left_s
+        numbers = islice(self._numbers, calls)
+        end_s = time.monotonic() + self._left_s
 
         async def work() -> None:
             with suppress(*REJECTIONS):
@@ -55,11 +60,13 @@ class Filler:
 
     async def exceed(self) -> tuple[bool, str]:
         """Whether one more gets a quick error that names the limit, and what happened."""
-        kind, began_s = self._kind, time.monotonic()
+        kind = self._kind
+        began_s = time.monotonic()
         try:
             await kind.add(self._stage, next(self._numbers))
         except REJECTIONS as error:
-            took_s, text = time.monotonic() - began_s, str(error)
+            took_s = time.monotonic() - began_s
+            text = str(error)
             is_named = str(kind.limit) in text or bool(kind.quota and kind.quota in text)
             return is_named and took_s < QUICK_S, f"one more, {1000 * took_s:.0f} ms: {text}"
         return False, "one more was accepted"

@@ -68,7 +68,8 @@ async def add_service(stage: Stage, number: int) -> None:
 
 
 async def add_volume(stage: Stage, number: int) -> None:
-    user, service = stage.user, f"with-{number}"
+    user = stage.user
+    service = f"with-{number}"
     await user.services.run(service, ["true"], volumes=[name(number)], where=NOWHERE)
     if number % 4:
         await user.services.remove(service)

@@ -18,8 +18,12 @@ from bench.envelope.stage import TIMEOUT_S, Stage
 from bench.harness.figures import footprint, percentile
 from tests.waiting import until
 
-SETTLE_S, IDLE_S, LIGHT_S = 3.0, 3.0, 8.0
-BUSY_PERCENT, BUSY_BYTES, MAX_BUSY_S = 25, 8 << 20, 300
+SETTLE_S = 3.0
+IDLE_S = 3.0
+LIGHT_S = 8.0
+BUSY_PERCENT = 25
+BUSY_BYTES = 8 << 20
+MAX_BUSY_S = 300
 _LAG = re.compile(r'^raftos_loop_lag_seconds_bucket\{le="(.+)"\} (.+)$', re.MULTILINE)
 
 
@@ -51,7 +55,8 @@ class Meter:
     """Pauses, elections and losses count from the start of the cluster, so they include filling it."""
 
     def __init__(self, stage: Stage, term: int) -> None:
-        self._stage, self._term = stage, term
+        self._stage = stage
+        self._term = term
         self._headers = {"Authorization": f"Bearer {stage.cluster.cli('token', 'show').strip()}"}
 
     def _scrape(self, endpoint: str) -> str:
@@ -64,7 +69,8 @@ class Meter:
         return 1000 * next(float(bound) for bound, count in buckets if count == buckets[-1][1])
 
     async def _light_p99_ms(self) -> float:
-        times, end_s = [], time.monotonic() + LIGHT_S
+        times = []
+        end_s = time.monotonic() + LIGHT_S
         while time.monotonic() < end_s:
             times.append(await timed_ms(self._stage.admin.kv.put("first", b"x")))
             await asyncio.sleep(0.005)
@@ -77,9 +83,11 @@ class Meter:
 
     def _wait_until_quiet(self) -> None:
         """Let the members finish a snapshot, or the loading of a queue."""
-        pids, end_s = self._stage.cluster.pids(), time.monotonic() + MAX_BUSY_S
+        pids = self._stage.cluster.pids()
+        end_s = time.monotonic() + MAX_BUSY_S
         while time.monotonic() < end_s:
-            before_bytes, percent = disk_bytes(), footprint(pids, 2).cpu_percent
+            before_bytes = disk_bytes()
+            percent = footprint(pids, 2).cpu_percent
             if percent < BUSY_PERCENT and disk_bytes() - before_bytes < BUSY_BYTES:
                 return
 
@@ -92,7 +100,8 @@ class Meter:
         await until(has_returned, TIMEOUT_S, poll_s=0.1)
 
     async def measure(self, kinds: Sequence[Kind]) -> Figures:
-        stage, cluster = self._stage, self._stage.cluster
+        stage = self._stage
+        cluster = self._stage.cluster
         settle_s = max((kind.settle_s for kind in kinds), default=SETTLE_S)
         await asyncio.gather(asyncio.to_thread(self._wait_until_quiet), asyncio.sleep(settle_s))
         leader, *_ = await asyncio.to_thread(cluster.nodes)

@@ -29,7 +29,8 @@ from raftos_cli.bench.tasks import SLOW_HEARTBEAT, connected
 from tests.waiting import until
 
 OWNERS = 8
-TIMEOUT_S, LOCK_TTL_S = 120, 5
+TIMEOUT_S = 120
+LOCK_TTL_S = 5
 
 
 @dataclass

@@ -90,10 +90,12 @@ def large(ours: Raftos, root: Path, size_bytes: int, rounds: int) -> Iterator[Ro
     for folder in folders:
         folder.mkdir()
     for number in range(rounds):
-        source, back = make_random_file(root / "source", size_bytes), root / "back"
+        source = make_random_file(root / "source", size_bytes)
+        back = root / "back"
         # Called immediately
         found.note("cp to three, MB/s", mb / timed(lambda: copy(source, folders)))  # noqa: B023
-        before_s, began_s = cpu_time_s(ours.pids()), time.perf_counter()
+        before_s = cpu_time_s(ours.pids())
+        began_s = time.perf_counter()
         ours.cli("fs", "put", str(source), f"/{number}")
         found.note("put, MB/s", mb / (time.perf_counter() - began_s))
         wait_clean(ours)

@@ -31,7 +31,9 @@ from tests.compat.releases import build
 from tests.waiting import wait_until
 
 ROUNDS = 3
-FILES, SMALL_FILES, COMMITS = 5_000, 400, 40
+FILES = 5_000
+SMALL_FILES = 400
+COMMITS = 40
 CACHES_EXPIRE_S = 2.5
 RAFTOS = str(Path(sys.executable).with_name("raftos"))
 GIT = ("git", "-c", "user.name=bench", "-c", "user.email=bench@example.com", "-c", "core.fileMode=false")
@@ -60,7 +62,8 @@ def mounted(directory: Path, *command: str, **variables: str) -> Iterator[int]:
 
 
 def rclone(client: Client, directory: Path, cache_mode: str) -> ExitStack:
-    keys, stack = client.access.s3_keys(), ExitStack()
+    keys = client.access.s3_keys()
+    stack = ExitStack()
     remote = {"TYPE": "s3", "PROVIDER": "Other", "NO_CHECK_BUCKET": "true", "CHUNK_SIZE": "16M"}
     remote |= {
         "ENDPOINT": keys.endpoint,
@@ -78,7 +81,8 @@ def transfers(client: Client, folder: Path, size_bytes: int) -> Iterator[Row]:
     rates: dict[tuple[str, str], list[float]] = {}
     for _ in range(ROUNDS):
         for name in ("ours", "peer"):
-            local, file = make_random_file(folder / "local", size_bytes), folder / name / name
+            local = make_random_file(folder / "local", size_bytes)
+            file = folder / name / name
             for verb, command in (("write", ("cp", local, file)), ("read", ("cat", file))):
                 rates.setdefault((verb, name), []).append(size_bytes / 1e6 / seconds(partial(run, *command)))
                 wait_until("the files are replicated", lambda: client.files.fsck().clean, 300, poll_s=0.2)
@@ -200,7 +204,8 @@ def main() -> None:
         cluster.start()
         cluster.cli("fs", "mkdir", "/data")
         cluster.cli("fs", "mkdir", "/other")
-        folder, os.environ["RAFTOS_HOME"] = Path(name), str(home)
+        folder = Path(name)
+        os.environ["RAFTOS_HOME"] = str(home)
         with (
             Client(timeout_s=60) as client,
             mounted(folder / "ours", RAFTOS, "fs", "mount", "/data") as pid,

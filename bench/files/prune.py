@@ -13,8 +13,14 @@ from bench.harness.raftos_cluster import Raftos
 from raftos.backup.target import DirectoryTarget
 from raftos.client import Client
 
-DAYS, KEEP, FILES, FILE_BYTES, NOTES, NOTE_BYTES = 60, 7, 50, 500_000, 5, 2_000
-MAX_SIZE_RATIO, MAX_READ_SHARE = 1.5, 0.05
+DAYS = 60
+KEEP = 7
+FILES = 50
+FILE_BYTES = 500_000
+NOTES = 5
+NOTE_BYTES = 2_000
+MAX_SIZE_RATIO = 1.5
+MAX_READ_SHARE = 0.05
 
 
 def age(client: Client, target: Path) -> int:
@@ -36,7 +42,8 @@ def age(client: Client, target: Path) -> int:
 
 def read_by_prune(client: Client, target: Path, *, keep: int, verify: bool) -> int:
     """The bytes that a prune reads to decide, before it rewrites anything."""
-    sizes, read = [], DirectoryTarget.read
+    sizes = []
+    read = DirectoryTarget.read
 
     def counted(own: DirectoryTarget, name: str, start: int = 0, length: int | None = None) -> bytes:
         sizes.append(len(content := read(own, name, start, length)))
@@ -50,7 +57,8 @@ def read_by_prune(client: Client, target: Path, *, keep: int, verify: bool) -> i
 def main() -> None:
     with tempfile.TemporaryDirectory() as name, closing(Raftos(Path(name, "home"))) as cluster:
         cluster.start()
-        os.environ["RAFTOS_HOME"], target = str(Path(name, "home")), Path(name, "target")
+        os.environ["RAFTOS_HOME"] = str(Path(name, "home"))
+        target = Path(name, "target")
         with Client() as client:
             needed_bytes = age(client, target)
             reads = {

@@ -16,14 +16,17 @@ from bench.harness.raftos_cluster import Node, Raftos
 from raftos.client import AsyncClient
 from raftos.errors import Unavailable
 
-BATCH, POLL_S, LIMIT_S = 10_000, 0.1, 300
+BATCH = 10_000
+POLL_S = 0.1
+LIMIT_S = 300
 MAX_RATIO = 5.0
 
 
 async def restart(cluster: Raftos, member: Node) -> tuple[float, float]:
     """The seconds from a killed member's start until it serves a key, and until the check passes."""
     cluster.cli("dev", "kill", str(member.number))
-    began_s, command = time.monotonic(), ("dev", "restart", str(member.number), "--timeout", str(LIMIT_S))
+    began_s = time.monotonic()
+    command = ("dev", "restart", str(member.number), "--timeout", str(LIMIT_S))
     starting = asyncio.create_task(asyncio.to_thread(cluster.cli, *command))
     async with AsyncClient([member.endpoint], timeout_s=POLL_S) as client, asyncio.timeout(LIMIT_S):
         while True:

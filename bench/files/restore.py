@@ -20,7 +20,9 @@ SMALL_BYTES = 5_000
 
 
 def rows(fresh: Callable[[], Path], size_bytes: int) -> Iterator[Row]:
-    source, target, count = fresh(), str(fresh()), size_bytes // 10 // SMALL_BYTES
+    source = fresh()
+    target = str(fresh())
+    count = size_bytes // 10 // SMALL_BYTES
     for number in range(count):
         (directory := source / str(number % 100)).mkdir(parents=True, exist_ok=True)
         (directory / str(number)).write_bytes(os.urandom(SMALL_BYTES))

@@ -65,7 +65,9 @@ class Keys:
 
 def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) -> Iterator[Row]:
     """Measure multipart upload and download of a large file."""
-    found, mb, back = Rounds(), size_bytes / 1e6, root / "back"
+    found = Rounds()
+    mb = size_bytes / 1e6
+    back = root / "back"
     for number in range(rounds):
         works: dict[str, Callable[[str], object]] = {
             "fs put": lambda name: ours.cli("fs", "put", str(root / name), f"/bench/{name}"),
@@ -89,7 +91,9 @@ def large(ours: Raftos, keys: Keys, root: Path, size_bytes: int, rounds: int) ->
 
 def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
     """Measure the members' CPU time per small object uploaded."""
-    found, s3, pids = Rounds(), keys.client(), ours.pids()
+    found = Rounds()
+    s3 = keys.client()
+    pids = ours.pids()
     before_s = cpu_time_s(pids)
     time.sleep(2 * QUIET_S)
     idle = (cpu_time_s(pids) - before_s) / (2 * QUIET_S)
@@ -107,7 +111,8 @@ def small(ours: Raftos, keys: Keys, count: int, rounds: int) -> Iterator[Row]:
     for number in range(rounds):
         works = {"boto3": through_boto3, "SDK": through_sdk}
         for way, work in works.items() if number % 2 == 0 else reversed(works.items()):
-            before_s, began_s = cpu_time_s(pids), time.perf_counter()
+            before_s = cpu_time_s(pids)
+            began_s = time.perf_counter()
             work(number)
             time.sleep(QUIET_S)  # Include the last replicas, which are written asynchronously.
             used_s = cpu_time_s(pids) - before_s - idle * (time.perf_counter() - began_s)
@@ -133,7 +138,9 @@ def listing(ours: Raftos, keys: Keys, count: int) -> Iterator[Row]:
     """Measure listing pages at offsets across `count` keys, created as copies to avoid moving data."""
     write_ms = ours.write_ms()
     asyncio.run(fill(ours, count))
-    s3, times_ms, pool = keys.client(), [], urllib3.PoolManager()
+    s3 = keys.client()
+    times_ms = []
+    pool = urllib3.PoolManager()
     for number in range(LISTINGS):
         after = f"many/{number * count // LISTINGS:07}"
         # Use a presigned URL, because boto3 takes 200 ms to parse such a response.
@@ -144,7 +151,8 @@ def listing(ours: Raftos, keys: Keys, count: int) -> Iterator[Row]:
         times_ms.append((time.perf_counter() - began_s) * 1000)
         assert page.count(b"<Key>") == min(PAGE, count - 1 - number * count // LISTINGS)
     times_ms.sort()
-    p50_ms, p99_ms = times_ms[LISTINGS // 2], times_ms[int(LISTINGS * 0.99) - 1]
+    p50_ms = times_ms[LISTINGS // 2]
+    p99_ms = times_ms[int(LISTINGS * 0.99) - 1]
     what = f"ListObjectsV2 of {PAGE:,} keys among {count:,}, p99, against one write"
     yield Row(what, p99_ms, "ms", write_ms, 40, at_most=True, note=f"p50 {p50_ms:.0f}")
 

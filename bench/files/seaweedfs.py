@@ -19,7 +19,10 @@ from bench.files.contents import wait_clean
 from bench.harness.figures import Rounds, Row
 from bench.harness.raftos_cluster import Raftos
 
-MASTER_PORT, FILER_PORT, S3_PORT, VOLUME_PORTS = 9333, 8888, 8333, (8081, 8082, 8083)
+MASTER_PORT = 9333
+FILER_PORT = 8888
+S3_PORT = 8333
+VOLUME_PORTS = (8081, 8082, 8083)
 START_S = 60
 
 
@@ -57,7 +60,9 @@ class Remote:
 @contextmanager
 def seaweedfs(folder: Path) -> Iterator[Remote]:
     """A master, three volume servers and a filer, on loopback."""
-    key, secret, master = "bench", os.urandom(8).hex(), f"-master=127.0.0.1:{MASTER_PORT}"
+    key = "bench"
+    secret = os.urandom(8).hex()
+    master = f"-master=127.0.0.1:{MASTER_PORT}"
     identity = {"name": key, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": ["Admin"]}
     folder.mkdir(parents=True)
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))

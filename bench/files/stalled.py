@@ -27,7 +27,8 @@ URL = "/v1/files/content"
 STALLED = 50
 SAMPLES = 200
 SETTLE_S = 3.0
-MAX_RATIO, MAX_MIB = 3.0, 250
+MAX_RATIO = 3.0
+MAX_MIB = 250
 
 
 class Member:
@@ -42,7 +43,8 @@ class Member:
         if url.scheme == "http":
             return HTTPConnection(url.netloc, timeout=60)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # A throwaway cluster on loopback.
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         return HTTPSConnection(url.netloc, timeout=60, context=context)
 
     def median_ms(self, method: str, path: str, body: bytes | None = None, samples: int = SAMPLES) -> float:
@@ -75,12 +77,14 @@ class Member:
 def measure(member: Member, readers: int) -> bool:
     """Print the figures for one mix of readers and writers; whether they meet the targets."""
     body = os.urandom(100_000)
-    idle_ms, idle_put_ms = member.median_ms("GET", "/small"), member.median_ms("PUT", "/put", body, 20)
+    idle_ms = member.median_ms("GET", "/small")
+    idle_put_ms = member.median_ms("PUT", "/put", body, 20)
     with ExitStack() as stack:
         for number in range(STALLED):
             stack.enter_context(closing(member.stall("GET" if number < readers else "PUT")))
         time.sleep(SETTLE_S)
-        get_ms, put_ms = member.median_ms("GET", "/small"), member.median_ms("PUT", "/put", body, 20)
+        get_ms = member.median_ms("GET", "/small")
+        put_ms = member.median_ms("PUT", "/put", body, 20)
     peak_mib = member.peak_mib()
     print(
         f"{readers} readers, {STALLED - readers} writers: GET of 2 bytes {get_ms:.2f} ms "

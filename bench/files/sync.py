@@ -21,7 +21,8 @@ from raftos import Client
 from raftos.client.files import chunker
 from raftos.levels import LEVEL
 
-ROUNDS, ROUND_BYTES = 6, 128 * 2**20
+ROUNDS = 6
+ROUND_BYTES = 128 * 2**20
 
 
 def upload_s(cluster: Raftos, client: Client, file: Path) -> float:
@@ -34,7 +35,8 @@ def upload_s(cluster: Raftos, client: Client, file: Path) -> float:
 
 
 def delta(cluster: Raftos, home: Path, size_bytes: int) -> None:
-    file, changed = home / "large", home / "changed"
+    file = home / "large"
+    changed = home / "changed"
     with (
         patch.dict(os.environ, RAFTOS_HOME=str(home)),
         Client([each.endpoint for each in cluster.nodes()]) as client,

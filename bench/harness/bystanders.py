@@ -30,7 +30,8 @@ class Writes:
 @contextmanager
 def light_writer(write: Callable[[], object]) -> Iterator[Writes]:
     """Write on a thread, with a pause after each write. The result is complete after the block."""
-    writes, done = Writes(), threading.Event()
+    writes = Writes()
+    done = threading.Event()
 
     def run() -> None:
         while not done.wait(WRITE_INTERVAL_S) or not writes.latencies_ms:

@@ -80,7 +80,8 @@ async def closed_loop(call: Call, in_flight: int, seconds: float, keys: int = KE
 
 async def fill(client: AsyncClient, keys: int, size_bytes: int = len(VALUE)) -> None:
     """Write `keys` new keys."""
-    numbers, values = iter(range(keys)), values_of(size_bytes)
+    numbers = iter(range(keys))
+    values = values_of(size_bytes)
 
     async def one() -> None:
         for number in numbers:
@@ -121,7 +122,8 @@ async def failover(client: AsyncClient, seconds: float) -> float:
     while last_s < began_s + seconds:
         await client.kv.put(key(0), VALUE)
         now_s = time.perf_counter()
-        gap_s, last_s = max(gap_s, now_s - last_s), now_s
+        gap_s = max(gap_s, now_s - last_s)
+        last_s = now_s
         next_s = max(next_s + FAILOVER_INTERVAL_S, now_s)
         await asyncio.sleep(next_s - now_s)
     return gap_s * 1000
@@ -158,7 +160,8 @@ async def open_rooms(client: AsyncClient) -> None:
 
 async def run(arguments: argparse.Namespace) -> object:
     async with AsyncClient(endpoints=arguments.endpoint) as client:
-        values, idle = values_of(arguments.value_bytes), []
+        values = values_of(arguments.value_bytes)
+        idle = []
 
         async def put(name: str) -> object:
             return await client.kv.put(name, next(values))

@@ -58,7 +58,9 @@ class Etcd:
             time.sleep(0.005)
 
     def _spawn(self, number: int) -> subprocess.Popen[bytes]:
-        name, endpoint, peer = f"e{number}", self.endpoints[number], self._peers[number]
+        name = f"e{number}"
+        endpoint = self.endpoints[number]
+        peer = self._peers[number]
         cluster = ",".join(f"e{index}={address}" for index, address in enumerate(self._peers))
         command = ["etcd", "--name", name, "--data-dir", str(self._folder / name),
                    "--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,

@@ -27,7 +27,8 @@ class PlainHttp:
 
     def __init__(self, size_bytes: int) -> None:
         self._urls = [urlsplit(each) for each in os.environ["RAFTOS_ENDPOINTS"].split(",")]
-        self._token, self._value = os.environ["RAFTOS_TOKEN"], "x" * size_bytes
+        self._token = os.environ["RAFTOS_TOKEN"]
+        self._value = "x" * size_bytes
         self._idle: dict[int, tuple[asyncio.StreamReader, asyncio.StreamWriter]] = {}
 
     async def put(self, worker: int) -> None:

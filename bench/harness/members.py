@@ -75,7 +75,8 @@ class Running:
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._stdin, self._stdout = process.stdin, process.stdout
+        self._stdin = process.stdin
+        self._stdout = process.stdout
         self.line()
 
     def line(self) -> bytes:
@@ -157,7 +158,8 @@ class Members:
 
     def is_caught_up(self, member: Member, leader: Member) -> bool:
         """Whether `member` has applied up to the commit index that `leader` has just reported."""
-        ahead, own = self.status(leader), self.status(member)
+        ahead = self.status(leader)
+        own = self.status(member)
         if ahead is None or own is None:
             return False
         applied = next((node.applied_index for node in own.nodes if node.id == member.id), None)

@@ -16,8 +16,10 @@ from pathlib import Path
 from tests.ports import free_port
 
 PEERS = Path(__file__).parents[1] / "peers"
-NEAR, FAR = "127.0.0.2", "127.0.0.1"
-"""Members listen on NEAR, and the proxy on the same ports of FAR, which raftos accepts as a Host header."""
+
+# Members listen on NEAR, and the proxy on the same ports of FAR, which raftos accepts as a Host header.
+NEAR = "127.0.0.2"
+FAR = "127.0.0.1"
 
 
 class Network:
@@ -25,7 +27,8 @@ class Network:
 
     def __init__(self, folder: Path, round_trip_ms: float, sync_ms: float = 0) -> None:
         self._program = folder / "delay"
-        self._round_trip_ms, self._sync_ms = round_trip_ms, sync_ms
+        self._round_trip_ms = round_trip_ms
+        self._sync_ms = sync_ms
         self._proxies: list[subprocess.Popen[bytes]] = []
 
     def ports(self, count: int) -> list[int]:

@@ -29,7 +29,8 @@ FLOOD = Path(__file__).with_name("flood.py")
 OVERTIME_S = 600.0
 TXN_STEPS = 128
 DELETE_KEYS = 25_000
-LEASE, LEASE_TTL_S = 7, 5
+LEASE = 7
+LEASE_TTL_S = 5
 
 
 @dataclass
@@ -57,7 +58,8 @@ class Stage:
     @contextmanager
     def measured(self) -> Iterator[None]:
         """Time the block, and run the light writer during it. This replaces an earlier measurement."""
-        self.outcomes, began_s = Counter(), time.monotonic()
+        self.outcomes = Counter()
+        began_s = time.monotonic()
         with light_writer(self._write) as self.writes:
             yield
             self.elapsed_s = time.monotonic() - began_s
@@ -223,7 +225,8 @@ def slow_syncs(stage: Stage, delay_ms: int, members: int = 3) -> None:
 @contextmanager
 def _watched_keys(stage: Stage, count: int, lease: int = 0) -> Iterator[None]:
     """Write etcd keys, then measure the block until a watcher has received the deletion of each."""
-    value, output = _base64("x" * 256), stage.folder / "events"
+    value = _base64("x" * 256)
+    output = stage.folder / "events"
     for start in range(0, count, TXN_STEPS):
         keys = (_base64(f"load/{number:09}") for number in range(start, min(count, start + TXN_STEPS)))
         puts = [{"request_put": {"key": key, "value": value, "lease": lease}} for key in keys]

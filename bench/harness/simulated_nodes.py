@@ -115,7 +115,8 @@ async def measure_node_loss(client: AsyncClient, actors: list[Actor]) -> Lost:
     array = await client.tasks.submit(["sleep", "60"], where=ACTING, count=TASKS_PER_NODE * len(actors))
     tasks = {f"{array.id}.{number}" for number in range(1, array.count + 1)}
     await until(lambda: tasks <= {task for task, _ in start_times(actors)})
-    gone, others = actors[0], actors[1:]
+    gone = actors[0]
+    others = actors[1:]
     async with client.events(["agents"]) as events:
         gone.is_silent = True
         async for event in events:

@@ -80,7 +80,8 @@ def open_stream(host: str, port: int, token: str, *, keep: bool) -> Stream:
 
 
 def unchunked(data: bytes) -> bytes:
-    parts, at = [], 0
+    parts = []
+    at = 0
     while at < len(data):
         end = data.index(b"\r\n", at)
         size = int(data[at:end], 16)

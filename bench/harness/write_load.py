@@ -109,7 +109,8 @@ def spread(keys: int, number: int) -> Iterator[int]:
 
 
 async def load(clients: list[AsyncClient], in_flight: int, arguments: argparse.Namespace) -> Strain:
-    until, recorder = Until(), Recorder()
+    until = Until()
+    recorder = Recorder()
     ending = asyncio.ensure_future(until.over(arguments.seconds))
     workers = [
         worker(

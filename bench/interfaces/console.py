@@ -20,7 +20,8 @@ from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
 
-ROUNDS, BATCH = 31, 200
+ROUNDS = 31
+BATCH = 200
 NOWHERE = {"pool": "absent"}
 FILTERS: dict[str, dict[str, Any]] = {
     "name": {"name": "needle"},
@@ -67,7 +68,8 @@ async def measure(tasks: int) -> None:
         for _ in range(10):
             await client.tasks.wait((await client.tasks.submit(["false"], name="needle")).id)
             await client.tasks.submit(["raftos-job", "manifest", "./job.sh"], where=NOWHERE)
-        few, many = await lists_ms(client, 80), await lists_ms(client, tasks - 100)
+        few = await lists_ms(client, 80)
+        many = await lists_ms(client, tasks - 100)
         for name, before, after in zip(FILTERS, few, many, strict=True):
             print(
                 line(

@@ -18,7 +18,8 @@ from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
 from tools import browser
 
-FEW, MANY = 100, 10_000
+FEW = 100
+MANY = 10_000
 LAYOUTS = {"single submissions": None, "10 arrays": 10, "100 arrays": 100}
 """The number of arrays that the tasks are divided into."""
 IN_FLIGHT = 100
@@ -66,7 +67,8 @@ def measure(layout: str, rounds: int) -> Row:
                 page.goto(cluster.cli("dashboard", "--print").strip())
                 page.get_by_role("link", name=f"{tasks:,} pending").wait_for()
                 times_ms[tasks].append(page.evaluate(_OPEN, ['nav a[href="#/tasks"]', ".list tbody tr"]))
-    many_ms, few_ms = median(times_ms[MANY]), median(times_ms[FEW])
+    many_ms = median(times_ms[MANY])
+    few_ms = median(times_ms[FEW])
     return Row(
         f"{MANY:,} tasks as {layout}", many_ms, "ms", few_ms, 2, at_most=True, note=f"peer: {FEW} tasks"
     )

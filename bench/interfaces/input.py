@@ -58,7 +58,8 @@ def list_keys(folder: Path, count: int) -> dict[str, float]:
 
 def read_csv(folder: Path, size_bytes: int, digits: int) -> dict[str, float]:
     """The growth of peak memory from reading every column. One digit per cell is the worst case."""
-    rng, file = random.Random(0), folder / "table.csv"
+    rng = random.Random(0)
+    file = folder / "table.csv"
     header = ",".join(f"c{n}" for n in range(COLUMNS)) + "\n"
     block = "".join(
         ",".join(f"{rng.randrange(10**digits):0{digits}}" for _ in range(COLUMNS)) + "\n" for _ in range(1000)

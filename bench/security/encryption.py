@@ -28,7 +28,8 @@ def cost(cluster: Raftos, work: Callable[[], object]) -> tuple[float, float]:
     """CPU seconds of the members, and of the whole machine, which includes the client and kernel threads."""
     pids = cluster.pids()
     os.sync()
-    members_s, machine_s = cpu_time_s(pids), machine_cpu_s()
+    members_s = cpu_time_s(pids)
+    machine_s = machine_cpu_s()
     work()
     cluster.settle()
     os.sync()
@@ -37,7 +38,8 @@ def cost(cluster: Raftos, work: Callable[[], object]) -> tuple[float, float]:
 
 def measure(file: Path, keys: int, *, encrypted: bool) -> dict[str, tuple[float, float]]:
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
-        image, disk = f"{name}/image", Path(name) / "disk"
+        image = f"{name}/image"
+        disk = Path(name) / "disk"
         disk.mkdir()
         subprocess.run(["mkfs.ext4", "-q", "-O", "encrypt", image, "16G"], check=True, capture_output=True)
         subprocess.run(["mount", "-o", "loop,noinit_itable", image, disk], check=True)

@@ -35,7 +35,8 @@ def write(run: Invocation, client: Client, token: NewToken, directory: Path, *, 
     from raftos.common.durable import write_file
     from raftos.security.certificates import new_key, public_key_of
 
-    endpoints, key = contexts.resolve(run.endpoints, run.context).endpoints, new_key()
+    endpoints = contexts.resolve(run.endpoints, run.context).endpoints
+    key = new_key()
     with Client(endpoints, token=token.token, timeout_s=run.timeout_s) as own:
         try:
             contents = (client.access.authority(), own.access.certificate(public_key_of(key)), key)

@@ -42,7 +42,9 @@ from raftos_cli.common.base import Invocation
 from raftos_cli.common.wait_notice import waiting
 from raftos_cli.lock_watcher import Watcher
 
-FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
+FAILED = 125
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
 FROM_TERMINAL = available_signals("SIGINT", "SIGQUIT", "SIGBREAK")
 TERMINATING = (*FROM_TERMINAL, *available_signals("SIGTERM", "SIGHUP"))
 FORWARDED = (*TERMINATING, *available_signals("SIGUSR1", "SIGUSR2"))
@@ -163,7 +165,8 @@ async def _run(held: AsyncLock, words: Sequence[str], run: Invocation, ttl_s: fl
 
 async def _wait_for_exit_or_loss(command: Process, held: AsyncLock) -> str | None:
     """Wait until the command exits or the lock is lost. Return the reason for the loss, or None."""
-    ended, lost = asyncio.create_task(command.wait()), asyncio.create_task(held.until_lost())
+    ended = asyncio.create_task(command.wait())
+    lost = asyncio.create_task(held.until_lost())
     await asyncio.wait({ended, lost}, return_when=asyncio.FIRST_COMPLETED)
     if not held.lost:
         lost.cancel()

@@ -189,7 +189,8 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
             )
             advice = f" Note that {REJOIN_ADVICE}."
         except NotFound as error:
-            done, advice = _remove_agent(client, name, error), ""
+            done = _remove_agent(client, name, error)
+            advice = ""
     run.output.data(done, lambda: None)
     outcome = "was removed from the cluster" if done["changed"] else "was already removed"
     run.output.say(f"{done['name']} {outcome}.{advice}")
@@ -244,7 +245,8 @@ def compact(run: Invocation, name: str | None) -> None:
     """
     import msgspec
 
-    items, failures = [], []
+    items = []
+    failures = []
     with run.client() as client:
         for target in [name] if name else [each.name for each in client.members.show().items]:
             try:

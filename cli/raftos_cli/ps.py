@@ -28,7 +28,9 @@ COLUMNS = (
     Column("NAME"),
 )
 BAR = 20
-CLEAR, HOME, REST = "\x1b[2J", "\x1b[H", "\x1b[J"
+CLEAR = "\x1b[2J"
+HOME = "\x1b[H"
+REST = "\x1b[J"
 
 node_option = click.option(
     "--node", type=Text(), metavar="NODE", shell_complete=machines, help="Show only processes on this node."
@@ -112,7 +114,8 @@ def top(run: Invocation, node: str | None, sort: str, every: float) -> None:
     with run.client() as client:
         while True:
             size = get_terminal_size()
-            found, status = client.machines.processes(node, sort=sort, limit=size.lines), client.status()
+            found = client.machines.processes(node, sort=sort, limit=size.lines)
+            status = client.status()
             lines = [*_bars(status, node), "", *_busiest(found, sort)]
             if not live:
                 click.echo("\n".join(lines))
@@ -131,7 +134,8 @@ def _bars(status: Status, node: str | None) -> list[str]:
         if each.load is None:
             lines.append(f"{each.name:<12} {each.state}")
             continue
-        cpu, memory = each.load.get("cpu_percent", 0), each.load.get("memory_percent", 0)
+        cpu = each.load.get("cpu_percent", 0)
+        memory = each.load.get("memory_percent", 0)
         tasks = each.load.get("tasks_running", 0)
         lines.append(f"{each.name:<12} cpu {_bar(cpu)}  mem {_bar(memory)}  {tasks} tasks")
     return lines

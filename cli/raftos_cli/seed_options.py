@@ -80,7 +80,8 @@ def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def restore_of(given: Mapping[str, str | None], *, has_seeds: bool, paused: bool) -> Restore | None:
     """Return the restore settings, or None without --restore-from. Raises InvalidInput."""
-    backup_id, file = given["restore_id"] or None, given["restore_passphrase_file"] or None
+    backup_id = given["restore_id"] or None
+    file = given["restore_passphrase_file"] or None
     if target := given["restore_from"]:
         if not has_seeds:
             raise InvalidInput("--restore-from needs --seeds; without them, use `raftos backup restore`")

@@ -305,7 +305,8 @@ def _has_joined(known: AgentConfig, access: Target) -> bool:
     """Whether `access` leads to the agent's cluster: by the CA if both tokens name one, else by URL."""
     from raftos.security import keys
 
-    given, own = keys.read(access.token), keys.read(known.token)
+    given = keys.read(access.token)
+    own = keys.read(known.token)
     if given and own and given.pin and own.pin:
         return given.pin in {own.pin, *keys.pins_of(known.authority)}
     return not set(access.endpoints).isdisjoint(known.endpoints)
@@ -324,7 +325,8 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
     from raftos.host.rotated_credential import identity_of
     from raftos.security import keys
 
-    given, own = keys.read(contexts.environment_token()), keys.read(known.token)
+    given = keys.read(contexts.environment_token())
+    own = keys.read(known.token)
     if given is None or own is None:
         return False
     record = home.folder / JOIN_TOKEN_ID

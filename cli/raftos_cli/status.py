@@ -195,7 +195,8 @@ def status_lines(value: Value) -> list[str]:
         title += f", as seen by {value['member']}"
     above = [] if value["term"] is None else [one_line(title), ""]
     nodes = sorted(value["nodes"], key=node_order)
-    agents, below = [node for node in nodes if node["role"] == "agent"], []
+    agents = [node for node in nodes if node["role"] == "agent"]
+    below = []
     if len(agents) > MAX_AGENTS:
         states = Counter(node["state"] for node in agents)
         counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
@@ -239,7 +240,8 @@ def remarks(value: Value) -> list[str]:
 
 def _incomplete_join(node: Value) -> str | None:
     """Return a message if the member's join is incomplete; otherwise None."""
-    name, role = node["name"], node.get("role")
+    name = node["name"]
+    role = node.get("role")
     if role == "none" and node["state"] == "joining":
         return f"{name} has not joined yet: start it again there, or `raftos node remove {name}`."
     if role not in {None, "none"} and name == node["id"] and not node["endpoint"]:

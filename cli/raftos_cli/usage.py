@@ -35,7 +35,8 @@ class CsvCommand(Command):
     def __init__(self, *args: Any, **settings: Any) -> None:
         super().__init__(*args, **settings)
         output = next(option for option in self.common if "-o" in option.opts)
-        output.type, output.help = click.Choice((*FORMATS, "csv")), "Output format."
+        output.type = click.Choice((*FORMATS, "csv"))
+        output.help = "Output format."
 
 
 def _cell(value: object) -> object:

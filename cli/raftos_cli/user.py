@@ -177,7 +177,8 @@ def passwd(run: Invocation) -> None:
     The current and the new password are read from the terminal, or from two lines of stdin. Your personal
     tokens stay valid.
     """
-    current, new = _password("Current password", twice=False), _password("New password")
+    current = _password("Current password", twice=False)
+    new = _password("New password")
     with run.client() as client:
         revoked = client.access.change_password(current, new)
     run.output.data({"revoked": revoked}, lambda: None)

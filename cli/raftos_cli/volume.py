@@ -21,8 +21,10 @@ if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.state.domains.transfers import Transfer
 
-WAIT_S, POLL_S = 10.0, 0.2
-MAX_CRASHES, SETTLE_S = 5, 2.0
+WAIT_S = 10.0
+POLL_S = 0.2
+MAX_CRASHES = 5
+SETTLE_S = 2.0
 
 volume = Group(
     "volume",
@@ -72,7 +74,8 @@ def rm(run: Invocation, name: str, yes: bool) -> None:
             each.short_name == name.partition(".")[0] and not each.service for each in client.volumes.list()
         ):
             confirm_in_cluster(run, f"Delete the volume {name} and its data permanently?", yes=yes)
-        removed, deadline_s = client.volumes.remove(name), time.monotonic() + WAIT_S
+        removed = client.volumes.remove(name)
+        deadline_s = time.monotonic() + WAIT_S
         while (remains := removed in client.volumes.list()) and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
     run.output.data(removed, lambda: None)

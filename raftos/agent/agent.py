@@ -52,7 +52,8 @@ from raftos.rpc.agents import Assigned, Load
 from raftos.rpc.services import SIGN_INSTANCE
 
 CLEAN_UP_S = 0.25
-EVICT_S, FIRST_EVICT_S = 3_600.0, 600.0
+EVICT_S = 3_600.0
+FIRST_EVICT_S = 600.0
 
 _log = structlog.get_logger(__name__)
 
@@ -227,7 +228,8 @@ class Agent:
     # Starting and stopping task attempts: the `Executor` protocol, which `Attempts` calls.
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None:
-        spec, scratch = assigned.spec, f"{self._settings.work}/{run}"
+        spec = assigned.spec
+        scratch = f"{self._settings.work}/{run}"
         allocation = msgspec.structs.replace(
             allocation,
             account=self._settings.accounts.choose(assigned.origin, self._settings.user),

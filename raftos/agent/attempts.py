@@ -252,7 +252,8 @@ class Attempts:
         for granted in response.granted:
             held = self._held.get(run_of(granted.task, granted.attempt))
             if held is not None and not held.granted:
-                held.granted, held.since_s = True, now_s
+                held.granted = True
+                held.since_s = now_s
         if response.lease_ms:
             covered = {run_of(each.task, each.attempt) for each in sync.held}
             covered |= {run_of(each.task, each.attempt) for each in response.assigned}
@@ -267,7 +268,8 @@ class Attempts:
         self._return_overdue(now_s)
 
     def _accept(self, assigned: Assigned, now_s: float) -> None:
-        run, spec = run_of(assigned.task, assigned.attempt), assigned.spec
+        run = run_of(assigned.task, assigned.attempt)
+        spec = assigned.spec
         if run not in self._held and assigned.granted and spec.ports:
             # The leader has recorded its start, as after a restore, with ports that are no longer reserved
             # here. Hand it back, so that its next assignment picks and records new ones.
@@ -373,7 +375,8 @@ class Attempts:
         if held.state == "dropped":
             self._forget(run)
         else:
-            held.state, held.end = "ended", end
+            held.state = "ended"
+            held.end = end
 
 
 def _fits(free: Mapping[str, int], needs: Mapping[str, int]) -> bool:

@@ -59,7 +59,8 @@ class CacheCleaner:
         self._recent = set(self._running.values())
 
     def _accounts(self) -> list[User]:
-        accounts, found = self._settings.accounts, []
+        accounts = self._settings.accounts
+        found = []
         for name in {self._settings.user, *accounts.existing.values()}:
             with suppress(KeyError, OSError):
                 found.append(user(name))

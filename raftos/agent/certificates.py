@@ -34,7 +34,8 @@ from raftos.state.domains.tasks.instance import TlsOptions
 
 TLS_SUFFIX = ".tls"
 OWN_FILE = ".identity"
-ISSUE_S, RETRY_S = 20.0, 0.2
+ISSUE_S = 20.0
+RETRY_S = 0.2
 
 _log = structlog.get_logger(__name__)
 
@@ -129,7 +130,8 @@ class InstanceCertificates:
         issued = await self._request(run, current)
         if issued is current or run not in self._running:
             return
-        (pid, options), supervisor = self._running[run], self._supervisor.here
+        (pid, options) = self._running[run]
+        supervisor = self._supervisor.here
         await asyncio.to_thread(_install, self.folder(run), issued)
         with suppress(psutil.Error):
             process = psutil.Process(pid)

@@ -58,8 +58,10 @@ class _Inspected(msgspec.Struct, rename="pascal"):
 
 class ContainerEngine:
     def __init__(self, podman: str, node_id: str, records: Path) -> None:
-        self._podman, self._records = podman, records
-        self._evicting, self._resolving = asyncio.Lock(), 0
+        self._podman = podman
+        self._records = records
+        self._evicting = asyncio.Lock()
+        self._resolving = 0
         self._prefix = f"raftos-{node_id}-"
         self._environment = {
             name: value for name, value in os.environ.items() if _ENGINE_VARIABLE.fullmatch(name)
@@ -123,7 +125,8 @@ class ContainerEngine:
 
     async def _evict(self, image_id: str) -> None:
         self._note_use(image_id)  # If podman fails, the next round continues with the other images.
-        record, found = self._records / image_id, await self._inspect(image_id)
+        record = self._records / image_id
+        found = await self._inspect(image_id)
         if found and (tags := {*(found.repo_tags or ())}) <= {*record.read_text().split()}:
             await self._call("rmi", "--no-prune", "--", *(tags or [found.id]))
         record.unlink()

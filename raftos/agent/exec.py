@@ -55,7 +55,8 @@ class Session(Stream):
             os.set_blocking(self._input, False)
             if size:
                 self.resize(size)
-            read_ends, child_streams = [], [stdin]
+            read_ends = []
+            child_streams = [stdin]
             for is_terminal in (bool(size), False):
                 read, write = (os.dup(self._input), os.dup(stdin)) if is_terminal else os.pipe()
                 on_failure.callback(os.close, read)

@@ -32,14 +32,17 @@ class GpuSampler:
 
     async def run(self) -> None:
         """Sample until cancelled; returns immediately on a host without `nvidia-smi`."""
-        program, was_working = shutil.which("nvidia-smi"), True
+        program = shutil.which("nvidia-smi")
+        was_working = True
         while program:
             try:
-                self.latest, was_working = parse(await self._query(program)), True
+                self.latest = parse(await self._query(program))
+                was_working = True
             except (OSError, subprocess.SubprocessError) as error:
                 if was_working:
                     _log.warning("cannot sample the GPUs", reason=str(error) or "nvidia-smi timed out")
-                self.latest, was_working = (), False
+                self.latest = ()
+                was_working = False
             await asyncio.sleep(INTERVAL_S)
 
     async def _query(self, program: str) -> str:

@@ -120,10 +120,18 @@ class Heartbeats:
         on_secrets: Callable[[tuple[str, ...]], None],
     ) -> None:
         self._on_secrets = on_secrets
-        self._settings, self._cluster, self._due = settings, cluster, due
-        self._attempts, self._supervisor, self._stop = attempts, supervisor, stop
-        self._instances, self._sessions, self._ports = instances, sessions, ports
-        self._output_names, self._gpus, self._load = output_names, gpus, load
+        self._settings = settings
+        self._cluster = cluster
+        self._due = due
+        self._attempts = attempts
+        self._supervisor = supervisor
+        self._stop = stop
+        self._instances = instances
+        self._sessions = sessions
+        self._ports = ports
+        self._output_names = output_names
+        self._gpus = gpus
+        self._load = load
         self._volumes = volumes
         self._stopping: tuple[agents.Stop, ...] = ()
         self.on_calls: Callable[[Sequence[Errand]], None] | None = None
@@ -204,11 +212,13 @@ class Heartbeats:
     async def _send_heartbeat(self, *, urgent: bool = False) -> None:
         """Send one heartbeat and apply its response. The latest regular heartbeat schedules the next."""
         self._sent += 1
-        number, sent_s = self._sent, boot_s()
+        number = self._sent
+        sent_s = boot_s()
         held, starts, ends = self._report()
         self._ports.retain(self._attempts.ports)
         if urgent:
-            verb, wait_ms = URGENT_SYNC, 0
+            verb = URGENT_SYNC
+            wait_ms = 0
         else:
             self._last_regular = number
             holding_ms = min(HOLDING_WAIT_MS, int(WAIT_SHARE * self._lease_ms))
@@ -236,7 +246,8 @@ class Heartbeats:
                 self.on_calls(response.errands)
             if number > self._applied:
                 # A drain must not end on a response whose assignments were ignored.
-                self._applied, self._sent_about = number, about if self.accepts_work else self._sent_about
+                self._applied = number
+                self._sent_about = about if self.accepts_work else self._sent_about
                 self._apply_response(heartbeat, sent_s, response)
             delay_s = self._delay_after(heartbeat, response)
         except RaftosError as error:
@@ -250,14 +261,16 @@ class Heartbeats:
             self._schedule_next(delay_s)
 
     def _apply_response(self, heartbeat: Sync, sent_s: float, response: agents.Told) -> None:
-        self._introduce, self._cluster_level = response.introduce, response.level
+        self._introduce = response.introduce
+        self._cluster_level = response.level
         if response.is_copy and not self._is_copy:
             _log.warning("this node is a copy, and gets no tasks", reason=response.refused)
         self._is_copy = response.is_copy
         self._attempts.apply_response(heartbeat, sent_s, response, boot_s())
         if response.lease_ms:
             self._volumes.delete(response.delete_volumes, self._attempts.volumes_in_use)
-            self._lease_ms, self._renewed_s = response.lease_ms, sent_s
+            self._lease_ms = response.lease_ms
+            self._renewed_s = sent_s
             self.registered.set()
             self._on_secrets(response.secret_ids)
 
@@ -272,7 +285,8 @@ class Heartbeats:
         return response
 
     def _delay_after(self, heartbeat: Sync, response: agents.Told) -> float:
-        is_repeated, self._stopping = response.stop == self._stopping, response.stop
+        is_repeated = response.stop == self._stopping
+        self._stopping = response.stop
         if response.is_copy and heartbeat.holder and not heartbeat.is_copy:
             return 0.0  # Until the copy has confirmed this, the leader would not notice its restart.
         if response.refused:
@@ -287,7 +301,8 @@ class Heartbeats:
     def _on_error(self, error: RaftosError) -> None:
         # Rediscover the feature level: the cluster may have been restored on an older version.
         if isinstance(error, InvalidInput):
-            self._cluster_level, self._may_assume_level = 0, False
+            self._cluster_level = 0
+            self._may_assume_level = False
         elif isinstance(error, Unauthorized):
             self._rejected_s = self._rejected_s or boot_s()
             # The token seems revoked. Stop service instances and sessions, whose leases would never expire.
@@ -354,7 +369,8 @@ class Heartbeats:
         if reason is None:
             if self._is_lost:
                 _log.info("the agent regained contact with the cluster")
-            self._last_contact_s, self._is_lost = now_s, False
+            self._last_contact_s = now_s
+            self._is_lost = False
         elif not self._is_lost and now_s >= self._last_contact_s + LOST_S:
             self._is_lost = True
             _log.warning("the agent lost contact with the cluster", reason=reason)

@@ -60,7 +60,8 @@ class InstanceMonitor:
 
     def watch(self, run: str, taken: Allocation) -> None:
         if taken.service is not None and run not in self.monitors:
-            check, self._allocations[run] = taken.service.check, taken
+            check = taken.service.check
+            self._allocations[run] = taken
             prober = Prober(check, taken.service.host, is_host_fixed=taken.service.is_host_fixed)
             self.monitors[run] = HealthMonitor(
                 check,
@@ -85,7 +86,8 @@ class InstanceMonitor:
             InstanceReport(attempt_of(run).task, healthy=False, is_preparing=True) for run in held_back
         ]
         for run, monitor in self.monitors.items():
-            task, image = attempt_of(run).task, self._allocations[run].image
+            task = attempt_of(run).task
+            image = self._allocations[run].image
             if monitor.began_s is None:
                 reports.append(InstanceReport(task, healthy=False, is_preparing=True, image=image))
             elif monitor.healthy is not None:
@@ -117,7 +119,8 @@ class InstanceMonitor:
                 for run in used.keys() & before.keys()
                 if used[run] >= before[run]
             }
-            before, before_s = used, before_s + elapsed_s
+            before = used
+            before_s = before_s + elapsed_s
 
     async def _check(self, run: str, check: HealthCheck, taken: Allocation, prober: Prober) -> str:
         if check.kind == "command":

@@ -117,7 +117,8 @@ class LeaseRenewer:
             await core.close()
 
     def _access(self) -> Target:
-        access, saved = self._part.access, []
+        access = self._part.access
+        saved = []
         with suppress(OSError, *UNDECODABLE):
             if self._folder is not None:
                 saved = msgspec.json.decode((self._folder / ENDPOINTS_FILE).read_bytes(), type=list[str])
@@ -143,7 +144,8 @@ class LeaseRenewer:
 
     async def _renew(self, core: Core) -> None:
         sync = Sync(agent=self._part.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder)
-        sent_s, runs = boot_s(), dict(self._runs)
+        sent_s = boot_s()
+        runs = dict(self._runs)
         with suppress(RaftosError):  # The next heartbeat may succeed before the lease expires.
             response = await core.ask(URGENT_SYNC, sync)
             self._holder = self._part.holder if response.level >= AGENT_HOLDERS_SINCE else ""

@@ -22,7 +22,8 @@ class LoadSampler:
         psutil.cpu_percent(interval=None)  # The first call only starts the measurement.
         self._own = psutil.Process()
         self._own.cpu_percent(interval=None)
-        self._network, self._sampled_s = psutil.net_io_counters(), time.monotonic()
+        self._network = psutil.net_io_counters()
+        self._sampled_s = time.monotonic()
         self._load: dict[str, int | float] = {}
         self.count_tasks: Callable[[], int] = lambda: 0
         """Returns the number of running tasks; replaced when the node has an agent."""
@@ -37,8 +38,10 @@ class LoadSampler:
 
     def sample(self) -> None:
         """Take a sample, which needs about 200 microseconds."""
-        before, before_s = self._network, self._sampled_s
-        self._network, self._sampled_s = psutil.net_io_counters(), time.monotonic()
+        before = self._network
+        before_s = self._sampled_s
+        self._network = psutil.net_io_counters()
+        self._sampled_s = time.monotonic()
         elapsed_s = max(self._sampled_s - before_s, 0.1)
         # The kernel counts CPU time in 10 ms ticks, so a very short interval can yield far more than 100%.
         daemon_percent = min(self._own.cpu_percent(interval=None) / (psutil.cpu_count() or 1), 100.0)

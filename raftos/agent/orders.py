@@ -49,14 +49,20 @@ class OrderBuilder:
         volumes: VolumeStore,
         output_of: Callable[[str], str],
     ) -> None:
-        self._settings, self._certificates, self._volumes = settings, certificates, volumes
-        self._output_of, self._is_shared = output_of, settings.user is not None
+        self._settings = settings
+        self._certificates = certificates
+        self._volumes = volumes
+        self._output_of = output_of
+        self._is_shared = settings.user is not None
 
     def build(
         self, run: str, assigned: Assigned, taken: Allocation, variables: dict[str, str], until_s: float
     ) -> Order:
         """The order for a command on the host. For a container, `prepare` completes it."""
-        settings, spec, needs, account = self._settings, assigned.spec, taken.needs, taken.account
+        settings = self._settings
+        spec = assigned.spec
+        needs = taken.needs
+        account = taken.account
         assert account is not None
         argv = [word if assigned.item is None else word.replace("{}", assigned.item) for word in spec.argv]
         needs_tmp = settings.private_tmp and not spec.image and "TMPDIR" not in variables | spec.env
@@ -103,10 +109,12 @@ class OrderBuilder:
 
     async def prepare(self, assigned: Assigned, order: Order) -> Order:
         """Provide its volumes, certificate and container. Raises CannotPrepare."""
-        service, in_container = assigned.service, assigned.spec.image is not None
+        service = assigned.service
+        in_container = assigned.spec.image is not None
         if service and service.transfer:
             return await self._as_transfer(order, service.transfer, service.volumes)
-        variables, mounts = {}, []
+        variables = {}
+        mounts = []
         for volume in service.volumes if service else ():
             owner = None if in_container else (order.uid, order.uid) if order.uid else user(order.user)[1:3]
             await asyncio.to_thread(self._volumes.prepare, volume, owner)
@@ -140,7 +148,9 @@ class OrderBuilder:
         )
 
     async def _in_container(self, assigned: Assigned, order: Order, mounts: list[Mount]) -> Order:
-        engine, spec, service = self._settings.containers, assigned.spec, assigned.service
+        engine = self._settings.containers
+        spec = assigned.spec
+        service = assigned.service
         if engine is None or spec.image is None:
             raise CannotPrepare("the node's setting `containers` is off")
         image = await engine.resolve(

@@ -17,7 +17,8 @@ NODE_OOM = "the node ran out of memory, and the kernel killed a process of this 
 
 def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
     """Convert a supervisor's `Ended` event to its heartbeat form. `own_reason` overrides the reason."""
-    end, attempt = event.end, attempt_of(event.run)
+    end = event.end
+    attempt = attempt_of(event.run)
     code, reason = _outcome(end)
     return agents.Ended(
         attempt.task,

@@ -29,7 +29,9 @@ LATER_SEGMENTS = 16
 FREE_SHARE = 0.1
 RETRY_MS = 1_000
 """How long output is dropped after a failed write, so that a full disk is not retried for every line."""
-GAP, STDOUT, STDERR = 0, 1, 2
+GAP = 0
+STDOUT = 1
+STDERR = 2
 
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
 _HEADER = struct.Struct(">qBI")
@@ -175,7 +177,9 @@ class Reader:
             if (piece := self._piece()) is not None:
                 return piece
             self._close()
-            self._start, self._at, self._offset = following, following, 0
+            self._start = following
+            self._at = following
+            self._offset = 0
             if following > self.position:
                 return Piece(self.position, 0, GAP, b"", following - self.position)
 
@@ -221,7 +225,8 @@ def segments(folder: Path) -> list[int]:
 def tail(folder: Path, lines: int) -> int:
     """The position of the last `lines` lines, or of the first stored byte. Raises FileNotFoundError."""
     starts = segments(folder)
-    remaining, end = lines, None
+    remaining = lines
+    end = None
     for start, following in reversed(list(pairwise([*starts, None]))):
         assert start is not None
         for piece in reversed(_segment(folder, start, following)):

@@ -60,7 +60,8 @@ class OutputNames:
 
     def of(self, run: str) -> str:
         """The directory name of an attempt of the current cluster."""
-        first, current = self._clusters.first, self._clusters.current
+        first = self._clusters.first
+        current = self._clusters.current
         return run if current == first else f"{sha256(current.encode()).hexdigest()[:16]}_{run}"
 
 

@@ -85,7 +85,8 @@ class OutputStore:
         for folder in self._folder.iterdir():
             if is_running(folder.name):
                 continue
-            size, changed_s = size_of(folder), folder.stat().st_mtime
+            size = size_of(folder)
+            changed_s = folder.stat().st_mtime
             if size or changed_s >= time.time() - REMEMBERED_S:
                 found.append((changed_s, folder.name, size))
             else:

@@ -22,7 +22,8 @@ from raftos.common.background import Jobs
 from raftos.errors import RaftosError, Unavailable
 from raftos.rpc.machines import STORE_OUTPUT, StoreOutput
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 30.0
+FIRST_PAUSE_S = 2.0
+LONGEST_PAUSE_S = 30.0
 HOLD_S = 10.0
 RETRY_FOR_S = 3_600.0
 """How long after an attempt's end its upload waits for an unavailable cluster."""
@@ -38,7 +39,10 @@ class OutputUploader:
     """`read(run, position, max_bytes)` blocks. `release(run)` lets the end of an attempt be reported."""
 
     def __init__(self, cluster: Cluster, read: ReadPage, jobs: Jobs, release: Callable[[str], None]) -> None:
-        self._cluster, self._read, self._jobs, self._release = cluster, read, jobs, release
+        self._cluster = cluster
+        self._read = read
+        self._jobs = jobs
+        self._release = release
         self._slots = asyncio.Semaphore(MAX_UPLOADS)
         self._ends: dict[str, asyncio.Future[bool]] = {}
         """For each watched attempt: whether it has ended with output to store."""
@@ -59,13 +63,15 @@ class OutputUploader:
         return end.result()
 
     async def _follow(self, run: str, allocation: Allocation, end: asyncio.Future[bool]) -> None:
-        position, pause_s = 0, FIRST_PAUSE_S
+        position = 0
+        pause_s = FIRST_PAUSE_S
         try:
             while not (await asyncio.wait([end], timeout=pause_s))[0]:
                 if _is_wanted(allocation):
                     position, _ = await self._upload(run, position, has_ended=False)
                 pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
-            until_s, pause_s = time.monotonic() + RETRY_FOR_S, FIRST_PAUSE_S
+            until_s = time.monotonic() + RETRY_FOR_S
+            pause_s = FIRST_PAUSE_S
             while end.result() and time.monotonic() < until_s:
                 position, may_retry = await self._upload(run, position, has_ended=True)
                 if not may_retry:
@@ -85,7 +91,8 @@ class OutputUploader:
                     found = await asyncio.to_thread(self._read, run, position, PART_BYTES)
                     is_full = sum(len(each.data) + HEADER_BYTES for each in found) >= PART_BYTES
                     if found or has_ended:
-                        pieces, is_last = [*map(to_api_piece, found)], has_ended and not is_full
+                        pieces = [*map(to_api_piece, found)]
+                        is_last = has_ended and not is_full
                         part = StoreOutput(attempt.task, attempt.attempt, position, pieces, is_last)
                         position = (await self._cluster.ask(STORE_OUTPUT, part)).next
                 if not is_full:

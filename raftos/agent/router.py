@@ -72,7 +72,8 @@ class NodeRouter:
         avoids: Callable[[str], bool] | None = None,
     ) -> None:
         """`runs` is whether this node runs commands. `relay_call` reaches agents without a listener."""
-        self._call_agent, self._read_copy = relay_call, read_copy
+        self._call_agent = relay_call
+        self._read_copy = read_copy
         self._avoids = avoids
         """Whether an endpoint may lead to the cluster that this one was copied from."""
         self._name = name
@@ -195,11 +196,9 @@ class NodeRouter:
 
     async def _own_logs(self, request: verbs.ReadLogs, until_s: float) -> verbs.Logs:
         assert request.attempt is not None
-        output_store, run, after = (
-            self._agent.output_store,
-            run_of(request.id, request.attempt),
-            request.after,
-        )
+        output_store = self._agent.output_store
+        run = run_of(request.id, request.attempt)
+        after = request.after
         name = self._agent.output_names.of(run)
         if request.tail is not None:
             after = await asyncio.to_thread(output_store.tail, name, request.tail)
@@ -312,7 +311,8 @@ class NodeRouter:
 
     async def _stats(self, request: verbs.GetStats, _who: Identity, _deadline: float) -> verbs.ServiceStats:
         service = await self._query(services.ShowService(request.name), services.ServiceDetail)
-        nodes, wanted = {each.node for each in service.instances}, verbs.ListProcesses(limit=10_000)
+        nodes = {each.node for each in service.instances}
+        wanted = verbs.ListProcesses(limit=10_000)
         known = [each for each in await self._nodes() if each.name in nodes]
         by_task: dict[str | None, list[verbs.Process]] = {}
         for response in await asyncio.gather(*(self._processes_of(agent, wanted) for agent in known)):

@@ -163,7 +163,8 @@ async def _read_some(descriptor: int) -> bytes:
 
 
 async def _ready(descriptor: int, *, writing: bool) -> None:
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
     if writing:  # The stream may close its input during the wait.
         descriptor = os.dup(descriptor)
     (loop.add_writer if writing else loop.add_reader)(descriptor, ready.set)

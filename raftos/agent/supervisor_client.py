@@ -277,10 +277,12 @@ class SupervisorClient:
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect to the supervisor, starting it if it is not running. Raises OSError."""
         try:
-            connection, self._has_launched = connect(self.folder), False
+            connection = connect(self.folder)
+            self._has_launched = False
         except (FileNotFoundError, ConnectionRefusedError):
             await self._launch()
-            connection, self._has_launched = connect(self.folder), True
+            connection = connect(self.folder)
+            self._has_launched = True
         with suppress(OSError):  # The guard of version 0.4.0 has no socket.
             self._guard = connect(self.folder, GUARD_SOCKET, socket.SOCK_DGRAM)
         return await asyncio.open_unix_connection(sock=connection, limit=MAX_LINE_BYTES)
@@ -306,7 +308,8 @@ class SupervisorClient:
             while line := await reader.readline():
                 event = decode_event(line)
                 if isinstance(event, Here):
-                    self.here, left = event, event.runs
+                    self.here = event
+                    left = event.runs
                     self._in_use.clear()
                 elif isinstance(event, Counted):
                     self.memory_kills = event.memory_kills
@@ -322,7 +325,8 @@ class SupervisorClient:
         except ConnectionError:
             pass  # The supervisor died; its replacement reports the outcome of each run.
         finally:
-            self.here, self._writer = None, None
+            self.here = None
+            self._writer = None
             self._connected.clear()
             self._resolve_pid_requests({})
             writer.close()

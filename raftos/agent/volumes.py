@@ -80,7 +80,8 @@ class VolumeStore:
 
     def link(self, mount: VolumeMount, *, is_shared: bool) -> Path:
         """The path for an instance: the volume's first, unless this node cannot provide that. Blocks."""
-        link, outer = Path(mount.first_path), self._outer(mount.directory)
+        link = Path(mount.first_path)
+        outer = self._outer(mount.directory)
         if not mount.first_path:
             return outer / "data"
         if warning := self.reserve_link(mount, is_shared=is_shared):
@@ -151,7 +152,8 @@ def _set_aside(folder: Path) -> None:
 
 def _make_foreign_root(link: Path, *, is_shared: bool) -> None:
     """Another node chose this path, so it may create little, and no user may control any part of it."""
-    root, home = link.parent, link.parent.parent
+    root = link.parent
+    home = link.parent.parent
     if (
         not link.is_absolute()
         or root.name != "volumes"

@@ -196,8 +196,10 @@ def _batches(chunks: Iterable[tuple[bytes, int, int]]) -> Iterator[_Batch]:
     for name, size, group in chunks:
         if names and (group != current or total + size > MAX_BATCH_BYTES or len(names) == MAX_CHUNKS):
             yield _Batch(current, names, total)
-            names, total = [], 0
+            names = []
+            total = 0
         names.append(name)
-        current, total = group, total + size
+        current = group
+        total = total + size
     if names:
         yield _Batch(current, names, total)

@@ -130,7 +130,8 @@ def _check(root: Path, name: str, kind: str, reserve: NameCheck, *, overwrite: b
     check_path(f"/{name}")
     if problem := reserve(name):
         raise InvalidInput(f"cannot store {name!r}: {problem}; nothing was written")
-    local, parts = root, name.split("/")
+    local = root
+    parts = name.split("/")
     for depth, part in enumerate(parts, 1):
         local /= part
         if not os.path.lexists(local):

@@ -97,7 +97,8 @@ class ChunkIndex:
     def read(self, name: bytes) -> Content:
         """The first intact copy of a chunk, even if a prune moves it meanwhile. Raises DamagedBackup."""
         while True:
-            problem, copies = "a pack is missing or unreadable", self.find(name)
+            problem = "a pack is missing or unreadable"
+            copies = self.find(name)
             for copy in copies:
                 with suppress(NotFound):
                     ((_, content),) = self._repository.read_chunks([copy])

@@ -26,4 +26,5 @@ class PackWriter:
             locations = self._repository.write_pack(self._pending)
             self._index.add(locations)
             self.written[locations[-1].pack] = locations[-1].offset + locations[-1].length
-            self._pending, self._pending_bytes = [], 0
+            self._pending = []
+            self._pending_bytes = 0

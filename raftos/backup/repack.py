@@ -41,7 +41,8 @@ def sparse_packs(index: ChunkIndex) -> tuple[dict[str, int], dict[str, int]]:
         for pack, size_bytes in needed.items()
         if size_bytes
     }
-    excess_bytes, sparse = sum(waste.values()) - MAX_UNUSED * sum(needed.values()), {}
+    excess_bytes = sum(waste.values()) - MAX_UNUSED * sum(needed.values())
+    sparse = {}
     for pack in sorted(waste, key=lambda pack: waste[pack] / needed[pack], reverse=True):
         if excess_bytes <= 0:
             break
@@ -93,7 +94,9 @@ def _rewrite(repository: Repository, index: ChunkIndex, batch: Sequence[str], le
         copies = (each for each in index.find(location.hash) if each.pack not in leaving)
         return any(content is not None for each in copies for _, content in repository.read_chunks([each]))
 
-    writer, emptied, copied = PackWriter(repository, index), [], set[bytes]()
+    writer = PackWriter(repository, index)
+    emptied = []
+    copied = set[bytes]()
     for pack in batch:
         wanted = [
             each for each in index.needed_in(pack) if each.hash not in copied and not is_elsewhere(each)

@@ -238,7 +238,8 @@ class Repository:
     def index_of(self, pack: str, size_bytes: int) -> list[Location]:
         """The chunks of a pack, also those beyond its end if it was truncated. Raises DamagedBackup."""
         label, _, length = pack.rpartition("-")
-        offset, found = int(length), []
+        offset = int(length)
+        found = []
         stored = self._read_pack(pack, 0, offset) if size_bytes >= offset else b""
         for name, size, compressed in self._decode(pack, stored, label, list[tuple[bytes, int, bool]]):
             found.append(Location(name, pack, offset, size, compressed))
@@ -249,7 +250,8 @@ class Repository:
         """Store chunks as `encode_chunk` returned them."""
         label = f"{PACKS}/{os.urandom(16).hex()}"
         index = self._encode([(name, len(data), compressed) for name, data, compressed in chunks], label)
-        pack, content = f"{label}-{len(index)}", b"".join((index, *(data for _, data, _ in chunks)))
+        pack = f"{label}-{len(index)}"
+        content = b"".join((index, *(data for _, data, _ in chunks)))
         self.target.write(pack, content)
         return self.index_of(pack, len(content))
 

@@ -79,7 +79,8 @@ def _send_pack(repository: Repository, cluster: Destination, locations: Sequence
         read_bytes += len(content)
         if read_bytes - sent_bytes >= PACK_BYTES:  # A pack can decompress to gigabytes.
             cluster.store(batch)
-            batch, sent_bytes = [], read_bytes
+            batch = []
+            sent_bytes = read_bytes
     cluster.store(batch)
     return read_bytes
 

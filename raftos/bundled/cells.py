@@ -131,7 +131,8 @@ def parse_column(
 ) -> None:
     """Fill `values`, reading `cells` once per convention. Raises BadInput, naming `option` if ambiguous."""
     fitting: list[str] = []
-    failures, differences = [], []
+    failures = []
+    differences = []
     for convention in conventions:
         difference = None
         for at, text in enumerate(cells):

@@ -13,7 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-MAX_NOTES, MAX_NOTE_CHARACTERS = 30, 300
+MAX_NOTES = 30
+MAX_NOTE_CHARACTERS = 300
 NOTES: list[str] = []
 
 

@@ -39,7 +39,8 @@ def read_rows(file: Path) -> tuple[str, list[str], Iterator[Row]]:
     """Return the delimiter, the header and the rows of data. Raises BadInput, also during iteration."""
     if file.stat().st_size > MAX_FILE_BYTES:
         raise BadInput(f"the file is larger than {MAX_FILE_BYTES >> 20} MiB")
-    lines, start = _lines(file, _encoding_of(file)), io.StringIO()
+    lines = _lines(file, _encoding_of(file))
+    start = io.StringIO()
     for line in lines:
         start.write(line)
         if start.tell() > _BLOCK_CHARACTERS:
@@ -61,13 +62,15 @@ def read_rows(file: Path) -> tuple[str, list[str], Iterator[Row]]:
 
 def batches(rows: Iterator[Row], width: int = 0) -> Iterator[list[Row]]:
     """Group rows into lists of about BATCH_CELLS cells, counting at least `width` for each row."""
-    batch, count = [], 0
+    batch = []
+    count = 0
     for row in rows:
         batch.append(row)
         count += max(width, len(row[1]))
         if count > BATCH_CELLS and len(batch) > 2:
             yield batch
-            batch, count = [], 0
+            batch = []
+            count = 0
     if batch:
         yield batch
 
@@ -78,7 +81,8 @@ def _encoding_of(file: Path) -> str:
     if mark.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)):
         return "utf-32" if mark in {codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE} else "utf-16"
     valid = invalid = 0
-    line, has_utf8 = 1, False
+    line = 1
+    has_utf8 = False
     with file.open(encoding="utf-8", errors="surrogateescape") as text:
         while block := text.read(_BLOCK_CHARACTERS):
             if "\0" in block:
@@ -208,7 +212,8 @@ def _without_totals(rows: Iterator[Row]) -> Iterator[Row]:
         if len(tail) > MARGIN_ROWS:
             yield tail.popleft()
     for at, (line, texts) in reversed(list(enumerate(tail))):
-        has_values, has_footnotes = any(map(_is_value, texts)), at + 1 < len(tail)
+        has_values = any(map(_is_value, texts))
+        has_footnotes = at + 1 < len(tail)
         if _TOTAL.fullmatch(next(filter(None, texts))) and (has_values or not has_footnotes):
             note(f"ignoring the totals in line {line}{', and the lines below' if has_footnotes else ''}")
             tail = deque(islice(tail, at))

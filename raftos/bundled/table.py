@@ -22,8 +22,11 @@ MAX_CELLS = MAX_FILE_BYTES
 """Only rows that are shorter than the header can exceed this."""
 MAX_CATEGORIES = 100
 MIN_TRAINING_ROWS = 50
-MAX_MARKERS, MAX_TEXT_SHARE = 2, 0.05
-"""Text among numbers counts as missing if it has this few different words, or is this rare."""
+
+# Text among numbers counts as missing if it has this few different words, or is this rare.
+MAX_MARKERS = 2
+MAX_TEXT_SHARE = 0.05
+
 _SLICE_BYTES = 1 << 16
 _IDENTIFIER = re.compile(
     r"(?i:column \d+|unnamed.*|index|row.?(names?|number)?|no\.?|#|(.*[ _.-])?id)|.*[a-z]I[dD]"
@@ -45,7 +48,8 @@ class _Column:
     """Cells as UTF-8, each followed by NUL. A string per cell would take ten times the file's size."""
 
     def __init__(self, texts: Iterable[str] = ()) -> None:
-        self.content, rest = bytearray(), iter(texts)
+        self.content = bytearray()
+        rest = iter(texts)
         while batch := list(islice(rest, _SLICE_BYTES)):
             self.extend(batch)
 
@@ -81,8 +85,10 @@ class Table:
     """All methods raise BadInput with the file, line and column."""
 
     def __init__(self, file: Path, decimal: str | None = None, ignore: Sequence[str] = ()) -> None:
-        self._file, self._decimal = file, decimal
-        self.lines, self.skipped = array("I"), 0
+        self._file = file
+        self._decimal = decimal
+        self.lines = array("I")
+        self.skipped = 0
         self._columns: dict[str, _Column] = {}
         with self._located():
             self._delimiter, header, rows = read_rows(file)
@@ -142,7 +148,8 @@ class Table:
 
     def packed_numbers(self, name: str, *, required: bool = False) -> array[float]:
         """Like `numbers`, in a quarter of the memory."""
-        column, values = self._columns[name], array("d")
+        column = self._columns[name]
+        values = array("d")
         is_plain = self._delimiter == "," and b"," not in column.content
         marks = self._decimal or ("." if is_plain else ".,")
         with self._located(name):
@@ -158,7 +165,8 @@ class Table:
 
     def dates(self, name: str, order: str | None = None) -> list[datetime]:
         orders = [order] if order else cells.DATE_ORDERS
-        column, values = self._columns[name], list[datetime]()
+        column = self._columns[name]
+        values = list[datetime]()
         with self._located(name):
             cells.parse_column(self.lines, column, values, cells.parse_date, orders, "date", "--dates")
             if order != cells.MONTH_AND_YEAR and cells.may_lack_years(column):
@@ -177,7 +185,8 @@ class Table:
             raise BadInput(f"{self._file}: every row has {what}")
         first = self.lines[mask.index(0)]
         note(f"skipping {count:,} of {len(mask):,} rows with {what}, the first in line {first}")
-        self.lines, self.skipped = array("I", compress(self.lines, mask)), self.skipped + count
+        self.lines = array("I", compress(self.lines, mask))
+        self.skipped = self.skipped + count
         self._columns = {name: _Column(compress(column, mask)) for name, column in self._columns.items()}
 
     def texts(self, name: str) -> Iterator[str]:
@@ -242,7 +251,8 @@ class Table:
                 note(f"{label!r} in {target!r} counts as a class; empty those cells to skip their rows")
             is_common = (counts[each] >= min_class_rows for each in self.texts(target))
             self.skip_rows(is_common, f"a class that has fewer than {min_class_rows} rows")
-        columns, categories = {}, {}
+        columns = {}
+        categories = {}
         for name in (*self.without_identifiers([each for each in self.names if each != target]), target):
             is_numeric = not has_classes if name == target else name in numeric
             if is_numeric and (values := self.measurements(name)) is not None:

@@ -48,7 +48,8 @@ class ColdTier:
         self._protect = protect
         self._record = load_record(hot_folder)
         self._large: Large | None = None
-        self._attaching, self._counting = threading.Lock(), threading.Lock()
+        self._attaching = threading.Lock()
+        self._counting = threading.Lock()
         self._sizes: dict[int, int] = {}
         self.directory = (self._record or ColdRecord(PREFIX + secrets.token_hex(8))).locate(cold_dir)
         self.aside = self.directory / "damaged"
@@ -101,7 +102,8 @@ class ColdTier:
                 self._attach()
             space = space_of(self.directory)
         except (OSError, ValueError, StartupError) as error:
-            self._large, self.free_bytes = None, 0
+            self._large = None
+            self.free_bytes = 0
             self.damaged.clear()
             self.problem = f"the cold tier is offline: {error}"
             return
@@ -154,7 +156,8 @@ class ColdTier:
         self.damaged = names_in(self.aside)
         with self._counting:
             self._sizes.clear()
-        self._record, self._large = record, large
+        self._record = record
+        self._large = large
 
     def retire(self) -> None:
         """Forget the tier if it is empty. Raises OSError."""

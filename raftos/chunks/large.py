@@ -58,9 +58,11 @@ class Large:
     def __init__(self, folder: Path, aside: Path, buffers: Buffers) -> None:
         self._buffers = buffers
         self._aside = aside
-        self._drafts, self._folder = folder / "drafts", folder / "chunks"
+        self._drafts = folder / "drafts"
+        self._folder = folder / "chunks"
         self._numbers = count()
-        self._writing, self._naming = threading.Lock(), threading.Lock()
+        self._writing = threading.Lock()
+        self._naming = threading.Lock()
         self._unsynced: set[bytes] = set()
         """Chunks whose directory entry may not be durable yet."""
         self._synced_parts: set[int] = set()
@@ -224,7 +226,8 @@ def write(file: Path, buffer: memoryview, size_bytes: int, lock: threading.Lock)
     buffer[size_bytes:whole] = bytes(whole - size_bytes)
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
-        direct, done = _bypass_cache(descriptor), 0
+        direct = _bypass_cache(descriptor)
+        done = 0
         while done < whole:
             try:
                 with lock:
@@ -243,7 +246,8 @@ def write(file: Path, buffer: memoryview, size_bytes: int, lock: threading.Lock)
 def read(descriptor: int, buffer: memoryview) -> int:
     """Read as much of a file as fits into an aligned buffer, and return the byte count. Raises OSError."""
     size_bytes = min(os.fstat(descriptor).st_size, len(buffer))
-    direct, done = _bypass_cache(descriptor), 0
+    direct = _bypass_cache(descriptor)
+    done = 0
     while done < size_bytes:
         try:
             got = os.preadv(descriptor, [buffer[done:]], done)

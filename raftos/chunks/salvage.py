@@ -59,7 +59,8 @@ class DamagedFile:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self._database, self._wal = _RawFile(folder / DATABASE), _RawFile(folder / f"{DATABASE}-wal")
+        self._database = _RawFile(folder / DATABASE)
+        self._wal = _RawFile(folder / f"{DATABASE}-wal")
         self._frames = self._committed_frames()
         self.chunks: dict[bytes, tuple[int, int]] = {}
         """The position and stored size of each intact chunk that the owner still needs."""
@@ -116,7 +117,8 @@ class DamagedFile:
         if header[0] != len(header) or not 0 < _body_bytes(header) <= CHUNK_BYTES:
             return None
         for payload in self._payloads(page, match.start(), len(header) + NAME_BYTES + _body_bytes(header)):
-            stored_name, body = payload[len(header) :][:NAME_BYTES], payload[len(header) + NAME_BYTES :]
+            stored_name = payload[len(header) :][:NAME_BYTES]
+            body = payload[len(header) + NAME_BYTES :]
             for content in (body, unpacked(body)):
                 name = name_of(content) if content else b""
                 # Half of the hash is proof enough, and recovers a record whose name is damaged.

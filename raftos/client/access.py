@@ -145,7 +145,8 @@ class AsyncAccess:
 
         With `policies`, it has only their grants. Raises Conflict, Denied, LimitReached, NotFound.
         """
-        minted, ttl_ms = await self._mint(), _milliseconds(ttl_s)
+        minted = await self._mint()
+        ttl_ms = _milliseconds(ttl_s)
         attached = msgspec.UNSET if policies is None else _as_tuple(policies)
         command = CreateToken(
             minted.id, keys.hashed(minted), name or role, role, ttl_ms=ttl_ms, uses=uses, policies=attached

@@ -167,7 +167,8 @@ def _conversion(name: str, annotation: str) -> Convert | None:
 
 def _problem(name: str, annotation: str, value: object) -> str | None:
     """What is wrong with a converted argument's type. The value is not shown: it may be a secret."""
-    convert, kind = _conversion(name, annotation), annotation.removesuffix(" | None").partition("[")[0]
+    convert = _conversion(name, annotation)
+    kind = annotation.removesuffix(" | None").partition("[")[0]
     if value is None and (not annotation or "None" in annotation):
         return None
     if isinstance(value, float) and convert is seconds and not math.isfinite(value):
@@ -187,7 +188,8 @@ def _problem(name: str, annotation: str, value: object) -> str | None:
 
 class _Parameters:
     def __init__(self, method: Callable[..., Any]) -> None:
-        code, self._annotations = method.__code__, method.__annotations__
+        code = method.__code__
+        self._annotations = method.__annotations__
         self._positional = code.co_varnames[: code.co_argcount]
         self._has_needs = bool({"needs", "options"} & self._annotations.keys())
         self._conversions = {name: _conversion(name, each) for name, each in self._annotations.items()}
@@ -236,7 +238,8 @@ def _wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
                 async for item in items:
                     yield item
 
-    is_generator, is_coroutine = inspect.isasyncgenfunction(method), inspect.iscoroutinefunction(method)
+    is_generator = inspect.isasyncgenfunction(method)
+    is_coroutine = inspect.iscoroutinefunction(method)
     return wraps(method)(iterate if is_generator else wait if is_coroutine else call)
 
 

@@ -143,7 +143,9 @@ class _Worker:
         at_fork.tell(self, _Worker._forked)
 
     def _forked(self) -> None:
-        loop, self._loop, self._thread = self._loop, None, None
+        loop = self._loop
+        self._loop = None
+        self._thread = None
         # Replace the lock: another thread of the parent may have held it at the time of the fork.
         self._lock = threading.Lock()
         if loop is not None:

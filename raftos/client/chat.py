@@ -227,7 +227,8 @@ class AsyncChat:
         after = since or 0
         if last is not None:
             after = await self._sequence_before_last(room, last, after, before, stale=stale)
-        left, has_position = limit, since is not None
+        left = limit
+        has_position = since is not None
         while left is None or left > 0:
             size = MAX_ROWS if left is None else min(left, MAX_ROWS)
             page = await self.page(
@@ -395,13 +396,15 @@ class RoomSource:
             updates = await self._events.step()
         except Compacted:
             self._may_be_restored = True
-            self._events, self._began = self._follow(), False
+            self._events = self._follow()
+            self._began = False
             return []
         except InvalidInput:
             if self._is_member_old:
                 raise
             self._is_member_old = True
-            self._events, self._began = self._follow(), False
+            self._events = self._follow()
+            self._began = False
             if self._entering:
                 self._events.begin(self._core.timeout_s)
             return []
@@ -480,9 +483,12 @@ class RoomSource:
         items: list[Heard] = [*changed]
         if page is not None:
             items += page.items
-            self._mark, self._may_be_restored = mark, False
+            self._mark = mark
+            self._may_be_restored = False
             self._last = page.items[-1].sequence if page.more else page.last
-            self._behind, self._was_read, self._entering = page.more, True, False
+            self._behind = page.more
+            self._was_read = True
+            self._entering = False
         return items + self._take_ready()
 
     def _take_ready(self) -> list[Heard]:
@@ -535,7 +541,8 @@ class RoomSource:
 
     def _on_read_error(self, error: RaftosError) -> list[Heard]:
         """Raise a non-retryable read error; otherwise return an `Interruption`, and retry later."""
-        now_s, self._may_be_restored = time.monotonic(), True
+        now_s = time.monotonic()
+        self._may_be_restored = True
         self._failing_since_s = self._failing_since_s or now_s
         self._fall_behind()
         if (

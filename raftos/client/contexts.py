@@ -232,9 +232,11 @@ def resolve(
     if token is None:
         token = named.token if named else environment_token() or (chosen.token if chosen else "")
     _check_token(token)
-    origin, authority = "", ""
+    origin = ""
+    authority = ""
     if chosen and name and chosen.token == token:
-        origin, authority = name, chosen.authority
+        origin = name
+        authority = chosen.authority
         token = keys.pinned(token, authority)
     elif "." in token:  # A JWT has no fingerprint, so trust the CA of the context that has these endpoints.
         wanted = set(_normalize(addresses or (chosen.endpoints if chosen else ())))

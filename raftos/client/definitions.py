@@ -29,7 +29,8 @@ async def staged(
 
         replace(command, spec=replace(command.spec, argv=("flow",))).validate()  # Before uploading.
         return replace(command, spec=await stage_flow(core, Path(flow), command.spec, upload=upload))
-    script, given = options.get("script"), {name: options[name] for name in JOB_OPTIONS if options.get(name)}
+    script = options.get("script")
+    given = {name: options[name] for name in JOB_OPTIONS if options.get(name)}
     if not (script or given):
         return replace(command, spec=finished(command.spec))
     from raftos.client.files import AsyncFiles

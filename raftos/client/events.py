@@ -262,7 +262,9 @@ class EventSource(Generic[Value]):
                 position = item.revision
                 updates.append(self._make(item))
         if items:
-            self._position, self._search, self._failures = position, None, 0
+            self._position = position
+            self._search = None
+            self._failures = 0
         return updates
 
     async def _fail_over(self, error: RaftosError) -> list[News[Value]]:
@@ -271,7 +273,8 @@ class EventSource(Generic[Value]):
         self._disconnect()
         if self._endpoint is None or not self._is_retryable(error):
             raise error
-        pool, search = self._core.open_pool(), self._begin_search(self._subscription.give_up_s)
+        pool = self._core.open_pool()
+        search = self._begin_search(self._subscription.give_up_s)
         pool.record_outcome(self._endpoint, error)
         self._was_rejected = not error.retryable
         search.record_failure(error)

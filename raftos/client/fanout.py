@@ -50,7 +50,8 @@ class FanOut:
             raise InvalidInput("agree and merge are mutually exclusive: equal results give one value")
         majority = total // 2 + 1
         named: dict[object, int] = {None: majority if self.agree else total, "all": total, "most": majority}
-        count, least = named.get(self.need, self.need), majority if self.agree else 1
+        count = named.get(self.need, self.need)
+        least = majority if self.agree else 1
         if not isinstance(count, int) or not least <= count <= total:
             raise InvalidInput(f"need is {self.need!r}; use all, most or a number from {least} to {total}")
         return count
@@ -60,7 +61,9 @@ class Tally:
     """Counts replies until the answer is known or impossible."""
 
     def __init__(self, rule: FanOut, total: int) -> None:
-        self._rule, self._total, self._required = rule, total, rule.required(total)
+        self._rule = rule
+        self._total = total
+        self._required = rule.required(total)
         self._outstanding = total
         self._groups: dict[Hashable, list[Reply]] = {}
         self.accepted: list[Reply] = []

@@ -18,7 +18,8 @@ from urllib.parse import urlsplit
 from raftos.errors import InvalidInput, NotFound, needs_extra
 
 SERVICE = "_raftos._tcp.local."
-PIN, ENDPOINT = "pin", "endpoint"
+PIN = "pin"
+ENDPOINT = "endpoint"
 LOOK_S = 10.0
 ANSWER_MS = 2_000
 

@@ -55,7 +55,8 @@ def repeatable(id: str) -> Iterator[None]:
         yield
     except OutcomeUnknown as error:
         if error.id is None:
-            error.id, error.message = id, f"{error.message}; it is safe to repeat with the id {id}"
+            error.id = id
+            error.message = f"{error.message}; it is safe to repeat with the id {id}"
             error.args = (error.message,)
         raise
 
@@ -218,7 +219,8 @@ class AsyncLedger:
 
     async def export(self, path: str | Path) -> LedgerHead:
         """Write all blocks to a file, whole or not at all, for `raftos.ledger.verify`. Raises OSError."""
-        head, target = await self.head(), atomic_file.place_of(Path(path))
+        head = await self.head()
+        target = atomic_file.place_of(Path(path))
         with atomic_file.begun(target) as file:
             async for lines in self.export_pages(head):
                 file.writelines(lines)

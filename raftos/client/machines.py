@@ -88,13 +88,15 @@ class AsyncMachines:
         )
         session = (await self._core.ask(EXECUTE, request)).session
         writing = asyncio.create_task(self._write(node, session, input))
-        after, ended = 0, False
+        after = 0
+        ended = False
         try:
             while not ended:
                 page = await self._core.ask(
                     READ, Read(node=node, session=session, after=after, wait_ms=MAX_WAIT_MS)
                 )
-                after, ended = page.next, page.ended
+                after = page.next
+                ended = page.ended
                 yield page
                 if not ended and writing.done():
                     # Re-raise an error from sending stdin, instead of treating it as end of input.

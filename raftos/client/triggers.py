@@ -202,7 +202,8 @@ class AsyncTriggers:
         runs = [run for run in (await self.show(name)).runs if run.state == "failed" or not failed]
         if not runs:
             raise NotFound(f"the trigger {name} has no {'recent failed run' if failed else 'run yet'}")
-        run, tasks = runs[0], AsyncTasks(self._core)
+        run = runs[0]
+        tasks = AsyncTasks(self._core)
         outcome = ": ".join(filter(None, (run.state, run.reason)))
         try:
             await tasks.show(run.task)

@@ -81,7 +81,8 @@ class AsyncVolumes:
 
     async def wait(self, transfer: Transfer, *, timeout_s: Duration | None = None) -> Transfer:
         """Wait for a transfer's end, and log its warnings. Raises Conflict if it failed, TimeoutError."""
-        failures, warned = 0, ""
+        failures = 0
+        warned = ""
         wait = Wait()
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while transfer.steps:
@@ -95,7 +96,8 @@ class AsyncVolumes:
                     raise
                 if not found:
                     raise NotFound(f"the {transfer.kind} {transfer.id} is no longer on record")
-                transfer, failures = found[0], 0
+                transfer = found[0]
+                failures = 0
                 if transfer.warning != warned:
                     warn(transfer.warning.removeprefix(warned).removeprefix("; "))
                     warned = transfer.warning

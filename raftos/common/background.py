@@ -19,7 +19,8 @@ import structlog
 from raftos.common.timers import coalesced
 from raftos.errors import RaftosError, Unavailable
 
-RETRY_S, MAX_RETRY_S = 1.0, 60.0
+RETRY_S = 1.0
+MAX_RETRY_S = 60.0
 FAILING_AFTER = 3
 
 Step = Callable[[], Awaitable[float | None] | None]
@@ -46,7 +47,8 @@ def failures() -> dict[str, Failures]:
 
 def failing() -> tuple[str, ...]:
     """The names of the jobs that keep failing."""
-    known, now_s = failures().items(), time.monotonic()
+    known = failures().items()
+    now_s = time.monotonic()
     return tuple(name for name, each in known if each.in_a_row >= FAILING_AFTER and now_s < each.until_s)
 
 
@@ -122,7 +124,8 @@ async def _repeat(
                 _log.warning("a background job failed; retrying", job=name, reason=error.message)
             else:
                 _log.exception("a background job failed; retrying", job=name)
-            now_s, record.total = time.monotonic(), record.total + 1
+            now_s = time.monotonic()
+            record.total = record.total + 1
             record.in_a_row = record.in_a_row + 1 if now_s < record.until_s else 1
             record.until_s = now_s + 2 * (MAX_RETRY_S + min(now_s - began_s, 3_600))
         await asyncio.sleep(retry_s)

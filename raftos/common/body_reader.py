@@ -40,7 +40,8 @@ class Inflow(asyncio.BufferedProtocol):
         """
         count = min(len(buffer), self.left_bytes)
         got = min(len(self._first), count)
-        buffer[:got], self._first = self._first[:got], self._first[got:]
+        buffer[:got] = self._first[:got]
+        self._first = self._first[got:]
         if got < count:
             await self._read(buffer[:count], got, patience_s)
         self.left_bytes -= count
@@ -72,7 +73,8 @@ class Inflow(asyncio.BufferedProtocol):
             return self._at
 
     async def _read(self, target: memoryview, at: int, patience_s: float) -> None:
-        self._target, self._at = target, at
+        self._target = target
+        self._at = at
         transport = self._transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the connection was closed in the middle of a message")
@@ -129,7 +131,8 @@ class Inflow(asyncio.BufferedProtocol):
         self._owner.connection_lost(exc)
         # Drop these references to break a cycle: uvloop's TLS layer still refers to this protocol, which
         # would keep its buffers in memory.
-        self._transport, self._owner = None, asyncio.Protocol()
+        self._transport = None
+        self._owner = asyncio.Protocol()
 
     def pause_writing(self) -> None:
         self._owner.pause_writing()

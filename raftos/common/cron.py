@@ -40,7 +40,8 @@ def normalize_expression(expression: str) -> str:
     def unwrap(term: str) -> str:
         days, slash, step = term.partition("/")
         first, _, last = days.partition("-")
-        start, end = _WEEKDAYS.get(first.upper(), 0), _WEEKDAYS.get(last.upper(), 7)
+        start = _WEEKDAYS.get(first.upper(), 0)
+        end = _WEEKDAYS.get(last.upper(), 7)
         if start <= end or (end and slash):
             return term
         return f"{first}-7,0-{last}" if end else f"{first}-7{slash}{step}"
@@ -94,7 +95,8 @@ class Schedule:
             raise InvalidInput(f"the cron expression {expression!r} matches no date")
         # The cronsim library handles daylight saving only in expressions without a seconds field, so it gets
         # the other five fields, and this class adds the seconds.
-        self._minutes, self._seconds = " ".join(fields.split()[-5:]), sorted(parsed.seconds)
+        self._minutes = " ".join(fields.split()[-5:])
+        self._seconds = sorted(parsed.seconds)
 
     def after(self, time_ms: int) -> Iterator[int]:
         """Yield the schedule's occurrences after `time_ms`, in strictly ascending order."""

@@ -41,7 +41,9 @@ class Ticket:
     )  # fmt: skip
 
     def __init__(self, queue: FairQueue, cost: int) -> None:
-        self._queue, self.cost, self.since_s = queue, cost, time.monotonic()
+        self._queue = queue
+        self.cost = cost
+        self.since_s = time.monotonic()
         self.is_admitted = False
         self.error: RaftosError | None = None
         self.decided: asyncio.Future[None] | None = None
@@ -112,7 +114,8 @@ class FairQueue:
         ticket = Ticket(self, cost)
         if not self._waiting and self._try_admit(ticket):
             return ticket
-        ticket.principal, ticket.held_bytes = principal, held_bytes
+        ticket.principal = principal
+        ticket.held_bytes = held_bytes
         arrival = next(self._arrivals)
         ticket.connection = (arrival,) if connection is None else connection
         queued = self._queued.setdefault(principal, Counter())
@@ -122,7 +125,8 @@ class FairQueue:
         left_s = deadline - ticket.since_s
         wait_s = max(0.0, left_s / 4, left_s * 3 / 4 - 2 * self._service_s)
         loop = asyncio.get_running_loop()
-        ticket.latest_s, ticket.decided = ticket.since_s + wait_s, loop.create_future()
+        ticket.latest_s = ticket.since_s + wait_s
+        ticket.decided = loop.create_future()
         ticket.timer = loop.call_later(wait_s, self._expire, ticket)
         insort(self._waiting, ticket, key=_order)
         self._free_bytes -= held_bytes
@@ -152,7 +156,8 @@ class FairQueue:
         if ticket.decided is not None:
             self._virtual_time += ticket.cost / len(self._queued)
             self._dequeue(ticket)
-        ticket.cost, ticket.is_admitted = cost, True
+        ticket.cost = cost
+        ticket.is_admitted = True
         self.in_use += cost
         return True
 
@@ -185,6 +190,8 @@ class FairQueue:
         now_s = time.monotonic()
         self.waits.observe(now_s - ticket.since_s)
         ticket.timer.cancel()
-        decided, ticket.decided, ticket.since_s = ticket.decided, None, now_s
+        decided = ticket.decided
+        ticket.decided = None
+        ticket.since_s = now_s
         if decided is not None and not decided.done():
             decided.set_result(None)

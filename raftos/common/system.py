@@ -8,8 +8,11 @@ from contextlib import suppress
 
 from raftos.common.limits import CHUNK_BYTES
 
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
-SYNC_FILE_RANGE_WRITE, SYNC_FILE_RANGE_WAIT_AFTER = 2, 4
+M_TRIM_THRESHOLD = -1
+M_MMAP_THRESHOLD = -3
+M_ARENA_MAX = -8
+SYNC_FILE_RANGE_WRITE = 2
+SYNC_FILE_RANGE_WAIT_AFTER = 4
 WRITE_BACK_STEP_BYTES = 1 << 20
 """Only this much of a large file is ever queued ahead of the journal's next sync."""
 TRUST_STORE_REMEDY = "install the package ca-certificates, or set SSL_CERT_FILE"

@@ -125,7 +125,8 @@ def read_lines(stream: IO[bytes], limit_bytes: int, *, keep_bytes: bool = False)
 def _as_utf8_lines(blocks: Iterator[bytes], encoding: str, name: str, limit_bytes: int) -> Iterator[bytes]:
     """Convert blocks of text to lines of UTF-8. A line past the limit is yielded before it is complete."""
     decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(encoding)(), translate=True)
-    line, number = bytearray(), 1
+    line = bytearray()
+    number = 1
     for block in chain(blocks, [b""]):
         try:
             text = decoder.decode(block, final=not block)
@@ -135,7 +136,8 @@ def _as_utf8_lines(blocks: Iterator[bytes], encoding: str, name: str, limit_byte
             line += part
             if line.endswith(b"\n") or len(line) > limit_bytes:
                 yield bytes(line)
-                line, number = bytearray(), number + 1
+                line = bytearray()
+                number = number + 1
     if line:
         yield bytes(line)
 

@@ -22,7 +22,8 @@ MIN_INTERVAL_MS = 1_000
 MAX_SNAPSHOT_KEEP = 100
 MAX_CONFIG_BYTES = 4 << 20
 MAX_PORT = 65_535
-API_PORT, PEER_PORT = 4001, 4002
+API_PORT = 4001
+PEER_PORT = 4002
 EVERYWHERE = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - used for comparison; bound only if configured
 """Wildcard hosts, which mean every interface."""
 _PORT = re.compile("[0-9]{1,5}")
@@ -30,7 +31,8 @@ _ENDPOINT = re.compile(r"https?://(\[[0-9a-fA-F]*:[0-9a-fA-F:.]+\]|[\w.-]+):([0-
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*", re.IGNORECASE | re.ASCII)
 MIN_ETCD_HISTORY_S = 60
 TEMPORARY_DIR = Path("/var/tmp")  # noqa: S108 - ownership is checked before use
-LASTING_DIR, SYSTEMD_DIR = Path("/var/lib"), Path("/run/systemd/system")
+LASTING_DIR = Path("/var/lib")
+SYSTEMD_DIR = Path("/run/systemd/system")
 FIRST_ID_SUFFIX = ".first-id"
 _MINIMUM = {
     "request_timeout_ms": 1,

@@ -63,9 +63,11 @@ def boot_of(about: About) -> str:
 
 class Holders:
     def __init__(self, data: Path, journal: Journal) -> None:
-        self._data, self._journal = data, journal
+        self._data = data
+        self._journal = journal
         stored = read_holders(data)
-        self.known, self.abandoned = stored.holders, stored.abandoned
+        self.known = stored.holders
+        self.abandoned = stored.abandoned
         self._saved = b""
         self._writing = threading.Lock()  # The thread of a cancelled save may still be running.
         self._reserved: dict[str, tuple[About, float]] = {}
@@ -75,7 +77,8 @@ class Holders:
 
     def position(self) -> Position:
         """This member's durable position."""
-        log, term = self._journal, self._journal.synced_term
+        log = self._journal
+        term = self._journal.synced_term
         has_entries = log.term_at(log.synced_index) == term
         return term, log.synced_index if has_entries else int(log.synced_vote is not None)
 
@@ -94,7 +97,9 @@ class Holders:
 
     def objection(self, peer: str, about: About, linked: About | None) -> Objection | None:
         """Why the process `about` may not act as `peer`, whose current link is with `linked`."""
-        now_s, boot, known = time.monotonic(), boot_of(about), self.known.get(peer)
+        now_s = time.monotonic()
+        boot = boot_of(about)
+        known = self.known.get(peer)
         reserver, until_s = self._reserved.get(peer, (None, 0.0))
         holder = linked or (reserver if now_s < until_s else None)
         if known and about.claim and boot != known.boot and about.claim.position < known.position:

@@ -73,7 +73,8 @@ class MemoryCluster:
             raise Conflict("the leader cannot be removed; transfer leadership first")
         if not isinstance(change, Add) and not self._is_majority(after.voters):
             raise Conflict("it would leave no majority of voters that can be reached")
-        self.configuration, self.configuration_index = after, index
+        self.configuration = after
+        self.configuration_index = index
         return index
 
     def _put(self, peer: Peer) -> None:

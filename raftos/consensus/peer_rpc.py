@@ -42,7 +42,8 @@ class PeerRpc:
         self._last_id += 1
         response: asyncio.Future[bytes] = self._loop.create_future()
         self._pending[self._last_id] = response
-        request_id, frame = self._last_id, messages.encode(Asked(self._last_id, channel, body))
+        request_id = self._last_id
+        frame = messages.encode(Asked(self._last_id, channel, body))
         try:
             if generation is None or not self._send(peer, generation, [frame]):
                 raise Unreachable(f"member {peer} is not connected")

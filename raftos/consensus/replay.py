@@ -24,9 +24,11 @@ from raftos.state.machine import Applying, CannotApply, Machine
 from raftos.state.space import require_room
 from raftos.state.view import StateView, Viewed
 
-BATCH_ENTRIES, BATCH_BYTES = 256, 64 * 1024
+BATCH_ENTRIES = 256
+BATCH_BYTES = 64 * 1024
 CHECKPOINT_BATCHES = 64
-POLL_S, MAX_STEP_S = 0.02, 0.04
+POLL_S = 0.02
+MAX_STEP_S = 0.04
 FAILURES = (RaftosError, JournalFailed, CannotApply, OSError, sqlite3.Error)
 
 
@@ -58,7 +60,8 @@ async def replayed_digest(
     The replay rests `rest_share` times as long as it works. With 0 it takes half of a busy event loop, and so
     outpaces the writes. Raises one of `FAILURES` if the state cannot be rebuilt.
     """
-    folder, first_index = scratch_folder(opened, scratch), opened.journal.first_index
+    folder = scratch_folder(opened, scratch)
+    first_index = opened.journal.first_index
     bases = [each for each in opened.snapshots.all() if first_index - 1 <= each.header.index <= index]
     if first_index > 1 and not bases:
         return None
@@ -94,9 +97,12 @@ def _open(opened: Opened, folder: Path, base: Stored | None, cluster_id: str) ->
 
 
 async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int, work: WorkMeter) -> bool:
-    loop, journal, batches = asyncio.get_running_loop(), opened.journal, 0
+    loop = asyncio.get_running_loop()
+    journal = opened.journal
+    batches = 0
     machine.applies_in_background = True
-    started_s, step_s = loop.time(), 0.0
+    started_s = loop.time()
+    step_s = 0.0
     done_bytes = 0
     while (start := machine.applied_index + 1) <= index:
         if start < journal.first_index:

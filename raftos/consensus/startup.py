@@ -138,7 +138,8 @@ def _open_machine(state: Path, open_machine: Callable[[Path], Machine], snapshot
 
 def _is_ahead(journal: Journal, newest: Stored) -> bool:
     """Whether the snapshot's last entry is beyond the end of the log, or conflicts with the log."""
-    index, term = newest.header.index, newest.header.term
+    index = newest.header.index
+    term = newest.header.term
     return index >= journal.first_index and journal.term_at(index) != term
 
 

@@ -31,7 +31,9 @@ from raftos.consensus.raft.core import Core
 
 PROBE_S = 0.25
 """How long a restart waits for its own address, which may drop packets. A later reply still counts."""
-ROUND_S, GOSSIP_S, SAVE_S = 0.3, 2.0, 10.0
+ROUND_S = 0.3
+GOSSIP_S = 2.0
+SAVE_S = 10.0
 
 AddressCheck = Callable[[], Awaitable[bool]]
 """Returns whether the daemon will restart, because it should advertise another address."""
@@ -45,23 +47,29 @@ class Takeover:
     def __init__(
         self, config: Config, journal: Journal, book: PeerAddresses, check_address: AddressCheck | None
     ) -> None:
-        self._config, self._id, self._seeds = config, config.member_id, config.peer_seeds
-        self._boot, self._address = os.urandom(8).hex(), config.told_peer_address
+        self._config = config
+        self._id = config.member_id
+        self._seeds = config.peer_seeds
+        self._boot = os.urandom(8).hex()
+        self._address = config.told_peer_address
         self.holders = Holders(Path(config.data_dir), journal)
         if self._id not in self.holders.known:  # The file is missing, or from before a rejoin.
             self.holders.known = {each: Holder(address) for each, address in book.known.items()}
-        self._book, self._check_address = book, check_address
+        self._book = book
+        self._check_address = check_address
         for peer, holder in self.holders.known.items():
             book.note(peer, holder.address)
         self._former = self.holders.known.setdefault(self._id, Holder(self._address)).address
         self.is_moving = self._former != self._address
         self._movers: dict[str, str] = {}
         """The new addresses of other members that have inquired while they were moving."""
-        self._probed, self._changed = asyncio.Event(), asyncio.Event()
+        self._probed = asyncio.Event()
+        self._changed = asyncio.Event()
 
     async def start(self, transport: Transport, core: Core, fail: Callable[[Exception], None]) -> None:
         """Make the first check, before the transport starts. A copy gets `fail(Duplicate)`, now or later."""
-        self._transport, self._core = transport, core
+        self._transport = transport
+        self._core = core
         self._is_alone = core.is_voter and not core.followers  # Then a copy is a whole cluster, and runs.
         self._tasks = [asyncio.create_task(self._run(fail)), asyncio.create_task(self._gossip())]
         with suppress(TimeoutError):
@@ -94,7 +102,8 @@ class Takeover:
         return True
 
     def reply(self, peer: str, about: About, claim: Claim) -> Reply:
-        holders, objection = self.holders, None
+        holders = self.holders
+        objection = None
         if self.is_moving:
             if claim.is_moving and about.address:
                 self._movers[peer] = about.address
@@ -179,13 +188,15 @@ class Takeover:
             # The disks were not copied at one instant, so the recorded positions may be ahead of them.
             holders.known = {peer: Holder(address) for peer, address in found.items()}
         holders.abandoned -= {*found.items(), (self._id, self._address)}
-        holders.known[self._id], self.is_moving = Holder(self._address), False
+        holders.known[self._id] = Holder(self._address)
+        self.is_moving = False
         self._found(found)
         await holders.save()
 
     async def _reserve(self, old: list[tuple[str, str]]) -> tuple[Replies, bool]:
         """Wait until enough members have reserved this id. Returns the replies, and whether to run apart."""
-        began_s, logged = time.monotonic(), None
+        began_s = time.monotonic()
+        logged = None
         while True:
             waited_s = time.monotonic() - began_s
             seeds = [(self._id, seed) for seed in self._seeds if seed != self._address]
@@ -204,7 +215,8 @@ class Takeover:
 
     async def _decide(self, replies: Replies, waited_s: float) -> Decision:
         """Raises Duplicate. The address is checked last, as a late network may have carried the replies."""
-        seeds, configured = {*self._seeds}, {each.peer_address for each in self._config.voters}
+        seeds = {*self._seeds}
+        configured = {each.peer_address for each in self._config.voters}
         mover = Mover(
             self._id, self._former, {*self._transport.peers}, {*self._core.configuration.voters},
             seeds=seeds, new_seeds=seeds - configured - {self._address},
@@ -217,7 +229,9 @@ class Takeover:
     async def _gossip(self) -> None:
         """From the first link on, send this member's position and its peers' addresses, and save them."""
         await self._changed.wait()
-        holders, saved_s, saved_links = self.holders, time.monotonic(), dict[str, str]()
+        holders = self.holders
+        saved_s = time.monotonic()
+        saved_links = dict[str, str]()
         while True:
             self._changed.clear()
             copies = [address for each, address in holders.copies() if each == self._id]
@@ -226,7 +240,8 @@ class Takeover:
                 if (about := self._transport.about(peer)) and about.claim:
                     self._transport.send(peer, generation, [messages.encode(gossip)])
             if gossip.linked != saved_links or time.monotonic() - saved_s >= SAVE_S:
-                saved_s, saved_links = time.monotonic(), gossip.linked
+                saved_s = time.monotonic()
+                saved_links = gossip.linked
                 for peer in self._core.configuration.removed:
                     holders.known.pop(peer, None)
                 await holders.save()
@@ -236,7 +251,8 @@ class Takeover:
 
     async def _ask_unlinked(self) -> None:
         """Find out whether a peer rejects this process. Look for lost peers at the seeds."""
-        links, peers = self._core.links, self._transport.peers
+        links = self._core.links
+        peers = self._transport.peers
         unlinked = [each for each in peers.items() if each[0] not in links]
         targets = [each for each in unlinked if not self.avoids(*each)]
         is_searching = (peers and not links) or targets != unlinked

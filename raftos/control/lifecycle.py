@@ -43,7 +43,8 @@ async def plan(read: Read, now_ms: int, ahead_ms: int) -> AsyncIterator[list[Com
 
 
 async def _files(read: Read, path: str, prefix: str) -> AsyncIterator[list[files.Found]]:
-    after, walk = "", partial(walk_visible, visible=lambda _name: True, in_cluster_time=True)
+    after = ""
+    walk = partial(walk_visible, visible=lambda _name: True, in_cluster_time=True)
     with suppress(NotFound):  # The bucket was deleted during the scan.
         while page := (await read(partial(walk, query=files.Walk(path, prefix, after))))[1].items:
             yield page

@@ -88,7 +88,8 @@ class ControlLoop:
     def _follow_role(self) -> None:
         self._jobs.cancel()
         if self._started and self._leading:
-            self._began_s, self._previous = asyncio.get_running_loop().time(), []
+            self._began_s = asyncio.get_running_loop().time()
+            self._previous = []
             self._jobs.every(self._interval_s, "planners", self._round, wake=self._woken)
 
     async def _round(self) -> float:
@@ -104,5 +105,6 @@ class ControlLoop:
             if isinstance(command, _HEAVY):
                 await self._submit([command])
         steps = [command for command in commands if isinstance(command, chat.Index)]
-        is_catching_up, self._previous = len(steps) == MAX_STEPS and steps != self._previous, steps
+        is_catching_up = len(steps) == MAX_STEPS and steps != self._previous
+        self._previous = steps
         return min(CATCH_UP_S, self._interval_s) if is_catching_up else coalesced(self._interval_s)

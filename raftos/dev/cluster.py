@@ -129,7 +129,9 @@ class DevCluster:
                 config = load(home.config_file)
                 is_rejoined = config.joined and config.cluster_id == self.record.cluster_id
                 if is_rejoined and config.member_id != member.id and not home.is_joining:
-                    member.id, member.joined, member.begun = config.member_id, True, False
+                    member.id = config.member_id
+                    member.joined = True
+                    member.begun = False
 
     @property
     def members(self) -> list[Member]:

@@ -24,7 +24,8 @@ def last_lines(file: Path, count: int) -> list[str]:
     if count == 0 or not file.exists():
         return []
     with file.open("rb") as log:
-        position, tail = log.seek(0, 2), b""
+        position = log.seek(0, 2)
+        tail = b""
         while position > 0 and tail.count(b"\n") <= count:
             step = min(BLOCK_BYTES, position)
             position = log.seek(position - step)

@@ -185,7 +185,8 @@ def _context_to_store(cluster: DevCluster) -> contexts.Context:
 
     That release's SDK cannot read newer tokens.
     """
-    context, stored = cluster.context(), contexts.load().contexts.get(cluster.record.cluster)
+    context = cluster.context()
+    stored = contexts.load().contexts.get(cluster.record.cluster)
     if stored is not None and not context.authority and stored.token == cluster.secret().hex():
         return msgspec.structs.replace(context, token=stored.token)
     return context

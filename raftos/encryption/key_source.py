@@ -74,7 +74,8 @@ def _read_file(file: Path) -> str:
 
 
 def _run(command: str) -> str:
-    deadline, output = time.monotonic() + COMMAND_TIMEOUT_S, b""
+    deadline = time.monotonic() + COMMAND_TIMEOUT_S
+    output = b""
     with subprocess.Popen(
         ["/bin/sh", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, cwd="/", process_group=0
     ) as process:

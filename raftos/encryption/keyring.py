@@ -47,7 +47,8 @@ def wrap(keys: Sequence[bytes], source: KeySource, *, converting: bool = False) 
     """Raises StartupError, also for a source whose key could not be read again."""
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-    key, nonce = source.read(), os.urandom(_NONCE_BYTES)
+    key = source.read()
+    nonce = os.urandom(_NONCE_BYTES)
     if source.read() != key:
         raise StartupError(f"{source} gives a different key each time; it must always give the same one")
     return Keyring(source, nonce + AESGCM(key).encrypt(nonce, b"".join(keys), _LABEL), converting)

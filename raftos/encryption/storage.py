@@ -45,7 +45,8 @@ class NodeStorage:
             return cls(target.with_suffix(""), source)
         with suppress(StartupError):  # The caller reports an invalid configuration when it loads it.
             config = load_agent(config_file) or load(config_file)
-            data, source = Path(config.data_dir), source or configured_source(config)
+            data = Path(config.data_dir)
+            source = source or configured_source(config)
             moved = cls(config_file.parent / data.name, source)
             return moved if moved.is_encrypted and not os.path.lexists(data.parent) else cls(data, source)
         return cls(config_file.parent / "data", source)

@@ -13,13 +13,15 @@ from pathlib import Path
 
 from raftos.common.mounts import require_no_mount
 
-_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+_AT_FDCWD = -100
+_RENAME_EXCHANGE = 2
 
 
 def entries(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
     """Relative paths, parents first. Sockets, pipes and devices hold no data and are left out."""
     require_no_mount(root)  # A bind mount can have the same device.
-    pending, device = [Path()], root.lstat().st_dev
+    pending = [Path()]
+    device = root.lstat().st_dev
     while pending:
         status = (root / (path := pending.pop())).lstat()
         if status.st_dev != device:
@@ -56,7 +58,8 @@ def verify(source: Path, target: Path) -> None:
     """Compare a copy with its original, byte for byte."""
     filecmp.clear_cache()
     for path, status in entries(source):
-        original, copied = source / path, target / path
+        original = source / path
+        copied = target / path
         if stat.S_ISDIR(status.st_mode):
             is_equal = copied.is_dir()
         elif stat.S_ISLNK(status.st_mode):

@@ -79,7 +79,8 @@ class Downloads:
 
         Raises Unavailable if no member has that chunk. The caller must close the download.
         """
-        pool, read = self._pool_for(opened), partial(self.read, for_client=True)
+        pool = self._pool_for(opened)
+        read = partial(self.read, for_client=True)
         download = Download(self._store, pool, self.places(opened, start, stop), read, range(start, stop))
         try:
             await download.begin()
@@ -99,7 +100,9 @@ class Downloads:
     ) -> Content:
         """Read a chunk from any member that has it. Raises Unavailable if none does."""
         holders = await self._groups.of(group)
-        own_id, tried, last_error = self._peers.own_id, set[str](), ""
+        own_id = self._peers.own_id
+        tried = set[str]()
+        last_error = ""
         while True:
             # Try this member and the chunk's current and former replica nodes first, then all other members.
             known = await self._peers.everyone() if tried else [own_id, *holders.holders, *holders.former]

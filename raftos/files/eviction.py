@@ -58,5 +58,6 @@ def _oldest_copies(db: sqlite3.Connection, folder: str, size_bytes: int, room: i
     for each in sorted(copies, key=lambda each: int(each.name)):
         if room < size_bytes + left:  # Concurrent uploads need room too.
             chosen.append(f"{folder}/{each.name}")
-            room, left = room + each.size_bytes, left - each.size_bytes
+            room = room + each.size_bytes
+            left = left - each.size_bytes
     return chosen

@@ -76,7 +76,8 @@ class Fsck:
 
     async def _inspect(self, _request: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
         lacking: list[verbs.Lack] = []
-        began_s, until_s = time.monotonic(), self._restoring_until_s
+        began_s = time.monotonic()
+        until_s = self._restoring_until_s
         # Read linearizably, or a lagging member would overlook chunks that it does not know about yet.
         table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
         used = await self._groups.in_use()

@@ -181,7 +181,8 @@ class GarbageCollector:
             if not marked:
                 return set()
             writes = self._store.small_writes
-            is_fenced, needed = writes == self._fenced_writes, await self._needed(marked)
+            is_fenced = writes == self._fenced_writes
+            needed = await self._needed(marked)
             deletable = marked - needed.keys()
             deletable |= await self._held_by_others(needed)
             if deletable and not is_fenced and await self._groups.fence():

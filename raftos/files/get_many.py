@@ -34,6 +34,7 @@ async def get_many(
     opened = await member.query(who, list(map(files.Open, request.paths)), "linearizable", deadline)
     small = [each for each in opened if isinstance(each, files.Opened) and each.size_bytes < SMALL_BYTES]
     member.rate_limiter.charge(who, max(0, len(small) - 1))
-    slots, until_s = asyncio.Semaphore(CONCURRENT_READS), (time.monotonic() + deadline) / 2
+    slots = asyncio.Semaphore(CONCURRENT_READS)
+    until_s = (time.monotonic() + deadline) / 2
     await asyncio.gather(*map(read, small))
     return ReadFiles(found)

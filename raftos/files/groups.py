@@ -47,7 +47,8 @@ class Groups:
         self._reading = asyncio.Lock()
         self._changes = 0
         self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
-        self._on_event, self._on_events_missed = on_event, on_events_missed
+        self._on_event = on_event
+        self._on_events_missed = on_events_missed
         member.machine.on_events(self._on_events)
         member.machine.on_replaced(self._on_state_replaced)
 
@@ -138,18 +139,21 @@ class Groups:
 
     async def chunks(self, group: int) -> AsyncIterator[list[bytes]]:
         """Yield the hashes of all stored chunks of a placement group, up to 400 at a time."""
-        revision, name = 0, b""
+        revision = 0
+        name = b""
         while True:
             page = (await self.ask(files.Chunks(group, revision, name, files.MAX_CHUNKS))).items
             if page:
                 yield [chunk.hash for chunk in page]
             if len(page) < files.MAX_CHUNKS:
                 return
-            revision, name = page[-1].revision, page[-1].hash
+            revision = page[-1].revision
+            name = page[-1].hash
 
     async def past_events(self, tag: str) -> AsyncIterator[dict[str, Any]]:
         """The retained events of one type, oldest first. Raises NotReady."""
-        revision, has_more = 0, True
+        revision = 0
+        has_more = True
         while has_more:
             page = await self._member.reads.past_events(revision, EVENT_PAGE_BYTES)
             has_more = page.more

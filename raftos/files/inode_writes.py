@@ -23,7 +23,8 @@ from raftos.state.limits import check_number
 
 
 def _whole_small_file(request: WriteInode) -> Chunk | None:
-    size_bytes, sizes = request.save.size_bytes, list(map(len, request.contents))
+    size_bytes = request.save.size_bytes
+    sizes = list(map(len, request.contents))
     if request.segment or request.sent or sizes != [size_bytes] or not is_short(size_bytes):
         return None
     chunk = Chunk(name_of(request.contents[0]), memoryview(request.contents[0]))
@@ -32,7 +33,9 @@ def _whole_small_file(request: WriteInode) -> Chunk | None:
 
 class InodeWrites:
     def __init__(self, member: Member, groups: Groups, uploads: Uploads) -> None:
-        self._member, self._groups, self._uploads = member, groups, uploads
+        self._member = member
+        self._groups = groups
+        self._uploads = uploads
 
     async def write(self, request: WriteInode, who: Identity, deadline: float) -> inodes.InodeResult:
         save = checked(request.save)
@@ -82,7 +85,8 @@ class InodeWrites:
     async def _stage(self, request: WriteInode, who: Identity, deadline: float) -> None:
         if not (hashes := request.hashes):
             return
-        save, given = request.save, {name_of(each): memoryview(each) for each in request.contents}
+        save = request.save
+        given = {name_of(each): memoryview(each) for each in request.contents}
         sizes = {name: len(data) for name, data in given.items()}
         if request.sent:
             await self._member.consensus.read_barrier(deadline)

@@ -94,7 +94,9 @@ class Receiver:
 
         Raises NotReady, and the errors of `fill`.
         """
-        size_bytes, got, waited_s = 0, PIECE_BYTES, 0.0
+        size_bytes = 0
+        got = PIECE_BYTES
+        waited_s = 0.0
         hold_s = 0.0 if self._is_slow else HOLD_S
         spool: Spool | None = None
         with ExitStack() as stack:

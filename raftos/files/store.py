@@ -88,8 +88,10 @@ class Store:
         on_damage: Callable[[bytes], None] = lambda _name: None,
     ) -> None:
         buffers = Buffers(4 * BUFFERS)
-        self.from_clients, self.from_members = BufferPool(buffers), BufferPool(buffers)
-        self.to_readers, self.to_members = BufferPool(buffers), BufferPool(buffers)
+        self.from_clients = BufferPool(buffers)
+        self.from_members = BufferPool(buffers)
+        self.to_readers = BufferPool(buffers)
+        self.to_members = BufferPool(buffers)
         self.small_reads = BufferPool(Buffers(BUFFERS))
         """Buffers for small-file reads, so that they never queue behind large ones.
 
@@ -182,10 +184,12 @@ class Store:
         began_s = time.monotonic()
         if self.is_closed or began_s < self._peek_from_s:
             return None
-        content, now_s = self.disk.peek(name), time.monotonic()
+        content = self.disk.peek(name)
+        now_s = time.monotonic()
         self._peek_debt_s = max(0.0, self._peek_debt_s + now_s - began_s - PEEK_S)
         if self._peek_debt_s > PEEK_DEBT_S:
-            self._peek_from_s, self._peek_debt_s = now_s + max(PEEK_PAUSE_S, 10 * self._peek_debt_s), 0.0
+            self._peek_from_s = now_s + max(PEEK_PAUSE_S, 10 * self._peek_debt_s)
+            self._peek_debt_s = 0.0
         return content
 
     async def read(self, name: bytes, buffer: memoryview, *, for_client: bool = False) -> Content:

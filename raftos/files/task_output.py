@@ -55,7 +55,9 @@ class _Part(NamedTuple):
 
 class TaskOutput:
     def __init__(self, member: Member, uploads: Uploads, downloads: Downloads) -> None:
-        self._member, self._uploads, self._downloads = member, uploads, downloads
+        self._member = member
+        self._uploads = uploads
+        self._downloads = downloads
 
     async def store(self, request: StoreOutput, who: Identity, deadline: float) -> StoredOutput:
         """Append to an attempt's copy. Idempotent. Raises Denied, NotFound, LimitReached, Unavailable."""
@@ -73,18 +75,22 @@ class TaskOutput:
         parts = member.read_now(partial(_parts, folder, 0))
         start = parts[-1].end if parts else 0
         pieces = _from(start, request.start, request.pieces)
-        end, old = start + sum(map(_size, pieces)), list[_Part]()
+        end = start + sum(map(_size, pieces))
+        old = list[_Part]()
         if not pieces and (not request.is_last or _is_complete(parts)):
             return StoredOutput(end)
         if parts and parts[-1].size_bytes < MIN_PART_BYTES:
             start, earlier = await self._load(parts[-1])
-            pieces, old = earlier + pieces, [parts.pop()]
+            pieces = earlier + pieces
+            old = [parts.pop()]
         path = f"{folder}/{end:015}" + ".last" * request.is_last
         cipher = _cipher(output_key(member.credentials.secrets[0]))
         content = bytes(cipher.encrypt(_encode((start, pieces)), path.encode()))
-        source, root = BytesIO(content), folder.rsplit("/", 2)[0]
+        source = BytesIO(content)
+        root = folder.rsplit("/", 2)[0]
         spot = member.read_now(lambda db: find(db, root))
-        room, used = rules_of(spot.chain).room_bytes, spot.folder.size_bytes if spot.folder else 0
+        room = rules_of(spot.chain).room_bytes
+        used = spot.folder.size_bytes if spot.folder else 0
         if room is not None and used + len(content) > room:
             raise LimitReached(f"{root} may take only half of the room that its quota leaves")
         if not spot.folder:  # Dropped parts must not stay in the trash, where they have no limit.
@@ -145,12 +151,14 @@ class TaskOutput:
         attempt = request.attempt or 0
         is_over = attempt < task.attempt or task.state not in {"assigned", "running"}
         position = request.after if request.tail is None else await self._tail(parts, request.tail)
-        pieces, room = list[Piece](), PAGE_BYTES
+        pieces = list[Piece]()
+        room = PAGE_BYTES
         for part in parts:
             if part.end > position and room > 0:
                 more = _from(position, *await self._load(part))
                 pieces += more
-                position, room = part.end, room - sum(len(each.data) + 16 for each in more)
+                position = part.end
+                room = room - sum(len(each.data) + 16 for each in more)
         if is_over and room > 0:
             if attempt == task.attempt and task.exit_code is not None and task.usage:
                 pieces += _from(position, task.usage.output_bytes, ())
@@ -170,7 +178,8 @@ class TaskOutput:
             start = part.end
             for piece in reversed((await self._load(part))[1]):
                 start -= _size(piece)
-                at, before = max(0, before - start), min(before, start)
+                at = max(0, before - start)
+                before = min(before, start)
                 while (at := piece.data.rfind(b"\n", 0, at)) >= 0:
                     if not (lines := lines - 1):
                         return start + at + 1
@@ -206,7 +215,8 @@ def _parts(folder: str, position: int, db: sqlite3.Connection) -> list[_Part]:
     with suppress(NotFound, Conflict):
         while after is not None:
             page = file_queries.list_folder(db, files.List(folder, after))
-            entries, after = entries + page.items, page.next
+            entries = entries + page.items
+            after = page.next
     named = (each for each in entries if each.version and _NAME.fullmatch(each.name))
     own = (each for each in named if each.size_bytes <= CHUNK_BYTES)
     return [_Part(f"{folder}/{each.name}", int(each.name[:15]), each.size_bytes) for each in own]

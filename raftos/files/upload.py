@@ -57,8 +57,11 @@ RETRY_S = 0.1
 EVICTION_ROUNDS = 8
 MAX_CONCURRENT_SMALL = 512
 """Maximum small files being stored concurrently."""
-MIN_LINGERING, LINGER_S = 8, 0.03
-"""From this many concurrent writers, a bundle waits up to this long for more files."""
+
+# From this many concurrent writers, a bundle waits up to this long for more files.
+MIN_LINGERING = 8
+LINGER_S = 0.03
+
 SAME_GROUP_S = 2.0
 """How long small files keep going to the same placement group, so that they can be batched."""
 
@@ -195,13 +198,15 @@ class Uploads:
         self, chunks: Sequence[Chunk], claim: files.ClaimMany, *, is_file: bool = False
     ) -> list[Write]:
         """Store new chunks, and return the `claims` for their commit. Empty if they need a claim first."""
-        member, level = self._member, INODE_CLAIMS_SINCE if is_file else files.ClaimStored.since
+        member = self._member
+        level = INODE_CLAIMS_SINCE if is_file else files.ClaimStored.since
         if member.machine.level < level or not member.read_now(lambda db: are_new(db, claim.hashes)):
             return []
         # No event would release the chunks of a rejected claim.
         if member.machine.tallies[STATE_BYTES] >= member.machine.limits[STATE_BYTES] or member.not_ready():
             return []
-        fences, holders = member.machine.tallies[files.FENCES], await self._groups.of(claim.group)
+        fences = member.machine.tallies[files.FENCES]
+        holders = await self._groups.of(claim.group)
         try:
             await self._quorum_writer.keep_small_on(holders, chunks)
         except RaftosError:
@@ -342,14 +347,16 @@ class _MemberBundler(Bundler):
     """Bundles files that arrive one by one, as from S3 clients."""
 
     _transport: Uploads
-    _writers, _sent_s = 0, 0.0
+    _writers = 0
+    _sent_s = 0.0
     _timer: asyncio.TimerHandle | None = None
 
     def _lingers(self, queued: int) -> bool:
         """Wait briefly for half of the recent concurrent writers. A few writers never wait."""
         if len({*self._queues}.union(*self._flights.values())) > 1:
             return False  # One principal's queue would delay the others.
-        now_s, writers = time.monotonic(), queued + sum(each.total() for each in self._flights.values())
+        now_s = time.monotonic()
+        writers = queued + sum(each.total() for each in self._flights.values())
         if writers >= self._writers or now_s > self._sent_s + 4 * LINGER_S:
             self._writers = writers
         if self._writers >= MIN_LINGERING and queued < min(self._writers // 2, ENOUGH):
@@ -473,7 +480,8 @@ class _Upload:
             # state that this one is durable.
             while self._storing:
                 await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
-            self._names, self._segment = [], self._segment + 1
+            self._names = []
+            self._segment = self._segment + 1
         while len(self._storing) + len(self._unclaimed) > MAX_CHUNKS_IN_FLIGHT:
             await self._wait_for_writes(asyncio.FIRST_COMPLETED)
         sent = len(self._names)

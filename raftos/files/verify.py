@@ -41,7 +41,9 @@ class Verifier:
         replicas = 0
         while left:
             if left[0] != group:
-                group, revision, name = left[0], 0, b""
+                group = left[0]
+                revision = 0
+                name = b""
             page = (await self._groups.ask(files.Chunks(group, revision, name, PAGE))).items
             assigned = (await self._groups.of(group)).holders
             placed.update(assigned)
@@ -54,7 +56,8 @@ class Verifier:
                 for each in unreadable if holder in staying else ():
                     damaged.setdefault(each, []).append(live[holder])
             if page:
-                revision, name = page[-1].revision, page[-1].hash
+                revision = page[-1].revision
+                name = page[-1].hash
             if len(page) < PAGE:
                 del left[0]
             if page and time.monotonic() >= until_s:

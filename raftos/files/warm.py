@@ -31,7 +31,8 @@ class Warmer:
         check_number("offset", wanted.offset, 0)
         opened: files.Opened = await self._groups.ask(checked(files.Open(wanted.path)), fresh=True)
         names: defaultdict[str, list[bytes]] = defaultdict(list)
-        count, next_offset = 0, None
+        count = 0
+        next_offset = None
         async for place in self._downloads.places(opened, wanted.offset, opened.size_bytes):
             if count == STEP_CHUNKS:
                 next_offset = place.at

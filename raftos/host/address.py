@@ -31,8 +31,10 @@ _BRIDGES = ("docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr")
 """The names of the interfaces of containers and VMs, which other hosts cannot reach."""
 _ROUTE_PROBES = ("192.0.2.1", "2001:db8::1")
 """Unassigned addresses (RFC 5737 and 3849) used to look up the default routes. No packet is sent to them."""
-_IPV6_ADDR_PREFERENCES, _PREFER_PUBLIC = 72, 2
-"""From linux/in6.h. The default may be a temporary address, which expires within days."""
+
+# From linux/in6.h. The default may be a temporary address, which expires within days.
+_IPV6_ADDR_PREFERENCES = 72
+_PREFER_PUBLIC = 2
 
 
 class MemberAddress(msgspec.Struct):
@@ -163,7 +165,8 @@ def follow_host(config_file: Path, config: Config, current: str = "") -> Config:
 
 def advertising(config: Config, address: str) -> Config:
     """Return `config` advertising HOST at its present ports, or HOST:PORT and the next port for peers."""
-    before, url = host_of(config), urlsplit(config.told_endpoint)
+    before = host_of(config)
+    url = urlsplit(config.told_endpoint)
     host, port = split_address(with_port(address, 0))
     peer = config.told_peer_address
     if peer and split_address(peer)[0] == before:  # Peers may have been given a network of their own.

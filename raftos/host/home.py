@@ -234,7 +234,8 @@ class Home:
 
         known = self.agent()
         agent_id = known.member_id if known else secrets.token_hex(8)
-        own, offered = keys.read(known.token) if known else None, keys.read(access.token)
+        own = keys.read(known.token) if known else None
+        offered = keys.read(access.token)
         # Send the agent's previous credential only to the cluster that issued it, identified by its CA pin.
         before = (
             str(own)
@@ -382,7 +383,8 @@ class Home:
         StartupError.
         """
         if plan.listens_on != plan.host:
-            port, peer_port = port or plan.api_port, peer_port or plan.peer_port
+            port = port or plan.api_port
+            peer_port = peer_port or plan.peer_port
         with contextlib.ExitStack() as held:
             api_port = hold_port(held, plan.api_port, port, plan.listens_on)
             peer_port = hold_port(held, plan.peer_port, peer_port, plan.listens_on)

@@ -22,7 +22,8 @@ from raftos.rpc.cluster import REMOVE, Remove
 from raftos.state.domains import agents
 from raftos.state.domains.tasks.spec import MAX_NAMES
 
-REPORT_S, RETRY_S = 15.0, 0.25
+REPORT_S = 15.0
+RETRY_S = 0.25
 
 
 async def retire(core: Core, member_id: str, name: str, *, ran_here: bool) -> None:
@@ -47,7 +48,8 @@ async def _report_stopped_tasks(core: Core, agent_id: str, name: str) -> None:
     if agent.id != agent_id:
         return
     labels = dict([(agents.SHUTTING_DOWN, "yes"), *agent.labels.items()][:MAX_NAMES])
-    about, ends = About(name, agent.endpoint, agent.version, agent.capacity, labels), tuple[Ended, ...]()
+    about = About(name, agent.endpoint, agent.version, agent.capacity, labels)
+    ends = tuple[Ended, ...]()
     deadline = time.monotonic() + REPORT_S
     while time.monotonic() < deadline:
         told = await core.ask(SYNC, Sync(agent=agent_id, about=about, ends=ends, holder=agent.holder or ""))

@@ -19,9 +19,11 @@ def relocate(home: Home, config: Config) -> Config:
     deliberately point elsewhere are kept. Raises Conflict if this is a copy of an existing directory,
     InvalidInput if files are missing.
     """
-    data, secret = Path(config.data_dir), Path(config.secret_file)
+    data = Path(config.data_dir)
+    secret = Path(config.secret_file)
     _check_not_a_copy(home, config, {data.parent, secret.parent})
-    data_lost, secret_lost = _is_lost(home, data), _is_lost(home, secret)
+    data_lost = _is_lost(home, data)
+    secret_lost = _is_lost(home, secret)
     whole = data_lost and secret_lost and data.parent == secret.parent
     if secret_lost and not (home.folder / secret.name).exists():
         raise _incomplete(home, secret)

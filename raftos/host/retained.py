@@ -25,7 +25,8 @@ from raftos.errors import UNDECODABLE, StartupError
 if TYPE_CHECKING:
     from raftos.rpc.cluster import Membership
 
-CHUNKS, VOLUMES = "files", "agent/volumes"
+CHUNKS = "files"
+VOLUMES = "agent/volumes"
 MEMBERSHIP = ("journal", "snapshots", "state", "agent", "restoring", "identity.json", "corrupt.json")
 """The entries of `data/` tied to one member id, in deletion order: the data, then `identity.json`."""
 DAMAGED = "damaged"
@@ -49,7 +50,8 @@ SETTINGS = ("cold_dir", "cold_after", "encryption_key_file", "encryption_key_com
 
 def _without_volumes(data: Path, names: Iterable[str]) -> list[Path]:
     """These entries of a data directory, relative to it. The volumes' parent yields its other entries."""
-    volumes, found = data / VOLUMES, list[Path]()
+    volumes = data / VOLUMES
+    found = list[Path]()
     for entry in map(data.joinpath, names):
         found += entry.iterdir() if entry == volumes.parent and os.path.lexists(volumes) else [entry]
     return [each.relative_to(data) for each in found if each != volumes]
@@ -174,7 +176,8 @@ def peers_of(membership: Membership, own_id: str) -> tuple[Voter, ...]:
 def with_former_settings(config: Config, folder: Path) -> Config:
     """The identity of a new configuration, with the settings from `drop_config`. Raises StartupError."""
     if (folder / FORMER_CONFIG).exists():
-        former, new = load(folder / FORMER_CONFIG), {name: getattr(config, name) for name in _REPLACED}
+        former = load(folder / FORMER_CONFIG)
+        new = {name: getattr(config, name) for name in _REPLACED}
         # A member that is reached as before also listens as before, perhaps on one interface only.
         if former.told_endpoint == config.advertised_endpoint:
             del new["api_address"]

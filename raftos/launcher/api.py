@@ -146,7 +146,8 @@ class Api(threading.local):
         body: IO[bytes] | Producer | None = None,
         headers: dict[str, str] | None = None,
     ) -> Any:
-        failed_s, waited_s = None, 0.0
+        failed_s = None
+        waited_s = 0.0
         while True:
             try:
                 response = self._send(method, target, body, headers or {})
@@ -220,7 +221,8 @@ class Api(threading.local):
 
     def _trust(self, address: str) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         with closing(HTTPSConnection(address, timeout=CONNECT_S, context=context)) as unverified:
             unverified.request("GET", "/authority.pem")
             offered = self._read_probe(unverified).decode("latin-1")

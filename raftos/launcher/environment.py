@@ -36,7 +36,8 @@ from raftos.launcher.layout import (
 )
 
 INSTALL_S = 3_600
-FIRST_NOTICE_S, NOTICE_S = 3.0, 15.0
+FIRST_NOTICE_S = 3.0
+NOTICE_S = 15.0
 SITE_VARIABLE = "RAFTOS_PROJECT_SITE"
 _SITE_HOOK = f"import os, site; path = os.environ.get({SITE_VARIABLE!r}); path and site.addsitedir(path)\n"
 _COMPARISONS = {
@@ -90,7 +91,8 @@ def _entry_of(table: FileTable) -> Path:
 @contextmanager
 def reporting_progress() -> Iterator[None]:
     """Say on stderr that a slow installation, or the wait for another task's, is still in progress."""
-    done, began_s = threading.Event(), time.monotonic()
+    done = threading.Event()
+    began_s = time.monotonic()
 
     def report() -> None:
         pause_s = FIRST_NOTICE_S
@@ -124,7 +126,8 @@ def virtual_environment(staged: StagedFiles, table: FileTable, work: Path) -> It
 
 
 def _is_ready(entry: Path) -> bool:
-    python, settings = entry / "venv/bin/python3", entry / "venv/pyvenv.cfg"
+    python = entry / "venv/bin/python3"
+    settings = entry / "venv/pyvenv.cfg"
     if not ((entry / "ready").exists() and python.exists() and settings.exists()):
         return False
     if not settings.read_bytes().strip(b"\0"):  # Versions before 0.7.0 did not sync, and the power failed.
@@ -204,7 +207,9 @@ def _overriding(**variables: str) -> Iterator[None]:
 @reporting_progress()
 def install_packages(venv: Path, project: Project, tree: Path) -> None:
     """Install a project's own packages for this task only, and make them visible in its environment."""
-    site, built, versions = tree.with_name("site"), venv.with_name("built"), project.get("versions", {})
+    site = tree.with_name("site")
+    built = venv.with_name("built")
+    versions = project.get("versions", {})
     was_built = built.exists()
     for version in {versions.get(each, "") for each in project["packages"]}:
         command = ["pip", "install", "--no-deps", "--python", str(venv), "--target", str(site)]

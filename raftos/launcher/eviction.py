@@ -22,7 +22,8 @@ from raftos.launcher.unused import evict_files as evict_files
 from raftos.launcher.unused import is_old
 
 PRUNE_S = 600
-DOWNLOADS, BUILDS = "uv", "builds"
+DOWNLOADS = "uv"
+BUILDS = "builds"
 UV_LOCK = "uv.lock"
 """Locked while uv runs. Its time is that from which the age of DOWNLOADS counts."""
 INTERRUPTED = "interrupted"

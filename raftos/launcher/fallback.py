@@ -31,7 +31,9 @@ def differences(requirements: str, python: str) -> str:
     """Name the locked libraries that this Python has in another version, or not at all."""
     from importlib.metadata import distributions
 
-    paths, locked, named = _paths_of(python), dict[str, list[str]](), []
+    paths = _paths_of(python)
+    locked = dict[str, list[str]]()
+    named = []
     for name, version in re.findall(r"(?m)^([\w.-]+)(?:\[.*?\])?==(\S+)", requirements):
         locked.setdefault(name, []).append(version)
     for name, versions in locked.items():

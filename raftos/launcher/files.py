@@ -46,7 +46,8 @@ class StagedFiles:
 
     def extract(self, table: FileTable, directory: Path) -> None:
         def extract_one(name: str) -> None:
-            (sha256, is_executable), target = table[name], directory / name
+            (sha256, is_executable) = table[name]
+            target = directory / name
             (target.parent if sha256 else target).mkdir(parents=True, exist_ok=True)
             if sha256:
                 with target.open("wb") as file:

@@ -18,7 +18,8 @@ from typing import Any, NotRequired, TypedDict
 PROGRAM = "raftos-job"
 FAILED = 125
 """The exit code of a launcher that failed."""
-JOBS_FOLDER, LOGS_FOLDER = "/.jobs", "logs"
+JOBS_FOLDER = "/.jobs"
+LOGS_FOLDER = "logs"
 LAUNCHER_LABEL = "launcher"
 V2_LABEL = "launcher_v2"
 """The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
@@ -35,9 +36,13 @@ VERSION_VARIABLES = (
     "POETRY_DYNAMIC_VERSIONING_BYPASS",
 )
 """Build plugins use these instead of git."""
-CLI_LABEL, CLI_VARIABLE = "cli", "RAFTOS_JOB_CLI"
-"""Whether tasks can run `raftos`, and its path."""
-CHECKPOINT_VARIABLE, INTERVAL_VARIABLE = "RAFTOS_CHECKPOINT", "RAFTOS_CHECKPOINT_INTERVAL_S"
+
+# Whether tasks can run `raftos`, and its path.
+CLI_LABEL = "cli"
+CLI_VARIABLE = "RAFTOS_JOB_CLI"
+
+CHECKPOINT_VARIABLE = "RAFTOS_CHECKPOINT"
+INTERVAL_VARIABLE = "RAFTOS_CHECKPOINT_INTERVAL_S"
 RESUME_OUTPUTS_VARIABLE = "RAFTOS_RESUME_OUTPUTS"
 """If `true`, `$RAFTOS_OUTPUT` is stored and restored with the checkpoint."""
 PLAIN_LOGS_VARIABLE = "RAFTOS_PLAIN_LOGS"
@@ -52,11 +57,18 @@ TOKEN_VARIABLES = (ACCESS_VARIABLE, TOKEN_VARIABLE)
 TOKENS_SUFFIX = ".tokens"
 STOP_VARIABLE = "RAFTOS_JOB_STOP"
 """The number of the stop signal, then 1 if only the launcher gets it and 0 if the program does too."""
-LEASE_VARIABLE, GRACE_VARIABLE = "RAFTOS_JOB_LEASE_S", "RAFTOS_JOB_GRACE_S"
-"""How long the task may run without the cluster, and after its stop signal."""
+
+# How long the task may run without the cluster, and after its stop signal.
+LEASE_VARIABLE = "RAFTOS_JOB_LEASE_S"
+GRACE_VARIABLE = "RAFTOS_JOB_GRACE_S"
+
 CONTAINER_VARIABLE = "RAFTOS_JOB_CONTAINER"
-WORK_FOLDER, OUTPUT_FOLDER, START_MARKER = "job", "output", ".raftos-started"
-"""In the task's scratch directory."""
+
+# In the task's scratch directory.
+WORK_FOLDER = "job"
+OUTPUT_FOLDER = "output"
+START_MARKER = ".raftos-started"
+
 LOGS_MARKER = ".raftos-keep-logs"
 """Created in the scratch directory if the manifest has `keep_logs`, which the agent does not read."""
 LOST_MARKER = ".raftos-lost"
@@ -83,7 +95,8 @@ BUSY_FILE = (
     "{!r} keeps changing, which prevents the periodic copy of the checkpoint; "
     "move it to $RAFTOS_OUTPUT, or replace it by renaming"
 )
-CONTAINER_INPUTS, CONTAINER_OUTPUT = "/inputs", "/output"
+CONTAINER_INPUTS = "/inputs"
+CONTAINER_OUTPUT = "/output"
 RESULT_FILE = "result.json"
 STOPPED_FILE = "stopped"
 """Beside a result: the program exited 0 after the stop signal, so its attempt may have failed."""

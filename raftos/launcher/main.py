@@ -43,9 +43,11 @@ def main() -> int:
 
 
 def launch(manifest_path: str, argv: list[str]) -> int:
-    env, root = os.environ, layout.root_of(manifest_path)
+    env = os.environ
+    root = layout.root_of(manifest_path)
     token = env.pop(layout.TOKEN_VARIABLE, None)
-    api, in_container = Api(token), layout.CONTAINER_VARIABLE in env
+    api = Api(token)
+    in_container = layout.CONTAINER_VARIABLE in env
     folder, _, sha256 = manifest_path.rpartition("/")
     staged = StagedFiles(api, folder)
     manifest: layout.Manifest = staged.read_json(sha256)
@@ -153,7 +155,8 @@ def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_s
 def _prepare_environment(
     stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, tree: Path, work: Path
 ) -> None:
-    env, table = os.environ, manifest["environment"]
+    env = os.environ
+    table = manifest["environment"]
     project = layout.Project(files={}, links={}, packages=[])
     if "project" in manifest:
         project = staged.read_json(manifest["project"])
@@ -181,7 +184,9 @@ def _prepare_environment(
         if error.code == "no_python" and project.get("is_python_optional"):
             source, python = "pyproject.toml", activate({"pyproject.toml": table["pyproject.toml"]})
         elif error.code in {"uv_failed", "no_python"} and project.get("is_install_optional"):
-            source, python, env["PATH"] = "the node", sys.executable, path
+            source = "the node"
+            python = sys.executable
+            env["PATH"] = path
         else:
             raise
         staged.extract({"locked.txt": table["requirements.txt"]}, tree.parent)

@@ -22,7 +22,8 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
 
     A container's links must not be followed, because they would name the host's files.
     """
-    modes, problems = layout.Modes(executable=[], directories=[]), list[str]()
+    modes = layout.Modes(executable=[], directories=[])
+    problems = list[str]()
     codes: set[str] = set()
     if not follow_links and directory.is_symlink():
         raise JobError(f"the {directory.name} directory is a link, which a container cannot store")

@@ -16,7 +16,9 @@ from raftos.launcher.layout import MODES_SUFFIX, RESULT_FILE, Modes, task_folder
 def fetch_step(api: Api, root: str, tasks: list[str], directory: Path) -> list[Any]:
     """Download the outputs of a step's tasks and return their results."""
     directory.mkdir(parents=True)
-    results, sources, executable = [], dict[str, str](), set[str]()
+    results = []
+    sources = dict[str, str]()
+    executable = set[str]()
     for task in tasks:
         folder, result = _accepted_attempt(api, task, task_folder(root, task))
         results.append(result)

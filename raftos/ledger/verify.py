@@ -65,7 +65,8 @@ class _Replay:
         self._ids = ids
         self._holds: dict[tuple[str, str], LedgerEntry] = {}
         self.accounts: dict[str, _Account] = {}
-        self.height, self.hash = 0, GENESIS
+        self.height = 0
+        self.hash = GENESIS
         self.entries = self.signatures = self.payouts = 0
 
     def block(self, block: Block) -> None:
@@ -80,11 +81,14 @@ class _Replay:
                 self.accounts[entry.debit] = _Account(entry, block.hash)
             else:
                 self._entry(entry)
-        self.height, self.hash, self.entries = block.height, block.hash, self.entries + len(block.entries)
+        self.height = block.height
+        self.hash = block.hash
+        self.entries = self.entries + len(block.entries)
 
     def _entry(self, entry: LedgerEntry) -> None:
         _require(entry.debit in self.accounts and entry.credit in self.accounts, "an account is not open")
-        debit, credit = self.accounts[entry.debit], self.accounts[entry.credit]
+        debit = self.accounts[entry.debit]
+        credit = self.accounts[entry.credit]
         _require(debit.opened.unit == credit.opened.unit == entry.unit, "the units differ")
         if entry.kind in {"owner", "call"}:
             return

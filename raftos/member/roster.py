@@ -32,7 +32,8 @@ class Roster:
         self.holds_level = config.hold_level
         self.avoids = avoids
         """Whether a member's record may lead to the cluster that this one was copied from."""
-        self._expected_voters, self._expected_until_s = 0, 0.0
+        self._expected_voters = 0
+        self._expected_until_s = 0.0
 
     def expect_replacement(self) -> None:
         """Note the number of voters, before a dead one is removed."""
@@ -60,7 +61,8 @@ class Roster:
 
     def endpoints(self) -> list[str]:
         """Return the known API endpoints of all voters and learners, sorted."""
-        status, records = self._consensus.status(), self.records()
+        status = self._consensus.status()
+        records = self.records()
         known = (records.get(each) or self._config.voter(each) for each in (*status.voters, *status.learners))
         usable = (each for each in known if each and not self.avoids(each.id, each.peer_address))
         return sorted({each.endpoint for each in usable if each.endpoint})

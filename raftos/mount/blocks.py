@@ -28,8 +28,11 @@ BLOCK_BYTES = 8 << 20
 WHOLE_BYTES = 256 << 10
 """A file up to this size is read as one block."""
 PAGE_BYTES = 4096
-MEMORY_BYTES, AHEAD_BYTES, BLOCKS_AHEAD = 32 << 20, 12 << 20, 8
-MAX_CACHED_FILES, MAX_CACHED_CHUNKS = 50_000, 20_000
+MEMORY_BYTES = 32 << 20
+AHEAD_BYTES = 12 << 20
+BLOCKS_AHEAD = 8
+MAX_CACHED_FILES = 50_000
+MAX_CACHED_CHUNKS = 20_000
 IDLE_S = 1.0
 """A block that was used more recently stays in memory, so that many readers do not displace each other."""
 
@@ -38,7 +41,9 @@ class DiskCache:
     """Blocks in a private directory, verified when read. The least recently used one is deleted first."""
 
     def __init__(self, directory: Path, limit_bytes: int) -> None:
-        self._directory, self.limit_bytes, self._size_bytes = directory, limit_bytes, 0
+        self._directory = directory
+        self.limit_bytes = limit_bytes
+        self._size_bytes = 0
         self._blocks: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
 
     def _file(self, key: bytes) -> Path:
@@ -94,7 +99,8 @@ class Blocks:
     """Methods raise RaftosError."""
 
     def __init__(self, store: Store, disk: DiskCache) -> None:
-        self._store, self._disk = store, disk
+        self._store = store
+        self._disk = disk
         self._loaded: dict[bytes, _Loaded] = {}
         self._layouts: dict[tuple[int, str], Sequence[Block]] = {}
         self._size_bytes = self._chunks = 0
@@ -109,7 +115,8 @@ class Blocks:
 
     def _keep_layout(self, inode: Inode, layout: Sequence[Block]) -> None:
         if self._chunks > MAX_CACHED_CHUNKS:
-            self._layouts, self._chunks = {}, 0
+            self._layouts = {}
+            self._chunks = 0
         self._layouts[inode.content, inode.sha256] = layout
         self._chunks += len(layout) + 1
 
@@ -127,10 +134,12 @@ class Blocks:
 
     async def read(self, path: str, inode: Inode, at: int, size_bytes: int, *, ahead: bool = True) -> bytes:
         """Read a range, which is shorter at the end of the file."""
-        parts, end = [], min(at + size_bytes, inode.size_bytes)
+        parts = []
+        end = min(at + size_bytes, inode.size_bytes)
         layout = await self.layout(path, inode) if inode.size_bytes > WHOLE_BYTES else ()
         while at < end:
-            index, start = bisect_left(layout, (at + 1,)) - 1, at - at % BLOCK_BYTES
+            index = bisect_left(layout, (at + 1,)) - 1
+            start = at - at % BLOCK_BYTES
             block, *following = layout[index : index + BLOCKS_AHEAD] or split(
                 start, min(start + 3 * BLOCK_BYTES, inode.size_bytes), BLOCK_BYTES
             )
@@ -151,7 +160,8 @@ class Blocks:
         return b"".join(parts)
 
     def _load(self, path: str, inode: Inode, block: Block) -> asyncio.Task[bytes | None] | None:
-        now_s, key = time.monotonic(), _key(inode, block)
+        now_s = time.monotonic()
+        key = _key(inode, block)
         if key not in self._loaded:
             if self._size_bytes + block.size_bytes > MEMORY_BYTES:
                 for other, each in list(self._loaded.items()):

@@ -22,7 +22,8 @@ from typing import TypeVar
 
 assert sys.platform == "linux"
 
-PREFIX, CACHED = "mount-", ".cached"
+PREFIX = "mount-"
+CACHED = ".cached"
 _OWN_NAME = re.compile(r"[0-9]+\.data|[0-9a-f]+\.cached")
 
 Value = TypeVar("Value")
@@ -34,7 +35,8 @@ class Buffer:
     def __init__(self, file: Path, make_room: Callable[[], None]) -> None:
         self._make_room = make_room
         self.file = self._with_room(lambda: FileIO(file, "x+"))
-        self._data, self._marker = file, file.with_suffix(".path")
+        self._data = file
+        self._marker = file.with_suffix(".path")
         self._unsent: str | None = None
 
     def _with_room(self, write: Callable[[], Value]) -> Value:

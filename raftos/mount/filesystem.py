@@ -71,8 +71,12 @@ class FileSystem:
     """Methods return their encoded reply, and raise OSError and RaftosError."""
 
     def __init__(self, mount: Mount, mount_point: Path, append_interval_s: float | None) -> None:
-        self._mount, self._mount_point, self._append_interval_s = mount, mount_point, append_interval_s
-        self._store, self._metadata, self._nodes = mount.store, mount.metadata, mount.nodes
+        self._mount = mount
+        self._mount_point = mount_point
+        self._append_interval_s = append_interval_s
+        self._store = mount.store
+        self._metadata = mount.metadata
+        self._nodes = mount.nodes
         self._root = mount.nodes[kernel.ROOT].path
         self._locks = Locks(mount)
         self._handles = count(1)
@@ -80,14 +84,16 @@ class FileSystem:
         self._directories: dict[int, _Directory] = {}
         self._retries: dict[tuple[int, str], float] = {}
         """When `open` failed with ESTALE, by thread and name."""
-        self._uid, self._gid = os.getuid(), os.getgid()
+        self._uid = os.getuid()
+        self._gid = os.getgid()
         self.lost = 0
         """How many files stayed unsent without an error to their program."""
 
     # Metadata
 
     def _stat(self, node: Node) -> Stat:
-        inode, is_shared = node.inode, self._mount.is_shared
+        inode = node.inode
+        is_shared = self._mount.is_shared
         uid = inode.uid if is_shared and inode.uid is not None else self._uid
         gid = inode.gid if is_shared and inode.gid is not None else self._gid
         links = int(not (node.is_deleted or node.is_gone))
@@ -95,7 +101,8 @@ class FileSystem:
 
     def _entry(self, node: Node, alias: int = 0) -> bytes:
         node.lookups += 1
-        node.named, node.named_s = node.place, time.monotonic()
+        node.named = node.place
+        node.named_s = time.monotonic()
         return self._mount.session.entry(alias or node.alias, self._stat(node))
 
     def _child(self, folder_id: int, name: str) -> tuple[Node, str]:
@@ -185,7 +192,8 @@ class FileSystem:
 
     async def setattr(self, call: Call, valid: int, size_bytes: int, *values: int) -> bytes:
         """Unless the mount is shared, owners are ignored, so that `tar` and `cp -a` succeed."""
-        node, (seconds, nanoseconds, mode, uid, gid) = self._nodes[call.node], values
+        node = self._nodes[call.node]
+        (seconds, nanoseconds, mode, uid, gid) = values
         mtime_ns = time.time_ns() if valid & kernel.SET_MTIME_NOW else seconds * 10**9 + nanoseconds
         fields = {
             kernel.SET_MODE: ("mode", mode & MODE_BITS),
@@ -236,13 +244,15 @@ class FileSystem:
     async def statfs(self, _call: Call) -> bytes:
         """The space of the local buffer, which limits the size of a file, or a smaller quota."""
         local = os.statvfs(self._mount.buffers.path)
-        total, free = local.f_blocks, local.f_bavail
+        total = local.f_blocks
+        free = local.f_bavail
         with suppress(RaftosError, TimeoutError):
             async with asyncio.timeout(1):
                 room_bytes = (await self._store.ask(Policy(self._root), stale=True)).room_bytes
                 if room_bytes is not None and room_bytes < free * local.f_frsize:
                     used_bytes = (await self._store.ask(FolderStat(self._root), stale=True)).size_bytes
-                    total, free = (used_bytes + room_bytes) // local.f_frsize, room_bytes // local.f_frsize
+                    total = (used_bytes + room_bytes) // local.f_frsize
+                    free = room_bytes // local.f_frsize
         return kernel.disk_space(total, free, free, local.f_bsize, MAX_PART_BYTES, local.f_frsize)
 
     async def opendir(self, _call: Call) -> bytes:
@@ -252,7 +262,8 @@ class FileSystem:
     async def readdir(self, call: Call, handle: int, offset: int, size_bytes: int) -> bytes:
         if not offset or offset < self._directories[handle].first:
             self._directories[handle] = _Directory()
-        directory, reply = self._directories[handle], bytearray()
+        directory = self._directories[handle]
+        reply = bytearray()
         while offset >= directory.first + len(directory.entries) and directory.after is not None:
             await self._next_page(self._nodes[call.node], directory, directory.after)
         for entry in directory.entries[offset - directory.first :]:
@@ -274,7 +285,8 @@ class FileSystem:
             page = await self._store.page(folder.path, after)
         found = [] if after else list(directory.local.items())
         found += [each for each in page.entries.items() if each[0] not in directory.local]
-        directory.first, directory.after = directory.first + len(directory.entries), page.next
+        directory.first = directory.first + len(directory.entries)
+        directory.after = page.next
         directory.entries = [
             kernel.directory_entry(name, inode.number, _mode_of(inode), offset)
             for offset, (name, inode) in enumerate(found, directory.first + 1)
@@ -429,7 +441,8 @@ class FileSystem:
 
     async def _newest(self, call: Call) -> Node:
         """The call's node, if it is the newest version at its path. On a retry, it was during this call."""
-        node, now_s = self._nodes[call.node], time.monotonic()
+        node = self._nodes[call.node]
+        now_s = time.monotonic()
         key = (call.pid, basename(node.path))
         if self._retries.pop(key, -RETRY_S) > now_s - RETRY_S or self._nodes.unstored.get(node.place) is node:
             node.open_alias = node.open_alias if node.file else call.node

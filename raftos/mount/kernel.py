@@ -28,15 +28,21 @@ FOLDER_CACHE_S = 0.025
 UNCACHED_S = 1.0
 MAX_WRITE_BYTES = 1 << 20
 WAIT_S = 30.0
-DIRECT_IO, KEEP_CACHE = 1, 2
+DIRECT_IO = 1
+KEEP_CACHE = 2
 SET_MODE, SET_UID, SET_GID, SET_SIZE, _, SET_MTIME, SET_HANDLE, _, SET_MTIME_NOW = (1 << n for n in range(9))
 
-_FORGET, _WRITE, _INIT, _INTERRUPT, _BATCH_FORGET = 2, 16, 26, 36, 42
+_FORGET = 2
+_WRITE = 16
+_INIT = 26
+_INTERRUPT = 36
+_BATCH_FORGET = 42
 _NOTIFY_INVAL_INODE = 2
 _FEATURES = 1 << 0 | 1 << 3 | 1 << 5 | 1 << 12 | 1 << 18 | 1 << 22
 """ASYNC_READ, ATOMIC_O_TRUNC, BIG_WRITES, AUTO_INVAL_DATA, PARALLEL_DIROPS and MAX_PAGES."""
 _LOCK_FEATURES = 1 << 1 | 1 << 10
-_REQUEST, _REPLY = Struct("=4xIQQIII4x"), Struct("=IiQ")
+_REQUEST = Struct("=4xIQQIII4x")
+_REPLY = Struct("=IiQ")
 _ATTRIBUTES = Struct("=QQQqqqIIIIIII12x")
 _LOCK = "QQQQIII4x"
 _OPERATIONS = {
@@ -98,8 +104,10 @@ def directory_entry(name: str, number: int, mode: int, next_offset: int) -> byte
     return pack("=QQII", number, next_offset, len(encoded), mode >> 12) + encoded + bytes(-len(encoded) % 8)
 
 
-opened, written = Struct("=QI4x").pack, Struct("=I4x").pack
-lock_holder, disk_space = Struct("=QQII").pack, Struct("=QQQ16xIII28x").pack
+opened = Struct("=QI4x").pack
+written = Struct("=I4x").pack
+lock_holder = Struct("=QQII").pack
+disk_space = Struct("=QQQ16xIII28x").pack
 
 
 class Session:
@@ -112,10 +120,14 @@ class Session:
         on_unmounted: Callable[[], None],
         warn: Callable[[str], None],
     ) -> None:
-        self._device, self._warn, self._last_warning = device, warn, ""
+        self._device = device
+        self._warn = warn
+        self._last_warning = ""
         self._buffer = memoryview(bytearray(MAX_WRITE_BYTES + 4096))
         self._calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
-        self._on_mounted, self._on_unmounted, self.is_mounted = on_mounted, on_unmounted, True
+        self._on_mounted = on_mounted
+        self._on_unmounted = on_unmounted
+        self.is_mounted = True
         self._cached_until_s = self._uncached_until_s = 0.0
 
     def start(self, operations: object, forget: Callable[[int, int], None], *, has_locks: bool) -> None:
@@ -124,7 +136,8 @@ class Session:
             opcode: (getattr(operations, name), Struct(f"={fields}"))
             for opcode, (name, fields) in _OPERATIONS.items()
         }
-        self._forget, self._features = forget, _FEATURES | (_LOCK_FEATURES if has_locks else 0)
+        self._forget = forget
+        self._features = _FEATURES | (_LOCK_FEATURES if has_locks else 0)
         os.set_blocking(self._device, False)
         asyncio.get_running_loop().add_reader(self._device, self._receive)
 
@@ -198,10 +211,12 @@ class Session:
     async def _serve(self, unique: int, opcode: int, call: Call, body: bytes) -> None:
         method, fields = self._methods[opcode]
         rest = memoryview(body)[fields.size :]
-        reply, number = b"", errno.EIO
+        reply = b""
+        number = errno.EIO
         try:
             last = [rest] if opcode == _WRITE else str(rest, "utf-8", "surrogateescape").split("\0")[:-1]
-            reply, number = await method(call, *fields.unpack_from(body), *last) or b"", 0
+            reply = await method(call, *fields.unpack_from(body), *last) or b""
+            number = 0
         except OSError as error:
             number = error.errno or errno.EIO
         except errors.RaftosError as error:

@@ -39,7 +39,8 @@ def split(start: int, end: int, step: int = MAX_BATCH_BYTES) -> list[Block]:
 def cut(file: int, size_bytes: int, base: Sequence[Block]) -> tuple[list[Block], str]:
     """The chunks and the SHA-256 of a file that had the chunks `base`. Reads the whole file."""
     blocks: list[Block] = []
-    end, merge_bytes = 0, MAX_BATCH_BYTES
+    end = 0
+    merge_bytes = MAX_BATCH_BYTES
     for block in base:
         end = min(block.at + block.size_bytes, size_bytes)
         if blake3(os.pread(file, block.size_bytes, block.at)).digest() == block.name:

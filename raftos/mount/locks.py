@@ -24,9 +24,11 @@ from raftos.mount.kernel import Call, failure
 from raftos.mount.open_file import ATTEMPTS, Mount, OpenFile
 from raftos.state.domains.inodes import LOCK_TTL_MS, LOCKS_LOST, InodeLock, LockedRange, LockInode, LocksLost
 
-FLOCK, LAST_BYTE = -1, 2**63 - 1
+FLOCK = -1
+LAST_BYTE = 2**63 - 1
 RENEW_S = LOCK_TTL_MS / 5000
-MIN_POLL_S, MAX_POLL_S = 0.01, 0.3
+MIN_POLL_S = 0.01
+MAX_POLL_S = 0.3
 SHARED_MEMORY = "-shm"
 """The suffix of SQLite's WAL index, which only programs on one mount can share."""
 IN_USE_BYTE = 128
@@ -96,8 +98,10 @@ class Locks:
     """Methods raise OSError and RaftosError."""
 
     def __init__(self, mount: Mount) -> None:
-        self._mount, self._store = mount, mount.store
-        self._holder, self._sequence = os.urandom(16).hex(), count(1)
+        self._mount = mount
+        self._store = mount.store
+        self._holder = os.urandom(16).hex()
+        self._sequence = count(1)
         self._files: dict[int, _File] = {}
         self._waiting: dict[int, int] = {}
         """For each owner that waits for an `fcntl` lock, the owner that blocks it."""
@@ -134,7 +138,8 @@ class Locks:
             if not self._files or (
                 self._are_lost and not any(each.held or each.users for each in self._files.values())
             ):
-                self._store.token, self._are_lost = 0, False
+                self._store.token = 0
+                self._are_lost = False
                 self._files.clear()
 
     async def _request(self, entry: _File, ranges: Ranges, *, test: bool = False) -> InodeLock:
@@ -152,7 +157,8 @@ class Locks:
                     self._has_warned = True
                     self._mount.warn(f"locks on {entry.path!r} exclude only local programs: {error.message}")
                 return InodeLock()
-            self._writable_path, entry.is_writable = entry.path, True
+            self._writable_path = entry.path
+            entry.is_writable = True
             if result.token and not test:
                 if self._store.token not in {0, result.token}:
                     self._lose()
@@ -178,7 +184,8 @@ class Locks:
 
     async def _send(self, entry: _File, locks: list[Held]) -> InodeLock | None:
         """Give the cluster the ranges of these locks, unless it has them."""
-        ranges, before = entry.ranges(locks), entry.sent
+        ranges = entry.ranges(locks)
+        before = entry.sent
         if ranges == before or self._are_lost:
             entry.sent = ranges
             return None

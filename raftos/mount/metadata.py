@@ -20,11 +20,14 @@ from raftos.errors import NotFound, RaftosError
 from raftos.mount.store import Store
 from raftos.state.domains.inodes import Inode, InodeResult, Inodes, LocatedInode
 
-TTL_S, WATCHED_TTL_S = 1.0, 60.0
-"""How long a listing is used without events, and with them. A changed grant has no event."""
+# How long a listing is used without events, and with them. A changed grant has no event.
+TTL_S = 1.0
+WATCHED_TTL_S = 60.0
+
 MAX_SILENCE_MS = 2_500
 EVENT_BATCH_S = 0.02
-MAX_ENTRIES, MAX_DOUBTFUL = 50_000, 100
+MAX_ENTRIES = 50_000
+MAX_DOUBTFUL = 100
 MAX_SINGLE_LOOKUPS = 16
 """After a lock, this many names are looked up before whole folders are listed again."""
 
@@ -49,7 +52,9 @@ class Metadata:
     """Methods raise RaftosError."""
 
     def __init__(self, store: Store, root: str, *, caches_missing: bool) -> None:
-        self._store, self._root, self.caches_missing = store, root, caches_missing
+        self._store = store
+        self._root = root
+        self.caches_missing = caches_missing
         self._listings: dict[str, _Listing] = {}
         self._entries = self._single_lookups = 0
         self._lookups: dict[object, str] = {}
@@ -91,7 +96,8 @@ class Metadata:
             listing = self._listings[folder] = _Listing()
         page = await self._store.page(folder, after)
         if listing and listing.number in {None, page.folder}:
-            listing.number, listing.is_complete = page.folder, not (after or page.next)
+            listing.number = page.folder
+            listing.is_complete = not (after or page.next)
             for name, inode in page.entries.items():
                 listing.entries.setdefault(name, inode)  # A change during the request is newer.
             self._count(len(page.entries) + 1)
@@ -171,7 +177,8 @@ class Metadata:
     def forget(self, folder: str) -> None:
         """Drop the listings of a folder and those below it."""
         if is_under(self._root, folder):
-            self._listings, self._entries = {}, 0
+            self._listings = {}
+            self._entries = 0
         elif is_under(folder, self._root):
             self._listings = {
                 path: each for path, each in self._listings.items() if not is_under(path, folder)
@@ -180,7 +187,8 @@ class Metadata:
     def expire(self) -> None:
         """Drop everything, so that later calls see all that the cluster has acknowledged."""
         self.forget("/")
-        self._lookups, self._single_lookups = {}, MAX_SINGLE_LOOKUPS
+        self._lookups = {}
+        self._single_lookups = MAX_SINGLE_LOOKUPS
 
     async def watch(self) -> None:
         await asyncio.gather(*map(self._watch, self._sources))

@@ -130,7 +130,8 @@ class Nodes(Generic[File]):
         path = node.path
         for each in self._nodes.values() if node.inode.kind == "folder" else (node,):
             if is_under(each.path, path):
-                rest, above = each.path.removeprefix(path), each
+                rest = each.path.removeprefix(path)
+                above = each
                 for _ in range(rest.count("/")):
                     above = above.parent or above
                 if above is node:

@@ -64,7 +64,9 @@ class OpenFile:
     """Callers are inside `locked`, except to read. Methods raise OSError and RaftosError."""
 
     def __init__(self, mount: Mount, node: Node[OpenFile], parent: int = 0) -> None:
-        self._mount, self.node, self._parent = mount, node, parent
+        self._mount = mount
+        self.node = node
+        self._parent = parent
         self.path = self._opened_at = node.path
         self.base = node.inode
         self._lock = asyncio.Lock()
@@ -122,7 +124,8 @@ class OpenFile:
     async def read(self, at: int, size_bytes: int) -> bytes:
         if self._buffer is not None:
             return self._buffer.read(at, size_bytes)
-        ahead, self._next_read = at == self._next_read, at + size_bytes
+        ahead = at == self._next_read
+        self._next_read = at + size_bytes
         return await self._read(self.base, at, size_bytes, ahead=ahead)
 
     async def _read(self, inode: Inode, at: int, size_bytes: int, *, ahead: bool = True) -> bytes:
@@ -195,7 +198,8 @@ class OpenFile:
             if is_new and not self.is_dirty:
                 self.close()
             raise
-        self._is_append, self.has_only_grown = False, not size_bytes
+        self._is_append = False
+        self.has_only_grown = not size_bytes
         self._is_rewritten |= not size_bytes
         self.node.inode = replace(self.node.inode, size_bytes=size_bytes)
 
@@ -258,9 +262,14 @@ class OpenFile:
         self.close()
         self._doubtful_bytes = 0
         if buffer is None:
-            self.changes, self._is_rewritten, self._is_append = {}, False, self._mount.store.has_inodes
+            self.changes = {}
+            self._is_rewritten = False
+            self._is_append = self._mount.store.has_inodes
         self._mount.nodes.update(self.node, replace(base, size_bytes=size_bytes))
-        self.base, self._buffer, self._has_stale_pages, self.is_placeholder = base, buffer, True, False
+        self.base = base
+        self._buffer = buffer
+        self._has_stale_pages = True
+        self.is_placeholder = False
         self._mount.metadata.doubt(self.path)
 
     # Commits
@@ -271,7 +280,8 @@ class OpenFile:
             return
         self.has_failed = True
         await self._confirm()
-        deadline, failures = time.monotonic() + CONTENTION_S, 0
+        deadline = time.monotonic() + CONTENTION_S
+        failures = 0
         while self.is_dirty:
             if self._is_fenced and self.conflict is None:
                 self._conflict_cause = "this mount lost its locks while you were writing"
@@ -293,7 +303,10 @@ class OpenFile:
 
     async def save(self) -> None:
         """Make one attempt to commit. Raises Conflict if the base is not the newest version at the path."""
-        mount, base, inode, path = self._mount, self.base, self.node.inode, self.path
+        mount = self._mount
+        base = self.base
+        inode = self.node.inode
+        path = self.path
         file = (await self.copy_locally()).file
         everything = InodeAttributes(inode.mode, inode.mtime_ns, inode.uid, inode.gid)
         command = SaveInode(
@@ -305,15 +318,19 @@ class OpenFile:
         chunks = () if self._is_rewritten else await mount.blocks.layout(path, base)
         staged = await mount.store.stage(command, file, chunks)
         self._stored(path, await self._send(staged))
-        self.changes, self._is_append = {}, mount.store.has_inodes
-        self._is_rewritten, self._is_fenced, self.has_only_grown = False, False, True
+        self.changes = {}
+        self._is_append = mount.store.has_inodes
+        self._is_rewritten = False
+        self._is_fenced = False
+        self.has_only_grown = True
         if self.conflict is None:
             self.node.inode = self.base
         self._mark_sent()
         await mount.blocks.add(self.base, staged.layout, file.fileno())
 
     async def _send(self, staged: Staged) -> InodeResult:
-        is_retry, self._unconfirmed = staged is self._unconfirmed, None
+        is_retry = staged is self._unconfirmed
+        self._unconfirmed = None
         try:
             return await staged.commit()
         except RaftosError as error:
@@ -340,7 +357,9 @@ class OpenFile:
         self._rebase(result.inode)
 
     def _rebase(self, base: Inode) -> None:
-        self.base, self.is_placeholder, self._doubtful_bytes = base, False, 0
+        self.base = base
+        self.is_placeholder = False
+        self._doubtful_bytes = 0
         if self.conflict is None:
             self._mount.nodes.update(
                 self.node, replace(self.node.inode, number=base.number, version=base.version)
@@ -348,7 +367,8 @@ class OpenFile:
 
     async def _resolve(self) -> bool:
         """After a rejected commit, find the path and base for another. False if that would lose a change."""
-        store, base = self._mount.store, self.base
+        store = self._mount.store
+        base = self.base
         found = await store.lookup(self._opened_at, base.number)
         if not base.version and self._parent not in {0, found.parent}:
             above, name = split(self._opened_at)
@@ -358,7 +378,8 @@ class OpenFile:
             return True
         if (newest := found.inode) is None or not self._mount.may_substitute(self.node.inode, newest):
             return newest is None and not base.version
-        self.path, appended = found.path, self.node.inode.size_bytes - base.size_bytes
+        self.path = found.path
+        appended = self.node.inode.size_bytes - base.size_bytes
         if not (appended or base.version) and self.conflict is None:
             self._switch(newest, None)  # Another mount has created the file as well.
         elif newest.content == base.content or newest.sha256 == (base.sha256 or None):
@@ -389,12 +410,15 @@ class OpenFile:
 
     def divert(self) -> None:
         """From now on, store the contents as a new file beside this one."""
-        self.conflict, self._unconfirmed = self.conflict or self.path, None
+        self.conflict = self.conflict or self.path
+        self._unconfirmed = None
         folder, name = split(self.conflict)
         stem = name.encode()[:CONFLICT_STEM_BYTES].decode(errors="ignore")
         suffix = f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{os.urandom(2).hex()}"
         self.path = self._opened_at = join(folder, f"{stem}.conflict-{suffix}")
-        self.base, self._parent, self._is_append = Inode(0, "file", 0), 0, False
+        self.base = Inode(0, "file", 0)
+        self._parent = 0
+        self._is_append = False
         self._mount.nodes.retire(self.node)
         self._mount.metadata.doubt(self.conflict)
 

@@ -123,7 +123,8 @@ class PathStore(Store):
         before = await self._inode(save.path) or Inode(0, "file", 0)
         if before.content != save.base:
             raise Conflict(f"{save.path!r} was changed by another client")
-        given, kind = save.attributes, LinkAttributes if save.is_link else files.Attributes
+        given = save.attributes
+        kind = LinkAttributes if save.is_link else files.Attributes
         for is_retry in (False, True):
             source = source_of(file, save.size_bytes)
             source.attributes = kind(before.mode if given.mode is None else given.mode, given.mtime_ns)

@@ -56,12 +56,16 @@ class Store:
     has_inodes = True
 
     def __init__(self, core: Core) -> None:
-        self.core, self._sender = core, Sender(core)
-        self._upload, self._slots = asyncio.Lock(), (asyncio.Semaphore(2), asyncio.Semaphore(2))
+        self.core = core
+        self._sender = Sender(core)
+        self._upload = asyncio.Lock()
+        self._slots = (asyncio.Semaphore(2), asyncio.Semaphore(2))
         self.token = 0
         """The fencing token of the mount's locks, which every write carries."""
         self.on_locks_lost: Callable[[], None] = lambda: None
-        self._grants, self._role, self._grants_until_s = DEFAULT_GRANTS, "", 0.0
+        self._grants = DEFAULT_GRANTS
+        self._role = ""
+        self._grants_until_s = 0.0
 
     async def require_writable(self, path: str) -> None:
         """Raises Denied if the cluster would reject a commit, by grants that are up to GRANTS_TTL_S old."""
@@ -134,18 +138,19 @@ class Store:
         plan = partial(cut, file.fileno(), save.size_bytes, base)
         layout, sha256 = plan() if save.size_bytes <= INLINE_BYTES else await asyncio.to_thread(plan)
         save = replace(save, sha256=sha256, upload=os.urandom(files.UPLOAD_BYTES) if layout else b"")
-        request, known, room_bytes = WriteInode(save), {each.name for each in base}, MAX_BATCH_BYTES
+        request = WriteInode(save)
+        known = {each.name for each in base}
+        room_bytes = MAX_BATCH_BYTES
         for block in layout:
             if len(request.hashes) == files.MAX_CHUNKS:
                 await self.core.ask(WRITE, request)
-                request, room_bytes = WriteInode(save, request.segment + 1), MAX_BATCH_BYTES
+                request = WriteInode(save, request.segment + 1)
+                room_bytes = MAX_BATCH_BYTES
             if block.name not in known and block.name not in request.hashes:
                 if block.size_bytes > room_bytes:
                     await self.core.ask(WRITE, request)
-                    request, room_bytes = (
-                        replace(request, sent=len(request.hashes), contents=[]),
-                        MAX_BATCH_BYTES,
-                    )
+                    request = replace(request, sent=len(request.hashes), contents=[])
+                    room_bytes = MAX_BATCH_BYTES
                 request.contents.append(os.pread(file.fileno(), block.size_bytes, block.at))
                 room_bytes -= block.size_bytes
             request.hashes.append(block.name)

@@ -26,7 +26,8 @@ class OwnAddress:
     """`config` has the address that this process advertises."""
 
     def __init__(self, file: Path, stored: Config) -> None:
-        self._file, self._stored = file, stored
+        self._file = file
+        self._stored = stored
         self.config = follow_host(file, stored)
         self.has_changed = asyncio.Event()
         """Set when the daemon must restart, to advertise another address."""
@@ -61,12 +62,14 @@ class EndpointCheck:
     """Raft hides a wrong address, because either side can open a link. Files and clients need it."""
 
     def __init__(self, member: Member, authority: str) -> None:
-        self._member, self._tls = member, trusting(authority)
+        self._member = member
+        self._tls = trusting(authority)
         self._failures: dict[tuple[str, str], int] = {}
         member.warning_sources.append(self.warnings)
 
     async def check(self) -> None:
-        records, linked = self._member.roster.records(), self._member.consensus.status().connected
+        records = self._member.roster.records()
+        linked = self._member.consensus.status().connected
         peers = [(each.name, each.endpoint) for each in records.values() if each.id in linked]
         reached = await asyncio.gather(*(can_connect(url, CONNECT_S, self._tls) for _, url in peers))
         failed = (peer for peer, is_reached in zip(peers, reached, strict=True) if not is_reached)

@@ -64,7 +64,8 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
         on_members=changed.set,
         on_rejected=credential.on_rejected,
     )
-    data, probe = Path(config.data_dir), LoadSampler()
+    data = Path(config.data_dir)
+    probe = LoadSampler()
     lock = lock_directory(data, f"another agent uses {data}; stop it first, or choose another directory")
     credential.publish(config.token)
     effective = apply_overrides(config)

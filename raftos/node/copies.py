@@ -36,7 +36,8 @@ def repair_endpoints(config: Config, recorded: list[str]) -> list[str]:
     """Where a damaged member may request its repair. A copy must not rejoin in its original's place."""
     stored = read_holders(Path(config.data_dir))
     voters = (each for each in config.voters if (each.id, each.peer_address) not in stored.abandoned)
-    known, own = [*recorded, *(each.endpoint for each in voters)], stored.holders.get(config.member_id)
+    known = [*recorded, *(each.endpoint for each in voters)]
+    own = stored.holders.get(config.member_id)
     if own and own.address != config.told_peer_address and config.peer_seeds:
         return [each for each in known if each and next_port(each.partition("//")[2]) in config.peer_seeds]
     return known

@@ -84,7 +84,8 @@ async def _compact(member: Member, past: deque[tuple[float, int]]) -> None:
     if member.consensus.status().role != Role.LEADER or not member.config.etcd_keep_history_s:
         past.clear()
         return
-    now_s, revision = time.monotonic(), member.machine.tallies[etcd.REVISION] + 1
+    now_s = time.monotonic()
+    revision = member.machine.tallies[etcd.REVISION] + 1
     past.append((now_s, revision))
     old = 0
     while past and past[0][0] <= now_s - member.config.etcd_keep_history_s:

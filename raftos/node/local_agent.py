@@ -52,7 +52,8 @@ from raftos.state.domains.agents import (
 )
 
 UNPRIVILEGED = "nobody"
-MIN_UID_BASE, MAX_UID_BASE = 1_000, 2**31 - UID_RANGE
+MIN_UID_BASE = 1_000
+MAX_UID_BASE = 2**31 - UID_RANGE
 MAX_PROCESSES = 2**22
 HEARTBEAT_TIMEOUT_S = 3.5
 """The timeout of one heartbeat, including failover to other members."""

@@ -176,7 +176,8 @@ def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Fo
     address = OwnAddress(file, config)
     address.note_move()
     config = address.config
-    record, damage = RepairRecord(file, config), None
+    record = RepairRecord(file, config)
+    damage = None
     with protected(file, config, key):
         try:
             if not record.pending and uvloop.run(
@@ -320,7 +321,8 @@ async def running(
         access = _access_of(member)
         files = _open_files(member, path / "files", access, key)
         own = _local_agent(member, driver, path, access, probe, files)
-        gate, s3 = Gate(*listener.getsockname()[:2], tls=config.tls), Gateway(member, files, refusals)
+        gate = Gate(*listener.getsockname()[:2], tls=config.tls)
+        s3 = Gateway(member, files, refusals)
         app = App(member, gate, own.served, refusals=refusals, files=files, foreign=s3)
         server = Server(app, listener, member_tls.api_context if member_tls else None)
         server.start()

@@ -167,7 +167,8 @@ def _config(file: Path) -> Config:
 
 def inspect(file: Path) -> Inspected:
     """Verify a whole snapshot file. Raises RaftosError only if its header is unreadable."""
-    summary, trouble = None, None
+    summary = None
+    trouble = None
     with _open(file) as source:
         header = snapshots.read_header(source)
         source.seek(0)

@@ -50,14 +50,13 @@ class Scanner:
 
     async def scan(self) -> bool:
         """Check the state once; returns whether that was possible. Damage stops the member from serving."""
-        member, check = self._member, self._member.content_check
+        member = self._member
+        check = self._member.content_check
         if member.lost:
             return True
         if self._opened is not None:
-            journal, pace = (
-                member.machine.folder.with_name("journal"),
-                Pacer(lambda: member.machine.applied_index),
-            )
+            journal = member.machine.folder.with_name("journal")
+            pace = Pacer(lambda: member.machine.applied_index)
             damage = await run_in_background(find_damage, journal, pace)
             member.trust.journal_damage = damage or await find_missing(journal, self._opened.journal)
         first, *others = await run_in_background(member.machine.tables)
@@ -77,7 +76,8 @@ class Scanner:
         return await self._compare_with_replay(self._opened) if is_alone and self._opened else True
 
     async def _compare_with_replay(self, opened: Opened) -> bool:
-        member, check = self._member, self._member.content_check
+        member = self._member
+        check = self._member.content_check
         if (space := member.machine.space.latest) and space.is_low:  # The copy would take the reserve.
             return False
         index, digest = check.digests[-1]

@@ -44,7 +44,8 @@ ROUND_S = 10.0
 """How long a snapshot waits for its round, and at least how long for the peers' opinions."""
 PEER_SLOWNESS = 4
 """Peers get this many times as long as this member took to copy and hash."""
-FIRST_RECHECK_S, MAX_RECHECK_S = 5.0, 3600.0
+FIRST_RECHECK_S = 5.0
+MAX_RECHECK_S = 3600.0
 SCRATCH = "verify"
 
 _log = structlog.get_logger(__name__)
@@ -60,15 +61,20 @@ class SnapshotVerifier:
     """Create it before the driver starts."""
 
     def __init__(self, member: Member, driver: Driver, opened: Opened) -> None:
-        self._member, self._driver, self._opened = member, driver, opened
+        self._member = member
+        self._driver = driver
+        self._opened = opened
         self._task: asyncio.Task[None] | None = None
         self._round: asyncio.Future[_Round] | None = None
-        self._suspected_s, self._recheck_at_s, self._recheck_s = -math.inf, -math.inf, FIRST_RECHECK_S
+        self._suspected_s = -math.inf
+        self._recheck_at_s = -math.inf
+        self._recheck_s = FIRST_RECHECK_S
         self._was_replaced = bool(db_files.generation(db_files.current_file(opened.machine.folder)))
         shutil.rmtree(replay.scratch_folder(opened, SCRATCH), ignore_errors=True)  # Left by a kill.
         opened.machine.on_replaced(self._note_replaced)
         driver.copier = self._start
-        member.witness.join, member.witness.is_copy = self._join, self._is_copy
+        member.witness.join = self._join
+        member.witness.is_copy = self._is_copy
         member.peer_handlers[TELL_SUSPECT] = member.monitor.on_suspected = self._check_suspect
 
     def _note_replaced(self) -> None:
@@ -82,13 +88,12 @@ class SnapshotVerifier:
         """The leader repeats its notice for as long as the states differ, so back off."""
         now_s = time.monotonic()
         if now_s - self._suspected_s > 2 * self._member.config.down_after_ms / 1000:
-            self._recheck_at_s, self._recheck_s = now_s, FIRST_RECHECK_S
+            self._recheck_at_s = now_s
+            self._recheck_s = FIRST_RECHECK_S
         self._suspected_s = now_s
         if now_s >= self._recheck_at_s and self._driver.snapshot_manager.create():
-            self._recheck_at_s, self._recheck_s = (
-                now_s + self._recheck_s,
-                min(4 * self._recheck_s, MAX_RECHECK_S),
-            )
+            self._recheck_at_s = now_s + self._recheck_s
+            self._recheck_s = min(4 * self._recheck_s, MAX_RECHECK_S)
         return b""
 
     def replace_unverified(self) -> None:
@@ -132,7 +137,8 @@ class SnapshotVerifier:
         return None
 
     async def _wait_for_round(self, joined: asyncio.Future[_Round]) -> _Round | None:
-        witness, deadline = self._member.witness, time.monotonic() + ROUND_S
+        witness = self._member.witness
+        deadline = time.monotonic() + ROUND_S
         with suppress(RaftosError):
             while not joined.done() and self._driver.status().connected and time.monotonic() < deadline:
                 self._member.machine.work.report(Phase("waiting for the other members"))
@@ -142,12 +148,14 @@ class SnapshotVerifier:
         return None if joined.cancel() else joined.result()
 
     async def _copy_and_verify(self, path: Path, joined: asyncio.Future[_Round]) -> Copied:
-        machine, witness = self._member.machine, self._member.witness
+        machine = self._member.machine
+        witness = self._member.witness
         try:  # A retry on a full disk must not keep the peers hashing.
             require_room(machine.folder, machine.measure_space().live_bytes)
         except OSError as error:
             raise NotReady(f"cannot copy the state: {error}; free some space") from error
-        shared, began_s = await self._wait_for_round(joined), time.monotonic()
+        shared = await self._wait_for_round(joined)
+        began_s = time.monotonic()
 
         def copy() -> tuple[Copied, bytes] | NotReady:
             try:
@@ -165,8 +173,10 @@ class SnapshotVerifier:
         self._driver.work(copy, made.set_result)
         if isinstance(result := await asyncio.shield(made), RaftosError):
             raise result
-        (copied, digest), peers = result, self._peers()
-        agreeing, is_disputed = [Opinion(digest, self._is_copy())], False
+        (copied, digest) = result
+        peers = self._peers()
+        agreeing = [Opinion(digest, self._is_copy())]
+        is_disputed = False
         if shared and shared.at_index == copied.applied_index:
             shared.digest.set_result(digest)
             deadline = time.monotonic() + ROUND_S + PEER_SLOWNESS * (time.monotonic() - began_s)
@@ -186,12 +196,11 @@ class SnapshotVerifier:
 
     async def _replay(self, copied: Copied, digest: bytes, *, is_disputed: bool) -> bool:
         """Whether a replay proves the copy right. Raises NotReady if it must not become a snapshot."""
-        member, index = self._member, copied.applied_index
-        space, expected, problem = (
-            member.machine.space.latest,
-            None,
-            "its log does not reach back to a snapshot",
-        )
+        member = self._member
+        index = copied.applied_index
+        space = member.machine.space.latest
+        expected = None
+        problem = "its log does not reach back to a snapshot"
         if space and space.free_bytes < space.reserve_bytes + 2 * copied.size_bytes:
             problem = "its disk has no room for that"
         else:

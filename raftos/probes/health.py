@@ -21,7 +21,8 @@ CALM = 30
 """After this many consecutive passed health checks, earlier flapping no longer delays a recovery."""
 FIRST_PAUSE_S = 0.05
 PAUSED_POLL_S = 0.25
-BODY_BYTES, BODY_WAIT_S = 64 * 1024, 0.05
+BODY_BYTES = 64 * 1024
+BODY_WAIT_S = 0.05
 
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([0-9]{3})")
 
@@ -69,7 +70,8 @@ class Prober:
     """
 
     def __init__(self, check: HealthCheck, host: str, *, is_host_fixed: bool) -> None:
-        self._check, self._host = check, host
+        self._check = check
+        self._host = host
         self._may_fall_back = check.kind == "http" and bool(host) and not is_host_fixed
         self._is_hanging = False
 
@@ -150,13 +152,15 @@ class HealthMonitor(Thresholds):
     async def _repeat(self) -> None:
         if self._started is not None:
             await self._started()
-        interval_s, pause_s = self._check.interval_ms / 1000, FIRST_PAUSE_S
+        interval_s = self._check.interval_ms / 1000
+        pause_s = FIRST_PAUSE_S
         began_s = self.began_s = time.monotonic()
         while True:
             while self._is_paused():
                 await asyncio.sleep(PAUSED_POLL_S)
                 began_s = self.began_s = min(began_s + PAUSED_POLL_S, time.monotonic())
-            before, failure = self.healthy, await self._once()
+            before = self.healthy
+            failure = await self._once()
             if failure and self._is_paused():
                 continue
             # Ignore failures during the first check interval, when the program may still be starting and is

@@ -383,7 +383,8 @@ VERBS = (
 )
 
 
-_OLD_WORKERS, _OLD_FETCH_MS = 2, 2_000
+_OLD_WORKERS = 2
+_OLD_FETCH_MS = 2_000
 
 
 class StoreReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -64,7 +64,9 @@ class Alarm(msgspec.Struct, frozen=True, omit_defaults=True):
 
 APPLY_LAG_ENTRIES = 1_000
 """A member whose applied index is more than this behind the commit index is not ready."""
-MEMBER, LINK, REPLICAS = "member", "link", "replicas"
+MEMBER = "member"
+LINK = "link"
+REPLICAS = "replicas"
 MEMBER_ALARMS = {"CORRUPT", "DAMAGED", "DISK_FULL", "LAGGING", "TROUBLE"}
 """The alarms about a member that responds, but may not be able to stand in for another."""
 

@@ -29,12 +29,14 @@ class Column(list[int]):
         """Those of `rows` whose value is at most `value`."""
         if value >> len(self):
             return rows if value > 0 else 0
-        below, digit = 0, len(self)
+        below = 0
+        digit = len(self)
         while rows and digit:  # `rows` keeps those that have been equal so far.
             digit -= 1
             ones = rows & self[digit]
             if value >> digit & 1:
-                below, rows = below | rows ^ ones, ones
+                below = below | rows ^ ones
+                rows = ones
             elif ones:
                 rows ^= ones
         return below | rows

@@ -154,7 +154,8 @@ class SchedulerCache:
             queue = self._queue(each.id, each.demand, each.created_ms, waits=each.waits)
             if queue.since_ms != each.created_ms:  # An event added it, so the index has the wrong age.
                 self.ready.remove(each.id)
-            queue.since_ms, queue.explained = each.created_ms, each.explained
+            queue.since_ms = each.created_ms
+            queue.explained = each.explained
         for task in tasks:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
@@ -178,11 +179,13 @@ class SchedulerCache:
         node = self._node(agent.name)
         if node.agent is not None:
             self.names.pop(node.agent.id, None)
-        node.agent, node.is_known = agent, True
+        node.agent = agent
+        node.is_known = True
         self.names[agent.id] = agent.name
         node.alive = agent.state == "alive"
         node.draining = agent.draining or agent.labels.get(SHUTTING_DOWN) == "yes"
-        node.capacity, node.free = agent.capacity, agent.capacity.copy()
+        node.capacity = agent.capacity
+        node.free = agent.capacity.copy()
         node.level = agent.supported_level
         # Recompute the node's free resources from its tasks, because its capacity may have changed.
         for task in node.tasks:
@@ -219,7 +222,8 @@ class SchedulerCache:
             self.changed_services |= {event["name"]: None for event in events}
         if b"tasks." not in batch.body and b"agents." not in batch.body:
             return []
-        agents, self._now_ms = [], batch.time_ms
+        agents = []
+        self._now_ms = batch.time_ms
         self._ended_now.clear()
         for _, event in _decode(batch.body):
             kind = event["type"]
@@ -232,7 +236,8 @@ class SchedulerCache:
         return agents
 
     def _submitted(self, event: dict[str, Any], now_ms: int) -> None:
-        number, first = int(event["id"]), event["first"]
+        number = int(event["id"])
+        first = event["first"]
         queue = self._queue(number, _demand(event["demand"]), now_ms, waits=event["waits"])
         at = number << NUMBER_BITS | first
         if number not in self.unloaded:  # Otherwise they are loaded later, after the array's earlier tasks.
@@ -293,7 +298,8 @@ class SchedulerCache:
             self.preemption.displacers.add(int(number))
 
     def _returned(self, event: dict[str, Any], now_ms: int) -> None:
-        number, why = int(event["id"]), event["why"]
+        number = int(event["id"])
+        why = event["why"]
         if event["demand"] is not None:
             retried = self._queue(number, _demand(event["demand"]), now_ms, waits=False)
             retried.waits = event.get("waits", False)
@@ -362,7 +368,8 @@ class SchedulerCache:
         """Block the placement of a submission's tasks; an empty reason unblocks it."""
         queue = self.queues[number]
         if queue.blocked != reason:
-            queue.blocked, self.has_blocked = reason, True
+            queue.blocked = reason
+            self.has_blocked = True
             self.changes += 1
             self._sync(queue)
 
@@ -463,7 +470,8 @@ class SchedulerCache:
             end_ms = 0
         if end_ms == place.end_ms:
             return
-        ends, number = self.nodes[place.node].ends, task >> NUMBER_BITS
+        ends = self.nodes[place.node].ends
+        number = task >> NUMBER_BITS
         for time_ms, change in ((place.end_ms, -1), (end_ms, 1)):
             if time_ms < math.inf and (count := ends.pop((time_ms, number), 0) + change):
                 ends[time_ms, number] = count
@@ -488,7 +496,8 @@ class SchedulerCache:
         if place is not None:
             for tasks in (self.ahead, self.preemption.candidates, self.preemption.victims):
                 tasks.pop(task, None)
-            queue, node = self.queues[task >> NUMBER_BITS], self._node(place.node)
+            queue = self.queues[task >> NUMBER_BITS]
+            node = self._node(place.node)
             queue.under_way -= 1
             self.shares[queue.principal].hold(queue.demand, -1, self._now_ms)
             node.tasks.discard(task)
@@ -580,7 +589,8 @@ class SchedulerCache:
 
     def record_duration(self, task: int, wall_ms: float) -> None:
         """Update a submission's duration estimate. It rises immediately and falls gradually."""
-        queue, place = self.queues.get(task >> NUMBER_BITS), self.places.get(task)
+        queue = self.queues.get(task >> NUMBER_BITS)
+        place = self.places.get(task)
         if queue is not None and not (place and place.state == STOPPING):  # It would have taken longer.
             before = wall_ms if queue.usual_ms is None else queue.usual_ms
             queue.usual_ms = max(wall_ms, before + (wall_ms - before) / 8)

@@ -32,7 +32,9 @@ class HeartbeatCommits:
     def __init__(
         self, tracker: HeartbeatTracker, submit: Submit, confirm: Callable[[], Awaitable[None]]
     ) -> None:
-        self._tracker, self._submit, self._confirm = tracker, submit, confirm
+        self._tracker = tracker
+        self._submit = submit
+        self._confirm = confirm
         self._in_flight: dict[Hashable, asyncio.Task[bool]] = {}
         """The commit of each start, end and registration."""
 
@@ -89,7 +91,8 @@ class HeartbeatCommits:
 
     def _respond_early(self, registering: set[str], sync: Sync) -> Told:
         """Respond from what is applied so far. An end is confirmed only once its attempt is closed."""
-        response, places = self._tracker.answer(sync), self._tracker.cache.places
+        response = self._tracker.answer(sync)
+        places = self._tracker.cache.places
         if sync.agent in registering and not response.refused:
             return self._tracker.renew(sync)
         closed = (

@@ -35,7 +35,8 @@ class Draft:
     """It is kept apart from the cache, so a plan that is rejected or lost leaves no trace."""
 
     def __init__(self, cache: SchedulerCache, now_ms: int, in_flight: Iterable[Assignment] = ()) -> None:
-        self.cache, self.now_ms = cache, now_ms
+        self.cache = cache
+        self.now_ms = now_ms
         self.rooms = {node.name: node.room for node in cache.fleet.nodes if node.rests_until_ms <= now_ms}
         self.changed: dict[str, Room] = {}
         """The rooms that have changed since the caller cleared this."""
@@ -119,7 +120,8 @@ class Draft:
 
     def place(self, queue: Queue, count: int) -> bool:
         """Place up to `count` tasks of a submission, in whole groups; return whether capacity ran out."""
-        goal, is_short = self.count + count, False
+        goal = self.count + count
+        is_short = False
         place = self._place_groups if queue.has_groups else self._place_shares
         for is_private in (True, False) if queue.is_sensitive else (False,):
             aside: list[Ranked] = []
@@ -203,7 +205,8 @@ class Draft:
         found = None
         while self._ranking and found is None:
             entry = heapq.heappop(self._ranking)
-            name, room = entry.name, self.rooms.get(entry.name)
+            name = entry.name
+            room = self.rooms.get(entry.name)
             if room is None or entry.rank != self._ranks.get(name, self.cache.nodes[name].rank):
                 continue
             self.visits += 1

@@ -17,16 +17,19 @@ MAX_REASON_CHARACTERS = 1_000
 
 def ending_of(node: str, ended: Ended) -> Ending:
     """Convert an agent's report of an ended attempt for the log, dropping an invalid result with a reason."""
-    reason, result = ended.reason[:MAX_REASON_CHARACTERS], ended.result.encode()
+    reason = ended.reason[:MAX_REASON_CHARACTERS]
+    result = ended.result.encode()
     if len(result) > MAX_RESULT_BYTES:
-        result, reason = b"", f"{RESULT_DROPPED}: it is larger than {MAX_RESULT_BYTES} bytes"
+        result = b""
+        reason = f"{RESULT_DROPPED}: it is larger than {MAX_RESULT_BYTES} bytes"
     elif result:
         try:
             is_flat = _is_flat(msgspec.json.decode(result), MAX_DEPTH)
         except UNDECODABLE:
             is_flat = False
         if not is_flat:
-            result, reason = b"", f"{RESULT_DROPPED}: it is not JSON, or nested more than {MAX_DEPTH} times"
+            result = b""
+            reason = f"{RESULT_DROPPED}: it is not JSON, or nested more than {MAX_DEPTH} times"
     return Ending(
         node, task_of(ended.task), ended.attempt, ended.exit_code, reason, result, ended.usage, ended.started
     )

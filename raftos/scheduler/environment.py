@@ -22,7 +22,8 @@ from raftos.state.domains.tasks.queries import Work
 
 def with_environment(member: Member, task: int, work: Work) -> Work | None:
     """None if its secrets became unavailable after it was assigned; `SecretGate` then reports why."""
-    spec, (variables, files) = work.spec, TaskSecrets({}, {})
+    spec = work.spec
+    (variables, files) = TaskSecrets({}, {})
     if spec.secrets or spec.secret_files:
         try:
             variables, files = member.read_now(partial(read_secrets, member, spec, work.origin))

@@ -36,7 +36,9 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, Submit]).decode
 
 class FastPath:
     def __init__(self, member: Member, cache: SchedulerCache, term: int) -> None:
-        self._member, self._cache, self._term = member, cache, term
+        self._member = member
+        self._cache = cache
+        self._term = term
         self._ids = RequestIds()
         self._unplaced_index = 0
         """Until this entry is applied, its tasks wait without being in the cache."""
@@ -45,7 +47,8 @@ class FastPath:
         """The requests to add to the entry at `index`. Raises NotReady."""
         if not (submits := _queueing(requests)):
             return []
-        member, cache = self._member, self._cache
+        member = self._member
+        cache = self._cache
         before, self._unplaced_index = self._unplaced_index, index
         if before > member.machine.applied_index or _submits(submits) != submits:
             return []
@@ -62,7 +65,8 @@ class FastPath:
         in_flight = chain.from_iterable(cache.placing_new.values())
         if not (placed := placement.plan_new(cache, now_ms, tasks, in_flight)):
             return []
-        self._unplaced_index, cache.placing_new[index] = before, placed
+        self._unplaced_index = before
+        cache.placing_new[index] = placed
         command = AssignNew(self._term, member.machine.tallies[CHANGES], tuple(placed))
         return [encode_request(self._ids.mint(now_ms), command)]
 
@@ -77,7 +81,8 @@ class FastPath:
         """Describe the tasks, and update their owners' limits. Empty unless all can take this path."""
         tasks = []
         for _, submit in map(_decode, submits):
-            origin, is_array = submit.origin or None, bool(submit.count or submit.items)
+            origin = submit.origin or None
+            is_array = bool(submit.count or submit.items)
             spec = with_isolation(db, submit.spec, origin)
             if (task := new_task(Kept(spec, after=submit.after, array=is_array, origin=origin))) is None:
                 return []

@@ -90,7 +90,8 @@ class Fleet:
             return f"capacity for {together} tasks together; there is capacity for {room}"
         nearest = min((size[0] for size in matching), key=lambda node: (_excess(node, demand)[0], node.name))
         _, name = _excess(nearest, demand)
-        needed, available = demand.needs[name], nearest.capacity.get(name, 0)
+        needed = demand.needs[name]
+        available = nearest.capacity.get(name, 0)
         return f"{amount_of(name, needed)}; {nearest.name} is closest with {amount_of(name, available)}"
 
 

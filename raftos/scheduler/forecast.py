@@ -41,11 +41,13 @@ class Forecaster:
         if step > self._step + 1:  # The node was offline, so the history has a gap.
             self._history.clear()
             self._pending.clear()
-            self.forecast, self._scored = None, 0
+            self.forecast = None
+            self._scored = 0
         elif step > self._step and self._samples:
             self._advance(fmean(self._samples))
         if step != self._step:
-            self._step, self._samples = step, []
+            self._step = step
+            self._samples = []
         self._samples.append(min(1.0, max(0.0, load)))
         return self.forecast.cpu_percent / 100 if self.forecast and self.forecast.used else load
 

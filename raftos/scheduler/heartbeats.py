@@ -344,7 +344,8 @@ class HeartbeatTracker:
                 self._last_heartbeats.get(node.agent.id) if node.agent and not node.agent.endpoint else None
             )
             if node.agent is not None and last is not None and node.alive:
-                load, running = last.sync.load, sum(task not in self.cache.ahead for task in node.tasks)
+                load = last.sync.load
+                running = sum(task not in self.cache.ahead for task in node.tasks)
                 found[node.agent.id] = {
                     "tasks_running": running,
                     "cpu_percent": round(load.cpu * 100, 1),
@@ -418,7 +419,9 @@ class HeartbeatTracker:
 
         `held` and `ended` are the attempts that the agent reported as still on its node and as finished.
         """
-        places, preempted, own = self.cache.places, self.cache.preemption.victims, self._own(node)
+        places = self.cache.places
+        preempted = self.cache.preemption.victims
+        own = self._own(node)
         stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
         new: list[Key] = []
         changed = [
@@ -594,7 +597,8 @@ def _batches(items: Iterable[Item], size_of: Callable[[Item], int] = lambda _: 0
         size_bytes += size_of(item)
         if part and (len(part) == tasks.MAX_BULK or size_bytes > MAX_PART_BYTES):
             yield part
-            part, size_bytes = [], size_of(item)
+            part = []
+            size_bytes = size_of(item)
         part.append(item)
     if part:
         yield part

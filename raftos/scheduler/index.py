@@ -55,10 +55,17 @@ class Page:
         self.tasks = 0
         self.unpinned: defaultdict[tuple[str, ...], dict[str, int]] = defaultdict(dict)
         """What its ready tasks need unless they are pinned to a node, by the limits that can apply."""
-        self.order, self.since_ms, self.shape = Column(), Column(), Column()
-        self.priority_gap, self.companions = Column(), Column()
-        """`companions` is the size of the group, less one."""
-        self._level, self._limit_ms, self._trait_count = Column(), Column(), Column()
+        self.order = Column()
+        self.since_ms = Column()
+        self.shape = Column()
+
+        # `companions` is the size of the group, less one.
+        self.priority_gap = Column()
+        self.companions = Column()
+
+        self._level = Column()
+        self._limit_ms = Column()
+        self._trait_count = Column()
         self._needs: defaultdict[str, Column] = defaultdict(Column)
         self._group_needs: defaultdict[str, Column] = defaultdict(Column)
         self._traits: dict[object, int] = {}
@@ -75,9 +82,11 @@ class Page:
     def add(self, queue: Queue, size: int) -> Entry:
         if self._written.bit_count() >= min(PAGE_ROWS, 2 * len(self.entries) + MIN_RECLAIMED):
             self._reclaim()
-        row, demand = self._written + 1 & ~self._written, queue.demand
+        row = self._written + 1 & ~self._written
+        demand = queue.demand
         entry = Entry(queue, self, row.bit_length() - 1, size, queue.shape)
-        self.entries[entry.row], self._first = entry, (0, 0)
+        self.entries[entry.row] = entry
+        self._first = (0, 0)
         self.rows |= row
         self._written |= row
         for search in self.added:
@@ -221,7 +230,8 @@ class ReadyIndex:
         """Take in some of the changed submissions; return whether the index is complete."""
         for _ in range(min(len(self.changed), MAX_REFRESHED)):
             number, queue = self.changed.popitem()
-            tasks, size = queue.placeable(), len(queue.next_group()) if queue.demand.together else 1
+            tasks = queue.placeable()
+            size = len(queue.next_group()) if queue.demand.together else 1
             if number in self.entries and (self.entries[number].size != size or tasks < size):
                 self.remove(number)
             if tasks >= size > 0:

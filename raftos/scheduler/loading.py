@@ -25,8 +25,11 @@ from raftos.state.domains.tasks.queries import (
     submission_ids,
 )
 
-LOADED_SUBMISSIONS, LOADED_TASKS, LOADED_AGENTS = 100, 2_000, 500
-"""How many are loaded in one iteration of the event loop."""
+# How many are loaded in one iteration of the event loop.
+LOADED_SUBMISSIONS = 100
+LOADED_TASKS = 2_000
+LOADED_AGENTS = 500
+
 
 Placed = tuple[list[OpenSubmission], list[OpenTask], list[Agent], int]
 
@@ -60,7 +63,9 @@ def load_queue(
     while left := cache.unloaded:
         ids = read(partial(submission_ids, after=left.start - 1, limit=LOADED_SUBMISSIONS)) or [left[-1]]
         cache.load(read(partial(open_submissions, first=ids[0], last=ids[-1])), (), (), now_ms)
-        last, end, count = (ids[0] << NUMBER_BITS) - 1, ids[-1] + 1 << NUMBER_BITS, LOADED_TASKS
+        last = (ids[0] << NUMBER_BITS) - 1
+        end = ids[-1] + 1 << NUMBER_BITS
+        count = LOADED_TASKS
         while tasks := read(partial(open_tasks, after=last, before=end, limit=count)):
             last = tasks[-1].id
             cache.load((), (task for task in tasks if task.state == PENDING), (), now_ms)

@@ -64,7 +64,8 @@ AWAITING_RESTORE = (
     "the restore to finish: `raftos backup restore TARGET --contents-only`, or after --paused, "
     "`raftos quota set tasks.scheduling 1`"
 )
-TICK_S, IDLE_TICK_S = 0.2, 0.25
+TICK_S = 0.2
+IDLE_TICK_S = 0.25
 LIVENESS_S = 0.05
 """The minimum interval between checks for unresponsive nodes, because each check visits every node."""
 PERIOD_S = 1.0
@@ -74,8 +75,11 @@ EXPLAIN_STEPS_PER_S = 4_000
 REASONS_PER_ENTRY = 100
 YIELD_S = 0.002
 """The pause between two parts of a long job. A request needs several iterations of the event loop."""
-MANY_SHAPES, BATCH_S = 1_000, 0.02
-"""With many different requests, rounds cost more, so changes are collected for this long."""
+
+# With many different requests, rounds cost more, so changes are collected for this long.
+MANY_SHAPES = 1_000
+BATCH_S = 0.02
+
 LOAD_S = 3.0
 """A new leader waits this long for its whole queue, and then plans with the part that it has."""
 MAX_ROUNDS_IN_FLIGHT = 3
@@ -160,11 +164,13 @@ class SchedulerTerm:
         wall_ms = now_ms + member.machine.tallies[CLOCK_AHEAD]
         _, usage = await member.read_at_once(lambda db: shares.recent_usage(db, now_ms, wall_ms))
         revision, placed = await member.read_at_once(loading.read_placed)
-        cache, early = SchedulerCache(self._owner_of), self._buffered
+        cache = SchedulerCache(self._owner_of)
+        early = self._buffered
         cache.shares.load_usage(usage, now_ms)
         for _ in loading.load_placed(cache, placed, now_ms):
             await asyncio.sleep(0)
-        self._cache, self._buffered = cache, None
+        self._cache = cache
+        self._buffered = None
         self._agents = HeartbeatTracker(
             cache,
             self._term,
@@ -178,7 +184,8 @@ class SchedulerTerm:
                 self._follow_one(batch)
 
     async def _load_queue(self, until_s: float = math.inf) -> None:
-        member, cache = self._member, self._cache
+        member = self._member
+        cache = self._cache
         for _ in loading.load_queue(cache, member.read_now, member.consensus.cluster_time_ms()):
             cache.ready.refresh()
             if time.monotonic() >= until_s:
@@ -187,7 +194,8 @@ class SchedulerTerm:
 
     async def _start_planning(self) -> None:
         assert self._agents is not None
-        member, cache = self._member, self._cache
+        member = self._member
+        cache = self._cache
         await self._load_queue(time.monotonic() + LOAD_S)
         self._jobs.start("queue loading", self._load_queue, retry_s=RETRY_S)
         self._fast_path = FastPath(member, cache, self._term)
@@ -244,15 +252,19 @@ class SchedulerTerm:
 
     async def _round(self) -> None:
         assert self._agents is not None
-        cache, now_s, now_ms = self._cache, time.monotonic(), self._member.consensus.cluster_time_ms()
+        cache = self._cache
+        now_s = time.monotonic()
+        now_ms = self._member.consensus.cluster_time_ms()
         cache.release_due(now_ms)
         if cache.shares.is_outdated(access_changes := self._access_changes()):
             self._member.read_now(partial(cache.shares.read_policies, changes=access_changes))
         commands: list[Command] = []
         if now_s - self._ticked_s >= LIVENESS_S:
-            self._ticked_s, commands = now_s, self._agents.tick(now_s)
+            self._ticked_s = now_s
+            commands = self._agents.tick(now_s)
         if now_s - self._periodic_s >= PERIOD_S:
-            self._periodic_s, self._is_placement_due = now_s, True
+            self._periodic_s = now_s
+            self._is_placement_due = True
             commands += self._forget_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         is_done = all(gate.update(cache) for gate in self._gates)
@@ -278,7 +290,8 @@ class SchedulerTerm:
 
     def _place(self, now_ms: int) -> bool:
         """Submit new assignments without waiting for earlier rounds to commit. False if work is left."""
-        cache, budget = self._cache, Budget(placement.ROUND_STEPS)
+        cache = self._cache
+        budget = Budget(placement.ROUND_STEPS)
         can_place = len(cache.placing) < MAX_ROUNDS_IN_FLIGHT and not cache.placing_new
         is_due = cache.ready and (self._is_placement_due or cache.ready.changed)
         if not (can_place and is_due and self.may_place):
@@ -293,7 +306,8 @@ class SchedulerTerm:
         return not (budget.is_spent or cache.ready.changed)
 
     async def _explain(self, now_ms: int, common: str) -> None:
-        cache, steps = self._cache, 0
+        cache = self._cache
+        steps = 0
         self._explain_at_s = time.monotonic() + PERIOD_S
         kept = list(cache.reserving), cache.withheld
         inputs = cache.changes, self._access_changes(), kept, common, now_ms // AGEING_MS

@@ -71,7 +71,8 @@ def node_metrics(cache: SchedulerCache, left: Container[str] = ()) -> Iterator[M
     for task in cache.ahead:
         for resource, amount in cache.queues[task >> NUMBER_BITS].demand.needs.items():
             prefetched[cache.places[task].node, resource] += amount
-    capacity, reserved = [], []
+    capacity = []
+    reserved = []
     for node in (each for each in known if each.alive):
         for resource, total in node.capacity.items():
             key = (node.name, resource)
@@ -105,7 +106,8 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
         buckets=cache.stats.waits.cumulative(),
         sum_value=cache.stats.waits.sum_s,
     )
-    needed, oldest_ms = dict.fromkeys(STANDARD_RESOURCES, 0), now_ms
+    needed = dict.fromkeys(STANDARD_RESOURCES, 0)
+    oldest_ms = now_ms
     for needs, since_ms in _waiting_for_capacity(cache):
         oldest_ms = min(oldest_ms, since_ms)
         for resource, amount in needs.items():
@@ -126,7 +128,8 @@ def _waiting_for_capacity(cache: SchedulerCache) -> Iterator[tuple[dict[str, int
     """
     held = Holdings(cache.shares)
     for page in cache.ready.pages():
-        share, own = cache.shares[page.principal], held[page.principal]
+        share = cache.shares[page.principal]
+        own = held[page.principal]
         if not (share.has_grant and (rows := page.allowed(page.rows, share.left(own)))):
             continue
         needs: dict[str, int] = {}

@@ -77,7 +77,8 @@ def plan(
     rooms = draft.rooms.copy()
     with suppress(OutOfBudget):
         if _Round(draft, most, budget).run():
-            cache.reservations, cache.withheld = dict(draft.reserved), draft.withheld
+            cache.reservations = dict(draft.reserved)
+            cache.withheld = draft.withheld
             prefetch(draft, most, budget)
     cache.preemption.borrowers |= draft.borrowers
     cache.searched_rooms = rooms if budget.is_spent and not draft.count else {}
@@ -132,7 +133,8 @@ def _place_replacements(draft: Draft, most: int) -> None:
         queue = cache.queues.get(task >> NUMBER_BITS)
         if queue is None or not queue.placeable() or draft.taken(queue) or draft.count >= most:
             continue
-        name, share = queue.demand.where["node"], cache.shares[queue.principal]
+        name = queue.demand.where["node"]
+        share = cache.shares[queue.principal]
         if name not in draft.rooms or cache.hold_for(task, name) is not None:
             continue
         if not (cache.nodes[name].emptied.count(queue) and share.allowance(queue.demand, share.lasting)):
@@ -147,7 +149,8 @@ def _place_replacements(draft: Draft, most: int) -> None:
 
 def _place_claim(draft: Draft, claim: Claim, most: int) -> bool:
     """Place a task or group in the room that its victims leave, or keep that room. True if it is settled."""
-    queue, slots = draft.cache.queues.get(claim.submission), Counter(claim.nodes)
+    queue = draft.cache.queues.get(claim.submission)
+    slots = Counter(claim.nodes)
     if queue is None or not slots.keys() <= draft.rooms.keys():
         return True
     first = islice(draft.waiting(queue), 1)
@@ -168,7 +171,10 @@ class _Round:
     """Gives the submissions their turns."""
 
     def __init__(self, draft: Draft, most: int, budget: Budget) -> None:
-        self._draft, self._cache, self._most, self._budget = draft, draft.cache, most, budget
+        self._draft = draft
+        self._cache = draft.cache
+        self._most = most
+        self._budget = budget
         self._reserved_for: list[Entry] = []
         self._passed: defaultdict[Page, int] = defaultdict(int)
         self._overdue_rows: dict[Page, int] = {}
@@ -180,7 +186,8 @@ class _Round:
 
     def run(self) -> bool:
         """Return whether all turns were taken."""
-        cache, draft = self._cache, self._draft
+        cache = self._cache
+        draft = self._draft
         kept = list(filter(None, map(cache.ready.entries.get, cache.reserving)))
         while True:
             entry = self._turns.next()
@@ -190,7 +197,8 @@ class _Round:
             if entry.queue.demand.preemptible and (displacer := self._displacer_of(entry)):
                 entry = displacer
                 first = next((each for each in kept if each is displacer), None)
-            queue, before = entry.queue, draft.count
+            queue = entry.queue
+            before = draft.count
             size = len(queue.next_group(draft.taken(queue))) if queue.demand.together else 1
             if before + size > self._most:
                 return False
@@ -210,7 +218,9 @@ class _Round:
 
     def _begin_searches(self) -> None:
         """Each number of reservations has its own searches, which the next round finds unchanged."""
-        cache, draft, count = self._cache, self._draft, len(self._reserved_for)
+        cache = self._cache
+        draft = self._draft
+        count = len(self._reserved_for)
         self._free = cache.searches["free", count].update(draft.rooms)
         self._reservable: Search | None = None
         self._overdue_rows.clear()
@@ -229,7 +239,8 @@ class _Round:
         if search := self._reservable:
             found.insert(0, (allowed & self._overdue(page) & search.candidates(page), search))
         if allowed != rows:
-            share, withheld = self._cache.shares[page.principal], draft.withheld[page.principal]
+            share = self._cache.shares[page.principal]
+            withheld = draft.withheld[page.principal]
             left = {
                 name: each
                 for name, each in share.left(draft.held[page.principal]).items()
@@ -291,14 +302,18 @@ class _Round:
 
     def _take_kept_turn(self, entry: Entry, size: int) -> None:
         """Place one task or group of a submission that has kept its turn, or reserve its nodes again."""
-        draft, queue = self._draft, entry.queue
+        draft = self._draft
+        queue = entry.queue
         is_short = not draft.taken(queue) and draft.placeable(queue) >= size and self._place(entry, size)
         if not (is_short and self._reserve(entry, size)):
             del self._cache.reserving[queue.number]
 
     def _take_turn(self, entry: Entry, size: int) -> None:
-        draft, queue, before = self._draft, entry.queue, self._draft.count
-        count, is_short = min(draft.placeable(queue), self._most - before), False
+        draft = self._draft
+        queue = entry.queue
+        before = self._draft.count
+        count = min(draft.placeable(queue), self._most - before)
+        is_short = False
         if count >= size:
             wanted = max(size, self._turn_size(entry)) if count > size else size
             is_short = self._place(entry, min(count, wanted))
@@ -345,7 +360,8 @@ class _Round:
 
     def _reserve(self, entry: Entry, size: int) -> bool:
         """Reserve nodes for this submission; False if there are too few."""
-        cache, draft = self._cache, self._draft
+        cache = self._cache
+        draft = self._draft
         if len(self._reserved_for) >= MAX_RESERVED:
             return False
         self._free.update(draft.rooms)

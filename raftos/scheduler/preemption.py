@@ -32,8 +32,11 @@ from raftos.state.domains.tasks.preemption import Preempt
 
 PREEMPT_AFTER_MS = 1_000
 """On a busy cluster, capacity often becomes free this soon."""
-MAX_FAILURES, MAX_STEPS = 20, 10_000
-"""A pass ends after this many submissions for which it finds no room, or this much work for the others."""
+
+# A pass ends after this many submissions for which it finds no room, or this much work for the others.
+MAX_FAILURES = 20
+MAX_STEPS = 10_000
+
 REFUSED_STEPS = 50
 MIN_INTERVAL_S = 0.02
 MAX_INTERVAL_S = 1.0
@@ -123,7 +126,9 @@ class _Pass:
     """`_free` is what each node will have left once its preempted tasks have ended and all claims are met."""
 
     def __init__(self, draft: Draft) -> None:
-        self._draft, self._cache, self._share = draft, draft.cache, draft.cache.fleet.share
+        self._draft = draft
+        self._cache = draft.cache
+        self._share = draft.cache.fleet.share
         self._free = {name: room.free.copy() for name, room in draft.rooms.items()}
         self._victims: defaultdict[str, list[Victim]] = defaultdict(list)
         """By node, with the least work to lose first."""
@@ -145,7 +150,8 @@ class _Pass:
         for task in cache.preemption.victims:
             self._use(cache.queues[task >> NUMBER_BITS], [cache.places[task].node], -1)
         cache.preemption.claims = list(filter(self._renew, cache.preemption.claims))
-        displacers, cache.preemption.displacers = cache.preemption.displacers - self._claimed.keys(), set()
+        displacers = cache.preemption.displacers - self._claimed.keys()
+        cache.preemption.displacers = set()
         for queue in filter(None, map(cache.queues.get, sorted(displacers))):
             self._serve(queue, is_owed=True)
         if cache.ready or cache.holds:
@@ -215,7 +221,8 @@ class _Pass:
         self._emptied = {name: free.copy() for name, free in self._free.items()}
         for principal, running in by_owner.items():
             running.sort(key=lambda each: _key(each[0]))
-            held, shares = cache.shares[principal].held.copy(), []
+            held = cache.shares[principal].held.copy()
+            shares = []
             for queue, tasks in running:
                 add_needs(held, queue.demand, -len(tasks))
             for queue, tasks in running:
@@ -249,7 +256,8 @@ class _Pass:
         return Standing(queue.priority_gap, share, queue.order)
 
     def _rights(self, queue: Queue) -> MayStop:
-        cache, own = self._cache, self._standing(queue)
+        cache = self._cache
+        own = self._standing(queue)
         is_lender = queue.number in cache.reserving and not queue.demand.preemptible
 
         def may_stop(victim: Victim) -> bool:
@@ -297,13 +305,16 @@ class _Pass:
 
         The room is claimed if it took victims, now or, if it `is_owed`, earlier.
         """
-        demand, claims, has_room = queue.demand, [], True
+        demand = queue.demand
+        claims = []
+        has_room = True
         size = len(queue.next_group(self._draft.taken(queue))) if demand.together else 1
         closed = self._cache.failures.closed_to_next(queue, self._cache.fleet, self._draft.now_ms)
         names = self._free if self._unclaimed(queue) else ()
         nodes = [name for name in names if name not in closed and self._is_open(name, queue)]
         while has_room and 0 < size <= self._unclaimed(queue) and self._steps < MAX_STEPS:
-            may_stop, steps = self._rights(queue), self._steps
+            may_stop = self._rights(queue)
+            steps = self._steps
             victims = self._fit_limits(queue, size, may_stop) + self._make_room(demand, nodes, size, may_stop)
             slots = (name for name in nodes for _ in range(count_fitting(self._free[name], demand)))
             claim = Claim(queue.number, tuple(islice(slots, size)))
@@ -322,7 +333,8 @@ class _Pass:
 
     def _is_open(self, name: str, queue: Queue) -> bool:
         """Whether a task may claim room on a node. Only a higher priority may delay a reservation."""
-        cache, demand = self._cache, queue.demand
+        cache = self._cache
+        demand = queue.demand
         holder = cache.reservations[name].submission if name in cache.reservations else queue.number
         is_reserved = holder != queue.number and holder in cache.reserving
         may_pass = demand.preemptible or queue.service
@@ -383,7 +395,9 @@ class _Pass:
 
 def _fewest(victims: Iterable[Victim], release: Callable[[Victim, int], bool]) -> list[Victim]:
     """Release victims until that is enough, and then spare those that are not needed, the last first."""
-    released, needed, is_enough = [], [], False
+    released = []
+    needed = []
+    is_enough = False
     for victim in victims:
         released.append(victim)
         if is_enough := release(victim, 1):

@@ -39,7 +39,8 @@ def prefetch(draft: Draft, most: int, budget: Budget) -> None:
     nodes = _open_nodes(draft) if short else []
     turns = Turns(cache, draft.now_ms, draft.held, map(head_of, short), head_of)
     for entry in islice(iter(turns.next, None), MAX_SUBMISSIONS):
-        queue, slots = entry.queue, _slots(draft, entry.queue, nodes)
+        queue = entry.queue
+        slots = _slots(draft, entry.queue, nodes)
         for page in cache.ready.pages() if slots else ():
             rivals = draft.allowed(page, draft.open_rows(page) & ~short[page])
             if page.principal == queue.principal:
@@ -74,7 +75,8 @@ def _open_nodes(draft: Draft) -> list[str]:
 
 def _slots(draft: Draft, queue: Queue, nodes: list[str]) -> dict[str, int]:
     """How many more of the tasks may wait on each node."""
-    cache, slots = draft.cache, {}
+    cache = draft.cache
+    slots = {}
     times = min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms or 0, 1)))
     closed = {name for name, each in draft.reserved.items() if each.submission != queue.number}
     if queue.number in cache.failures:

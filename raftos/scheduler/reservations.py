@@ -32,12 +32,15 @@ class Reservations(dict[str, Reservation]):
 
     def __init__(self, cache: SchedulerCache, now_ms: int, free: dict[str, dict[str, int]]) -> None:
         super().__init__()
-        self._cache, self._now_ms, self._free = cache, now_ms, free
+        self._cache = cache
+        self._now_ms = now_ms
+        self._free = free
         self._ends: defaultdict[str, Counter[tuple[float, int]]] = defaultdict(Counter)
 
     def is_borrowed(self, node: str, queue: Queue) -> bool:
         """Whether the task for which the node is reserved may stop such a task there, whatever its turn."""
-        cache, is_lent = self._cache, queue.demand.preemptible and node in self
+        cache = self._cache
+        is_lent = queue.demand.preemptible and node in self
         may_stop = is_lent and cache.nodes[node].level >= PREEMPTION_SINCE
         return may_stop and not cache.queues[self[node].submission].demand.preemptible
 
@@ -76,7 +79,8 @@ class Reservations(dict[str, Reservation]):
 
     def _first_slots(self, queue: Queue) -> list[Slot]:
         """The first slot of each node. Within a second, it is computed again only if the node has changed."""
-        known, slots = self._cache.first_slots(queue.number, self._now_ms // 1000), []
+        known = self._cache.first_slots(queue.number, self._now_ms // 1000)
+        slots = []
         for node in self._cache.fleet.nodes:
             room, slot = known.get(node.name, (None, None))
             if room is not node.room or node.name in self._free:
@@ -100,8 +104,10 @@ class Reservations(dict[str, Reservation]):
         if not (most := node.emptied.count(queue)):
             return
         demand = queue.demand
-        free, soon = self._free.get(node.name, node.free).copy(), self._free_at(node, self._now_ms + SHORT_MS)
-        ends, free_ms = sorted(self._ends_on(node), reverse=True), 0.0
+        free = self._free.get(node.name, node.free).copy()
+        soon = self._free_at(node, self._now_ms + SHORT_MS)
+        ends = sorted(self._ends_on(node), reverse=True)
+        free_ms = 0.0
         for number in range(1, most + 1):
             while ends and count_fitting(free, demand) < number:
                 (free_ms, submission), count = ends.pop()

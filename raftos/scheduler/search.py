@@ -88,7 +88,9 @@ class Search:
 
     def confirm(self, entry: Entry, budget: Budget) -> bool:
         """Whether a candidate fits. If not, this rules out all rows of its page that do not."""
-        found, lacking, row = self._findings_of(entry.page), entry.size, 1 << entry.row
+        found = self._findings_of(entry.page)
+        lacking = entry.size
+        row = 1 << entry.row
         for name, rows in reversed(found.by_node.items()):
             if rows & row and name in self._rooms:
                 lacking -= self._rooms[name].count(entry.queue)
@@ -111,19 +113,25 @@ class Search:
         if added := page.added[self]:
             found.by_node = {name: found.by_node.get(name, 0) | added for name in self._rooms}
             found.candidates |= added
-            page.added[self], found.compared, found.is_exact = 0, {}, False
+            page.added[self] = 0
+            found.compared = {}
+            found.is_exact = False
         if found.gains != self._gains:
             for name in takewhile(lambda name: self._gained[name] > found.gains, reversed(self._gained)):
                 found.by_node[name] = page.rows
                 found.compared.pop(name, None)
-            found.gains, found.candidates, found.is_exact = self._gains, page.rows, False
+            found.gains = self._gains
+            found.candidates = page.rows
+            found.is_exact = False
         return found
 
     def _compare(self, page: Page, found: _Findings, name: str, budget: Budget) -> int:
-        rows, room = found.by_node[name] & page.rows, self._rooms.get(name)
+        rows = found.by_node[name] & page.rows
+        room = self._rooms.get(name)
         if room is None or room != found.compared.get(name):
             if room and (rows := page.fitting(rows, room)) and (rows := page.matching(rows, room)):
-                found.by_node[name], found.compared[name] = rows, room
+                found.by_node[name] = rows
+                found.compared[name] = room
             else:
                 rows = 0
                 del found.by_node[name]
@@ -133,7 +141,9 @@ class Search:
     def _narrow(self, page: Page, found: _Findings, budget: Budget) -> None:
         """Count how many tasks of each row fit, and keep the rows that have room for a whole group."""
         by_node = {name: self._compare(page, found, name, budget) for name in list(found.by_node)}
-        lacking, short, steps = Column(page.companions), found.candidates, 1
+        lacking = Column(page.companions)
+        short = found.candidates
+        steps = 1
         count = 1
         while by_node:
             for rows in by_node.values():
@@ -142,5 +152,6 @@ class Search:
             groups = {name: rest for name, rows in by_node.items() if (rest := rows & short)}
             by_node = {name: page.fitting(rows, self._rooms[name], count) for name, rows in groups.items()}
             steps += len(groups)
-        found.candidates, found.is_exact = found.candidates ^ short, True
+        found.candidates = found.candidates ^ short
+        found.is_exact = True
         budget.spend(steps)

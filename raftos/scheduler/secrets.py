@@ -49,7 +49,8 @@ class SecretGate:
         tallies = self._member.machine.tallies
         changes = tallies[secrets.CHANGES], tallies[access.CHANGES]
         if (changes != self._changes or self._until_cleanup < 0) and not self._outdated:
-            self._changes, self._until_cleanup = changes, len(cache.queues) + MAX_CHECKED
+            self._changes = changes
+            self._until_cleanup = len(cache.queues) + MAX_CHECKED
             self._outdated = list(self._alike)
         if self._outdated or cache.unchecked:
             self._member.read_now(partial(self._check, cache))

@@ -79,7 +79,8 @@ class Share(msgspec.Struct):
 
     def hold(self, demand: Demand, times: int, now_ms: int) -> None:
         if now_ms > self.used_ms:
-            self.used, self.used_ms = self.recent_usage(now_ms), now_ms
+            self.used = self.recent_usage(now_ms)
+            self.used_ms = now_ms
         add_needs(self.held, demand, times)
 
     def allowance(self, demand: Demand, held: Mapping[str, int]) -> int:
@@ -143,7 +144,8 @@ class Shares(dict[str, Share]):
 
     def load_usage(self, usage: Mapping[str, float], now_ms: int) -> None:
         for principal, used in usage.items():
-            self[principal].used, self[principal].used_ms = used, now_ms
+            self[principal].used = used
+            self[principal].used_ms = now_ms
 
     def is_outdated(self, changes: int) -> bool:
         """Whether `read_policies` is due. `changes` grows with each change of access or feature level."""
@@ -155,7 +157,8 @@ class Shares(dict[str, Share]):
         for principal in self._unread if changes == self._changes else self:
             if (share := self[principal]).submissions:
                 share.read_policies(db, principal, level)
-        self._unread, self._changes = set(), changes
+        self._unread = set()
+        self._changes = changes
 
 
 class Holdings(dict[str, dict[str, int]]):

@@ -19,8 +19,11 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[tuple[int, int]]:
     recalled = []
     for task in list(islice(cache.ahead, MAX_BULK)):
         cache.ahead[task] = cache.ahead.pop(task)  # The next round continues with the others.
-        place, queue = cache.places[task], cache.queues[task >> NUMBER_BITS]
-        node, share, demand = cache.nodes[place.node], cache.shares[queue.principal], queue.demand
+        place = cache.places[task]
+        queue = cache.queues[task >> NUMBER_BITS]
+        node = cache.nodes[place.node]
+        share = cache.shares[queue.principal]
+        demand = queue.demand
         # The service planner decides which instances may start on a drained node.
         is_drained = node.draining and task not in cache.instances
         is_unusable = is_drained or node.rests_until_ms > now_ms or not fits(node.capacity, demand)

@@ -37,7 +37,10 @@ class Turns:
         heads: Iterable[Entry | None],
         head_of: Callable[[Page], Entry | None],
     ) -> None:
-        self._cache, self._now_ms, self._held, self._head_of = cache, now_ms, held, head_of
+        self._cache = cache
+        self._now_ms = now_ms
+        self._held = held
+        self._head_of = head_of
         self._heads: defaultdict[str, list[tuple[int, Entry]]] = defaultdict(list)
         """A heap for each principal."""
         for entry in filter(None, heads):
@@ -57,7 +60,8 @@ class Turns:
         if (urgent := self._most_urgent()) is None:
             self._bar = 0
             return None
-        self._bar, at = urgent.queue.demand.priority, 0
+        self._bar = urgent.queue.demand.priority
+        at = 0
         while True:
             *_, order, principal = self._by_share[at]
             if (heap := self._heads[principal]) and not self.reaches_bar(heap[0][1].queue):

@@ -43,7 +43,10 @@ class Explanation:
     """
 
     def __init__(self, cache: SchedulerCache, now_ms: int, common: str = "", ahead_ms: int = 0) -> None:
-        self._cache, self._now_ms, self._common, self._ahead_ms = cache, now_ms, common, ahead_ms
+        self._cache = cache
+        self._now_ms = now_ms
+        self._common = common
+        self._ahead_ms = ahead_ms
         self._fleet = cache.fleet
         self._budget = Budget(math.inf)
         self._in_line: dict[Page, int] = {}
@@ -111,7 +114,9 @@ class Explanation:
     def _obstacles(self) -> Reasons:
         """The submissions that free capacity would not start, from each page in turn."""
         pages = deque((page, page.rows & ~rows) for page, rows in self._in_line.items())
-        known, equal, count = self._fleet.obstacles, Counter[tuple[Page, int]](), 0
+        known = self._fleet.obstacles
+        equal = Counter[tuple[Page, int]]()
+        count = 0
         if len(known) > 2 * MAX_OBSTRUCTED:
             known.clear()
         while pages and count < MAX_OBSTRUCTED:
@@ -133,7 +138,9 @@ class Explanation:
 
     def _positions(self) -> Reasons:
         """Number the submissions in the order in which each would start its next task if no task ended."""
-        cache, rows, held = self._cache, self._in_line.copy(), Holdings(self._cache.shares)
+        cache = self._cache
+        rows = self._in_line.copy()
+        held = Holdings(self._cache.shares)
 
         def head_of(page: Page) -> Entry | None:
             return page.first(rows[page])
@@ -163,7 +170,8 @@ class Explanation:
 
     def _in_the_way(self, entry: Entry, reserved: dict[str, Reservation]) -> Reservation | None:
         """The reservation that sets the longest time limit with which the task or group would start now."""
-        nodes, queue = self._cache.nodes, entry.queue
+        nodes = self._cache.nodes
+        queue = entry.queue
         others = {name: each for name, each in reserved.items() if each.submission != queue.number}
         if not (counts := {name: count for name in others if (count := nodes[name].room.count(queue))}):
             return None

@@ -48,7 +48,8 @@ _VALID = timedelta(days=397)
 """The lifetime of a member's certificate: the longest that browsers accept."""
 _BACKDATE = timedelta(days=7)
 """How far certificates are backdated, to tolerate clock skew."""
-_WORKLOAD_VALID, _WORKLOAD_BACKDATE = timedelta(hours=24), timedelta(hours=1)
+_WORKLOAD_VALID = timedelta(hours=24)
+_WORKLOAD_BACKDATE = timedelta(hours=1)
 _COMMON_NAME_LENGTH = 64
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _DERIVED_BYTES = 48

@@ -74,7 +74,9 @@ class Credential(msgspec.Struct, frozen=True):
 
 def derive(secret: bytes, purpose: str, size_bytes: int) -> bytes:
     """Derive a key of at most 8160 bytes for one purpose (HKDF-SHA256 without salt)."""
-    key, block, output = hmac.digest(bytes(_HASH_BYTES), secret, "sha256"), b"", b""
+    key = hmac.digest(bytes(_HASH_BYTES), secret, "sha256")
+    block = b""
+    output = b""
     for number in range(1, -(-size_bytes // _HASH_BYTES) + 1):
         block = hmac.digest(key, block + purpose.encode() + bytes((number,)), "sha256")
         output += block
@@ -189,7 +191,8 @@ def read_code(text: str, secret: bytes) -> tuple[str, bytes] | None:
     found = _CODE.fullmatch(text)
     if found is None:
         return None
-    login, request_id = found[1], _from_base32(found[2])
+    login = found[1]
+    request_id = _from_base32(found[2])
     return (
         (login, request_id)
         if hmac.compare_digest(text.encode(), code(secret, login, request_id).encode())
@@ -234,7 +237,8 @@ def pins_of(authority_pem: str) -> frozenset[str]:
 
 def overlap(one_pem: str, other_pem: str) -> bool:
     """Whether two PEM texts share a certificate, or neither contains one."""
-    one, other = set(CERTIFICATE.findall(one_pem)), set(CERTIFICATE.findall(other_pem))
+    one = set(CERTIFICATE.findall(one_pem))
+    other = set(CERTIFICATE.findall(other_pem))
     return not one.isdisjoint(other) or not (one or other)
 
 

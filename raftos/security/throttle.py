@@ -50,7 +50,8 @@ class AuthThrottle:
     def note(self, kind: Kind, address: str, reason: str) -> None:
         """Count a rejection, and log it unless an identical one was logged in the last minute."""
         self.counts[kind] += 1
-        now_s, key = self._clock(), (kind, address, reason)
+        now_s = self._clock()
+        key = (kind, address, reason)
         if now_s - self._logged.get(key, -REPEAT_S) < REPEAT_S:
             return
         if len(self._logged) >= MAX_REMEMBERED:

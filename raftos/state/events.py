@@ -102,7 +102,8 @@ def sweep(
     db: sqlite3.Connection, rows: RowBuffer, time_ms: int, revision: int, counts: MutableMapping[str, int]
 ) -> None:
     """Delete at most `SWEEP_ROWS` rows of expired events."""
-    old_revision, kept_ms = revision - KEEP_REVISIONS, time_ms - KEEP_MS
+    old_revision = revision - KEEP_REVISIONS
+    kept_ms = time_ms - KEEP_MS
     if old_revision < counts[EVENTS_RESUMED]:  # Skipped revisions do not age the events before them.
         old_revision = 0
     oldest = next(iter(rows.dirty[_INSERT].values()), None)
@@ -121,7 +122,8 @@ def page(db: sqlite3.Connection, after_revision: int, max_bytes: int) -> Page:
     If the revision lies inside a batch, only the later events of that batch are returned.
     """
     entries: list[EventBatch] = []
-    size_bytes, more = 0, False
+    size_bytes = 0
+    more = False
     for row in db.execute(_AFTER, (after_revision,)):
         if size_bytes >= max_bytes:
             more = True

@@ -249,7 +249,8 @@ class FoldedText(FullText):
 
     def __init__(self, name: str, texts: str, tally: str, *, has_spellings: bool = False) -> None:
         super().__init__(name, texts, tally)
-        self.schema, self.has_spellings = "", has_spellings
+        self.schema = ""
+        self.has_spellings = has_spellings
         self._range = f"SELECT id, part, text FROM ({texts}) WHERE id > ? AND id <= ? ORDER BY id"  # noqa: S608
         self._add = f"INSERT INTO {name} (rowid, part, text) VALUES (?, ?, ?)"  # noqa: S608
 

@@ -15,8 +15,11 @@ from raftos.state.compat.messages import reworded
 
 MAX_INTEGER = 2**53 - 1
 """The largest integer that every JSON parser represents exactly."""
-LEAST_COLUMN, MAX_COLUMN = -(2**63), 2**63 - 1
-"""The range of a SQLite integer column."""
+
+# The range of a SQLite integer column.
+LEAST_COLUMN = -(2**63)
+MAX_COLUMN = 2**63 - 1
+
 
 _CONTROL_CHARACTERS = re.compile("[\x00-\x1f\x7f-\x9f]")
 _CONTROL_CHARACTERS_BUT_LAYOUT = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")

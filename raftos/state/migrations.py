@@ -99,7 +99,8 @@ UPDATE machine SET format = 10;
 
 def check_sequence() -> None:
     """Raises StartupError unless the steps lead to this version's format without a gap."""
-    formats, step_levels = [each.format for each in MIGRATIONS], [each.level for each in MIGRATIONS]
+    formats = [each.format for each in MIGRATIONS]
+    step_levels = [each.level for each in MIGRATIONS]
     if (
         set(formats) != set(range(levels.BASE_FORMAT + 1, levels.FORMAT + 1))
         or formats != sorted(formats)

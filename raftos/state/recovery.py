@@ -64,7 +64,8 @@ def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_
 
 def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
     """Raise the revisions and mark skipped ones compacted, so watchers of the lost history must reload."""
-    counts, last = context.counts, context.revision - 1
+    counts = context.counts
+    last = context.revision - 1
     context.revision = raised(last, wall_ms)
     if context.level >= RESTORED_EVENTS_SINCE:
         counts[EVENTS_RESUMED] = context.revision

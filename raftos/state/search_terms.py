@@ -91,7 +91,8 @@ def _fold(character: str) -> str:
     return normalize("NFC", plain).translate(_UNDECOMPOSED)
 
 
-_SANITIZED, _FOLDED = _Translation(_sanitize), _Translation(_fold)
+_SANITIZED = _Translation(_sanitize)
+_FOLDED = _Translation(_fold)
 
 
 def _pairs(found: re.Match[str]) -> str:

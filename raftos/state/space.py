@@ -74,7 +74,8 @@ class SpaceMeter:
 
     def measure(self, db: sqlite3.Connection) -> DiskSpace:
         """Raises OSError, sqlite3.Error."""
-        disk, path = shutil.disk_usage(self._place.folder), self._place.path
+        disk = shutil.disk_usage(self._place.folder)
+        path = self._place.path
         size_bytes, unused_bytes = page_usage(db)
         live_bytes = size_bytes - unused_bytes
         unmoved_bytes = max(0, size_bytes - file_bytes(path))  # Still only in the write-ahead log.

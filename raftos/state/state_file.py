@@ -79,7 +79,8 @@ class StateFile:
         with self._disk_lock:
             while True:
                 self._raise_if_sync_failed()
-                path, index = self._place.path, saved_index()
+                path = self._place.path
+                index = saved_index()
                 try:
                     storage.sync_log(path)
                     if self._synced_folder_of != path:

@@ -46,10 +46,12 @@ SCAN_CACHE_KIB = 256
 WAL_KEEP_BYTES = 128 * 1024 * 1024
 FULL_DISK_BYTES = 1024 * 1024
 LOCK_TIMEOUT_S = 2.0
-READER_WAITS, READER_WAIT_S = 100, 0.005
-"""The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
-read transactions to end.
-"""
+
+# The number of waits, and the seconds per wait, that a checkpoint which blocks the writer allows for older
+# read transactions to end.
+READER_WAITS = 100
+READER_WAIT_S = 0.005
+
 LIST_OF_TABLES = "sqlite_schema"
 """SQLite's catalog table, which lists all other tables."""
 
@@ -314,7 +316,8 @@ def damage(path: Path, *names: str, pace: Callable[[], None] | None = None) -> s
     Finds broken pages, trees and indexes. A value that merely changed is found by comparing digests
     (`digest.py`). Raises sqlite3.Error if the file cannot be read now.
     """
-    table, found = names[0], []
+    table = names[0]
+    found = []
     try:
         with closing(connect_reader(path, SCAN_CACHE_KIB)) as db:
             db.set_progress_handler(pace, PACE_STEPS)

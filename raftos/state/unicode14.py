@@ -9,8 +9,11 @@ import re
 from bisect import bisect_right
 from itertools import accumulate
 
-WORD, SEPARATOR, UNASSIGNED = "w", "s", "u"
-"""WORD is a letter, mark, number or private-use character, and SEPARATOR any other assigned one."""
+# WORD is a letter, mark, number or private-use character, and SEPARATOR any other assigned one.
+WORD = "w"
+SEPARATOR = "s"
+UNASSIGNED = "u"
+
 
 # Consecutive runs from U+0000, each as its length and kind.
 _TABLE = """

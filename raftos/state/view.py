@@ -38,7 +38,8 @@ class StateView:
     """A read transaction on a state file, whose write-ahead log grows until `close`. Raises sqlite3.Error."""
 
     def __init__(self, path: Path, long_reads: LongReads, *, shared: bool = False) -> None:
-        self._path, self._long_reads = path, long_reads
+        self._path = path
+        self._long_reads = long_reads
         with ExitStack() as stack:
             stack.enter_context(long_reads.running())
             self._db = stack.enter_context(

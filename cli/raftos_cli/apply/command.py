@@ -48,7 +48,8 @@ def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bo
     The tables are [service.NAME] and [trigger.NAME]. Their keys are `command` and the options of
     `service run` and `trigger add`. All are checked before any is written, and nothing is removed.
     """
-    definitions, items = _read(files), []
+    definitions = _read(files)
+    items = []
     with run.client() as client:
         plans = [_apply(client, each, directory, dry_run=True) for each, directory in definitions]
         try:
@@ -73,7 +74,8 @@ def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
     """Each definition, with the directory that its paths are relative to."""
     found: dict[str, tuple[Definition, Path]] = {}
     for file in files:
-        text, path = read_text(file, MAX_FILE_BYTES), Path(name_of(file))
+        text = read_text(file, MAX_FILE_BYTES)
+        path = Path(name_of(file))
         directory = path.parent if path.is_file() else Path()
         with located(path), chdir(directory):
             for each in parse(text):

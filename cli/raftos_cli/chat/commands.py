@@ -400,7 +400,8 @@ def history(
     Exits 3 if there is no such room.
     """
     if isinstance(since, Time):
-        since_ms, since = max(since.time_ms, since_ms or 0), None
+        since_ms = max(since.time_ms, since_ms or 0)
+        since = None
     with run.client() as client:
         found = client.chat.history(
             room, since=since, since_ms=since_ms, last=last, limit=limit, stale=stale, on_gap=_warner(run)

@@ -64,7 +64,9 @@ class Typed(msgspec.Struct, frozen=True):
 
 def _last_word(line: str) -> int:
     """Return the offset of the line's last word, respecting quotes and backslashes."""
-    start, quote, escaped = 0, "", False
+    start = 0
+    quote = ""
+    escaped = False
     for index, character in enumerate(line):
         if escaped:
             escaped = False

@@ -17,7 +17,8 @@ from raftos_cli.common.base import Duration, Invocation, parsers
 from raftos_cli.common.current_context import cluster_of
 from raftos_cli.common.sanitizer import sanitize
 
-YES, NO = {"y", "yes"}, {"n", "no"}
+YES = {"y", "yes"}
+NO = {"n", "no"}
 
 yes_option = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 

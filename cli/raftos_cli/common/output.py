@@ -168,7 +168,8 @@ def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> lis
     widths = [max(map(_width_of, each)) for each in zip(*texts, strict=True)]
     if sys.stdout.isatty():
         _shrink(columns, widths)
-    has_colour, lines = coloured(sys.stdout), []
+    has_colour = coloured(sys.stdout)
+    lines = []
     for number, row in enumerate(texts):
         for parts in zip_longest(*map(_fit, row, columns, widths), fillvalue=""):
             line = ""

@@ -14,11 +14,13 @@ Progress = Callable[[int, int], None]
 
 def readable_size(size_bytes: int) -> str:
     """Format a size in binary units, such as `4.0 MiB`."""
-    size, unit = float(size_bytes), "bytes"
+    size = float(size_bytes)
+    unit = "bytes"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if size < 1024:
             break
-        size, unit = size / 1024, larger
+        size = size / 1024
+        unit = larger
     return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
 
 

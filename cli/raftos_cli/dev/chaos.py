@@ -190,7 +190,8 @@ def _inject_faults(
 ) -> Iterator[Fault]:
     """Inject random faults until `until_s`. Each member recovers before the next fault."""
     while time.monotonic() < until_s:
-        kind, member = rng.choice(kinds), rng.choice(cluster.active)
+        kind = rng.choice(kinds)
+        member = rng.choice(cluster.active)
         duration_s = rng.uniform(*FAULT_DURATION_S)
         run.output.remark(f"{time.strftime('%H:%M:%S')} {kind} {member.name}")
         began_s = time.monotonic()

@@ -26,11 +26,16 @@ if TYPE_CHECKING:
     from raftos.dev.cluster import DevCluster
     from raftos.dev.record import Member
 
-RECOVERY_TIMEOUT_S, REPAIR_TIMEOUT_S = 30.0, 600.0
+RECOVERY_TIMEOUT_S = 30.0
+REPAIR_TIMEOUT_S = 600.0
 POLL_S = 0.1
-SLOW_SYNC_US, MIN_PRESSURE_S = 700_000, 4.0
-"""Slow disks and overload last at least this long, which raises their alarms."""
-FLOOD_CLIENTS, FLOOD_CALLS = 8, 1_000
+
+# Slow disks and overload last at least this long, which raises their alarms.
+SLOW_SYNC_US = 700_000
+MIN_PRESSURE_S = 4.0
+
+FLOOD_CLIENTS = 8
+FLOOD_CALLS = 1_000
 
 
 def _kill(cluster: DevCluster, member: Member, duration_s: float) -> None:
@@ -185,7 +190,8 @@ def _overload(cluster: DevCluster, member: Member, duration_s: float) -> None:
 
     from raftos.client import AsyncClient
 
-    until_s, key = time.monotonic() + MIN_PRESSURE_S + duration_s, f"raftos/dev/chaos-{os.getpid()}"
+    until_s = time.monotonic() + MIN_PRESSURE_S + duration_s
+    key = f"raftos/dev/chaos-{os.getpid()}"
 
     async def write(client: AsyncClient) -> None:
         while time.monotonic() < until_s:

@@ -348,7 +348,10 @@ def join_member(
     assert plan is not None
     with client_of(cluster, member, timeout_s) as client:
         config = home.finish(client)
-        member.id, member.joined, member.removed, member.begun = config.member_id, True, False, False
+        member.id = config.member_id
+        member.joined = True
+        member.removed = False
+        member.begun = False
         member.api_port = int(config.api_address.rpartition(":")[2])
         member.peer_port = int(config.peer_address.rpartition(":")[2])
         cluster.enter(member)

@@ -236,7 +236,8 @@ def _failure(row: SubmissionRow) -> str:
 
 async def _flows(core: Core) -> AsyncIterator[Finding]:
     """The latest run of each owner and name, if it has failed or is incomplete."""
-    tasks, runs = AsyncTasks(core), []
+    tasks = AsyncTasks(core)
+    runs = []
     steps = await tasks.submissions(kind="step", limit=PAGE, stale=True)
     failures = await tasks.submissions(kind="step", state="failed", limit=PAGE, stale=True)
     if not (rows := {row.id: row for row in (*steps, *failures) if _is_recent(row)}):
@@ -247,7 +248,8 @@ async def _flows(core: Core) -> AsyncIterator[Finding]:
             runs.append((item.key.rpartition("/")[0], msgspec.json.decode(item.value, type=Record)))
     runs.sort(key=lambda each: each[1].created_ms)
     for run in {(owner, run.name): run for owner, run in runs}.values():
-        own, subject = [rows[step.task] for step in run.steps if step.task in rows], f"flow {run.name}"
+        own = [rows[step.task] for step in run.steps if step.task in rows]
+        subject = f"flow {run.name}"
         if failed := next((row for row in own if row.id in failed_ids), None):
             remedy = f"see `raftos logs {failed.id}`, then run `raftos flow retry {run.id}`"
             yield Finding("note", subject, f"step {failed.name}, task {_failure(failed)}", remedy)
@@ -285,7 +287,8 @@ async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
 
 async def _snapshots(core: Core) -> list[audit.Entry]:
     """Every backup starts with a snapshot download, which the audit log records."""
-    found, after = [], 0
+    found = []
+    after = 0
     while True:
         entries = (await core.query(audit.List(after=after, limit=PAGE), audit.Entries, stale=True)).items
         found += [each for each in entries if each.action == "snapshot" and each.result == "ok"]

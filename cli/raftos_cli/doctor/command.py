@@ -55,7 +55,8 @@ def _check_cluster(run: Invocation) -> list[Finding]:
 
 def summary(findings: list[Finding]) -> str:
     """Format findings. Of many with the same text, only the first is shown in full."""
-    groups, lines = defaultdict[tuple[str, str], list[Finding]](list), []
+    groups = defaultdict[tuple[str, str], list[Finding]](list)
+    lines = []
     for each in findings:
         groups[each.level, each.text].append(each)
     for first, *others in groups.values():

@@ -228,7 +228,8 @@ def _targets(run: Invocation, client: Client, paths: tuple[str, ...]) -> list[tu
     for text in paths:
         warn_if_local(run, client, text)
     *sources, last = paths
-    target, found = remote(last), matching(client, tuple(sources))
+    target = remote(last)
+    found = matching(client, tuple(sources))
     if len(found) > 1 or last.endswith("/") or is_folder(client, target):
         return [(source, f"{target.rstrip('/')}/{name_of(source)}") for source in found]
     return [(found[0], target)]

@@ -122,17 +122,16 @@ async def serve(
     limit_malloc_arenas()
     async with AsyncExitStack() as stack:
         stack.push_async_callback(core.close)
-        store, cache = (
-            await _open_store(core, path, options, warn),
-            DiskCache(buffers.path, options.cache_size),
-        )
+        store = await _open_store(core, path, options, warn)
+        cache = DiskCache(buffers.path, options.cache_size)
         buffers.make_room = partial(cache.shrink, 0)
         stopped = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) != signal.SIG_IGN:
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         stack.callback(os.close, device := _mount(directory, options))
-        session, nodes = Session(device, on_mounted, stopped.set, warn), Nodes[OpenFile](path)
+        session = Session(device, on_mounted, stopped.set, warn)
+        nodes = Nodes[OpenFile](path)
         metadata = Metadata(store, path, caches_missing=options.cache_missing)
         mount = Mount(
             store, metadata, Blocks(store, cache), buffers, nodes, session, warn, options.allow_other

@@ -59,7 +59,8 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
 
         fuse.check_mount_point(directory)
         fuse.check_installation()
-        path, directory = remote(path), directory.resolve()
+        path = remote(path)
+        directory = directory.resolve()
         with run.client() as client:
             if client.files.status(path).kind != "folder":
                 raise Conflict(f"{path} is a file; only a folder can be mounted")

@@ -254,7 +254,8 @@ def _destinations(
 
     files: list[tuple[str, Path]] = []
     folders: list[tuple[str, Path]] = []
-    names, skipped = LocalNames(), []
+    names = LocalNames()
+    skipped = []
     for path in paths:
         name = name_of(path) if into else ""
         if problem := names.reserve(name) or check_link(place / name, place, confine=confine):

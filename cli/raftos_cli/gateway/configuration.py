@@ -11,7 +11,9 @@ from typing import NamedTuple
 from raftos.client.services.identity import TlsIdentity
 from raftos.state.domains.services import CatalogEntry, check_label, dns_name, is_ip_address
 
-CONFIG_FILE, CLIENT_FILE, RELAY_SOCKET = "haproxy.cfg", "client.pem", "relay.sock"
+CONFIG_FILE = "haproxy.cfg"
+CLIENT_FILE = "client.pem"
+RELAY_SOCKET = "relay.sock"
 NOBODY = 65_534
 MAX_PROXIES = 5
 """How many addresses of X-Forwarded-For are read."""
@@ -220,7 +222,8 @@ def _backend(service: CatalogEntry) -> Iterator[str]:
 
 
 def _servers(service: CatalogEntry, *, has_identity: bool) -> Iterator[Server]:
-    backend, host = f"service_{service.name}", dns_name(service.name)
+    backend = f"service_{service.name}"
+    host = dns_name(service.name)
     # Overloaded instances fail their checks, and a slow response is better than none.
     for each in service.instances or service.unhealthy:
         if not is_ip_address(each.address) or (each.tls and not has_identity):

@@ -46,7 +46,8 @@ class GatewayController:
         state_file: Path,
         output: Output,
     ) -> None:
-        self._services, self._access = client.services, client.access
+        self._services = client.services
+        self._access = client.access
         self._proxy = proxy
         self._frontend = frontend
         self._certificates = certificates

@@ -30,7 +30,9 @@ from raftos_cli.gateway.configuration import (
 )
 from raftos_cli.gateway.runtime import RuntimeApi
 
-LOAD_S, STOP_S, POLL_S = 30.0, 8.0, 0.02
+LOAD_S = 30.0
+STOP_S = 8.0
+POLL_S = 0.02
 SIGNAL_AGAIN_S = 3.0
 """The master ignores a reload while it finishes the previous one."""
 SOCKETS = "sockets"
@@ -113,13 +115,16 @@ class HAProxy:
         """Start or reload, and return once the configuration is in use. Raises RaftosError, OSError."""
         self.check(configuration)
         # Each worker has its own socket, so a command cannot reach one that is about to stop.
-        self._loaded, self._api_socket = None, f"{secrets.token_hex(8)}.sock"
+        self._loaded = None
+        self._api_socket = f"{secrets.token_hex(8)}.sock"
         self._install(configuration)
         path = f"/proc/self/fd/{self._descriptor}/{SOCKETS}/{self._api_socket}"  # At most 108 bytes.
         self._api = RuntimeApi(path, configuration.servers)
-        signal_at, deadline = 0.0, time.monotonic() + LOAD_S
+        signal_at = 0.0
+        deadline = time.monotonic() + LOAD_S
         if self._process is None:
-            self._process, signal_at = self._start(), deadline
+            self._process = self._start()
+            signal_at = deadline
         while not self._responds_to("show info"):
             self.require_alive()
             if (now_s := time.monotonic()) >= deadline:

@@ -78,7 +78,8 @@ def run(ctx: click.Context, invocation: Invocation, /, script: tuple[str, ...], 
         raise click.UsageError("Give exactly one of SCRIPT, -m, --attach and --list.", ctx)
     if options["list"]:
         return _list_bundled(invocation)
-    rule, output_dir = fan_out_of(options), options["output_dir"]
+    rule = fan_out_of(options)
+    output_dir = options["output_dir"]
     if options["detach"] and (rule or output_dir or options["attach"]):
         raise InvalidInput("--detach does not wait; get outputs and results with `raftos run --attach ID`")
     cancels = options.pop("cancel_on_exit", False)
@@ -151,7 +152,9 @@ def _follow(
     *,
     may_retry: bool,
 ) -> int:
-    output, code, only = invocation.output, 0, None
+    output = invocation.output
+    code = 0
+    only = None
     if rule:
         with invocation.limited_wait(f"job {job}", f"run --attach {job}"):
             gathered = client.jobs.gather(job, need=rule.need, agree=rule.agree, merge=rule.merge)

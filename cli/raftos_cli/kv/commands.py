@@ -165,7 +165,8 @@ def delete(
     Deleting under lock/ or with an empty prefix prints a warning, and asks first on a terminal.
     """
     if key is None and every:
-        key, prefix = "", True
+        key = ""
+        prefix = True
     if key is None:
         raise click.UsageError("Give KEY, or --all to delete everything.")
     if key and every:

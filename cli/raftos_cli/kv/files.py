@@ -204,7 +204,8 @@ def _walk(root: Path, exclude: Sequence[str]) -> Iterator[Path]:
     """Yield every non-directory under `root` that is not excluded, in sorted order. Follows no links."""
     from raftos.client.files.excludes import Excludes
 
-    excludes, pending = Excludes(exclude), [root]
+    excludes = Excludes(exclude)
+    pending = [root]
     while pending:
         path = pending.pop()
         is_folder = path is root or (path.is_dir() and not path.is_symlink())
@@ -228,7 +229,8 @@ def _batches(puts: Iterable[TxnPut]) -> Iterator[list[TxnPut]]:
     for put in puts:
         if step and (len(step) == MAX_TXN_ITEMS or size_bytes + len(put.value) > MAX_TXN_BYTES):
             yield step
-            step, size_bytes = [], 0
+            step = []
+            size_bytes = 0
         step.append(put)
         size_bytes += len(put.value)
     if step:

@@ -80,7 +80,8 @@ def txn(
     if document:
         compare, writes = _from_document(document)
     else:
-        compare, writes = _parse_compares(versions, revisions, values), _parse_writes(puts, deletes)
+        compare = _parse_compares(versions, revisions, values)
+        writes = _parse_writes(puts, deletes)
         compare += map(compat.parse_condition, conditions)
     compat.confirm_lock_deletion(run, (each.key for each in writes if isinstance(each, TxnDelete)), yes=yes)
     with run.client() as client:

@@ -119,7 +119,10 @@ class _Changes:
     """The changes of one key, or of the keys under a prefix."""
 
     def __init__(self, run: Invocation, kv: BlockingKv, key: str, *, is_prefix: bool) -> None:
-        self._run, self._kv, self._key, self._is_prefix = run, kv, key, is_prefix
+        self._run = run
+        self._kv = kv
+        self._key = key
+        self._is_prefix = is_prefix
         self._delivered: dict[str, int] = {}
         """The revision of each key whose last delivered change is a put."""
         self._listed_at: int | None = None

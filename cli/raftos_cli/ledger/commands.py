@@ -95,7 +95,8 @@ def transfer(
     """Move AMOUNT between two accounts. Exits 4 for an overdraft or a reused id."""
     signer = load_wallet(wallet)
     if file is not None and debit is None:
-        text, wallets = read_text(file, MAX_GROUP_BYTES), [signer] if signer else []
+        text = read_text(file, MAX_GROUP_BYTES)
+        wallets = [signer] if signer else []
         post(
             run,
             id,
@@ -155,7 +156,8 @@ def balance(run: Invocation, name: str) -> None:
 
 
 def _row(name: str, posting: Posting) -> list[Any]:
-    entry, time = posting.entry, datetime.fromtimestamp(posting.time_ms / 1000, UTC).astimezone()
+    entry = posting.entry
+    time = datetime.fromtimestamp(posting.time_ms / 1000, UTC).astimezone()
     other = next((each for each in (entry.debit, entry.credit) if each != name), None)
     amount = f"{posting.change:+}" if posting.change else f"({entry.amount})" if other else None
     return [

@@ -63,7 +63,8 @@ def logs(
     printer = TextPrinter(run)
     selection = Selection(follow, tail, since_ms=since)
     with run.client() as client, run.outlasting(has_begun=False) if follow else nullcontext():
-        work, reader = resolve(client, name), LogReader(client, printer, selection)
+        work = resolve(client, name)
+        reader = LogReader(client, printer, selection)
         if not previous:
             warn_of_other_runs(name, work)
         if attempt and work.kind in {"service", "flow"}:

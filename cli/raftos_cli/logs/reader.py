@@ -21,7 +21,9 @@ Event = TypeVar("Event", bound=OutputEvent)
 
 class LogReader:
     def __init__(self, client: Client, printer: Printer, selection: Selection) -> None:
-        self._client, self._printer, self._selection = client, printer, selection
+        self._client = client
+        self._printer = printer
+        self._selection = selection
 
     def previous_attempt(self, task: str) -> int | None:
         """The attempt before the latest; while a retry is pending, the one that failed."""
@@ -30,7 +32,9 @@ class LogReader:
         return earlier[-1].attempt if earlier else None
 
     def print_task(self, task: str, attempt: int | None = None) -> None:
-        tasks, follow, tail = self._client.tasks, self._selection.follow, self._selection.tail
+        tasks = self._client.tasks
+        follow = self._selection.follow
+        tail = self._selection.tail
         shown = tasks.show(task)
         if shown.waits_for:
             self._say(f"{task} waits for {shown.waits_for}.")
@@ -47,7 +51,9 @@ class LogReader:
                 self._say(f"{task} was cancelled.")
 
     def print_flow(self, run: str) -> None:
-        flows, follow, tail = self._client.flows, self._selection.follow, self._selection.tail
+        flows = self._client.flows
+        follow = self._selection.follow
+        tail = self._selection.tail
         for step in flows.show(run).steps:
             self._say(f"==> {step.name} <==")
             try:

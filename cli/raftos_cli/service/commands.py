@@ -148,7 +148,9 @@ def show(run: Invocation, name: str) -> None:
     """Show a service's definition, versions and instances."""
     with run.client() as client:
         found = client.services.show(name)
-        lines, versions, stats = display.last_lines(client, found), [], []
+        lines = display.last_lines(client, found)
+        versions = []
+        stats = []
         try:
             versions, stats = client.services.history(name).items, list(client.services.stats(name))
         except RaftosError as error:  # Members before 0.5.0 have neither.

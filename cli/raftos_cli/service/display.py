@@ -26,7 +26,8 @@ LAST_LINES = 10
 
 def replaced_volumes(name: str, old: Collection[str], new: Collection[str]) -> str:
     """A warning if an update drops some volumes and adds others, as a misspelt name does; otherwise empty."""
-    dropped, added = sorted({*old} - {*new}), sorted({*new} - {*old})
+    dropped = sorted({*old} - {*new})
+    added = sorted({*new} - {*old})
     if not (dropped and added):
         return ""
     return (
@@ -116,7 +117,9 @@ def print_service(
 ) -> None:
     from raftos.client.services.export import to_toml
 
-    rollout, failure, scale = service.rollout, service.failure, service.settings.autoscale
+    rollout = service.rollout
+    failure = service.failure
+    scale = service.settings.autoscale
     facts = {
         "name": service.name,
         "state": service.state,

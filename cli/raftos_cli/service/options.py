@@ -102,7 +102,8 @@ def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
     if given.get("keep_logs") is False:  # The flag was not given.
         del given["keep_logs"]
     if "target" in given:
-        metric, percent = given["target"][0], given["target"][1].removesuffix("%")
+        metric = given["target"][0]
+        percent = given["target"][1].removesuffix("%")
         if metric != "cpu" or not (percent.isascii() and percent.isdigit() and len(percent) < 6):
             raise InvalidInput("write --target as cpu=PERCENT, like cpu=60")
         given["target_cpu_percent"] = int(percent)

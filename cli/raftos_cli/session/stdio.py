@@ -35,7 +35,9 @@ async def _forward(run: Invocation, session: str, argv: Sequence[str] | None) ->
 @contextmanager
 def _cancelled_by_signals() -> Iterator[None]:
     """Disconnect before dying of SIGTERM, or of the SIGHUP that ssh sends. The node would wait for 30 s."""
-    loop, task, received = asyncio.get_running_loop(), asyncio.current_task(), []
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
+    received = []
 
     def cancel(number: int) -> None:
         assert task is not None

@@ -39,7 +39,8 @@ async def attach(run: Invocation, session: str) -> None:
 
 
 async def _relay(stream: AsyncSessionStream) -> None:
-    loop, stdin = asyncio.get_running_loop(), sys.stdin.fileno()
+    loop = asyncio.get_running_loop()
+    stdin = sys.stdin.fileno()
     typed = asyncio.Queue[bytes]()
     with ExitStack() as stack:
         stack.callback(termios.tcsetattr, stdin, termios.TCSADRAIN, termios.tcgetattr(stdin))

@@ -198,7 +198,8 @@ def cancel(run: Invocation, ids: Sequence[str], *, force: bool = False) -> None:
 
     A name must match only one unfinished task.
     """
-    done, errors = {}, []
+    done = {}
+    errors = []
     with run.client() as client:
         for each in dict.fromkeys([task_id(client, text, is_cancel=True) for text in ids]):
             try:

@@ -35,7 +35,8 @@ COLUMNS = (
 
 def print_tasks(tasks: Sequence[Task], items: Mapping[str, str | None]) -> None:
     """Print a table; it has the columns ITEM and REASON if any task has one."""
-    now_ms, groups = time.time() * 1000, dict[str, list["Task"]]()
+    now_ms = time.time() * 1000
+    groups = dict[str, list["Task"]]()
     for each in tasks:
         groups.setdefault(f"service {each.name}" if each.kind == "service" else each.id, []).append(each)
     tasks = [each for group in groups.values() for each in group]

@@ -120,9 +120,13 @@ class AttemptFilter:
         self._spool = spool
         self._is_terminal = sys.stdout.isatty()
         self._hold = hold and not self._is_terminal
-        self._id, self._attempt, self._has_ended = "", 0, False
-        self._printed, self._printed_bytes = hashlib.sha256(), 0
-        self._repeated, self._unmatched_bytes = hashlib.sha256(), 0
+        self._id = ""
+        self._attempt = 0
+        self._has_ended = False
+        self._printed = hashlib.sha256()
+        self._printed_bytes = 0
+        self._repeated = hashlib.sha256()
+        self._unmatched_bytes = 0
         self._may_resume = False
         self._has_resumed = False
         self._head = bytearray()
@@ -161,12 +165,15 @@ class AttemptFilter:
             self._lost_end = None
         self._has_resumed = False
         self._head.clear()
-        self._printed, self._printed_bytes, self._attempt = hashlib.sha256(), 0, 0
+        self._printed = hashlib.sha256()
+        self._printed_bytes = 0
+        self._attempt = 0
 
     def _update(self, task: TaskDetail) -> None:
         if task.id != self._id:
             self.finish_task()
-        self._id, self._has_ended = task.id, task.state in ENDED
+        self._id = task.id
+        self._has_ended = task.state in ENDED
         self._may_resume = task.preemptible
         if task.attempt != self._attempt and task.state not in {"pending", "assigned"}:
             if self._attempt:
@@ -184,7 +191,8 @@ class AttemptFilter:
     def _match(self, piece: Piece) -> None:
         """Compare a new attempt's output with the bytes that earlier ones printed."""
         self._store(piece)
-        head, rest = piece.data[: self._unmatched_bytes], piece.data[self._unmatched_bytes :]
+        head = piece.data[: self._unmatched_bytes]
+        rest = piece.data[self._unmatched_bytes :]
         offset = self._printed_bytes - self._unmatched_bytes
         differs = not head.startswith(self._head[offset : offset + len(head)])
         self._repeated.update(head)

@@ -134,7 +134,8 @@ def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str,
     """Whether the submission that holds a key is not the one that was asked for."""
     from raftos.client.tasks.template import compile_command
 
-    stored, items = client.tasks.show(id), arguments["items"]
+    stored = client.tasks.show(id)
+    items = arguments["items"]
     if not items:
         count = arguments.get("count") or arguments.get("together", 1)
         return (stored.argv, stored.count) != (tuple(words), count)

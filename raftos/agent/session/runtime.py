@@ -44,9 +44,12 @@ BUSY_MILLICORES = 50
 class SessionRuntime:
     def __init__(self, supervisor: SupervisorClient, run: str, taken: Allocation) -> None:
         assert taken.session is not None
-        self.id, self.run = attempt_of(run).task, run
+        self.id = attempt_of(run).task
+        self.run = run
         self.closed_idle = False
-        self._supervisor, self._taken, self._options = supervisor, taken, taken.session
+        self._supervisor = supervisor
+        self._taken = taken
+        self._options = taken.session
         self._streams: dict[str, Stream] = {}
         self._terminals: set[str] = set()
         self._used_s: dict[str, float] = {}
@@ -54,7 +57,8 @@ class SessionRuntime:
         self._is_closed = False
         self._active_s = self._sampled_s = time.monotonic()
         self._cpu_ms = self._memory_kills = 0
-        self._notice, self._notice_left_s = "", 0.0
+        self._notice = ""
+        self._notice_left_s = 0.0
         self._warning: str | None = None
 
     def close(self) -> None:
@@ -183,11 +187,13 @@ class SessionRuntime:
             self._notice = (
                 f"{time.strftime('%H:%M:%S')} A program was killed: the session exceeded its {limit}"
             )
-            self._memory_kills, self._notice_left_s = memory_kills, NOTICE_S
+            self._memory_kills = memory_kills
+            self._notice_left_s = NOTICE_S
         elif self._terminals:
             self._notice_left_s -= now_s - self._sampled_s
         millicores = abs(cpu_ms - self._cpu_ms) / max(now_s - self._sampled_s, 1)
-        self._cpu_ms, self._sampled_s = cpu_ms, now_s
+        self._cpu_ms = cpu_ms
+        self._sampled_s = now_s
         if millicores > min(BUSY_MILLICORES, self._taken.needs["cpu"] / 2) or (
             gpus_busy and self._taken.needs.get("gpu")
         ):
@@ -198,7 +204,8 @@ class SessionRuntime:
     async def check(self, detail: SessionDetail) -> None:
         """Update its warning, and stop it if it is idle."""
         left_s = math.inf if detail.closes_ms is None else detail.closes_ms / 1000 - time.time()
-        idle_left_s, warning = await self._idle_left_s(), ""
+        idle_left_s = await self._idle_left_s()
+        warning = ""
         if idle_left_s <= 0:
             self.closed_idle = True
             self._supervisor.stop(self.run, GRACE_S)

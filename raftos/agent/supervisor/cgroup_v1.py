@@ -139,7 +139,8 @@ class V1Containment:
         self._created = [str(base) for base in self._bases.values()]
         if unified := writable_cgroup():
             self._created += _mirrors(str(unified / base_name(folder)).removeprefix(_mounts("cgroup2")[0]))
-        self.kind, self.spared = inner.kind, inner.spared
+        self.kind = inner.kind
+        self.spared = inner.spared
         self.limits_memory = inner.limits_memory or "memory" in own
         self._remove_groups()
         self._shared_cpu = None

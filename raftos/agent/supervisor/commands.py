@@ -129,7 +129,8 @@ class Commands:
         key = (int(boot_s()), order.user, order.uid, order.home, names)
         if self._last_account is None or self._last_account[0] != key:
             self._last_account = key, (account := account_of(order)), _identity(order, account)
-        (_, account, identity), mark = self._last_account, secrets.token_hex(8)
+        (_, account, identity) = self._last_account
+        mark = secrets.token_hex(8)
         own = {**order.environment, **identity, MARK: mark}
         if order.scratch is not None:
             make_scratch(order.scratch, account)
@@ -177,7 +178,8 @@ class Commands:
     def _launch_within(self, host: Run | None, order: Order, streams: list[int]) -> None:
         if host is None or host.state != "running":
             raise CannotRun(None, "its session has closed")
-        mark, variables = host.variables[MARK], environment(host.user, host.variables)
+        mark = host.variables[MARK]
+        variables = environment(host.user, host.variables)
         self._announce(order, host.user, mark)
         pid = launch_within(order.argv, variables, host.order.place, host.group, streams, host.user)
         # A branch of an empty tree has only the descendants of its main process.

@@ -307,7 +307,8 @@ def open_cgroups(folder: Path) -> Cgroups | None:
 
     Return None if cgroup v2 is missing or not writable.
     """
-    mount, own = _mount(), writable_cgroup()
+    mount = _mount()
+    own = writable_cgroup()
     if mount is None or own is None:
         return None
     base = own / base_name(folder)

@@ -45,7 +45,8 @@ class Deadlines:
         if deadlines == self._published:
             return
         self._published = deadlines
-        slot, encoded = (self._version[0] + 1) % 2, encode(deadlines).encode()
+        slot = (self._version[0] + 1) % 2
+        encoded = encode(deadlines).encode()
         self._slots[slot][: len(encoded)] = encoded
         self._sizes[slot] = len(encoded)
         self._version[0] += 1
@@ -80,7 +81,8 @@ def guard(supervisor_pid: int, shared: Deadlines, inbox: socket.socket) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     renewals = b"{}"
     while os.waitpid(supervisor_pid, os.WNOHANG)[0] == 0:
-        now_s, deadlines = boot_s(), shared.read()
+        now_s = boot_s()
+        deadlines = shared.read()
         with suppress(BlockingIOError):
             while True:  # Each datagram names every lease.
                 renewals = inbox.recv(DATAGRAM_BYTES, socket.MSG_DONTWAIT)

@@ -104,7 +104,8 @@ class Peer:
                 del self.unsent[: self.socket.send(self.unsent)]
 
     def take_streams(self) -> list[int]:
-        taken, self.streams = self.streams[:3], self.streams[3:]
+        taken = self.streams[:3]
+        self.streams = self.streams[3:]
         return taken
 
     def close(self) -> None:
@@ -294,7 +295,8 @@ class Supervisor:
             case "forget":
                 self._forget(message["run"])
             case "lead":
-                self._daemon, self._renewer_launch = peer, message
+                self._daemon = peer
+                self._renewer_launch = message
                 self._commands.resume_limits()
                 if self._commands.runs:
                     self._ensure_renewer()
@@ -349,7 +351,8 @@ class Supervisor:
         it.
         """
         self._update_deadline()  # The daemon stops renewing the lease of a command that has ended.
-        owner, event = self._owners.get(run), self._event(run)
+        owner = self._owners.get(run)
+        event = self._event(run)
         if run in self._commands.runs and (paused_s := self._commands.runs[run].total_paused_s):
             event["paused_s"] = round(paused_s, 1)
         for peer in self._peers if owner is None else self._peers & {owner}:
@@ -381,7 +384,8 @@ class Supervisor:
         if peer is self._renewer:
             self._renewer = None
         if peer is self._daemon:
-            self._daemon, self._next_s = None, 0.0
+            self._daemon = None
+            self._next_s = 0.0
             self._commands.suspend_limits()
             self._notify_renewer()
         for run in [run for run, owner in self._owners.items() if owner is peer]:

@@ -61,8 +61,11 @@ DRAIN_S = 1.0
 """How long output is read after a command exits, as a surviving process may hold the pipe open."""
 SETTLE_S = 1.0
 """How long a task's exit is held back if it looks like a shutdown: after SIGTERM, or without a daemon."""
-BRIEF_SETTLE_S, BRIEF_SETTLE_SHARE = 0.1, 0.01
-"""Any other exit after `SETTLE_S` is held back this long, but at most for this share of the run time."""
+
+# Any other exit after `SETTLE_S` is held back this long, but at most for this share of the run time.
+BRIEF_SETTLE_S = 0.1
+BRIEF_SETTLE_SHARE = 0.01
+
 OOM_EXIT_S = 2.0
 """If a command that survives OOM kills exits within this time of one, the kill is taken as the cause."""
 STDERR_TAIL_BYTES = 4_096
@@ -71,8 +74,11 @@ RESULT = ".raftos-result"
 LOST_MARKER = ".raftos-lost"
 RELAY_MARKER = ".raftos-relay"
 """As in `launcher/layout.py`, which the supervisor does not import."""
-ENGINE_BYTES, ENGINE_PROCESSES = 128 * 2**20, 128
-"""The allowance for podman, which shares a task's cgroup. The container's own cgroup has the exact limits."""
+
+# The allowance for podman, which shares a task's cgroup. The container's own cgroup has the exact limits.
+ENGINE_BYTES = 128 * 2**20
+ENGINE_PROCESSES = 128
+
 
 Reason = Literal[
     "exited", "stopped", "time_limit", "memory_limit", "lease", "lost", "not_started", "unenforced"
@@ -134,9 +140,11 @@ class Order(NamedTuple):
 
     @property
     def limits(self) -> Limits:
-        memory, pids = self.memory_bytes, self.max_processes
+        memory = self.memory_bytes
+        pids = self.max_processes
         if self.container_env is not None:
-            memory, pids = memory and memory + ENGINE_BYTES, pids and pids + ENGINE_PROCESSES
+            memory = memory and memory + ENGINE_BYTES
+            pids = pids and pids + ENGINE_PROCESSES
         return Limits(self.cpu_limit, memory, pids, self.cpu_weight, not self.survives_oom)
 
     @property
@@ -217,7 +225,8 @@ class Run:
         self._oom_cause: OomCause | None = None
         self.memory_kills = 0
         """With `survives_oom`: how many of its processes were killed for its memory limit."""
-        self._kernel_kills, self._memory_kill_s = 0, -NEVER_S
+        self._kernel_kills = 0
+        self._memory_kill_s = -NEVER_S
         self._freezer = Freezer(group)
         self._paused_s: float | None = None
         self.total_paused_s = 0.0
@@ -391,7 +400,8 @@ class Run:
     def on_main_exit(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
         """Handle the exit of the main process. Other processes are killed, unless they have grace left."""
         self.group.first = None  # The main process has been reaped, so the kernel may reuse its pid.
-        self._status, self._waited = status, waited
+        self._status = status
+        self._waited = waited
         # What podman leaves behind is its own cleanup, and no part of the container.
         has_grace = now_s < self._kill_s < NEVER_S and self.order.container_env is None
         if not (has_grace and self._signal_orphans()):
@@ -433,7 +443,9 @@ class Run:
     def end(self) -> dict[str, Any]:
         """Mark the run as ended, and return the `end` record for the agent."""
         self.state = "ended"
-        exit_code, message, result = self._exit_code(), _last_line(self._stderr_tail), None
+        exit_code = self._exit_code()
+        message = _last_line(self._stderr_tail)
+        result = None
         if exit_code == NOT_FOUND:
             path = environment(self.user, self.order.environment)["PATH"]
             message = explain_not_found(self.order.argv[0], self.order.place, path, self.user) or message

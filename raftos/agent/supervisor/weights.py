@@ -19,7 +19,8 @@ V1_SHARES = 512
 AUTOGROUP_NICE = 5
 """A third of the default weight. It counts only in the root CPU cgroup; see sched(7)."""
 IOPRIO_SET = {"x86_64": 251, "aarch64": 30}.get(os.uname().machine)
-IOPRIO_WHO_PGRP, LOWEST_BEST_EFFORT = 2, 2 << 13 | 7
+IOPRIO_WHO_PGRP = 2
+LOWEST_BEST_EFFORT = 2 << 13 | 7
 
 _syscall = ctypes.CDLL(None).syscall
 

@@ -71,8 +71,11 @@ def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> Non
 
 def run(client: Client, action: str, path: str, data: Path, omitted: Omitted) -> None:
     """Run a step for one volume, and add to `omitted`."""
-    staging, local = Path(f"{data.parent}{STAGING}"), Path(f"{data.parent.name}.signature")
-    first, final, remote = staging / "first", staging / "final", f"{path}.signature"
+    staging = Path(f"{data.parent}{STAGING}")
+    local = Path(f"{data.parent.name}.signature")
+    first = staging / "first"
+    final = staging / "final"
+    remote = f"{path}.signature"
     match action:
         case "export" | "upload":
             # For a restricted user, the SDK would first store the whole archive on this node.

@@ -18,7 +18,8 @@ FRAME_BYTES = COPY_BYTES + OVERHEAD_BYTES
 
 def frames(pieces: Iterable[bytes], cipher: Cipher, path: str) -> Iterator[bytes]:
     """The contents to store at `path`. Without a key, they are unchanged."""
-    buffer, number = bytearray(), 0
+    buffer = bytearray()
+    number = 0
     for piece in pieces:
         buffer += piece
         while len(buffer) >= COPY_BYTES:
@@ -30,8 +31,12 @@ def frames(pieces: Iterable[bytes], cipher: Cipher, path: str) -> Iterator[bytes
 
 class DecryptingReader(io.RawIOBase):
     def __init__(self, stored: IO[bytes], cipher: Cipher, path: str) -> None:
-        self._stored, self._cipher, self._path = stored, cipher, path
-        self._at, self._number, self._plain = 0, -1, memoryview(b"")
+        self._stored = stored
+        self._cipher = cipher
+        self._path = path
+        self._at = 0
+        self._number = -1
+        self._plain = memoryview(b"")
 
     def readable(self) -> bool:
         return True
@@ -51,7 +56,8 @@ class DecryptingReader(io.RawIOBase):
             plain = self._cipher.decrypt(self._stored.read(FRAME_BYTES), f"{number}{self._path}".encode())
             if plain is None:
                 raise TransferError(f"{self._path} or the cluster secret was changed during the move")
-            self._number, self._plain = number, memoryview(plain)
+            self._number = number
+            self._plain = memoryview(plain)
         content = self._plain[start : start + len(buffer)]
         buffer[: len(content)] = content
         self._at += len(content)

@@ -18,7 +18,9 @@ from blake3 import blake3
 from raftos.agent.transfer import tree
 from raftos.agent.transfer.tree import DIGEST_BYTES, Entry, Extent, Omitted, TransferError
 
-PATCH, CHECKSUM, XATTR = "RAFTOS.patch", "RAFTOS.checksum", "SCHILY.xattr."
+PATCH = "RAFTOS.patch"
+CHECKSUM = "RAFTOS.checksum"
+XATTR = "SCHILY.xattr."
 KEPT_XATTRS = ("user.", "system.posix_acl_")
 _TYPES = {
     stat.S_IFREG: tarfile.REGTYPE, stat.S_IFDIR: tarfile.DIRTYPE,
@@ -63,13 +65,16 @@ def pack(
 
 
 def _member_of(entry: Entry, omitted: Omitted) -> tarfile.TarInfo:
-    member, status = tarfile.TarInfo(entry.name), entry.status
+    member = tarfile.TarInfo(entry.name)
+    status = entry.status
     if (kind := _TYPES.get(stat.S_IFMT(status.st_mode))) is None:
         raise TransferError(f"{entry.name!r} is a device, which cannot be copied; remove it")
     member.type = tarfile.LNKTYPE if entry.first_name else kind
     member.linkname = entry.symlink_target or entry.first_name
-    member.mode, member.mtime = stat.S_IMODE(status.st_mode), status.st_mtime
-    member.uid, member.gid = status.st_uid, status.st_gid
+    member.mode = stat.S_IMODE(status.st_mode)
+    member.mtime = status.st_mtime
+    member.uid = status.st_uid
+    member.gid = status.st_gid
     member.pax_headers = headers = {}
     for name in () if member.islnk() else os.listxattr(entry.handle):
         if name.startswith(KEPT_XATTRS):
@@ -83,17 +88,20 @@ def _member_of(entry: Entry, omitted: Omitted) -> tarfile.TarInfo:
 def _pack_file(
     member: tarfile.TarInfo, file: int, size_bytes: int, signature: sqlite3.Connection | None
 ) -> Iterator[bytes]:
-    headers, block_bytes = dict(member.pax_headers), tree.block_size(size_bytes)
+    headers = dict(member.pax_headers)
+    block_bytes = tree.block_size(size_bytes)
     blocks: Iterable[int] = tree.data_blocks(file, size_bytes, block_bytes)
     if signature:
         query = "SELECT digests FROM files WHERE name = ? AND block_bytes = ?"
         new = tree.digests(file, size_bytes, block_bytes)
         headers[CHECKSUM] = blake3(new).hexdigest()
         for (old,) in signature.execute(query, (os.fsencode(member.name), block_bytes)):
-            padded, headers[PATCH] = old.ljust(len(new), b"\0"), "1"
+            padded = old.ljust(len(new), b"\0")
+            headers[PATCH] = "1"
             places = (slice(at, at + DIGEST_BYTES) for at in range(0, len(new), DIGEST_BYTES))
             blocks = [number for number, place in enumerate(places) if padded[place] != new[place]]
-    extents, sparse_map = _extents(blocks, block_bytes, size_bytes), b""
+    extents = _extents(blocks, block_bytes, size_bytes)
+    sparse_map = b""
     member.size = sum(length for _, length in extents)
     if member.size < size_bytes:
         lines = (b"%d\n%d\n" % each for each in (*extents, (size_bytes, 0)))
@@ -101,7 +109,8 @@ def _pack_file(
         sparse_map += _padding(len(sparse_map))
         sparse = {"major": "1", "minor": "0", "name": member.name, "realsize": str(size_bytes)}
         headers |= {f"GNU.sparse.{key}": value for key, value in sparse.items()}
-        member.name, member.size = "./GNUSparseFile.0/data", member.size + len(sparse_map)
+        member.name = "./GNUSparseFile.0/data"
+        member.size = member.size + len(sparse_map)
     member.pax_headers = headers
     yield _header(member) + sparse_map
     for extent in extents:

@@ -49,7 +49,8 @@ def walk(root: Path) -> Iterator[Entry]:
         except FileNotFoundError:
             return
         try:
-            status, handle = os.fstat(descriptor), f"/proc/self/fd/{descriptor}"
+            status = os.fstat(descriptor)
+            handle = f"/proc/self/fd/{descriptor}"
             if stat.S_ISDIR(status.st_mode):
                 yield Entry(name, status, handle)
                 for child in sorted(os.listdir(handle)):  # noqa: PTH208 - only the names are needed
@@ -98,7 +99,9 @@ def digests(file: int, size_bytes: int, block_bytes: int) -> bytes:
     """The concatenated digests of a file's blocks. That of a block of zeros is zero, like that of a hole."""
     found = bytearray(DIGEST_BYTES * -(-size_bytes // block_bytes))
     for number in data_blocks(file, size_bytes, block_bytes):
-        digest, is_zero, offset = blake3(), True, number * block_bytes
+        digest = blake3()
+        is_zero = True
+        offset = number * block_bytes
         for data in read_extent(file, offset, min(block_bytes, size_bytes - offset)):
             digest.update(data)
             is_zero = is_zero and not data[0] and data == bytes(len(data))

@@ -41,7 +41,9 @@ class Unpacker:
     """
 
     def __init__(self, root: Path, base: Path | None = None, *, metadata: bool = True) -> None:
-        self._root, self._base, self._has_metadata = root, base, metadata
+        self._root = root
+        self._base = base
+        self._has_metadata = metadata
         self._folders: dict[Path, tarfile.TarInfo] = {}
         self.omitted: Omitted = {}
 
@@ -89,12 +91,10 @@ class Unpacker:
                     raise TransferError(f"the archive's path {name!r} leads through a link or a file")
                 if root == self._root:
                     self._folders[path] = implied = tarfile.TarInfo()
-                    implied.mode, implied.uid, implied.gid, implied.mtime = (
-                        0o700,
-                        member.uid,
-                        member.gid,
-                        member.mtime,
-                    )
+                    implied.mode = 0o700
+                    implied.uid = member.uid
+                    implied.gid = member.gid
+                    implied.mtime = member.mtime
             path /= part
         return path
 

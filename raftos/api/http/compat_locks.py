@@ -10,8 +10,10 @@ from typing import Any
 from raftos.state.command import tag_of
 from raftos.state.domains.kv import LOCKED, KeyDeleted, KeyWritten, LockFreed, LockTaken
 
-WRITTEN, DELETED = tag_of(KeyWritten), tag_of(KeyDeleted)
-TAKEN, FREED = tag_of(LockTaken), tag_of(LockFreed)
+WRITTEN = tag_of(KeyWritten)
+DELETED = tag_of(KeyDeleted)
+TAKEN = tag_of(LockTaken)
+FREED = tag_of(LockFreed)
 KEY_EVENTS = frozenset({WRITTEN, DELETED})
 LOCK_EVENTS = frozenset({TAKEN, FREED})
 

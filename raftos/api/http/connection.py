@@ -38,8 +38,12 @@ MAX_HEAD_BYTES = 32 * 1024
 LINGER_S = 1.0
 STALLED_S = 30.0
 """A client that reads nothing from a streamed response for this long is disconnected."""
-HEAD_S, BODY_S, IDLE_S = 10.0, 30.0, 75.0
-"""Timeouts for receiving a request's headers, for receiving its body, and between two requests."""
+
+# Timeouts for receiving a request's headers, for receiving its body, and between two requests.
+HEAD_S = 10.0
+BODY_S = 30.0
+IDLE_S = 75.0
+
 MAX_QUEUED_REQUESTS = 16
 """Maximum pipelined requests queued on one connection; beyond it, reading pauses."""
 NODE_ROUTES = ("/v1/agents/sync", "/v1/agents/return", "/v1/stores/")
@@ -165,7 +169,9 @@ class Connection(asyncio.Protocol):
             if request is not None and request.buffered is not None:
                 request.buffered.release()
         # Break reference cycles, or TLS buffers and bodies stay in memory until a full garbage collection.
-        self._ending, self._current, self._intake = True, None, None
+        self._ending = True
+        self._current = None
+        self._intake = None
         self._queue.clear()
         self._parser = httptools.HttpRequestParser(None)
 
@@ -212,7 +218,8 @@ class Connection(asyncio.Protocol):
             return False
         # Find the end of the headers. The HTTP parser accepts only CRLF, so it would find the same end.
         end = data.find(b"\r\n\r\n") + 4
-        self._head, self._rest_bytes = data[:end], len(data) - end
+        self._head = data[:end]
+        self._rest_bytes = len(data) - end
         if self._waiter is not None and self._writable.is_set():
             self._on_fast_path = shortcut.take(self, self._head, data[end:])
             self._steps += self._on_fast_path
@@ -224,7 +231,9 @@ class Connection(asyncio.Protocol):
         intake.take_over(self._transport, self)
         self._deliver(self._request(intake=intake))
         self._parser = httptools.HttpRequestParser(self)
-        self._parsing, self._in_body, self._intake = False, False, None
+        self._parsing = False
+        self._in_body = False
+        self._intake = None
         self._header_bytes = 0
 
     def reply(self, response: Response) -> None:
@@ -248,7 +257,8 @@ class Connection(asyncio.Protocol):
             request.keep_alive = False
             return error_response(error)
 
-        self._answer, self._shortcut = refuse, None
+        self._answer = refuse
+        self._shortcut = None
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -327,7 +337,8 @@ class Connection(asyncio.Protocol):
 
     def _request(self, intake: BodyStream | None) -> Request:
         """Build a `Request` from the parser's current state."""
-        parser, body = self._parser, self._body
+        parser = self._parser
+        body = self._body
         path, _, query = self._url.partition(b"?")
         return Request(
             parser.get_method().decode(),
@@ -460,7 +471,8 @@ class Connection(asyncio.Protocol):
         try:
             await body.ticket.wait()
         except RaftosError as error:
-            request.body, request.rejection = b"", error
+            request.body = b""
+            request.rejection = error
         request.queued_s = body.waited_s
         timer = asyncio.get_running_loop().call_later(
             RECEIVE_S, lambda: None if request.who.role else body.release()

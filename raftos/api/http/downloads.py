@@ -44,5 +44,6 @@ def with_body(response: StreamResponse, download: Download, path: str) -> Stream
             _log.warning("a file was not sent to its end", path=path, reason=error.message)
             raise ConnectionResetError("part of the file is unavailable") from error
 
-    response.run, response.close = run, download.close
+    response.run = run
+    response.close = download.close
     return response

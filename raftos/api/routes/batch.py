@@ -186,7 +186,8 @@ class BatchRoute:
             outlet.write(chunk(end))
 
     def _encode(self, outcomes: Sequence[Outcome], kind: str) -> list[bytes]:
-        encode, leader = encode_json if kind == JSON else encode_msgpack, self._member.roster.leader_name
+        encode = encode_json if kind == JSON else encode_msgpack
+        leader = self._member.roster.leader_name
         # The items of a rejected batch share one error, which is encoded once.
         others = {
             each: encode(

@@ -16,7 +16,8 @@ from raftos.api.routes.domains import Handler
 from raftos.files.manager import Files
 from raftos.member.member import Member
 
-CHUNK, STORE = "/v1/chunks/{hash}", "/v1/stores/{hash}"
+CHUNK = "/v1/chunks/{hash}"
+STORE = "/v1/stores/{hash}"
 
 NEEDS: Mapping[tuple[str, str], str] = {
     ("GET", content.ROUTE): "files.open",
@@ -32,7 +33,8 @@ NEEDS: Mapping[tuple[str, str], str] = {
 
 def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:
     """Return the routes for file contents and chunks: path -> method -> handler."""
-    contents, chunks = ContentRoutes(member, files), ChunkRoutes(files)
+    contents = ContentRoutes(member, files)
+    chunks = ChunkRoutes(files)
     handlers: dict[tuple[str, str], Handler] = {
         ("GET", content.ROUTE): contents.read,
         ("HEAD", content.ROUTE): contents.read,

@@ -52,7 +52,8 @@ class ChunkRoutes:
 
     async def send(self, request: Request) -> Response:
         """Receive a chunk from a client, and store it on a quorum of its placement group."""
-        name, group = name_in(request), typed(parameters(request.query), Target, from_text=True).group
+        name = name_in(request)
+        group = typed(parameters(request.query), Target, from_text=True).group
         with closing(Loan(self._files.store.from_clients)) as loan:
             size_bytes = await self._receive(request, loan)
             if await self._files.store.name_of(loan.buffer[:size_bytes]) != name:
@@ -77,7 +78,8 @@ class ChunkRoutes:
 
     async def read(self, request: Request) -> Response:
         """Send a chunk from this member's disk or, with `?group=`, from any member that has it."""
-        store, name = self._files.store, name_in(request)
+        store = self._files.store
+        name = name_in(request)
         relay = typed(parameters(request.query), Target, from_text=True) if request.query else None
         # A read that is relayed to other members uses a separate buffer pool. Otherwise members could
         # deadlock, each holding the buffers that the other's request needs.

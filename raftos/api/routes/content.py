@@ -104,9 +104,12 @@ class ContentRoutes:
         kind = _TYPES.guess_type(opened.path)[0] or OCTETS
         if _matches_etag(request.header(b"if-none-match"), etag):
             return Response(304, b"", kind, headers)
-        status, start, stop = 200, 0, opened.size_bytes
+        status = 200
+        start = 0
+        stop = opened.size_bytes
         if (part := _range(request, opened.size_bytes, etag)) is not None:
-            status, (start, stop) = 206, part
+            status = 206
+            (start, stop) = part
             headers += f"Content-Range: bytes {start}-{stop - 1}/{opened.size_bytes}\r\n"
         response = StreamResponse(status, b"", kind, headers, run=no_body, size_bytes=stop - start)
         if request.method == "HEAD":

@@ -124,7 +124,8 @@ class Metrics(Collector):
         return family
 
     def _admission_metrics(self) -> Iterator[Metric]:
-        admission, labels = self._member.admission, ["queue"]
+        admission = self._member.admission
+        labels = ["queue"]
         lag = HistogramMetricFamily("raftos_loop_lag_seconds", "How late the event loop runs a timer.")
         lag.add_metric([], admission.loop_lag.cumulative(), admission.loop_lag.sum_s)
         waits = HistogramMetricFamily(

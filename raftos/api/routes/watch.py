@@ -214,7 +214,8 @@ class Streams:
             self._leave(watcher)
 
     async def _catch_up(self, watcher: Watcher) -> None:
-        member, event_filter = self._member, watcher.wish.wanted
+        member = self._member
+        event_filter = watcher.wish.wanted
         has_contents = event_filter.values or event_filter.messages
         accepts = event_filter.needs_content if has_contents else None
         latest_bytes = VALUES_BYTES if has_contents else PAGE_BYTES
@@ -485,7 +486,8 @@ def parse_watch_options(request: Request) -> WatchOptions:
     stale = consistency_of(fields.pop("consistency", "linearizable")) == "stale"
     since = fields.pop("since", request.header(b"last-event-id"))
     topics = fields.pop("topic", None)
-    prefix, subject = fields.pop("prefix", ""), fields.pop("subject", None)
+    prefix = fields.pop("prefix", "")
+    subject = fields.pop("subject", None)
     values = _flag(fields, "values")
     messages = _flag(fields, "messages") or values
     if fields:
@@ -521,7 +523,8 @@ def _revision(text: str) -> int:
 
 def start_of(options: WatchOptions, machine: Machine) -> int:
     """Return the revision after which the watch starts. Raises InvalidInput, Compacted."""
-    newest, dropped = machine.revision, machine.tallies[EVENTS_DROPPED]
+    newest = machine.revision
+    dropped = machine.tallies[EVENTS_DROPPED]
     if options.since is None:
         return newest
     if options.since < 0:

@@ -19,12 +19,15 @@ from raftos.bundled.table import Table, table_parser
 ROUNDS = 3
 TRUSTED_SHARE = 0.9
 FITTED_ROWS = 20_000
-SPARSE_SHARE, SPARSE_VARIANCE = 0.8, 0.5
-"""Trimming makes a column that has mostly one value constant, so it keeps this share of its variance."""
+
+# Trimming makes a column that has mostly one value constant, so it keeps this share of its variance.
+SPARSE_SHARE = 0.8
+SPARSE_VARIANCE = 0.5
 
 
 def distances(x: np.ndarray, trusted: np.ndarray, added_variance: np.ndarray) -> np.ndarray:
-    estimate, columns = covariance.EmpiricalCovariance(), range(x.shape[1])
+    estimate = covariance.EmpiricalCovariance()
+    columns = range(x.shape[1])
     for row in np.random.default_rng(0).permutation(trusted)[:FITTED_ROWS].tolist():
         estimate.update(dict(enumerate(row)))
     matrix = np.array([[estimate[i, j].get() for j in columns] for i in columns])
@@ -69,7 +72,8 @@ def main() -> dict[str, Any]:
     for _ in range(ROUNDS):  # Refit without the most distant rows, so that anomalies do not hide each other.
         scores = distances(x, trusted, np.where(is_sparse, SPARSE_VARIANCE, 1e-9))
         trusted = x[scores <= np.quantile(scores, TRUSTED_SHARE)]
-    lines, top = np.array(table.lines, dtype=int), np.argsort(-scores)[: options.top]
+    lines = np.array(table.lines, dtype=int)
+    top = np.argsort(-scores)[: options.top]
     write_csv("scores.csv", ["line", "score"], zip(lines, scores, strict=True))
     with plot("scores.png", xlabel="line", ylabel="anomaly score") as axes:
         axes.plot(lines, scores, ".", lines[top], scores[top], "ro")

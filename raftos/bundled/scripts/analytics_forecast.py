@@ -20,12 +20,16 @@ from raftos.bundled import cells
 from raftos.bundled.report import BadInput, between, note, plot, run_job, write_csv
 from raftos.bundled.table import Table, table_parser
 
-TIMES, VALUES = r"ds|.*(date|time|year|month).*", r"y|value|close"
+TIMES = r"ds|.*(date|time|year|month).*"
+VALUES = r"y|value|close"
 CALENDAR = ["year", "month", "day", "hour", "week", "quarter"]
 DAY = pd.Timedelta("1D")
 MAX_SEASON = 1000
-LONG_SEASON, FITTED_SEASONS = 52, 14
-"""The automatic models take minutes for each fit of a longer season, so MSTL replaces them."""
+
+# The automatic models take minutes for each fit of a longer season, so MSTL replaces them.
+LONG_SEASON = 52
+FITTED_SEASONS = 14
+
 WINDOWS = 3
 PLOTTED_HORIZONS = 8
 MIN_ROWS = 10
@@ -43,7 +47,8 @@ def choose(names: list[str], usual: str, option: str, kind: str) -> str:
 
 def read_series(table: Table, options: argparse.Namespace) -> pd.Series:
     """The values in the order of their times, which may repeat. Empty values are NaN."""
-    numeric, dated = table.mostly(cells.is_number), table.mostly(cells.is_date)
+    numeric = table.mostly(cells.is_number)
+    dated = table.mostly(cells.is_date)
     dated = [each for each in dated if each not in numeric] or dated
     parts = [each for part in ("year", "month", "day") for each in table.names if each.lower() == part]
     is_split = (
@@ -73,7 +78,8 @@ def read_series(table: Table, options: argparse.Namespace) -> pd.Series:
 
 def steps_for(dates: pd.DatetimeIndex) -> Iterator[tuple[Any, np.ndarray]]:
     """Yield steps from the usual one upwards, each with the number of steps from each date to the last."""
-    gaps, last = pd.Series(dates.unique()).diff().dropna(), dates[-1]
+    gaps = pd.Series(dates.unique()).diff().dropna()
+    last = dates[-1]
     usual = gaps.mode()[0] if (gaps == gaps.mode()[0]).mean() >= 1 / 3 else None
     least = gaps.median() if usual is None else usual
     fixed = [step for step in map(pd.Timedelta, ("1s", "1min", "1h", "1D", "7D")) if step >= least]
@@ -84,10 +90,8 @@ def steps_for(dates: pd.DatetimeIndex) -> Iterator[tuple[Any, np.ndarray]]:
             yield step, np.rint((last - dates) / step).astype(int)
         else:
             yield step, (last.normalize() - dates.normalize()) // step
-    months, length = (
-        12 * (last.year - dates.year) + last.month - dates.month,
-        max(1, round(least / DAY / 30.44)),
-    )
+    months = 12 * (last.year - dates.year) + last.month - dates.month
+    length = max(1, round(least / DAY / 30.44))
     for count in sorted({length, max(length, 3), max(length, 12)}):
         yield (
             pd.offsets.MonthEnd(count) if dates.is_month_end.all() else pd.DateOffset(months=count),
@@ -163,17 +167,20 @@ def main() -> dict[str, Any]:
         note(f"merged {merged:,} rows with others of their step, as their {options.repeated}; see --repeated")
     if filled:
         note(f"filled {filled:,} of {len(series):,} steps by linear interpolation")
-    y, season = series.to_numpy(), options.season or season_of(step, series.index[-1])
+    y = series.to_numpy()
+    season = options.season or season_of(step, series.index[-1])
     if not options.season and season > 1 and len(y) < max(2 * season, MIN_ROWS) + (options.horizon or season):
         note(f"{len(y)} rows are too few for a season of {season}, so none is used")
         season = 1
     kinds = (SeasonalNaive, AutoETS, AutoTheta, AutoCES)
     if not options.season and season > LONG_SEASON:
-        kinds, kept = (SeasonalNaive, MSTL), FITTED_SEASONS * season + WINDOWS * (options.horizon or 0)
+        kinds = (SeasonalNaive, MSTL)
+        kept = FITTED_SEASONS * season + WINDOWS * (options.horizon or 0)
         if len(y) > kept:
             note(f"fitting only the last {kept:,} of {len(y):,} steps")
             y = y[-kept:]
-    horizon, least = options.horizon or season, max(2 * season, MIN_ROWS)
+    horizon = options.horizon or season
+    least = max(2 * season, MIN_ROWS)
     cuts = list(range(len(y) - horizon, least - 1, -horizon))[:WINDOWS]
     if not cuts:
         raise BadInput(

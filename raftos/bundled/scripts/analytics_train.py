@@ -43,11 +43,14 @@ def spread(client: Client, array: np.ndarray, parts: dict[str, np.ndarray]) -> d
 
 
 def train(address: str, data: Dataset, trees: int, size: int) -> dict[str, Any]:
-    x, y, has_classes = np.column_stack(data.columns), np.array(data.y), data.target in data.categories
+    x = np.column_stack(data.columns)
+    y = np.array(data.y)
+    has_classes = data.target in data.categories
     rows = np.random.default_rng(0).permutation(len(y))
     if has_classes:  # LightGBM needs every class on every worker, so rows are dealt out by class.
         rows = rows[np.argsort(y[rows], kind="stable")]
-    test, training = rows[::5], np.delete(rows, np.s_[::5])
+    test = rows[::5]
+    training = np.delete(rows, np.s_[::5])
     kind = lightgbm.DaskLGBMClassifier if has_classes else lightgbm.DaskLGBMRegressor
     with Client(address, security=security_of(os.environ["RAFTOS_JOB_SECRET"])) as client:
         client.wait_for_workers(size, timeout=START_S)
@@ -66,8 +69,10 @@ def train(address: str, data: Dataset, trees: int, size: int) -> dict[str, Any]:
 
 async def run_rank(options: argparse.Namespace) -> dict[str, Any] | None:
     env = os.environ
-    host, head = env["RAFTOS_TASK_ADDRESS"], env["RAFTOS_TASK_HEAD_ADDRESS"]
-    port, size = int(env["RAFTOS_TASK_HEAD_PORT_DASK"]), int(env["RAFTOS_TASK_COUNT"])
+    host = env["RAFTOS_TASK_ADDRESS"]
+    head = env["RAFTOS_TASK_HEAD_ADDRESS"]
+    port = int(env["RAFTOS_TASK_HEAD_PORT_DASK"])
+    size = int(env["RAFTOS_TASK_COUNT"])
     address = f"tls://[{head}]:{port}" if ":" in head else f"tls://{head}:{port}"
     common = {
         "host": host,

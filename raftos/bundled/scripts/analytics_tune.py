@@ -31,7 +31,8 @@ class KvJournal(BaseJournalBackend):
     """An append-only log in consecutive keys. A conditional put decides which task gets each position."""
 
     def __init__(self, prefix: str) -> None:
-        self._api, self._prefix = Api(), prefix
+        self._api = Api()
+        self._prefix = prefix
         self._logs: list[dict[str, Any]] = []
 
     def read_logs(self, log_number_from: int) -> list[dict[str, Any]]:
@@ -61,13 +62,16 @@ def main() -> dict[str, Any] | None:
     parser.add_argument("--target", help="the column to predict; default: the last")
     parser.add_argument("--classify", action="store_true", help="treat a numeric target as classes")
     parser.add_argument("--trials", type=between(1, 10_000), default=30, help="of all tasks together")
-    options, task = parser.parse_args(), os.environ["RAFTOS_TASK_ID"]
+    options = parser.parse_args()
+    task = os.environ["RAFTOS_TASK_ID"]
     table = Table(options.file, options.decimal, options.ignore)
     # Above this size, scikit-learn holds out some rows of each class for early stopping.
     data = table.dataset(
         options.target, classify=options.classify, min_class_rows=10 if len(table.lines) > 10_000 else 1
     )
-    x, y, has_classes = np.column_stack(data.columns), np.array(data.y), data.target in data.categories
+    x = np.column_stack(data.columns)
+    y = np.array(data.y)
+    has_classes = data.target in data.categories
     metric = "accuracy" if has_classes else "r2"
 
     def objective(trial: optuna.Trial) -> float:
@@ -99,7 +103,8 @@ def main() -> dict[str, Any] | None:
     if index and not is_alone:
         return None
     trials = study.get_trials(states=COMPLETE)
-    best, scores = max(trials, key=lambda trial: trial.value), [trial.value for trial in trials]
+    best = max(trials, key=lambda trial: trial.value)
+    scores = [trial.value for trial in trials]
     rows = ([each.user_attrs["task"], each.value, *map(each.params.get, best.params)] for each in trials)
     write_csv("trials.csv", ["task", metric, *best.params], rows)
     with plot("trials.png", xlabel="trial", ylabel=metric) as axes:

@@ -94,7 +94,9 @@ class ReplicatingScheduler(Scheduler):
     async def _store(self, data: dict, allowed: set[str] | None) -> tuple[dict, dict]:
         """Send one copy of each value per round. Returns each key's worker addresses, and its size."""
         holders: dict[Any, tuple[WorkerState, ...]] = dict.fromkeys(data, ())
-        errors, failures, nbytes = dict[WorkerState, BaseException](), Counter[Any](), {}
+        errors = dict[WorkerState, BaseException]()
+        failures = Counter[Any]()
+        nbytes = {}
         for _ in range(COPIES + MAX_FAILURES):
             parts = self._assign(
                 {
@@ -137,7 +139,8 @@ class ReplicatingScheduler(Scheduler):
 
         @functools.cache
         def choices(has: tuple[WorkerState, ...]) -> list[WorkerState]:
-            others, hosts = [each for each in candidates if each not in has], {each.host for each in has}
+            others = [each for each in candidates if each not in has]
+            hosts = {each.host for each in has}
             return [each for each in others if each.host not in hosts] or others
 
         parts = defaultdict(list)
@@ -150,7 +153,8 @@ class ReplicatingScheduler(Scheduler):
         """The workers fetch from each other, in doubling waves. Dask's `replicate` hangs if one is lost."""
         done = 0
         while wave := workers[done : 2 * done + COPIES]:
-            who_has, done = self.get_who_has(keys=keys), done + len(wave)
+            who_has = self.get_who_has(keys=keys)
+            done = done + len(wave)
             running = self.running.intersection(wave)
             await asyncio.gather(*(self.gather_on_worker(each.address, who_has) for each in running))
 
@@ -161,7 +165,9 @@ class ReduceComputedReplicas(ReduceReplicas):
 
 
 async def serve(lease: str, *worker: str) -> int:
-    api, server, ttl_ms = Api(), None, int(os.environ["RAFTOS_DASK_LEASE_MS"])
+    api = Api()
+    server = None
+    ttl_ms = int(os.environ["RAFTOS_DASK_LEASE_MS"])
     common = {
         "host": os.environ["RAFTOS_TASK_ADDRESS"],
         "port": int(os.environ["RAFTOS_TASK_PORT_DASK"]),

@@ -52,7 +52,8 @@ def main() -> dict[str, Any]:
     except (QiskitError, QASM3ParsingError) as error:
         raise BadInput(f"{options.file}: {str(error) or 'invalid OpenQASM syntax'}") from error
     write_csv("counts.csv", ["outcome", "count"], counts)
-    listed, rest = counts[:LISTED_OUTCOMES], counts[LISTED_OUTCOMES:]
+    listed = counts[:LISTED_OUTCOMES]
+    rest = counts[LISTED_OUTCOMES:]
     return {"counts": dict(listed), "unlisted_shots": sum(count for _, count in rest)}
 
 

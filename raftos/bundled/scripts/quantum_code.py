@@ -32,7 +32,8 @@ def logical_errors(distance: int, noise: float, shots: int, seed: int | None) ->
     decoder = pymatching.Matching.from_detector_error_model(
         circuit.detector_error_model(decompose_errors=True)
     )
-    sampler, errors = circuit.compile_detector_sampler(seed=seed), 0
+    sampler = circuit.compile_detector_sampler(seed=seed)
+    errors = 0
     for done in range(0, shots, BATCH):
         syndromes, flips = sampler.sample(min(BATCH, shots - done), separate_observables=True)
         errors += int((decoder.decode_batch(syndromes) != flips).sum())

@@ -36,7 +36,8 @@ def main() -> dict[str, Any]:
     if not re.fullmatch("[01]{2,20}", options.bits):
         parser.error("the item must have 2 to 20 binary digits")
     size = len(options.bits)
-    circuit, iterations = QuantumCircuit(size), math.floor(math.pi / 4 / math.asin(2 ** (-size / 2)))
+    circuit = QuantumCircuit(size)
+    iterations = math.floor(math.pi / 4 / math.asin(2 ** (-size / 2)))
     circuit.h(range(size))
     for _ in range(iterations):
         for bits in (options.bits, "0" * size):  # The oracle, then the reflection about the mean.

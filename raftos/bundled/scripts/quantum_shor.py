@@ -32,7 +32,8 @@ def controlled_multiplication(factor: int, number: int) -> np.ndarray:
 def measure_periods(base: int, number: int, simulator: AerSimulator) -> list[int]:
     """Candidates for the order of `base`, from phase estimation."""
     bits = number.bit_length()
-    counting, work = range(2 * bits), range(2 * bits, 3 * bits)
+    counting = range(2 * bits)
+    work = range(2 * bits, 3 * bits)
     circuit = QuantumCircuit(3 * bits, 2 * bits)
     circuit.h(counting)
     circuit.x(work[0])
@@ -51,7 +52,8 @@ def main() -> dict[str, Any]:
     parser.add_argument("number", type=between(15, 127))
     parser.add_argument("--seed", type=between(0, 2**31))
     options = parser.parse_args()
-    number, simulator = options.number, AerSimulator(seed_simulator=options.seed)
+    number = options.number
+    simulator = AerSimulator(seed_simulator=options.seed)
     if number % 2 == 0 or all(root * root % number != 1 for root in range(2, number - 1)):
         raise BadInput(f"{number} is even, prime or a prime power; Shor's algorithm does not apply")
     for base in (each for each in range(2, number) if math.gcd(each, number) == 1):

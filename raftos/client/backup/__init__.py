@@ -481,12 +481,14 @@ class AsyncBackup:
             await asyncio.sleep(POLL_S)
 
     async def _wait_for_replication(self) -> Checked:
-        fewest, deadline = None, 0.0
+        fewest = None
+        deadline = 0.0
         while True:
             started_s = time.monotonic()
             checked = await self._core.ask(CHECK, CheckFiles())
             if fewest is None or checked.few_copies < fewest:
-                fewest, deadline = checked.few_copies, time.monotonic() + STALL_S
+                fewest = checked.few_copies
+                deadline = time.monotonic() + STALL_S
             if checked.clean or checked.missing or time.monotonic() > deadline:
                 return checked
             await asyncio.sleep(max(POLL_S, time.monotonic() - started_s))

@@ -67,7 +67,10 @@ class AsyncDask:
     """`client.dask`: a Dask cluster that lasts for a block."""
 
     def __init__(self, store: JobStore, kv: AsyncKv, jobs: AsyncJobs, tasks: AsyncTasks) -> None:
-        self._store, self._kv, self._jobs, self._tasks = store, kv, jobs, tasks
+        self._store = store
+        self._kv = kv
+        self._jobs = jobs
+        self._tasks = tasks
 
     @asynccontextmanager
     async def __call__(self, workers: int = 2, **options: Unpack[DaskOptions]) -> AsyncIterator[Any]:
@@ -88,14 +91,17 @@ class AsyncDask:
     async def _started(self, workers: int, options: DaskOptions) -> AsyncIterator[dict[str, Any]]:
         """Yields the arguments of `distributed.Client`."""
         given = given_options(DaskOptions, (), options)
-        threads, lease_s = given.pop("threads", 1), given.pop("lease_s", 60)
-        packages, timeout_s = given.pop("packages", None), given.pop("timeout_s", 900)
+        threads = given.pop("threads", 1)
+        lease_s = given.pop("lease_s", 60)
+        packages = given.pop("packages", None)
+        timeout_s = given.pop("timeout_s", 900)
         check_number("workers", workers, 1, MAX_WORKERS)
         check_number("threads", threads, 1, MAX_WORKERS)
         if isinstance(packages, str) or lease_s < 1:
             raise InvalidInput("`packages` must be a list, and `lease_s` at least 1")
         await asyncio.to_thread(_distributed)
-        secret, lease = os.urandom(32).hex(), f"{(await self._store.root())[1:]}/dask/{os.urandom(8).hex()}"
+        secret = os.urandom(32).hex()
+        lease = f"{(await self._store.root())[1:]}/dask/{os.urandom(8).hex()}"
         own = {"RAFTOS_JOB_SECRET": secret, "RAFTOS_DASK_LEASE_MS": str(round(lease_s * 1000))}
         given |= {"env": {**given.get("env", {}), **own}, "ports": ["dask"]}
         needs = {"cpu": threads * CORE, **given.get("needs", {})}
@@ -121,7 +127,10 @@ class AsyncDask:
 
     async def _wait(self, lease: str, jobs: list[str], security: object, timeout_s: float) -> str:
         """Return the scheduler's address once all workers have joined, or all for which there is room."""
-        began_s, client, address, has_warned = time.monotonic(), None, "", False
+        began_s = time.monotonic()
+        client = None
+        address = ""
+        has_warned = False
         async with AsyncExitStack() as stack:
             while True:
                 scheduler, workers = [await self._tasks.show(job) for job in jobs]

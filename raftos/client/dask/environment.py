@@ -27,7 +27,9 @@ def dependency_block(packages: Sequence[str] | None) -> str:
 
     Only packages that no other requires are named, so that those of another platform are left out.
     """
-    versions, required, local = dict[str, str](), set[str](), set[str]()
+    versions = dict[str, str]()
+    required = set[str]()
+    local = set[str]()
     for each in metadata.distributions():  # The first of a name is the one that is imported.
         name = _name_of(each.name or "")
         if not name or name in versions or name in local:

@@ -181,7 +181,8 @@ class AsyncFiles:
             attributes = None
             if preserve:
                 opened = await self._core.query(Open(path, version), Opened, stale=stale)
-                version, attributes = opened.version, Attributes.from_headers(opened.headers)
+                version = opened.version
+                attributes = Attributes.from_headers(opened.headers)
             with closing(Staging()) as staging:
                 with staging.open(Path(to), attributes) as file:
                     done = await Download(self._core, path, version, file.write, progress, stale=stale).run()
@@ -209,7 +210,8 @@ class AsyncFiles:
                 to.parent.mkdir(parents=True, exist_ok=True)
                 return await self.get(path, to, version=version, preserve=preserve, stale=stale)
 
-        pairs, report = [(path, to) for path, to in items], summing(progress)
+        pairs = [(path, to) for path, to in items]
+        report = summing(progress)
         is_batched = version is None and len(pairs) > 1 and not stale
         small = await download_small(self._core, pairs, report, preserve=preserve) if is_batched else {}
         rest = iter(await _transfer_all([each for each in pairs if each not in small], get, report))
@@ -243,7 +245,8 @@ class AsyncFiles:
         cannot store gives an error. Raises NotFound, Conflict (a file).
         """
         download = TreeDownload(self, self._core, self._sender, Path(to), path, progress, links=links)
-        download.version, download.stale = version, stale
+        download.version = version
+        download.stale = stale
         download.confine = confine
         return await download.copy_all()
 

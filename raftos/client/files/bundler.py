@@ -146,7 +146,8 @@ class Bundler:
         self._dispatch()
 
     async def _send_bundle(self, group: int, who: Any, taken: list[_Waiting]) -> None:
-        upload, sent_at = os.urandom(16), time.monotonic()
+        upload = os.urandom(16)
+        sent_at = time.monotonic()
         try:
             outcomes = await self._write(upload, group, who, [each.short for each in taken])
         except BaseException as error:  # Pass the error to the caller of each file.
@@ -182,12 +183,14 @@ class Bundler:
         Raises if the whole batch fails.
         """
         chunks = [each.chunk for each in files]
-        names, sizes = tuple(each.name for each in chunks), tuple(len(each.data) for each in chunks)
+        names = tuple(each.name for each in chunks)
+        sizes = tuple(len(each.data) for each in chunks)
         items = tuple(
             Bundled(each.path, place, len(each.chunk.data), each.sha256, each.expect_version, each.headers)
             for place, each in enumerate(files)
         )
-        claim, commit = ClaimMany(upload, group, names, sizes), CommitMany(upload, items)
+        claim = ClaimMany(upload, group, names, sizes)
+        commit = CommitMany(upload, items)
         written, sent = await self._store_and_commit(who, chunks, claim, commit)
         return [
             error_for(result.code, result.message) if result.code else (result.version, sent_bytes)

@@ -38,7 +38,8 @@ class ChangeGuard:
 
     def verify(self) -> None:
         """Raises RaftosError unless the file still has the chunks that were read. Blocks; raises OSError."""
-        before, now = self._status, os.fstat(self._file.fileno())
+        before = self._status
+        now = os.fstat(self._file.fileno())
         if not self._is_recent and _signature(now) == _signature(before):
             return
         if now.st_size < before.st_size or not self._has_same_chunks():

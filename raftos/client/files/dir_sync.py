@@ -101,7 +101,8 @@ async def synchronize(
 
 
 def _newer_files(copy: TreeUpload | TreeDownload) -> set[str]:
-    source, target = copy.source.nodes, copy.target.nodes
+    source = copy.source.nodes
+    target = copy.target.nodes
     return {
         name
         for name in copy.source.files()
@@ -121,8 +122,11 @@ class _Plan:
         delete: bool,
         max_delete: int | None,
     ) -> None:
-        source, target = copy.source, copy.target
-        self._copy, self._same, self._cache = copy, same, cache
+        source = copy.source
+        target = copy.target
+        self._copy = copy
+        self._same = same
+        self._cache = cache
         self._missing: list[str] = []
         self._outdated: list[str] = []
         for name, node in source.nodes.items():
@@ -189,7 +193,8 @@ class _Plan:
             )
 
     def preview(self) -> Synced:
-        source, target = self._copy.source.nodes, self._copy.target.nodes
+        source = self._copy.source.nodes
+        target = self._copy.target.nodes
 
         def change(action: Action, name: str) -> Change:
             if (target if action == "delete" else source)[name].is_folder:
@@ -205,7 +210,8 @@ class _Plan:
         return msgspec.structs.replace(self._result, changes=changes)
 
     async def apply(self) -> Synced:
-        copy, result = self._copy, self._result
+        copy = self._copy
+        result = self._result
         repaired, sent_bytes = await self._prepare(copy) if isinstance(copy, TreeUpload) else (0, 0)
         obstacles = set(map(copy.key, self._extra))
         blocked = {name for name in self._missing if is_within(copy.key(name), obstacles)}
@@ -247,19 +253,24 @@ class _Plan:
             ):
                 copies = {copy.remote_path(name): copy.local_path(name) for name in batch}
                 count, size_bytes = await resend(copy.core, copy.sender, copies)
-                repaired, sent_bytes = repaired + count, sent_bytes + size_bytes
+                repaired = repaired + count
+                sent_bytes = sent_bytes + size_bytes
         return repaired, sent_bytes
 
 
 async def _equal_files(copy: TreeUpload | TreeDownload, cache: HashCache, ignored: set[str]) -> set[str]:
     """The files with the same contents on both sides."""
-    source, target = copy.source.nodes, copy.target.nodes
+    source = copy.source.nodes
+    target = copy.target.nodes
     stored, local = (target, source) if isinstance(copy, TreeUpload) else (source, target)
-    equal, small, large = set[str](), list[str](), list[str]()
+    equal = set[str]()
+    small = list[str]()
+    large = list[str]()
     for name in copy.source.files():
         if name in ignored or not copy.target.has(name, source[name]):
             continue
-        theirs, ours = stored[name], local[name]
+        theirs = stored[name]
+        ours = local[name]
         if (theirs.size_bytes, theirs.is_link) != (ours.size_bytes, ours.is_link):
             continue
         # A multipart upload has no SHA-256, so the cache names the version that was found equal.

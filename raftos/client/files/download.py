@@ -90,7 +90,8 @@ class Download:
         if self._whole is None:
             headers = reply.headers
             try:
-                version, digest = int(headers["raftos-version"]), headers["raftos-sha256"]
+                version = int(headers["raftos-version"])
+                digest = headers["raftos-sha256"]
                 self._etag = headers["etag"]
             except (KeyError, ValueError) as error:
                 raise Broken("the response has no file version; is the server a member?") from error

@@ -107,7 +107,10 @@ class AsyncWriting:
     ) -> None:
         check_file(path)
         check_expected(expect_version)
-        self._core, self._sender, self._path, self._mode = core, sender, path, mode
+        self._core = core
+        self._sender = sender
+        self._path = path
+        self._mode = mode
         self._upload = Upload(core, sender, path)
         self._chunker: Chunker | None = None
         self._expect_version = expect_version

@@ -32,10 +32,12 @@ class Reading(io.RawIOBase):
     mode = "rb"
 
     def __init__(self, background: Background, reading: AsyncReading) -> None:
-        self._background, self._reading = background, reading
+        self._background = background
+        self._reading = reading
         self.opened = background.run(reading.opened())
         self._at = self._window_at = 0
-        self._window, self._run_bytes = memoryview(b""), CHUNK_BYTES
+        self._window = memoryview(b"")
+        self._run_bytes = CHUNK_BYTES
 
     def readable(self) -> bool:
         return True
@@ -59,7 +61,8 @@ class Reading(io.RawIOBase):
             self._run_bytes = self._run_bytes + start if start == len(self._window) else 0
             wanted_bytes = max(size_bytes + BUFFER_BYTES, min(self._run_bytes, CHUNK_BYTES))
             self._window = memoryview(self._background.run(self._fetch(wanted_bytes)))
-            self._window_at, start = self._at, 0
+            self._window_at = self._at
+            start = 0
         content = self._window[start : start + size_bytes]
         self._at += len(content)
         if len(self._window) > 2 * CHUNK_BYTES:  # Do not retain a large read.
@@ -92,9 +95,12 @@ class Writing(io.RawIOBase):
     """A binary file for writing, and with `+` for reading too. Small writes are buffered."""
 
     def __init__(self, background: Background, writing: AsyncWriting, mode: str = "wb") -> None:
-        self._background, self._writing, self._mode = background, writing, mode
+        self._background = background
+        self._writing = writing
+        self._mode = mode
         self._is_finished = self._in_block = self._has_gap = self._has_written = False
-        self._pending, self._lock = bytearray(), threading.RLock()
+        self._pending = bytearray()
+        self._lock = threading.RLock()
         background.run(writing.__aenter__())
 
     def _send(self, data: bytearray | memoryview) -> None:
@@ -103,7 +109,8 @@ class Writing(io.RawIOBase):
         if data:
             self._has_gap = self._has_written = True
             self._background.run(self._writing.write(data))
-            self._has_gap, self._pending = False, bytearray()
+            self._has_gap = False
+            self._pending = bytearray()
 
     def _require_open(self) -> None:
         if self._is_finished:

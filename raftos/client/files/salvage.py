@@ -48,7 +48,9 @@ async def resend(core: Core, sender: Sender, copies: Mapping[str, Path]) -> tupl
 
     Returns the number of files repaired and the bytes sent. Raises RaftosError, OSError.
     """
-    paths, repaired, sent_bytes = list(copies), set[str](), 0
+    paths = list(copies)
+    repaired = set[str]()
+    sent_bytes = 0
     for start in range(0, len(paths), FILES_AT_ONCE):
         lacking = [each async for each in _lacking(core, paths[start : start + FILES_AT_ONCE])]
         repaired.update(each.path for each in lacking)

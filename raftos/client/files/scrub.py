@@ -15,7 +15,9 @@ async def check_deeply(core: Core) -> Checked:
     skipped: list[str] = []
     while after is not None:
         step = await core.ask(VERIFY, VerifyFiles(after))
-        verified, damaged, after = verified + step.replicas, damaged + step.damaged, step.next
+        verified = verified + step.replicas
+        damaged = damaged + step.damaged
+        after = step.next
         affected |= dict.fromkeys(step.affected[: MAX_LOST - len(affected)])
         skipped = sorted({*skipped, *step.skipped})
     report = await core.ask(CHECK, CheckFiles())

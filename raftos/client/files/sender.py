@@ -48,8 +48,11 @@ from raftos.state.domains.files import (
 Value = TypeVar("Value")
 
 FLIGHTS = 4
-MIN_WINDOWS, MAX_WINDOWS = 2, 4
-"""How many windows of an upload are in flight: one more for each `WINDOW_INTERVAL_S` of round trip."""
+
+# How many windows of an upload are in flight: one more for each `WINDOW_INTERVAL_S` of round trip.
+MIN_WINDOWS = 2
+MAX_WINDOWS = 4
+
 WINDOW_INTERVAL_S = 0.015
 SMALL_BYTES = 256 * 1024
 """Chunks up to this size are batched into one request."""
@@ -76,11 +79,13 @@ class Sender:
         self._level = 0
         self._flights: set[asyncio.Task[None]] = set()
         self._depth = PipelineDepth(MIN_WINDOWS, WINDOW_INTERVAL_S)
-        self._near_puts, self._distant_puts = asyncio.Semaphore(FLIGHTS), asyncio.Semaphore(2 * FLIGHTS)
+        self._near_puts = asyncio.Semaphore(FLIGHTS)
+        self._distant_puts = asyncio.Semaphore(2 * FLIGHTS)
         self._cache: dict[tuple[str, str], tuple[float, asyncio.Future[int]]] = {}
         self.bundler = Bundler(self)
         """Batches the uploads of small files."""
-        self._whole_bundler, self._can_bundle_whole = WholeBundler(core, self), True
+        self._whole_bundler = WholeBundler(core, self)
+        self._can_bundle_whole = True
         self.is_restricted = False
         """Whether an access policy denies this client chunk uploads, so that files are sent in one
         request.

@@ -38,7 +38,8 @@ async def download_small(
 ) -> dict[Item, Downloaded]:
     """Return the files that were written. `report` gets the size of each."""
     done: dict[Item, Downloaded] = {}
-    starts, writing = iter(range(0, len(items), MAX_READ_FILES)), asyncio.Lock()
+    starts = iter(range(0, len(items), MAX_READ_FILES))
+    writing = asyncio.Lock()
     has_ended = False
 
     def write(staging: Staging, batch: Sequence[Item], found: dict[str, ReadFile]) -> dict[Item, Downloaded]:

@@ -51,11 +51,15 @@ class TreeCopy(ABC, Generic[Result]):
         links: bool = False,
     ) -> None:
         self._links = links
-        self.core, self.sender, self._files = core, sender, files
-        self._local, self._remote = local, remote.rstrip("/")
+        self.core = core
+        self.sender = sender
+        self._files = files
+        self._local = local
+        self._remote = remote.rstrip("/")
         self._progress = progress
         self._done_bytes = 0
-        self.source, self.target = Tree(), Tree()
+        self.source = Tree()
+        self.target = Tree()
         self.errors: list[RaftosError] = []
         self.vanished: list[str] = []
         """Files that were deleted from the source after it was listed."""
@@ -193,7 +197,8 @@ class TreeUpload(TreeCopy[Uploaded]):
         return False
 
     async def _transfer_link(self, name: str) -> Uploaded:
-        target, mtime_ns = target_of(self.local_path(name)), self.source.nodes[name].attributes.mtime_ns
+        target = target_of(self.local_path(name))
+        mtime_ns = self.source.nodes[name].attributes.mtime_ns
         return await put_link(self.core, self.sender, self.remote_path(name), target, mtime_ns)
 
     async def scan_target(self, excludes: Excludes) -> None:
@@ -249,7 +254,8 @@ class TreeUpload(TreeCopy[Uploaded]):
             nodes.pop(name, None)
 
     async def finish(self, files: Sequence[str]) -> None:
-        wanted, stored = self.source.nodes, self.target.nodes
+        wanted = self.source.nodes
+        stored = self.target.nodes
         versions = [(name, stored[name].version) for name in files] + [
             (name, 0)
             for name in self.source.folders()
@@ -291,7 +297,8 @@ class TreeDownload(TreeCopy[Downloaded]):
         return LocalNames().key(name)
 
     async def scan_source(self, excludes: Excludes) -> None:
-        self.source, names = await self._scan_remote(excludes), LocalNames()
+        self.source = await self._scan_remote(excludes)
+        names = LocalNames()
         for name in sorted(self.source.nodes):
             if problem := names.reserve(name):
                 self.source.skip(name, problem)
@@ -332,7 +339,8 @@ class TreeDownload(TreeCopy[Downloaded]):
         return isinstance(error, NotFound) and self.version is None
 
     async def _transfer_link(self, name: str) -> Downloaded:
-        node, path = self.source.nodes[name], self.remote_path(name)
+        node = self.source.nodes[name]
+        path = self.remote_path(name)
         target = await read_link(self.core, path, node.version, stale=self.stale)
         await asyncio.to_thread(create_link, self.local_path(name), target, node.attributes.mtime_ns)
         return Downloaded(path, node.version, node.size_bytes, node.sha256)
@@ -347,7 +355,8 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     def _make_writable(self, name: str) -> None:
         """Allow changes in a read-only directory, if `finish` restores its mode or it is deleted."""
-        path, node = self.local_path(name), self.source.nodes.get(name)
+        path = self.local_path(name)
+        node = self.source.nodes.get(name)
         if (node is None or node.attributes.mode is not None) and path.is_dir():
             mode = path.stat().st_mode
             if not mode & stat.S_IWUSR and not self._is_linked(name):
@@ -380,7 +389,8 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     async def finish(self, files: Sequence[str]) -> None:
         def update(name: str) -> None:
-            path, node = self.local_path(name), self.source.nodes[name]
+            path = self.local_path(name)
+            node = self.source.nodes[name]
             if node.is_link:
                 set_link_time(path, node.attributes.mtime_ns)
             elif path.is_dir() == node.is_folder and not self._is_linked(name):

@@ -113,7 +113,9 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
     """
     if not root.is_dir():
         raise InvalidInput(f"{root} is not a directory; `put` and `get` copy single files")
-    tree, pending, now_ns = Tree(), [""], time.time_ns()
+    tree = Tree()
+    pending = [""]
+    now_ns = time.time_ns()
     tree.nodes[""] = Node(True, attributes_of(root.stat()))
 
     def add(name: str, entry: os.DirEntry[str]) -> None:
@@ -123,7 +125,8 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
         if excludes.match(name, is_folder=is_folder) or (follow and PART_NAME.fullmatch(entry.name)):
             tree.protect(name)
         elif links and entry.is_symlink():
-            target, attributes = target_of(Path(entry)), Attributes(None, attributes_of(status).mtime_ns)
+            target = target_of(Path(entry))
+            attributes = Attributes(None, attributes_of(status).mtime_ns)
             tree.nodes[name] = Node(False, attributes, len(target), 0, sha256(target).hexdigest(), True)
         elif is_folder or is_followed or stat.S_ISREG(status.st_mode):
             status = entry.stat() if is_followed else status
@@ -182,10 +185,12 @@ async def scan_remote(
     core: Core, root: str, excludes: Excludes, *, links: bool = False, stale: bool = False
 ) -> Tree:
     """`root` has no trailing slash. The tree is empty if there is no such folder."""
-    tree, pending = Tree(), [""]
+    tree = Tree()
+    pending = [""]
 
     async def scan(parent: str) -> None:
-        after, more = "", True
+        after = ""
+        more = True
         while more:
             try:
                 page = await core.query(
@@ -194,9 +199,11 @@ async def scan_remote(
             except NotFound:
                 tree.vanished.add(parent)
                 return
-            tree.nodes[parent], more = Node(True, page.attributes or Attributes()), page.more
+            tree.nodes[parent] = Node(True, page.attributes or Attributes())
+            more = page.more
             for each in page.items:
-                after, name = each.name, f"{parent}/{each.name.removesuffix('/')}"
+                after = each.name
+                name = f"{parent}/{each.name.removesuffix('/')}"
                 check_path(name.removeprefix(parent))
                 if excludes.match(name, is_folder=not each.version):
                     tree.protect(name)

@@ -124,7 +124,10 @@ class Upload:
             # A file is registered in segments of MAX_CHUNKS chunks. Registering the next segment tells the
             # cluster that the previous one is fully stored, so wait until all its chunks are sent.
             await self._wait_for_flights(0)
-            self._number, self._hashes, self._sizes, self._group = self._number + 1, [], [], -1
+            self._number = self._number + 1
+            self._hashes = []
+            self._sizes = []
+            self._group = -1
         if self._group < 0:
             self._group = await self._sender.group_for(self._path)
         sent = len(self._hashes)

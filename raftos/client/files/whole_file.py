@@ -59,7 +59,8 @@ class WholeBundler(Bundler):
         self, _upload: bytes, _group: int, _who: Any, files: Sequence[Short]
     ) -> list[tuple[int, int] | RaftosError]:
         items = [SmallFile(f.path, bytes(f.chunk.data), f.sha256, f.expect_version, f.headers) for f in files]
-        request, headers = msgspec.msgpack.encode(PutMany(items)), "Content-Type: application/msgpack\r\n"
+        request = msgspec.msgpack.encode(PutMany(items))
+        headers = "Content-Type: application/msgpack\r\n"
         body = await _send(self._core, "POST", PUT_MANY.route, request, headers, "the file")
         results = msgspec.msgpack.decode(body, type=WrittenMany).items
         return [error_for(each.code, each.message) if each.code else (each.version, 0) for each in results]

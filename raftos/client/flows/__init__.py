@@ -71,7 +71,10 @@ class AsyncFlows:
     """`client.flows`: the caller's runs of jobs with dependencies."""
 
     def __init__(self, core: Core, kv: AsyncKv, files: AsyncFiles, tasks: AsyncTasks) -> None:
-        self._core, self._kv, self._files, self._tasks = core, kv, files, tasks
+        self._core = core
+        self._kv = kv
+        self._files = files
+        self._tasks = tasks
         self._store = JobStore(core, files)
         self._drivers = Drivers(core, tasks, self._store)
 
@@ -84,7 +87,8 @@ class AsyncFlows:
         Before any is submitted, raises InvalidInput, NotFound (`reuse`), or Conflict if no node may run the
         caller's tasks.
         """
-        folder, nodes = await self._store.folder(), await self._store.node_labels()
+        folder = await self._store.folder()
+        nodes = await self._store.node_labels()
         manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder, nodes)
         await self._require_permitted_node()
         if reuse is not None and not (await self._verify(reuse))[1].steps[0].digest:
@@ -107,7 +111,8 @@ class AsyncFlows:
 
         With `retried`, the tasks that the dashboard has restarted, retry the rest of the run instead.
         """
-        self._drivers.is_enabled, seen = True, None
+        self._drivers.is_enabled = True
+        seen = None
         if retried is not None:
             await self._retry(run, retried)
             return
@@ -168,7 +173,8 @@ class AsyncFlows:
 
         It also submits the steps that take their items from a result, and raises as `resume` if it cannot.
         """
-        reader, before = await self._open(run), dict[str, FlowStep]()
+        reader = await self._open(run)
+        before = dict[str, FlowStep]()
         while True:
             now = await self._core.repeatable(reader.read)
             if changed := [step for step in now.steps if step != before.get(step.name)]:
@@ -251,8 +257,11 @@ class AsyncFlows:
                 ):
                     kept[step.name] = await reader.successful_tasks(stored)
                 await self._cancel(step)
-                stored.task, stored.reused, stored.count = None, None, planned.count
-                stored.generation, reader.record.succeeded = stored.generation + 1, False
+                stored.task = None
+                stored.reused = None
+                stored.count = planned.count
+                stored.generation = stored.generation + 1
+                reader.record.succeeded = False
         if not repeated:
             raise Conflict(f"no step of run {run} failed or was cancelled")
         return await self._complete(reader.record, manifest, kept)
@@ -292,7 +301,8 @@ class AsyncFlows:
         """Send a run to an OTLP/HTTP collector and return its trace id. Needs the extra `otel`."""
         trace.check_export(endpoint)
         reader = await self._open(run)
-        record, status = reader.record, await reader.read()
+        record = reader.record
+        status = await reader.read()
         tasks = {
             step.name: await self._tasks.show_many(task_ids(step.task, step.count))
             for step in record.steps
@@ -342,7 +352,8 @@ class AsyncFlows:
     async def _verify(self, run: str) -> tuple[StatusReader, Manifest, FlowRun]:
         """Load a run, and check that the caller wrote it: other users may write to its key and files."""
         reader = await self._open(run)
-        record, user = reader.record, await self._store.user()
+        record = reader.record
+        user = await self._store.user()
         path = f"{await self._store.folder()}/{record.manifest}"
         if not await self._files.version(path):
             raise NotFound(f"the files of run {run} have expired or were deleted; start a new run")
@@ -376,7 +387,8 @@ class AsyncFlows:
         `kept` has, by step, the tasks of this run that a retry does not repeat.
         """
         record.cancelled = False
-        reader, earlier = await self._reader(record), None
+        reader = await self._reader(record)
+        earlier = None
         results = {step.name: step.result for step in (await reader.read()).steps}
         expired = {step.task for step in record.steps if step.task} - reader.details.keys()
         items = {

@@ -90,8 +90,10 @@ def plan_flow(
         text = read_text(file, MAX_FILE_BYTES)
     except OSError as error:
         raise InvalidInput(f"cannot read {file}: {error.strerror}") from error
-    planned, contents = [], dict[str, bytes | Path]()
-    hashes, projects = dict[Path, str](), dict[object, Project]()
+    planned = []
+    contents = dict[str, bytes | Path]()
+    hashes = dict[Path, str]()
+    projects = dict[object, Project]()
     with _prefixed(str(file)):
         document = parse_toml(text)
         keys = match_keys(document, ["name", "steps", *_SHARED_KEYS], ("extra", "group"), {})
@@ -162,7 +164,8 @@ def _read_step(table: dict[str, Any]) -> Step:
     own = {field.replace("_", "-"): field for field in Step.__struct_fields__ if field != "options"}
     repeatable = ["extra", "group", *(name for name, option in _OPTIONS.items() if option.shape != "one")]
     aliases = {"input": "inputs", **{key: name for key, (name, _, _) in _NUMERIC_KEYS.items()}}
-    fields, values = {}, {}
+    fields = {}
+    values = {}
     for name, key in match_keys(table, [*own, *_OPTIONS], repeatable, aliases).items():
         value = table[key]
         if name in own:
@@ -218,7 +221,8 @@ def _package(
 ) -> Package:
     if sum(map(bool, (step.script, step.module, step.command))) != 1 or (step.command and step.args):
         raise InvalidInput("give either `script` or `module`, with optional `args`, or `command`")
-    inputs, items = step.inputs, step.each
+    inputs = step.inputs
+    items = step.each
     if isinstance(items, str):
         inputs, items = (*inputs, "{}"), tuple(sorted(glob.glob(items, root_dir=file.parent, recursive=True)))  # noqa: PTH207
         if not items:
@@ -259,7 +263,8 @@ def _own_pattern(file: Path, project: str | None) -> list[str]:
 
 def _checked_count(arguments: dict[str, Any]) -> int | None:
     """The size of a step's array. Applies the cluster's checks now, before an earlier step is submitted."""
-    items, together = arguments.get("items", ()), arguments.get("together", 1)
+    items = arguments.get("items", ())
+    together = arguments.get("together", 1)
     if items and "count" in arguments:
         raise InvalidInput("`count` and `each` are mutually exclusive")
     count: int | None = len(items) or arguments.get("count") or (together if together > 1 else None)

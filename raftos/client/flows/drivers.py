@@ -38,13 +38,16 @@ _LABELS = {CLI_LABEL: "yes", LAUNCHER_LABEL: "yes"}
 
 class Drivers:
     def __init__(self, core: Core, tasks: AsyncTasks, store: JobStore) -> None:
-        self._core, self._tasks, self._store = core, tasks, store
+        self._core = core
+        self._tasks = tasks
+        self._store = store
         self.is_enabled = not core.is_delegated
         """A JWT or a task credential could not cancel the steps that a driver submits."""
 
     async def plan(self, manifest: Manifest) -> DriverSecrets | None:
         """None if no node can run a driver, or if it would lack rights that an admin's steps may need."""
-        nodes, secrets = await AsyncMachines(self._core).list(), DriverSecrets.of(manifest.steps)
+        nodes = await AsyncMachines(self._core).list()
+        secrets = DriverSecrets.of(manifest.steps)
         isolated = [node for node in nodes if node.labels.get(ISOLATED) == "yes"]
         versions = [node.version for node in isolated if _LABELS.items() <= node.labels.items()]
         if not versions or any(each.startswith(("0.3.", "0.4.")) for each in versions):

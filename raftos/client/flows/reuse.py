@@ -11,7 +11,8 @@ from raftos.client.flows.status import StatusReader
 
 class EarlierRun:
     def __init__(self, reader: StatusReader, manifest: Manifest, unchanged_secrets: set[str]) -> None:
-        self._reader, self._unchanged_secrets = reader, unchanged_secrets
+        self._reader = reader
+        self._unchanged_secrets = unchanged_secrets
         self._steps = {
             step.name: (step, planned)
             for step, planned in zip(reader.record.steps, manifest.steps, strict=True)
@@ -29,7 +30,8 @@ class EarlierRun:
         for before in (run.record.steps[at] for at in step.after):
             if before.task or await run.tasks_of(before) != await self._tasks_of(before.name):
                 return []
-        tasks, accepted = await self._reader.tasks_of(old), await self._reader.accepted_attempts(old)
+        tasks = await self._reader.tasks_of(old)
+        accepted = await self._reader.accepted_attempts(old)
         if not items or "together" in planned.arguments:  # Tasks that differ by their index belong together.
             is_same = planned.item_digests == old_plan.item_digests and len(accepted) == len(tasks)
             return [*tasks] if is_same else []

@@ -66,7 +66,8 @@ def is_task_lost() -> bool:
 async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spec:
     """The spec of a trigger that runs a flow. Raises InvalidInput, and Conflict if no node could run it."""
     store = JobStore(core, AsyncFiles(core))
-    folder, nodes = await store.folder(), await store.node_labels()
+    folder = await store.folder()
+    nodes = await store.node_labels()
     manifest, contents = await asyncio.to_thread(plan_flow, file, folder, nodes, records_commit=False)
     await _require_nodes(core)
     with tempfile.TemporaryDirectory() as directory:

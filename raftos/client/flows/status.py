@@ -21,7 +21,9 @@ SHOWN_FAILURES = 10
 
 class StatusReader:
     def __init__(self, files: AsyncFiles, tasks: AsyncTasks, root: str, record: Record) -> None:
-        self._files, self._tasks, self._root = files, tasks, root
+        self._files = files
+        self._tasks = tasks
+        self._root = root
         self.record = record
         self.details: dict[str, TaskDetail] = {}
         self._steps: dict[str, FlowStep] = {}
@@ -74,7 +76,8 @@ class StatusReader:
             return FlowStep(*identity, "unsubmitted", step.source and f"needs the result of {step.source}")
         if task is None:
             with suppress(NotFound):
-                tasks, saved = await self.tasks_of(step), await self.accepted_attempts(step)
+                tasks = await self.tasks_of(step)
+                saved = await self.accepted_attempts(step)
                 if len(saved) == len(tasks):
                     is_single = step.count is None and saved
                     result = (

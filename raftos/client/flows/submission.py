@@ -33,7 +33,8 @@ def items_from(result: object, planned: PlannedStep) -> list[str]:
 def step_arguments(
     record: Record, step: StepRecord, planned: PlannedStep, items: Sequence[str], expired: Collection[str]
 ) -> dict[str, Any]:
-    earlier, key = [record.steps[at] for at in step.after], record.key_of(step)
+    earlier = [record.steps[at] for at in step.after]
+    key = record.key_of(step)
     arguments = with_group_secret(planned.arguments)
     sources = {each.name: [each.task, each.count, *filter(None, [each.reused])] for each in earlier}
     arguments["env"] |= {

@@ -70,7 +70,8 @@ class BulkConnection(asyncio.Protocol):
 
     async def exchange(self, head: bytes, body: Block, url: str, patience_s: float) -> Reply:
         """Send a request and return the reply once its headers arrive. Raises Broken, Silent."""
-        self._head, self._answered = b"", asyncio.get_running_loop().create_future()
+        self._head = b""
+        self._answered = asyncio.get_running_loop().create_future()
         self.transport.write(head)
         self.transport.resume_reading()
         unsent = -1

@@ -89,7 +89,8 @@ class Endpoint:
         if error is None or isinstance(error, Overloaded) or (type(error) is OutcomeUnknown and error.leader):
             # A member rejects a request well before its deadline.
             took_s = (now - sent_at) * (2 if isinstance(error, Overloaded) else 1)
-            self._latency_s, self._measured_at = max(took_s, 0.8 * self.latency_s), now
+            self._latency_s = max(took_s, 0.8 * self.latency_s)
+            self._measured_at = now
         elif error.retryable:
             self._latency_s = 0.0
 

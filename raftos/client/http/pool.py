@@ -261,7 +261,8 @@ class Pool:
         self._token = token
         self._task_token = own_task_token(token)
         self._on_members = on_members
-        self._members, self._members_due_s = "", 0.0 if on_members else math.inf
+        self._members = ""
+        self._members_due_s = 0.0 if on_members else math.inf
         self._endpoints = Endpoints(endpoints, self.is_live, trust=trust)
         self._is_overloaded = False
         self._dialling = Dialer(self._endpoints.mark_foreign)
@@ -378,7 +379,8 @@ class Pool:
 
     def _error(self, answer: Answer, endpoint: Endpoint, head: bytes) -> RaftosError:
         """Without TLS, only an unknown token shows that a host may belong to another cluster."""
-        error, address = _parse_error(answer, endpoint), endpoint.address
+        error = _parse_error(answer, endpoint)
+        address = endpoint.address
         if isinstance(error, Unauthorized) and address.trust:
             credential = keys.read(self._token)
             if credential and credential.pin not in keys.pins_of(address.trust.authority):
@@ -481,7 +483,8 @@ class Pool:
         """
         await self._endpoints.wait_for_survey()
         if self._is_overloaded:
-            failures, longest_s = failures + 2, max(longest_s, OVERLOAD_PAUSE_S)
+            failures = failures + 2
+            longest_s = max(longest_s, OVERLOAD_PAUSE_S)
         if self._is_overloaded or not self._endpoints.any_ready():
             longest = min(longest_s, FIRST_PAUSE_S * 2 ** min(failures, 10))
             await asyncio.sleep(longest * random.uniform(0.5, 1))  # noqa: S311 - spreading load, not secrets

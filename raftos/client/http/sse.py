@@ -58,12 +58,14 @@ class MessageParser:
         """Return the lines that `piece` completes, without their terminators (LF, CR or CRLF)."""
         if self._after_return and piece:
             # The previous piece ended in CR, so a leading LF completes that CRLF and is not an empty line.
-            piece, self._after_return = piece.removeprefix(b"\n"), False
+            piece = piece.removeprefix(b"\n")
+            self._after_return = False
         self._line += piece
         if self._at_start:
             if _BYTE_ORDER_MARK.startswith(self._line):
                 return []  # So far the data is only a byte order mark or a prefix of one.
-            self._line, self._at_start = self._line.removeprefix(_BYTE_ORDER_MARK), False
+            self._line = self._line.removeprefix(_BYTE_ORDER_MARK)
+            self._at_start = False
         lines = self._line.splitlines()
         self._after_return = self._line.endswith(b"\r")
         is_complete = self._after_return or self._line.endswith(b"\n")
@@ -74,7 +76,10 @@ class MessageParser:
         if self._data:
             stated = None if self._id is None else _text(self._id)
             messages.append(Message(_text(self._event) or "message", b"\n".join(self._data), stated))
-        self._event, self._id, self._data, self._block_bytes = b"", None, [], 0
+        self._event = b""
+        self._id = None
+        self._data = []
+        self._block_bytes = 0
 
 
 def _text(value: bytes) -> str:

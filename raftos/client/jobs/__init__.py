@@ -176,7 +176,8 @@ class AsyncJobs:
         A task that failed because it could not store some outputs contributes the others.
         Raises Conflict if two tasks wrote the same name, after saving the second under `task-ID/`.
         """
-        root, wanted = await self._root_of(job), set(only or ())
+        root = await self._root_of(job)
+        wanted = set(only or ())
         tasks = [task async for task in self._tasks.list(submission=job) if has_outputs(task)]
         attempts = {
             task.id: f"{layout.task_folder(root, task.id)}/{task.attempt}"

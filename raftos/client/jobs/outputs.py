@@ -45,7 +45,8 @@ class Destinations:
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
-        self._directory, self._real = directory, directory.resolve()
+        self._directory = directory
+        self._real = directory.resolve()
         self._names = LocalNames()
         self._files: dict[Path, str] = {}
         self._folders: dict[Path, str] = {}
@@ -99,7 +100,9 @@ async def download_outputs(
     """`attempts` has the folder of each task's accepted attempt. Fetches all it can before it raises."""
 
     async def list_outputs(task: str) -> tuple[str, list[str], Modes]:
-        folder, names, modes = f"{attempts[task]}/output", [], Modes(executable=[], directories=[])
+        folder = f"{attempts[task]}/output"
+        names = []
+        modes = Modes(executable=[], directories=[])
         with suppress(NotFound):
             paths = [found.path async for found in files.tree(folder) if found.entry.kind == "file"]
             names = [path.removeprefix(f"{folder}/") for path in paths]
@@ -110,12 +113,17 @@ async def download_outputs(
             problems.append(RaftosError(f"{folder}{MODES_SUFFIX} is damaged: {error}"))
         return task, names, modes
 
-    destinations, tasks, fetched = Destinations(directory), list(attempts), list[Path]()
+    destinations = Destinations(directory)
+    tasks = list(attempts)
+    fetched = list[Path]()
     problems = destinations.problems
     for at in range(0, len(tasks), WINDOW):
-        pairs, executable, empty = [], [], []
+        pairs = []
+        executable = []
+        empty = []
         for task, names, modes in await gather(map(list_outputs, tasks[at : at + WINDOW])):
-            prefix, marked = f"{subdirectories[task]}/" if subdirectories else "", set(modes["executable"])
+            prefix = f"{subdirectories[task]}/" if subdirectories else ""
+            marked = set(modes["executable"])
             empty += [prefix + name for name in modes["directories"]]
             for name in names:
                 if target := destinations.choose(task, prefix + name):

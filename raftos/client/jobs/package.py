@@ -25,7 +25,8 @@ from raftos.state.domains.tasks.spec import Spec
 
 MAX_INPUTS = 100_000
 ITEMS_PER_SHARD = 200
-MANY_SHARED_FILES, MANY_SHARED_BYTES = 10, 64 << 20
+MANY_SHARED_FILES = 10
+MANY_SHARED_BYTES = 64 << 20
 LOST_AFTER_MS = 60_000
 """So that a short loss of quorum does not discard a job's work."""
 
@@ -65,7 +66,9 @@ class Package:
         """The local path of each input, by its name in the task."""
         if module is not None and (script is not None or not re.fullmatch(r"[\w.]+", module)):
             raise InvalidInput("give either a script or a module, which has a name like pkg.train")
-        self._task, self._nodes, self.commit = task or {}, nodes, ""
+        self._task = task or {}
+        self._nodes = nodes
+        self.commit = ""
         self._has_script = bool(script is not None or module or project)
         self._excludes = Excludes(exclude)
         self._texts = [str(word).encode(errors="replace") for word in args]
@@ -228,7 +231,8 @@ class Package:
 
     def _add_project(self, project: Project) -> None:
         """As in uv, a script's own dependencies replace those of the project."""
-        self.project_files, has_own = project.table["files"], bool(self._manifest["environment"])
+        self.project_files = project.table["files"]
+        has_own = bool(self._manifest["environment"])
         if flags := project.selection.flags():
             self._manifest["selection"] = project.selection._asdict()
         if not has_own:

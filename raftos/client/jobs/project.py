@@ -30,7 +30,10 @@ from raftos.errors import InvalidInput
 from raftos.launcher import layout
 
 MAX_FILE_BYTES = 4 << 20
-LOCK, PYPROJECT, REQUIREMENTS, PYTHON = "uv.lock", "pyproject.toml", "requirements.txt", ".python-version"
+LOCK = "uv.lock"
+PYPROJECT = "pyproject.toml"
+REQUIREMENTS = "requirements.txt"
+PYTHON = ".python-version"
 POETRY_LOCK = "poetry.lock"
 _BUILD_FILES = ("setup.py", "setup.cfg", PYPROJECT)
 _UV_FILES = (LOCK, PYTHON, "uv.toml")
@@ -75,8 +78,12 @@ class Project:
     ) -> None:
         if not root.is_dir():
             raise InvalidInput(f"the project {root} is not a directory")
-        self.root, self.selection, self.commit = root, selection, commit_of(root)
-        self._exclude, self._flags, self._variables = exclude, selection.flags(), variables
+        self.root = root
+        self.selection = selection
+        self.commit = commit_of(root)
+        self._exclude = exclude
+        self._flags = selection.flags()
+        self._variables = variables
         self._missing = missing
         self.directory = ""
         """Where the job runs, relative to the root."""
@@ -204,7 +211,8 @@ class Project:
         # Whether Poetry finds a package to install depends on these.
         modules = sorted(name for name in self.table["files"] if "/" not in name or "__init__" in name)
         lock, requirements, *python = self._in_copy(self._resolve, source, *modules * (source == POETRY_LOCK))
-        packages, versions = [], {}
+        packages = []
+        versions = {}
         for editable, path, marker in _LOCAL.findall(requirements):
             if not path.startswith(".") or os.path.normpath(path).startswith(".."):
                 raise InvalidInput(f"{self.root} depends on {path}, which is not a relative path inside it")
@@ -236,7 +244,8 @@ class Project:
 
     def _omit_other_members(self, lock: str, packages: Sequence[str]) -> None:
         """Other users may read what is sent, so a self-contained member gets only the files that uv reads."""
-        own, files = self.directory, self.table["files"]
+        own = self.directory
+        files = self.table["files"]
         links = {name: each for name, each in self.table["links"].items() if name.startswith(own)}
         paths = [*packages, *(str(Path(name).parent / target) for name, target in links.items())]
         paths += re.findall(r'registry = "([^":]+)"', lock)
@@ -250,7 +259,8 @@ class Project:
             for n, each in files.items()
             if n.startswith(own) or n in _UV_FILES or Path(n).name == PYPROJECT
         }
-        self.table["files"], self.table["links"] = kept, links
+        self.table["files"] = kept
+        self.table["links"] = links
         self.contents = {sha256: self.contents[sha256] for sha256, _ in kept.values()}
 
     def _uses_git(self, names: Sequence[str]) -> bool:
@@ -284,7 +294,8 @@ class Project:
 
     def _resolve(self, source: str, copy: Path) -> Sequence[str]:
         """The text of `uv.lock`, the requirements, and for Poetry the required Python."""
-        subject, options = self.root / source, ["--no-header", "--no-annotate", *self._flags]
+        subject = self.root / source
+        options = ["--no-header", "--no-annotate", *self._flags]
         uv = functools.partial(
             run_uv, subject if self._has(source) else self.root, copy / self.directory, env=self._variables
         )

@@ -156,7 +156,8 @@ def _lock(block: bytes, file: Path) -> bytes:
     existing = read_bytes(beside, MAX_SCRIPT_BYTES) if beside.exists() else b""
 
     def resolve(directory: Path) -> bytes:
-        script, lock = directory / "env.py", directory / "env.py.lock"
+        script = directory / "env.py"
+        lock = directory / "env.py.lock"
         script.write_bytes(block)
         if existing:
             lock.write_bytes(existing)

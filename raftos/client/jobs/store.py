@@ -26,7 +26,8 @@ BATCH = 500
 
 class JobStore:
     def __init__(self, core: Core, files: AsyncFiles) -> None:
-        self._core, self._files = core, files
+        self._core = core
+        self._files = files
         self._user: str | None = None
 
     async def user(self) -> str:
@@ -48,12 +49,14 @@ class JobStore:
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
     ) -> None:
         """Upload the contents that are missing from the staging folder."""
-        hashes, missing = list(contents), list[str]()
+        hashes = list(contents)
+        missing = list[str]()
         for at in range(0, len(hashes), BATCH):
             batch = hashes[at : at + BATCH]
             reused = await gather(self._reuse(f"{folder}/{each}", each) for each in batch)
             missing += [each for each, is_stored in zip(batch, reused, strict=True) if not is_stored]
-        sent_bytes, total_bytes = 0, sum(_size_bytes(contents[each]) for each in missing)
+        sent_bytes = 0
+        total_bytes = sum(_size_bytes(contents[each]) for each in missing)
 
         def report(batch_bytes: int, _total_bytes: int) -> None:
             if progress:

@@ -18,7 +18,8 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
     given = {name: value for name, value in options.items() if value is not None}
     template = {name: given.pop(name) for name in ("quote", "placeholders", "replace") if name in given}
     spec = package.spec(folder, build_spec("task", Spec(()), given))
-    launcher, command = spec.argv[:2], spec.argv[2:]
+    launcher = spec.argv[:2]
+    command = spec.argv[2:]
     if package.items is not None:
         # Compiled here, because a shell that expands placeholders must run inside the launcher.
         command = compile_command(command, package.items, **template)

@@ -89,7 +89,8 @@ def _all_files(root: Path, prefix: str, is_wanted: Callable[[str], bool]) -> Ite
 
 
 def _check_limits(root: Path, found: dict[str, os.stat_result]) -> None:
-    counts, sizes = Counter[str](), Counter[str]()
+    counts = Counter[str]()
+    sizes = Counter[str]()
     for name, stat in found.items():
         counts[top := "".join(name.partition("/")[:2])] += 1
         sizes[top] += stat.st_size

@@ -154,7 +154,8 @@ class Copy:
         values = {item.key: item.value for item in page.items}
         before = self.values
         if before is None:
-            self.values, self.revision = values, since
+            self.values = values
+            self.revision = since
         else:
             deleted = dict.fromkeys(before.keys() - values.keys())
             self._publish({**deleted, **values}, since)

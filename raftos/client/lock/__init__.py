@@ -57,7 +57,8 @@ from raftos.state.domains.kv import LOCKED, MAX_LOCK_TTL_MS
 from raftos.state.limits import check_name
 
 TTL_S = 15.0
-SHORTEST_TTL_S, LONGEST_TTL_S = 1.0, MAX_LOCK_TTL_MS / 1000
+SHORTEST_TTL_S = 1.0
+LONGEST_TTL_S = MAX_LOCK_TTL_MS / 1000
 MAX_NAME_BYTES = 500
 MAX_OWNER_BYTES = 200
 REJECTED_RETRY_S = 2.0
@@ -129,7 +130,8 @@ class AsyncLock:
             self._lost_because = (
                 f"lock {self.name!r} is held by the parent process; acquire it after the fork"
             )
-        self._renewer, self._busy = None, False
+        self._renewer = None
+        self._busy = False
         self._holder = msgspec.structs.replace(self._holder, pid=os.getpid())
         self._over = asyncio.Event()
         self._over.set()
@@ -170,7 +172,9 @@ class AsyncLock:
         except BaseException:
             self._busy = False
             raise
-        self.token, self._ends_s, self._lost_because = lease.token, lease.ends_s, None
+        self.token = lease.token
+        self._ends_s = lease.ends_s
+        self._lost_because = None
         self._over = asyncio.Event()
         self._renewer = self._tenures.keep(self._renew_until_lost(), self._stop)
         return self
@@ -260,7 +264,8 @@ class Tenures:
 
     def _forked(self) -> None:
         """In a forked child, drop the parent's background tasks that renew and release locks."""
-        self._held, self._withdrawals = {}, set()
+        self._held = {}
+        self._withdrawals = set()
 
     async def win(
         self, name: str, holder: Holder, *, ttl_s: float, wait_s: float | None, keep_trying: bool = False

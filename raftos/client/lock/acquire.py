@@ -151,7 +151,9 @@ class Claim:
 
     async def _attempt(self) -> Lease | None:
         """Try once to acquire the lock; return None if it is already held."""
-        sent_s, was_in_doubt, self.in_doubt = now_s(), self.in_doubt, True
+        sent_s = now_s()
+        was_in_doubt = self.in_doubt
+        self.in_doubt = True
         holder = msgspec.json.encode(self._holder)
         # Run the request as its own task, so that after a cancellation `withdraw` can wait for its result and
         # release the lock.
@@ -197,7 +199,9 @@ class Claim:
         lease = await self._adopt(token)
         if lease is not None and lease.ends_s - now_s() > self._ttl_s / RENEWALS:
             return lease
-        was_late, self._was_late, self.in_doubt = self._was_late, True, True
+        was_late = self._was_late
+        self._was_late = True
+        self.in_doubt = True
         if was_late:
             raise OutcomeUnknown("the cluster responds too slowly for this TTL")
         return None

@@ -91,8 +91,10 @@ def parse_time(text: str, *, bare_seconds: bool = False) -> datetime:
     The result is naive if the text is a date or time without an offset. With `bare_seconds`, a number that is
     neither a date like 20261121 nor a Unix time up to tomorrow is a duration.
     """
-    word, now_s = text.strip(), time.time()
-    seconds, is_bare = seconds_of(word), is_bare_number(word)
+    word = text.strip()
+    now_s = time.time()
+    seconds = seconds_of(word)
+    is_bare = is_bare_number(word)
     for unix_s in (seconds, seconds / 1000) if is_bare else ():
         if _MIN_UNIX_TIME_S <= unix_s <= now_s + UNITS_S["d"]:
             return datetime.fromtimestamp(unix_s, UTC)

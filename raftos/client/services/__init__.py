@@ -275,7 +275,8 @@ class AsyncServices:
 
 def _has_settled(service: ServiceDetail, version: int) -> bool:
     """Whether the service has settled at `version`. Raises RaftosError if it cannot without intervention."""
-    rollout, subject = service.rollout, f"version {version} of {service.name}"
+    rollout = service.rollout
+    subject = f"version {version} of {service.name}"
     if service.state in {"stopped", "removing"}:
         return service.state == "stopped" and not service.total
     if rollout.version == version and rollout.reason:

@@ -108,7 +108,8 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
     """`base`, changed by the given options. Mappings are merged, lists replaced. Raises InvalidInput."""
     given = given_options(ServiceOptions, argv, options)
     given |= {f"{name[:-2]}_ms": round(value * 1000) for name, value in given.items() if name.endswith("_s")}
-    spec, fixed_ports = base.spec, base.fixed_ports
+    spec = base.spec
+    fixed_ports = base.fixed_ports
     if "ports" in given:
         names, fixed_ports = _parse_ports(given["ports"])
         spec = replace(spec, ports=names)

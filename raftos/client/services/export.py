@@ -24,7 +24,8 @@ def to_toml(service: ServiceDetail) -> str:
     if (version := service.current) is None:
         raise InvalidInput(f"{service.name} is external, and `raftos apply` cannot define such a service")
     blank = ServiceVersion(0, 0, Spec(()), [], None, {})
-    defaults, table = _version(blank) | _settings(ServiceSettings()), {}
+    defaults = _version(blank) | _settings(ServiceSettings())
+    table = {}
     for field, value in (_version(version) | _settings(service.settings)).items():
         if value != defaults.get(field):
             key, _, suffix = field.replace("_", "-").rpartition("-")
@@ -42,7 +43,9 @@ def to_toml(service: ServiceDetail) -> str:
 
 
 def _version(version: ServiceVersion) -> dict[str, Any]:
-    spec, check, needs = version.spec, version.check or HealthCheck("none"), dict(version.spec.needs)
+    spec = version.spec
+    check = version.check or HealthCheck("none")
+    needs = dict(version.spec.needs)
     fields = [
         each.field for each in options_of("service") if each.shape == "one" and "." not in each.argument
     ]

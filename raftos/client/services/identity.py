@@ -15,7 +15,9 @@ from raftos.errors import InvalidInput
 from raftos.rpc.services import WorkloadCertificate
 
 DIRECTORY_VARIABLE = "RAFTOS_TLS_DIR"
-KEY_FILE, CERTIFICATE_FILE, ROOTS_FILE = "key.pem", "cert.pem", "ca.pem"
+KEY_FILE = "key.pem"
+CERTIFICATE_FILE = "cert.pem"
+ROOTS_FILE = "ca.pem"
 RENEW_AFTER_S = 8 * 3_600
 REFRESH_S = 60.0
 """How often to call `renewed`, so that a rotation of the cluster secret is noticed."""

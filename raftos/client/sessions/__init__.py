@@ -91,7 +91,8 @@ class AsyncSessions:
 
     async def list(self, *, closed: bool = False, stale: bool = False) -> Sequence[SessionDetail]:
         """List open sessions, the latest first; with `closed`, also recently closed ones."""
-        items, cursor = [], None
+        items = []
+        cursor = None
         while True:
             page = await self._core.query(ListSessions(closed, cursor=cursor), SessionPage, stale=stale)
             items += page.items

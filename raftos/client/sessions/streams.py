@@ -48,7 +48,8 @@ class AsyncSessionStream:
         """Wait for bytes; empty at the end. Raises TimeoutError, and Conflict or NotFound if it broke."""
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             while True:
-                page, data = await self._page(), bytearray()
+                page = await self._page()
+                data = bytearray()
                 for piece in page.pieces:
                     (self._errors if self._errors is not None and piece.stream == "stderr" else data).extend(
                         piece.data
@@ -72,7 +73,8 @@ class AsyncSessionStream:
 
         The command blocks while the caller takes no pages.
         """
-        sending, keeping = asyncio.create_task(self._send(source)), asyncio.create_task(self._keep_open())
+        sending = asyncio.create_task(self._send(source))
+        keeping = asyncio.create_task(self._keep_open())
         try:
             while not (page := await self._page()).ended:
                 yield page
@@ -130,10 +132,13 @@ class AsyncPortForward:
     """Listens on `port` of 127.0.0.1. For an app, `url` includes its password."""
 
     def __init__(self, core: Core, session: str, name: str) -> None:
-        self._core, self._session, self._name = core, session, name
+        self._core = core
+        self._session = session
+        self._name = name
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.Task[None]] = set()
-        self.port, self.url = 0, ""
+        self.port = 0
+        self.url = ""
 
     async def listen(self, port: int, path: str) -> None:
         """Raises Conflict if the port is unavailable."""
@@ -209,7 +214,8 @@ class PortForward(Blocking):
 
     def __init__(self, background: Background, forward: AsyncPortForward) -> None:
         super().__init__(background, forward)
-        self.port, self.url = forward.port, forward.url
+        self.port = forward.port
+        self.url = forward.url
 
     close = blocking(AsyncPortForward.close)
 

@@ -81,7 +81,8 @@ async def download(execute: Execute, path: str, local: str) -> None:
         raise NotFound(f"there is no directory {parent}{os.sep}")
     try:
         with tempfile.TemporaryDirectory(prefix=".raftos-", dir=parent) as part:
-            item, errors = Path(part, "item"), b""
+            item = Path(part, "item")
+            errors = b""
             pages = execute(["sh", "-ec", _SEND, "sh", path])
             async with _piped(partial(_unpack, item)) as pipe, aclosing(pages):
                 async for page in pages:

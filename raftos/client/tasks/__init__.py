@@ -246,7 +246,8 @@ class AsyncTasks:
         owner: str | None = None,
     ) -> AsyncIterator[Sequence[Task]]:
         """List tasks, the latest submission first, a page at a time, at most `limit` of them."""
-        left, cursor = limit, None
+        left = limit
+        cursor = None
         while left is None or left > 0:
             size = MAX_PAGE if left is None else min(left, MAX_PAGE)
             query = List(state, node, submission, size, cursor, kind or UNSET, name or UNSET, owner or UNSET)
@@ -512,7 +513,8 @@ class AsyncTasks:
         Output is stored on the node that ran the attempt, up to its output limit. `tail` starts with the last
         N lines. Raises NotFound, Unavailable (the node is unreachable, and there is no copy).
         """
-        after, ended = 0, False
+        after = 0
+        ended = False
         while not ended:
             wait_ms = MAX_WAIT_MS if follow else 0
             request = ReadLogs(id=task, attempt=attempt, after=after, tail=tail, wait_ms=wait_ms)
@@ -521,7 +523,9 @@ class AsyncTasks:
                 yield page.pieces
             ended = page.ended or not (follow or page.pieces)
             if page.node is not None:
-                after, tail, attempt = page.next, None, page.attempt
+                after = page.next
+                tail = None
+                attempt = page.attempt
 
     async def logs(
         self, task: str, *, attempt: int | None = None, tail: int | None = None, follow: bool = False

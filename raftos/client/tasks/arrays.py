@@ -48,7 +48,8 @@ def split_array(count: int | None, items: Sequence[str] | None, together: int = 
         group_bytes = sum(len(item.encode(errors="surrogatepass")) for item in group)
         if part and (len(part) == max_count or size_bytes + group_bytes > MAX_ITEMS_BYTES):
             parts.append((None, tuple(part)))
-            part, size_bytes = [], 0
+            part = []
+            size_bytes = 0
         part += group
         size_bytes += group_bytes
     return [*parts, (None, tuple(part))]

@@ -75,7 +75,8 @@ class OutputReader:
             async for events in self.follow(name) if follow else self._stored([whole]):
                 yield events
             return
-        done, progress_s = 0, time.monotonic()
+        done = 0
+        progress_s = time.monotonic()
         while done < whole.count or (follow and whole.state not in ENDED):
             numbers = range(done + 1, min(done + WINDOW, whole.count) + 1)
             tasks = await gather(self._show(f"{name}.{number}") for number in numbers)
@@ -83,7 +84,8 @@ class OutputReader:
             if ready or (tasks and time.monotonic() - progress_s > FOLLOW_AFTER_S):
                 async for events in self._stored(ready) if ready else self.follow(tasks[0].id):
                     yield events
-                done, progress_s = done + (len(ready) or 1), time.monotonic()
+                done = done + (len(ready) or 1)
+                progress_s = time.monotonic()
             if len(ready) < len(tasks) or not tasks:
                 await asyncio.sleep(ARRAY_POLL_S)
             if done == whole.count:
@@ -91,12 +93,15 @@ class OutputReader:
 
     async def follow(self, name: str) -> AsyncIterator[Sequence[OutputEvent]]:
         """Read one task live, over all its attempts."""
-        read, pause_s, before = 0, SHORTEST_PAUSE_S, None
+        read = 0
+        pause_s = SHORTEST_PAUSE_S
+        before = None
         while True:
             task = await self._show(name)
             if (now := (task.state, task.attempt, task.node, task.waits_for)) != before:
                 yield [task]
-                before, pause_s = now, SHORTEST_PAUSE_S
+                before = now
+                pause_s = SHORTEST_PAUSE_S
             if task.attempt > read and task.node and task.state != "assigned":
                 read = task.attempt
                 async for events in self._live(task):
@@ -108,7 +113,8 @@ class OutputReader:
                 pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
 
     async def _live(self, task: TaskDetail) -> AsyncIterator[Sequence[OutputEvent]]:
-        after, has_ended = None, task.state in ENDED
+        after = None
+        has_ended = task.state in ENDED
         while True:
             page = await self._page(task, after, 0 if has_ended else MAX_WAIT_MS)
             if isinstance(page, MissingOutput):

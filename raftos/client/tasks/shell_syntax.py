@@ -37,7 +37,8 @@ def find_script(argv: Sequence[str]) -> tuple[int, int] | None:
     for shell, name in enumerate(names):
         if name not in _SHELLS or names[0] in _NOT_WRAPPERS:
             continue
-        at, has_script = shell + 1, False
+        at = shell + 1
+        has_script = False
         while at < len(argv) and (option := argv[at]).startswith(("-", "+")):
             letters = "" if option.startswith("--") else option
             has_script |= "c" in letters
@@ -93,7 +94,8 @@ class Scanner:
             if self._skip_non_word(end):
                 continue
             if self._take(";;") or self._take(";&"):
-                words, in_pattern = [], True
+                words = []
+                in_pattern = True
             elif not (in_pattern or in_test) and self._take("("):
                 self._parentheses()
                 words = [] if self._script.endswith("()", 0, self._at) else words
@@ -104,7 +106,8 @@ class Scanner:
                 in_pattern &= character != ")"
                 words = words if in_test or character in " \t<>" else []
             else:
-                start, word = self._at, self._word("" if in_pattern else end)
+                start = self._at
+                word = self._word("" if in_pattern else end)
                 is_first = not words or (words[0] == "timeout" and len(words) == 2)
                 if word == MARK and is_first and not (in_pattern or is_array):
                     self.contexts[start] = "command"

@@ -121,7 +121,8 @@ def _protect_script(
             reference = _slot(variable)
         elif context == "bare" and variable == _ITEM and splits and offsets[index] not in scanner.unsplit:
             split = "${=_words}" if words[shell].endswith("zsh") else "${_words}"
-            reference, classify = split + '${_whole:+"$_whole"}', [_CLASSIFY]
+            reference = split + '${_whole:+"$_whole"}'
+            classify = [_CLASSIFY]
         else:
             reference = _REFERENCES[context] % variable
         parts[2 * index + 1] = reference

@@ -218,7 +218,8 @@ class Dialling:
         self._negotiated = 0
         self._claimed = About()
         nonce = os.urandom(NONCE_BYTES)
-        member_id, cluster_id = identity.member_id, identity.cluster_id
+        member_id = identity.member_id
+        cluster_id = identity.cluster_id
         self.hello = _encode(
             Hello(PROTOCOL_VERSION, cluster_id, member_id, peer, nonce, offer, identity.about)
         )

@@ -113,7 +113,8 @@ class FrameReader:
                 return
             data = bytes(self._rest)
             self._rest.clear()
-        start, size_bytes = 0, len(data)
+        start = 0
+        size_bytes = len(data)
         while size_bytes - start >= 4:
             end = start + 4 + self._length_at(data, start)
             if end > size_bytes:

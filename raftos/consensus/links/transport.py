@@ -215,7 +215,9 @@ class Transport:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        arrivals, self._acceptor, self._listener = self._acceptor, None, None
+        arrivals = self._acceptor
+        self._acceptor = None
+        self._listener = None
         if arrivals:
             await arrivals.close()
             await self._links.close_all()
@@ -267,7 +269,8 @@ class Transport:
 
     async def inquire(self, address: str, peer: str, claim: Claim) -> Reply | None:
         """Return the reply of the member at `address`, if any. An older version counts only as `peer`."""
-        inquiry, identity = Inquiry(), replace(self._claiming(claim), member_id=INQUIRER)
+        inquiry = Inquiry()
+        identity = replace(self._claiming(claim), member_id=INQUIRER)
         try:
             link = await self._connect(address, inquiry, Dialling(identity, peer, 1, lambda _: 0))
             try:
@@ -327,7 +330,8 @@ class Transport:
 
     async def _dial_once(self, peer: str) -> bool:
         """Dial `peer` and wait until the link closes. Returns False if it failed or was short-lived."""
-        known, loop = self._peers[peer], asyncio.get_running_loop()
+        known = self._peers[peer]
+        loop = asyncio.get_running_loop()
         for address in dict.fromkeys((known, self._configured.get(peer, known))):
             started_s = loop.time()
             if await self._dial_address(peer, address):
@@ -387,7 +391,8 @@ class _Links:
     def __init__(
         self, listener: Listener, peers: dict[str, str], refused: Callable[[], None], guard: Guard | None
     ) -> None:
-        self._refused, self._guard = refused, guard
+        self._refused = refused
+        self._guard = guard
         self.current: dict[str, Link] = {}
         self.generations: dict[str, int] = {}
         """By member id, the number of the last connection with that member; each reconnect gets a higher
@@ -477,7 +482,9 @@ class _Links:
             self._unlink(older)
         self.current[link.peer] = link
         self.generations[link.peer] = link.generation
-        peer, generation, about = link.peer, link.generation, link.about
+        peer = link.peer
+        generation = link.generation
+        about = link.about
         log.info(
             "peer linked",
             peer=peer,
@@ -491,7 +498,8 @@ class _Links:
         self._notify(link, lambda: self._listener.linked(peer, generation))
 
     def _note_address(self, link: Link) -> None:
-        peer, address = link.peer, link.about.address
+        peer = link.peer
+        address = link.about.address
         if address and address != self._peers.get(peer):
             if peer in self._peers:
                 self._peers[peer] = address

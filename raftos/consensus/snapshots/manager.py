@@ -50,8 +50,11 @@ RETRY_REST_SHARE = 4
 """A failed snapshot is retried no sooner than this many times the duration of its attempt."""
 RECLAIM_SHARE = 64
 """On a nearly full disk, the log is compacted whenever it has grown by 1/64 of the disk's capacity."""
-REST_SHARE, CHEAP_S = 19, 0.25
-"""A snapshot that took longer than `CHEAP_S` is followed by a pause of this many times its duration."""
+
+# A snapshot that took longer than `CHEAP_S` is followed by a pause of this many times its duration.
+REST_SHARE = 19
+CHEAP_S = 0.25
+
 MAX_LOG_SHARE = 16
 """That pause ends once the log has this many times the state's size, or half of the spare disk space."""
 NEARLY_DUE_SHARE = 0.5
@@ -334,7 +337,8 @@ class SnapshotManager:
         if problem := self._machine.try_save():
             self._on_create_failed(NotReady(problem))
             return
-        self._creating, self._began_at = True, self._io.now()
+        self._creating = True
+        self._began_at = self._io.now()
         self._copier(self._copy, self._on_copied)
 
     def _on_copied(self, copied: Copied | RaftosError) -> None:
@@ -423,7 +427,8 @@ class SnapshotManager:
 
     def _on_create_failed(self, error: RaftosError) -> None:
         log.error("creating a snapshot failed", reason=error.message)
-        spent_s, self._creating = self._io.now() - self._began_at if self._creating else 0.0, False
+        spent_s = self._io.now() - self._began_at if self._creating else 0.0
+        self._creating = False
         self._not_before = self._io.now() + max(RETRY_S, RETRY_REST_SHARE * spent_s)
         waiting, self._waiting = self._waiting, []
         for each in waiting:
@@ -452,7 +457,8 @@ class SnapshotManager:
 
         The most recent entries are retained for lagging followers.
         """
-        newest, before_first = self._snapshots.newest, self._journal.first_index - 1
+        newest = self._snapshots.newest
+        before_first = self._journal.first_index - 1
         if isinstance(durable_index, RaftosError) or newest is None:
             log.warning("the log is not trimmed for now", reason=str(durable_index))
             self._deferred_trim_index = None

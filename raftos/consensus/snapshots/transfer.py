@@ -294,7 +294,8 @@ class SnapshotTransfer:
         """Record that a downloaded snapshot failed to install; ignore the leader's offers until
         `again_at`.
         """
-        self._fetch, self._not_before = None, again_at
+        self._fetch = None
+        self._not_before = again_at
 
     def _abort(self, fetch: _Fetch, reason: object) -> None:
         log.warning(
@@ -403,7 +404,8 @@ class SnapshotTransfer:
                     now  # A read for this follower is still in progress, so the follower is not idle.
                 )
             elif not serving.is_installed and matched(peer) >= serving.pin.stored.header.index:
-                serving.requested_at, serving.is_installed = now, True
+                serving.requested_at = now
+                serving.is_installed = True
             elif now > serving.ends_at:
                 self._stop_serving(peer)
 

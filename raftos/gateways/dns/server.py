@@ -23,14 +23,16 @@ ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - what `:PORT` asks for
 MAX_QUERY_BYTES = 1_024
 MAX_CONNECTIONS = 100
 IDLE_S = 10.0
-CPU_SHARE, BURST_S = 0.25, 0.2
+CPU_SHARE = 0.25
+BURST_S = 0.2
 
 
 @asynccontextmanager
 async def serve_dns(member: Member, address: str) -> AsyncIterator[None]:
     """Raises StartupError if it cannot listen."""
     host, port = split_address(address)
-    server, loop = _Server(member), asyncio.get_running_loop()
+    server = _Server(member)
+    loop = asyncio.get_running_loop()
     with ExitStack() as stack:
         stack.callback(server.close)
         try:
@@ -90,13 +92,15 @@ class _Server:
     def _respond(self, packet: bytes, *, is_tcp: bool) -> bytes | None:
         if len(packet) > MAX_QUERY_BYTES:
             return None
-        began_s, cpu_s = max(self._spent_until_s, time.monotonic()), time.thread_time()
+        began_s = max(self._spent_until_s, time.monotonic())
+        cpu_s = time.thread_time()
         response = respond(packet, self._find, is_tcp=is_tcp)
         self._spent_until_s = began_s + (time.thread_time() - cpu_s) / CPU_SHARE
         return response
 
     def _find(self, name: str) -> list[ServiceInstance]:
-        member, labels = self._member, self._member.config.labels
+        member = self._member
+        labels = self._member.config.labels
         if member.lost is not None or member.machine.level < SERVICES_SINCE:
             raise NotReady("this member cannot look up services")
         query = FindInstances(name, member.config.name, labels.get("zone", ""), labels.get("region", ""))

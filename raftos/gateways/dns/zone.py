@@ -21,7 +21,10 @@ from raftos.errors import NotFound, RaftosError
 from raftos.state.domains.services import DNS_LABEL, DNS_ZONE, ServiceInstance
 
 TTL_S = 1
-HEADER_BYTES, PLAIN_UDP_BYTES, EDNS_UDP_BYTES, TCP_BYTES = 12, 512, 1_232, 65_535
+HEADER_BYTES = 12
+PLAIN_UDP_BYTES = 512
+EDNS_UDP_BYTES = 1_232
+TCP_BYTES = 65_535
 MIN_RECORD_BYTES = 16
 ZONE = name.from_text(DNS_ZONE)
 _SOA = rrset.from_text(ZONE, TTL_S, "IN", "SOA", f"{ZONE} hostmaster.{ZONE} 1 3600 600 86400 {TTL_S}")

@@ -14,9 +14,11 @@ from raftos.errors import RaftosError
 from raftos.member.handlers.beacons import BEAT_S
 from raftos.member.member import Member
 
-TOPIC, BEACON_MS = "raftos/etcd", 60_000
+TOPIC = "raftos/etcd"
+BEACON_MS = 60_000
 REQUEST = b"etcd-url"
-REQUEST_S, RETRY_S = 0.5, 0.1
+REQUEST_S = 0.5
+RETRY_S = 0.1
 STARTUP_S = BEAT_S + 1
 """For this long, a list waits for links, and for the beacons of versions that reject `REQUEST`."""
 

@@ -24,15 +24,25 @@ from raftos.errors import (
 )
 from raftos.state.domains import etcd
 
-UNKNOWN, DEADLINE_EXCEEDED = 2, 4
-INVALID, NOT_FOUND, DENIED, EXHAUSTED, FAILED, OUT_OF_RANGE = 3, 5, 7, 8, 9, 11
-UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 12, 13, 14, 16
+UNKNOWN = 2
+DEADLINE_EXCEEDED = 4
+INVALID = 3
+NOT_FOUND = 5
+DENIED = 7
+EXHAUSTED = 8
+FAILED = 9
+OUT_OF_RANGE = 11
+UNIMPLEMENTED = 12
+INTERNAL = 13
+UNAVAILABLE = 14
+UNAUTHENTICATED = 16
 
 _STATUS = {
     INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 429, FAILED: 412, OUT_OF_RANGE: 400,
     UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503, UNAUTHENTICATED: 401, UNKNOWN: 500,
 }  # fmt: skip
-NO_LEADER, TIMED_OUT = "etcdserver: no leader", "etcdserver: request timed out"
+NO_LEADER = "etcdserver: no leader"
+TIMED_OUT = "etcdserver: request timed out"
 NOT_STARTED = "there is no connection available"
 """After this message, unlike etcd's own, clientv3 retries a write at its next endpoint."""
 PERMISSION_DENIED = "etcdserver: permission denied"
@@ -88,7 +98,8 @@ def _json_code(error: RaftosError) -> int:
 
 
 def body_of(error: RaftosError) -> dict[str, str | int]:
-    code, message = _json_code(error), error.message
+    code = _json_code(error)
+    message = error.message
     if code == UNAVAILABLE:
         message = f"{TIMED_OUT} ({message})"
     return {"error": message, "message": message, "code": code}

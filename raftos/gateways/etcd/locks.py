@@ -30,8 +30,11 @@ from raftos.state.domains import etcd
 DEFAULT_TTL_S = 60
 STEP_S = 7.0
 """The deadline of each read or write of a call that waits."""
-CLEANUP_S, CLOSE_S = 60.0, 2.0
-"""How long a failed call tries to delete its key, and how long that may delay the member's stop."""
+
+# How long a failed call tries to delete its key, and how long that may delay the member's stop.
+CLEANUP_S = 60.0
+CLOSE_S = 2.0
+
 LOST_S = 3.0
 """A wait ends when this member has had no leader for this long, so that the client fails over."""
 EXPIRED = "mutex: session is expired"
@@ -98,7 +101,8 @@ class LockService:
 
     async def observe(self, name: bytes, who: Identity) -> AsyncIterator[Message]:
         """Yield the leader and each change of it, in order. Compacted changes are skipped."""
-        revision, sent = 0, None
+        revision = 0
+        sent = None
         while True:
             try:
                 found = await self._read(who, oldest_key(name, revision))
@@ -134,7 +138,8 @@ class LockService:
             raise
 
     async def _enqueue(self, request: wire.CampaignRequest, who: Identity) -> _Entry:
-        lease, deadline = request.lease or new_lease_id(), time.monotonic() + STEP_S
+        lease = request.lease or new_lease_id()
+        deadline = time.monotonic() + STEP_S
         put = etcd.Put(b"%b/%x" % (request.name, lease), request.value, lease, prev=True)
         find = etcd.Find(
             *_span(request.name), limit=1, sort_target="created", sort_order="ascend", keys_only=True
@@ -193,7 +198,8 @@ class LockService:
             raise LockFailed(error.message) from None
 
     async def _read(self, who: Identity, query: etcd.Range) -> etcd.Found:
-        who, deadline = self._member.still_allow(who, RANGE), time.monotonic() + STEP_S
+        who = self._member.still_allow(who, RANGE)
+        deadline = time.monotonic() + STEP_S
         found: etcd.Found = await self._service.query(who, query, deadline, stale=query.revision > 0)
         return found
 

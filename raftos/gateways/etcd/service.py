@@ -51,10 +51,11 @@ from raftos.state.domains.access import CHANGES
 from raftos.state.domains.access.policies import ANONYMOUS
 from raftos.state.domains.etcd.queries import read_transaction
 
-VERSION, CLUSTER_VERSION = "3.5.24", "3.5.0"
-"""The etcd version reported to clients, which choose features by it. kubeadm 1.34 accepts no older one. From
-3.5.13, Kubernetes serves consistent lists from its cache, which needs reliable progress requests.
-"""
+# The etcd version reported to clients, which choose features by it. kubeadm 1.34 accepts no older one. From
+# 3.5.13, Kubernetes serves consistent lists from its cache, which needs reliable progress requests.
+VERSION = "3.5.24"
+CLUSTER_VERSION = "3.5.0"
+
 MIN_SIZE_BYTES = 4_096
 """etcdctl 3.6 divides by the reported size."""
 BARRIER_S = 0.5
@@ -110,7 +111,8 @@ class EtcdService:
     async def commit(self, who: Identity, command: Command, kind: type[Answer], deadline: float) -> Answer:
         """Commit a command and return its result, retrying under one request id until the deadline."""
         consensus = self.member.consensus
-        request_id, is_first = new_request_id(consensus.cluster_time_ms()), True
+        request_id = new_request_id(consensus.cluster_time_ms())
+        is_first = True
         doubt: OutcomeUnknown | None = None
         while True:
             [outcome] = await self.member.submit(who, [(request_id, command)], deadline)
@@ -130,7 +132,8 @@ class EtcdService:
                 await asyncio.sleep(RETRY_S)
                 if is_busy:  # The rejection is the recorded result of this request id.
                     request_id = new_request_id(consensus.cluster_time_ms())
-            is_first, doubt = False, outcome if isinstance(outcome, OutcomeUnknown) else doubt
+            is_first = False
+            doubt = outcome if isinstance(outcome, OutcomeUnknown) else doubt
 
     async def query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
         is_stale = stale and self._has_caught_up

@@ -35,8 +35,11 @@ PROGRESS_S = 10.0
 CHECK_INTERVAL_S = 1.0
 MAX_WATCHES = 100_000
 """The limit on one member's watches. A watch counts once more for each KiB of its keys."""
-MAX_LOOP_BYTES, MAX_LOOP_CHANGES = 4 * 1024 * 1024, 2 * etcd.MAX_PAGE
-"""A revision with more to send is read on the reader thread."""
+
+# A revision with more to send is read on the reader thread.
+MAX_LOOP_BYTES = 4 * 1024 * 1024
+MAX_LOOP_CHANGES = 2 * etcd.MAX_PAGE
+
 FRAGMENT_BYTES = etcd.MAX_REQUEST_BYTES
 _FILTERS = {"NOPUT": 0, "NODELETE": 1}
 
@@ -75,7 +78,8 @@ def _blocks(events: Iterable[bytes]) -> Iterator[bytes]:
     for event in events:
         if block and (size_bytes + len(event) > FRAGMENT_BYTES or len(block) == MAX_LOOP_CHANGES):
             yield b"".join(block)
-            block, size_bytes = [], 0
+            block = []
+            size_bytes = 0
         block.append(event)
         size_bytes += len(event)
     if block:
@@ -104,11 +108,14 @@ class _Watch:
 
     def send(self, revision: int, blocks: Sequence[bytes]) -> None:
         """Send the events of whole revisions, in one message unless the client accepts fragments."""
-        self.sent_s, first, size_bytes = time.monotonic(), 0, 0
+        self.sent_s = time.monotonic()
+        first = 0
+        size_bytes = 0
         for position, block in enumerate(blocks) if self.request.fragment else ():
             if size_bytes and size_bytes + len(block) > FRAGMENT_BYTES:
                 self.stream.respond(self.request.watch_id, revision, blocks[first:position], fragment=True)
-                first, size_bytes = position, 0
+                first = position
+                size_bytes = 0
             size_bytes += len(block)
         self.stream.respond(self.request.watch_id, revision, blocks[first:])
 
@@ -184,7 +191,8 @@ class WatchHub:
         self._schedule()
         for stream in list(self.streams):
             stream.guarded(stream.check)
-        interval_s, loop = min(CHECK_INTERVAL_S, PROGRESS_S), asyncio.get_running_loop()
+        interval_s = min(CHECK_INTERVAL_S, PROGRESS_S)
+        loop = asyncio.get_running_loop()
         self._timer = loop.call_later(interval_s, self._check) if self.streams else None
 
     # Synced watches
@@ -248,7 +256,8 @@ class WatchHub:
                 *its_segments,
             )
             if (own := shared.get(selection)) is None:
-                events, matched = encoded[form], sorted(at for each in its_segments for at in positions[each])
+                events = encoded[form]
+                matched = sorted(at for each in its_segments for at in positions[each])
                 accepted = [at for at in matched if watch.accepts(page.changes[at])]
                 events.update((at, watch.encode(page.changes[at])) for at in accepted if at not in events)
                 own = shared[selection] = list(_blocks(events[at] for at in accepted))

@@ -37,7 +37,8 @@ KINDS = {
     f"{STREAMING}{ALGORITHM}-PAYLOAD",
     f"{STREAMING}{ALGORITHM}-PAYLOAD-TRAILER",
 }
-MAX_LINE_BYTES, MAX_TRAILERS = 4096, 16
+MAX_LINE_BYTES = 4096
+MAX_TRAILERS = 16
 BLOCK_BYTES = 64 * 1024
 _EMPTY = hashlib.sha256().hexdigest()
 _SHA256 = re.compile("[0-9a-f]{64}")
@@ -219,7 +220,8 @@ class Chunks:
         """
         if self._rest:
             count = min(len(self._rest), len(target))
-            target[:count], self._rest = self._rest[:count], self._rest[count:]
+            target[:count] = self._rest[:count]
+            self._rest = self._rest[count:]
             return count
         if count := await self._source(target):
             return count

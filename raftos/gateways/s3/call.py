@@ -128,7 +128,8 @@ class Call:
 
     async def open(self, bucket: str = "", key: str = "") -> files.Opened:
         """Open this request's object, or the one named by `bucket` and `key`. Raises S3Error."""
-        bucket, key = bucket or self.bucket, key or self.key
+        bucket = bucket or self.bucket
+        key = key or self.key
         if key.endswith("/"):
             return await self._open_folder(bucket, key)
         try:

@@ -17,8 +17,10 @@ from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.xml import Element
 
 PREFIX = "x-amz-checksum-"
-TYPE, ALGORITHM = "x-amz-checksum-type", "x-amz-checksum-algorithm"
-COMPOSITE, FULL = "COMPOSITE", "FULL_OBJECT"
+TYPE = "x-amz-checksum-type"
+ALGORITHM = "x-amz-checksum-algorithm"
+COMPOSITE = "COMPOSITE"
+FULL = "FULL_OBJECT"
 NAMES = ("crc32", "crc32c", "crc64nvme", "md5", "sha1", "sha256", "sha512")
 _MODELS = {"crc32": "CRC32", "crc32c": "CRC32C", "crc64nvme": "CRC64-NVME"}
 _CRC_BYTES = {"crc32": 4, "crc32c": 4, "crc64nvme": 8}
@@ -123,7 +125,8 @@ def combine(begun: Mapping[str, str], parts: Sequence[tuple[int, Mapping[str, st
         digest = begin(name)
         digest.update(memoryview(b"".join(digests)))
         return {PREFIX + name: f"{b64encode(digest.digest()).decode()}-{len(parts)}", TYPE: COMPOSITE}
-    model, whole = _model(name), int.from_bytes(digests[0], "big")
+    model = _model(name)
+    whole = int.from_bytes(digests[0], "big")
     for (size_bytes, _), each in zip(parts[1:], digests[1:], strict=True):
         whole = model.combine(whole, int.from_bytes(each, "big"), size_bytes)
     return as_headers(name, whole.to_bytes(_CRC_BYTES[name], "big"))

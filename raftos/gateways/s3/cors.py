@@ -61,7 +61,8 @@ async def delete(call: Call) -> Response:
 
 def preflight(request: Request, rules: Sequence[files.CorsRule]) -> Response:
     """Answer OPTIONS, which browsers send without credentials. Raises S3Error."""
-    origin, method = request.header(b"origin"), request.header(b"access-control-request-method")
+    origin = request.header(b"origin")
+    method = request.header(b"access-control-request-method")
     if not origin or not method:
         raise S3Error("BadRequest", "a preflight request needs Origin and Access-Control-Request-Method")
     names = (request.header(b"access-control-request-headers") or "").lower().replace(",", " ").split()

@@ -23,7 +23,8 @@ _unencrypted_at = WeakKeyDictionary[object, int]()
 
 def confirm(call: Call) -> str:
     """Return the response's header line, if any. Raises S3Error if the requested encryption is missing."""
-    member, requested = call.space.member, call.header(ENCRYPTION)
+    member = call.space.member
+    requested = call.header(ENCRYPTION)
     if requested not in {None, "AES256"}:
         raise not_implemented(f"{ENCRYPTION} supports only AES256")
     if not requested and _unencrypted_at.get(member) == member.machine.applied_index:

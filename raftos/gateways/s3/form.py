@@ -60,7 +60,8 @@ def check_signature(fields: Mapping[str, str], secrets: Sequence[str]) -> None:
 
 def check_policy(fields: Mapping[str, str], now_s: float) -> range:
     """Check the fields, which include `bucket`, and return the allowed sizes of the file. Raises S3Error."""
-    sizes, covered = range(sys.maxsize), set(_NEED_NO_CONDITION)
+    sizes = range(sys.maxsize)
+    covered = set(_NEED_NO_CONDITION)
     try:
         policy = msgspec.json.decode(b64decode(fields["policy"]), type=_Policy)
         if datetime.fromisoformat(policy.expiration).timestamp() < now_s:

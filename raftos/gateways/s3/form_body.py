@@ -87,7 +87,8 @@ class Form(BodyStream):
             if not self._ready:
                 await self._advance()
             count = min(len(self._ready), len(buffer) - filled)
-            buffer[filled : filled + count], self._ready = self._ready[:count], self._ready[count:]
+            buffer[filled : filled + count] = self._ready[:count]
+            self._ready = self._ready[count:]
             filled += count
         return filled
 
@@ -100,7 +101,8 @@ class Form(BodyStream):
             if not block:
                 raise _malformed("it ends inside the file")
             end = max(0, len(content) - len(self._delimiter))
-        self._ready, self._rest = memoryview(content)[:end], content[end:]
+        self._ready = memoryview(content)[:end]
+        self._rest = content[end:]
         self._file_bytes += end
         if self._file_bytes >= self.sizes.stop:
             raise S3Error("EntityTooLarge", f"the policy allows at most {self.sizes.stop - 1} bytes")

@@ -235,7 +235,9 @@ class Gateway:
         if request.method == "POST" and request.intake is not None:
             return await self._upload_form(request, bucket, rules)
         call = await self._authenticate(request)
-        call.bucket, call.key, call.rules = bucket, key, rules
+        call.bucket = bucket
+        call.key = key
+        call.rules = rules
         return await _serve(call, _handler_of(call))
 
     async def _authenticate(self, request: Request) -> Call:
@@ -285,7 +287,9 @@ class Gateway:
             body.sizes = form.check_policy(fields, time.time())
         put = msgspec.structs.replace(request, headers=form.headers_of(fields), intake=body)
         call = Call(self._space, put, {}, _UNSIGNED_BODY, b"")
-        call.bucket, call.key, call.rules = bucket, fields["key"], rules
+        call.bucket = bucket
+        call.key = fields["key"]
+        call.rules = rules
         scheme = self._member.endpoint.partition(":")[0]
         origin = f"{scheme}://{request.header(b'host')}"
         return await _serve(call, partial(form.upload, fields=fields, origin=origin))

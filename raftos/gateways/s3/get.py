@@ -63,7 +63,8 @@ async def read(call: Call) -> Response:
         stored |= _checksum(opened.headers) and _checksum(
             {**opened.headers, **(of_part or {}), **_type(opened)}
         )
-    kind, header_text = encode_header_value(kind), header_lines(headers | stored)
+    kind = encode_header_value(kind)
+    header_text = header_lines(headers | stored)
     response = StreamResponse(
         status, b"", kind, header_text, no_store=False, run=no_body, size_bytes=stop - start
     )

@@ -13,7 +13,8 @@ from raftos.gateways.s3.errors import S3Error, not_implemented
 from raftos.gateways.s3.xml import Element, Malformed, check_children, number_at
 from raftos.state.domains import files
 
-_ABORT, _ABORT_DAYS = "AbortIncompleteMultipartUpload", "DaysAfterInitiation"
+_ABORT = "AbortIncompleteMultipartUpload"
+_ABORT_DAYS = "DaysAfterInitiation"
 _CHILDREN = {
     "Rule": ("ID", "Status", "Prefix", "Filter", "Expiration", _ABORT),
     "Filter": ("Prefix",),

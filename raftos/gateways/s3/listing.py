@@ -48,7 +48,8 @@ class _Listing:
     def __init__(self, call: Call) -> None:
         self.call = call
         parameters = call.parameters
-        self.prefix, self.delimiter = parameters.get("prefix", ""), parameters.get("delimiter", "")
+        self.prefix = parameters.get("prefix", "")
+        self.delimiter = parameters.get("delimiter", "")
         self.limit = number_in(call, "max-keys", MAX_KEYS)
         self._is_quoted = parameters.get("encoding-type") == "url"
 
@@ -87,13 +88,15 @@ class _Listing:
     async def _page_by_grouping(self, after: str) -> Page:
         keys: list[files.Found] = []
         groups: list[str] = []
-        last, begun = "", after
+        last = ""
+        begun = after
         while True:
             found = await self._walk(after, MAX_KEYS)
             for each in found.items:
                 if each.name <= after:
                     continue  # The key falls under the previous common prefix.
-                after, at = each.name, each.name.find(self.delimiter, len(self.prefix))
+                after = each.name
+                at = each.name.find(self.delimiter, len(self.prefix))
                 group = each.name[: at + len(self.delimiter)] if at >= 0 else ""
                 if group:
                     after = group + _MAX_CHAR
@@ -162,7 +165,8 @@ async def objects(call: Call) -> Response:
     """ListObjects and ListObjectsV2."""
     if call.parameters.get("list-type") == "2":
         return await _objects_v2(call)
-    listing, marker = _Listing(call), call.parameters.get("marker", "")
+    listing = _Listing(call)
+    marker = call.parameters.get("marker", "")
     page = await listing.page(marker)
     # Clients URL-decode the prefix in the other listings, but not in ListObjects version 1.
     found = [*listing.elements(page, plain_prefix=True), ("Marker", listing.name(marker))]
@@ -173,8 +177,10 @@ async def objects(call: Call) -> Response:
 
 
 async def _objects_v2(call: Call) -> Response:
-    listing, parameters = _Listing(call), call.parameters
-    token, start = parameters.get("continuation-token"), parameters.get("start-after", "")
+    listing = _Listing(call)
+    parameters = call.parameters
+    token = parameters.get("continuation-token")
+    start = parameters.get("start-after", "")
     page = await listing.page(_read_token(call, token) if token else start)
     found = [*listing.elements(page), ("KeyCount", len(page.keys) + len(page.groups))]
     if token is not None:
@@ -205,7 +211,8 @@ def _read_token(call: Call, token: str) -> str:
 
 async def versions(call: Call) -> Response:
     """ListObjectVersions: each object has a single version, `null`."""
-    listing, marker = _Listing(call), call.parameters.get("key-marker", "")
+    listing = _Listing(call)
+    marker = call.parameters.get("key-marker", "")
     page = await listing.page(marker)
     found = [*listing.elements(page), ("KeyMarker", listing.name(marker)), ("VersionIdMarker", "")]
     if page.next:
@@ -218,13 +225,17 @@ async def versions(call: Call) -> Response:
 async def buckets(call: Call) -> Response:
     """ListBuckets."""
     limit = number_in(call, "max-buckets", MAX_KEYS) or MAX_KEYS
-    prefix, token = call.parameters.get("prefix", ""), call.parameters.get("continuation-token", "")
-    after, found, more = token, list[files.Found](), True
+    prefix = call.parameters.get("prefix", "")
+    token = call.parameters.get("continuation-token", "")
+    after = token
+    found = list[files.Found]()
+    more = True
     while more and len(found) <= limit:
         page = await call.query(files.Walk("/", prefix, after, deep=False))
         # Top-level files are not buckets.
         found += [each for each in page.items if each.name.endswith("/")]
-        after, more = page.items[-1].name if page.items else "", page.more
+        after = page.items[-1].name if page.items else ""
+        more = page.more
     shown: list[Element] = [
         ("Bucket", [("Name", each.name.removesuffix("/")), ("CreationDate", moment(each.modified_ms))])
         for each in found[:limit]

@@ -114,7 +114,8 @@ async def copy_part(call: Call) -> Response:
     _part_number(call)
     begun = await _find_upload(call)
     source = await source_of(call)
-    start, stop = 0, source.size_bytes
+    start = 0
+    stop = source.size_bytes
     if (requested := call.header("x-amz-copy-source-range")) is not None:
         found = span(requested, source.size_bytes)
         last = requested.rpartition("-")[2]

@@ -81,7 +81,8 @@ class _Pipe:
                 if not self._block:
                     break
                 count = min(len(self._block), len(buffer) - filled)
-                buffer[filled : filled + count], self._block = self._block[:count], self._block[count:]
+                buffer[filled : filled + count] = self._block[:count]
+                self._block = self._block[count:]
                 filled += count
                 self._change.notify_all()
         return filled

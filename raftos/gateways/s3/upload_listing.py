@@ -40,16 +40,21 @@ async def list_uploads(call: Call) -> Response:
     )
     limit = number_in(call, "max-uploads", MAX_KEYS)
     items: list[Element] = []
-    last_key, last_id, is_truncated = key_marker, id_marker, False
+    last_key = key_marker
+    last_id = id_marker
+    is_truncated = False
     async for each in uploads_in(call, prefix, key_marker):
-        key, upload_id = each.path.removeprefix(f"/{call.bucket}/"), each.upload.hex()
+        key = each.path.removeprefix(f"/{call.bucket}/")
+        upload_id = each.upload.hex()
         if delimiter and (at := key.find(delimiter, len(prefix))) >= 0:
-            key, upload_id = key[: at + len(delimiter)], ""
+            key = key[: at + len(delimiter)]
+            upload_id = ""
         if (key, upload_id) <= (last_key, last_id) or (key == key_marker and not id_marker):
             continue
         if is_truncated := len(items) == limit:
             break
-        last_key, last_id = key, upload_id
+        last_key = key
+        last_id = upload_id
         name = encoded(call, key)
         items.append(_upload(call, name, each) if upload_id else ("CommonPrefixes", [("Prefix", name)]))
     found: list[Element] = [

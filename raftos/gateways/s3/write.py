@@ -56,7 +56,8 @@ async def store(call: Call) -> dict[str, str]:
 
 
 async def _put_small(call: Call, body: Body, expected: int | None) -> None:
-    uploads, described = call.files.uploads, call.stored_headers()
+    uploads = call.files.uploads
+    described = call.stored_headers()
     assert body.size_bytes is not None
     async with uploads.reading(body.size_bytes, body.fill) as content:
         body.update_hashes(content)
@@ -107,7 +108,8 @@ async def expected_version(call: Call) -> int | None:
 
     Raises S3Error if a precondition fails.
     """
-    if_match, if_none_match = call.header("if-match"), call.header("if-none-match")
+    if_match = call.header("if-match")
+    if_none_match = call.header("if-none-match")
     if if_match is None and if_none_match is None:
         return None
     try:
@@ -175,7 +177,8 @@ async def copy(call: Call) -> Response:
         except Conflict as error:
             raise conflict_error(error, with_condition=expected is not None) from None
         break
-    modified, etag = moment(int(time.time() * 1000)), etag_of(headers, source.sha256)
+    modified = moment(int(time.time() * 1000))
+    etag = etag_of(headers, source.sha256)
     return document(
         "CopyObjectResult",
         [("LastModified", modified), ("ETag", f'"{etag}"'), *checksums.elements(headers)],

@@ -53,7 +53,9 @@ class Malformed(ValueError):
 
 def parse(body: bytes, root: str) -> Node:
     """Parse a document whose root has the name `root`, without namespace prefixes. Raises Malformed."""
-    builder, levels, numbers = TreeBuilder(), list[str](), count(1)
+    builder = TreeBuilder()
+    levels = list[str]()
+    numbers = count(1)
 
     def begin(name: str, _attributes: dict[str, str]) -> None:
         name = name.rpartition(":")[2]

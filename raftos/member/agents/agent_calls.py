@@ -57,7 +57,8 @@ class AgentCaller:
         call = Errand(secrets.token_hex(16), verb, body, self._reply_to)
         outcome: asyncio.Future[Return] = asyncio.get_running_loop().create_future()
         self._pending[call.id] = outcome
-        until_s, reason = time.monotonic() + timeout_s, f"no response within {timeout_s:g} s"
+        until_s = time.monotonic() + timeout_s
+        reason = f"no response within {timeout_s:g} s"
         try:
             while not outcome.done() and (left_s := until_s - time.monotonic()) > 0:
                 try:

@@ -195,7 +195,8 @@ class AgentRelay:
 
     def _flush(self) -> None:
         self._flush_timer = None
-        batch, self._unsent = self._unsent[:MAX_BATCH_HEARTBEATS], self._unsent[MAX_BATCH_HEARTBEATS:]
+        batch = self._unsent[:MAX_BATCH_HEARTBEATS]
+        self._unsent = self._unsent[MAX_BATCH_HEARTBEATS:]
         batch = [pending for pending in batch if not pending.answered.done()]
         if batch:
             task = asyncio.get_running_loop().create_task(self._send_batch(batch), name="agents")
@@ -274,7 +275,8 @@ class AgentRelay:
             self._release(agent_id, response)
 
     def _enqueue(self, agent_id: str, call: Errand) -> None:
-        loop, queue = asyncio.get_running_loop(), self._queues.setdefault(agent_id, CallQueue())
+        loop = asyncio.get_running_loop()
+        queue = self._queues.setdefault(agent_id, CallQueue())
         queue.put(call, loop.time())
         if queue.removal is not None:
             queue.removal.cancel()

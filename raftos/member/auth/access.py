@@ -123,7 +123,8 @@ class AccessService:
 
         Raises Unauthorized, Unavailable.
         """
-        member, user = self._member, request.user
+        member = self._member
+        user = request.user
         await member.consensus.read_barrier(deadline)
         if not await self._is_password(user, request.password, address, deadline + ETCD_WAIT_S):
             raise Unauthorized("invalid user name or password")
@@ -227,7 +228,8 @@ class AccessService:
                 check_secret(name)
                 who.grants.require("read", "secret", name)
         assert who.role is not None
-        now_ms, ahead_ms = self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
+        now_ms = self._member.consensus.cluster_time_ms()
+        ahead_ms = self._member.machine.ahead_ms
         until_ms = now_ms + request.ttl_ms
         until_ms = min(until_ms, who.expires_ms or until_ms)
         claims = Claims(

@@ -329,14 +329,13 @@ class Credentials:
         claims = self.signer.read(token)
         if claims is None or claims.aud != self.cluster:
             return None
-        expires_ms, login = claims.exp * 1000 - self.ahead_ms(), HOLDER
+        expires_ms = claims.exp * 1000 - self.ahead_ms()
+        login = HOLDER
         if claims.sid != keys.ADMINISTRATOR:
             if (found := self.find(claims.sid)) is None:
                 return None
-            expires_ms, login = (
-                min(expires_ms, found.expires_ms or expires_ms),
-                self._identity(found, claims.sid),
-            )
+            expires_ms = min(expires_ms, found.expires_ms or expires_ms)
+            login = self._identity(found, claims.sid)
         is_old = not self.signer.is_current(token)
         self.note_use(usage.JWT, claims.sid, is_old=is_old)
         login = self._of_secret(login, is_old=is_old)
@@ -355,11 +354,14 @@ def _as_launcher(who: Identity, spec: Spec, task: int) -> Identity:
 
     The program can take this token from its launcher, so only a flow's step may read other jobs' outputs.
     """
-    root, staged = layout.root_of(spec.argv[1]), spec.argv[1].rpartition("/")[0]
+    root = layout.root_of(spec.argv[1])
+    staged = spec.argv[1].rpartition("/")[0]
     own = layout.task_folder(root, name_of(task))
-    readable, permissions = {staged, own}, roles.LAUNCHER
+    readable = {staged, own}
+    permissions = roles.LAUNCHER
     if layout.AFTER_VARIABLE in spec.env:
-        readable, permissions = {staged, f"{root}/runs"}, roles.STEP_LAUNCHER
+        readable = {staged, f"{root}/runs"}
+        permissions = roles.STEP_LAUNCHER
 
     def granted(mode: Mode, *folders: str) -> tuple[str, ...]:
         return tuple(sorted(f"files:{each}/" for each in folders if who.grants.allows(mode, "files", each)))

@@ -61,7 +61,8 @@ class CompactionService:
 
     async def _poll(self) -> CompactedMember:
         """Start a compaction unless one is in progress, and wait a little for its result."""
-        task, is_abandoned = self._task, time.monotonic() - self._requested_s > RESULT_KEPT_S
+        task = self._task
+        is_abandoned = time.monotonic() - self._requested_s > RESULT_KEPT_S
         if task is None or (task.done() and is_abandoned):
             task = self._task = asyncio.create_task(self._compact(), name="compact")
             self._timer = StallTimer()
@@ -93,7 +94,9 @@ class CompactionService:
             await asyncio.sleep(0.05)
 
     async def _compact(self) -> CompactedMember:
-        member, machine, consensus = self._member, self._member.machine, self._member.consensus
+        member = self._member
+        machine = self._member.machine
+        consensus = self._member.consensus
         member.trust.require()
         if consensus.status().role == Role.LEADER and len(consensus.status().voters) > 1:
             await consensus.transfer(None, time.monotonic() + TRANSFER_S)
@@ -111,7 +114,8 @@ class CompactionService:
         return CompactedMember(member.config.name, before.live_bytes + before.unused_bytes, after.live_bytes)
 
     async def _replace_state(self) -> None:
-        machine, name = self._member.machine, self._member.config.name
+        machine = self._member.machine
+        name = self._member.config.name
         deadline = time.monotonic() + WAIT_S
         with machine.writer_paused():
             while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event

@@ -79,7 +79,8 @@ class ContractService:
             raise
 
     async def call(self, request: rpc.CallContract, who: Identity, deadline: float) -> ledger.Receipt:
-        name, payment = request.name, request.payment
+        name = request.name
+        payment = request.payment
         if not _FUNCTION.fullmatch(request.function):
             raise InvalidInput(f"{shown(request.function)} is not a function that can be called")
         check_name("id", request.id, ledger.MAX_ID_BYTES)

@@ -36,7 +36,8 @@ class DefinitionService:
         self.served = (rpc.COMPARE.by(self.compare), rpc.HISTORY.by(self.history))
 
     async def compare(self, request: rpc.CompareDefinition, who: Identity, deadline: float) -> rpc.Difference:
-        member, command = self._member, request.command
+        member = self._member
+        command = request.command
         await member.consensus.read_barrier(deadline)
         await member.writes.check_write(who, command, deadline)
         if isinstance(command, PutService):
@@ -49,12 +50,17 @@ class DefinitionService:
 
 
 def _history(service: ServiceDetail, db: sqlite3.Connection) -> rpc.ServiceHistory:
-    items, previous, old, current = [], None, _BLANK, _BLANK
+    items = []
+    previous = None
+    old = _BLANK
+    current = _BLANK
     for version in sorted(each.version for each in service.versions):
         if new := service_records.template_of(db, service.name, version):
             changes = _changes((old,), (new,), is_new=previous is None)
             items.append(rpc.VersionChanges(version, previous, changes))
-            previous, old, current = version, new, new if version == service.version else current
+            previous = version
+            old = new
+            current = new if version == service.version else current
     fields = _changes((_BLANK, ServiceSettings()), (current, service.settings), is_new=True)
     return rpc.ServiceHistory(items[::-1], {each.field: each.new for each in fields})
 
@@ -66,7 +72,8 @@ def _accepted(result: Value | Rejected) -> Value:
 
 
 def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection) -> rpc.Difference:
-    name, origin = command.name, origin_of(who)
+    name = command.name
+    origin = origin_of(who)
     record = service_records.ServiceRecord(
         name, who.name, origin, command.settings, Rollout(0, "complete", 0)
     )
@@ -89,7 +96,8 @@ def _compare_service(command: PutService, who: Identity, db: sqlite3.Connection)
 
 
 def _compare_trigger(command: PutTrigger, who: Identity, db: sqlite3.Connection) -> rpc.Difference:
-    name, new = command.name, (command.spec, triggers.settings_of(command))
+    name = command.name
+    new = (command.spec, triggers.settings_of(command))
     if trigger_records.load(db, name) is None:
         defaults = (Spec(()), TriggerSource())
         return rpc.Difference(name, 0, _changes(defaults, new, is_new=True))

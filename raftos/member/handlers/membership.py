@@ -271,7 +271,8 @@ class MembershipService:
         raise NotFound(f"no member is called {target!r}; `raftos node ls` lists them")
 
     def _view(self) -> Membership:
-        status, records = self._member.consensus.status(), self._member.roster.all_records()
+        status = self._member.consensus.status()
+        records = self._member.roster.all_records()
         listed = dict.fromkeys((*status.voters, *status.learners, *records))
         items = [self._known(member_id, status, records) for member_id in listed]
         config = self._member.config

@@ -39,7 +39,8 @@ class _Permit(NamedTuple):
 
 async def request_permit(member: Member, request: RequestRepair) -> RepairPermit:
     """Raises Busy, Conflict, NotFound, Unavailable, and InvalidInput if the leader runs an older version."""
-    leader_id, body = member.roster.leader().id, msgspec.msgpack.encode(request)
+    leader_id = member.roster.leader().id
+    body = msgspec.msgpack.encode(request)
     if leader_id == member.config.member_id:
         response = await member.peer_handlers[REQUEST](leader_id, body)
     else:
@@ -58,7 +59,8 @@ class RepairPermits:
         return await request_permit(self._member, request)
 
     async def _grant(self, _peer_id: str, content: bytes) -> bytes:
-        member, request = self._member, msgspec.msgpack.decode(content, type=RequestRepair)
+        member = self._member
+        request = msgspec.msgpack.decode(content, type=RequestRepair)
         index = await member.consensus.read_barrier(time.monotonic() + REQUEST_TIMEOUT_S)
         poll = await member.monitor.poll(PROOF_TIMEOUT_S)
         reports = poll.reports

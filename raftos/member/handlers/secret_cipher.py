@@ -86,7 +86,8 @@ class SecretCipher:
         names = [*spec.secrets.values(), *spec.secret_files.values()]
         for name in names:
             grants.require("read", "secret", name)
-        rows, keys = [stored(db, name) for name in names], self.keys(db)
+        rows = [stored(db, name) for name in names]
+        keys = self.keys(db)
         values = {row.name: decrypt(row, keys) for row in rows}
         if sum(len(values[name]) for name in names) > MAX_TASK_BYTES:
             raise TooLarge(f"the secrets of one task may have {MAX_TASK_BYTES:,} bytes together; use fewer")

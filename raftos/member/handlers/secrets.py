@@ -164,7 +164,8 @@ class SecretService:
             raise not_enabled("secrets", SECRETS_SINCE, member.machine.level, member.roster)
 
     async def _add_key(self, deadline: float) -> None:
-        member, key = self._member, os.urandom(KEY_BYTES)
+        member = self._member
+        key = os.urandom(KEY_BYTES)
         if member.machine.tallies[COUNT] and member.read_now(self._cipher.locked):
             raise Conflict(LOCKED)
         command = AddKey(id_of(key), self._cipher.wrap(key), member.read_now(current_key))
@@ -178,7 +179,8 @@ class SecretService:
         return key
 
     def _reencrypted(self, db: sqlite3.Connection) -> list[Reencrypt]:
-        keys, commands = self._cipher.keys(db), []
+        keys = self._cipher.keys(db)
+        commands = []
         for old in outdated(db, ROTATION_BATCH):
             new = encrypt(old.name, decrypt(old, keys), old.nonce, self._current_key(db))
             commands.append(Reencrypt(new.name, new.key_id, new.nonce, new.ciphertext))

@@ -48,8 +48,12 @@ class Upgrades:
         reads: StateReads,
         writes: WritePath,
     ) -> None:
-        self._config, self._consensus, self._machine = config, consensus, machine
-        self._roster, self._reads, self._writes = roster, reads, writes
+        self._config = config
+        self._consensus = consensus
+        self._machine = machine
+        self._roster = roster
+        self._reads = reads
+        self._writes = writes
         self._seen_s: dict[OlderClient, float] = {}
         """When each older client was last served, the least recent first."""
         self.served = (SHOW_LEVEL.by(self._show), ENABLE_LEVEL.by(self._enable))
@@ -76,7 +80,8 @@ class Upgrades:
 
     def _levels(self) -> dict[str, int]:
         """The registered level of each voter and learner, by id; 0 if it has not registered."""
-        status, records = self._consensus.status(), self._roster.all_records()
+        status = self._consensus.status()
+        records = self._roster.all_records()
         return {
             each: records[each].level if each in records else 0 for each in status.voters + status.learners
         }
@@ -97,7 +102,8 @@ class Upgrades:
         return msgspec.msgpack.decode(response, type=_Report)
 
     async def _show(self, _: ShowLevel, _who: Identity, _deadline: float) -> LevelStatus:
-        polled, levels = await self._reports(), self._levels()
+        polled = await self._reports()
+        levels = self._levels()
         reports = {name: each for name, each in polled.items() if each is not None}
         _revision, (values, files, messages) = await self._reads.read_at_once(_rows_to_migrate)
         newest = max([LEVEL, *levels.values()])

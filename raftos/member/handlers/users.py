@@ -75,7 +75,8 @@ def _own_grants(who: Identity, db: sqlite3.Connection) -> rpc.OwnGrants:
     earlier = names.removed(db, who.name) if who.principal.startswith("user:") else None
     prefixes = policies.name_prefixes(db, who.name, attached) if earlier else ()
     withheld = [each for each in prefixes if earlier and names.overlaps(each, earlier.withheld)]
-    read, write = [each for each in grants.read if each not in grants.write], list(grants.write)
+    read = [each for each in grants.read if each not in grants.write]
+    write = list(grants.write)
     if grants.named_secrets is not None:
         read, write = ([each for each in old if not each.startswith("secret:")] for old in (read, write))
         read += [f"secret:{name}" for name in grants.prefixes("read", "secret")]
@@ -84,7 +85,8 @@ def _own_grants(who: Identity, db: sqlite3.Connection) -> rpc.OwnGrants:
 
 
 def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
-    principal, earlier = f"user:{name}", names.removed(db, name)
+    principal = f"user:{name}"
+    earlier = names.removed(db, name)
     users = {each.name for each in list_users(db, ListUsers()).items}
     if name in users:
         attached = policies.effective(db, principal)

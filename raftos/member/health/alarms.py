@@ -80,8 +80,12 @@ NAMES = (
     NO_QUORUM, DAMAGED, FEW_COPIES, STORE_FULL, COLD_TIER, SECRET_KEY, SUSPENDED, DISK_LOW, SERVICE_DOWN,
     SHARED_UID, TRIGGER_FAILED, OVERLOADED, SLOW_DISK, BACKUP_OVERDUE,
 )  # fmt: skip
-NO_ENDPOINT, NO_LINK, REPAIRED, REPLACED = "NO_ENDPOINT", "NO_LINK", "REPAIRED", "REPLACED"
-TOKEN_EXPIRING, QUOTA_LOW = "TOKEN_EXPIRING", "QUOTA_LOW"
+NO_ENDPOINT = "NO_ENDPOINT"
+NO_LINK = "NO_LINK"
+REPAIRED = "REPAIRED"
+REPLACED = "REPLACED"
+TOKEN_EXPIRING = "TOKEN_EXPIRING"  # noqa: S105 - the name of an alarm
+QUOTA_LOW = "QUOTA_LOW"
 BACKUP_DAMAGED = "BACKUP_DAMAGED"
 SECRET_ROTATION = "SECRET_ROTATION"  # noqa: S105
 OLD_SECRET = "OLD_SECRET"  # noqa: S105
@@ -211,7 +215,8 @@ def _own_trouble(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 def _disks(inputs: AlarmInputs) -> Iterable[Alarm]:
     for name, report in inputs.reports():
-        disk, store = report.disk, report.store
+        disk = report.disk
+        store = report.store
         if disk is None or any(words in (report.trouble or "") for words in FULL_DISK):
             continue
         usage = f"its disk has {disk.free_bytes >> 20} of {disk.capacity_bytes >> 20} MiB free"
@@ -235,7 +240,8 @@ def _slow_disks(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _space(inputs: AlarmInputs) -> Iterable[Alarm]:
-    used_bytes, limit = inputs.tallies[STATE_BYTES], inputs.limits[STATE_BYTES]
+    used_bytes = inputs.tallies[STATE_BYTES]
+    limit = inputs.limits[STATE_BYTES]
     holds = f"the state holds {used_bytes} bytes of the {limit} that the quota `{STATE_BYTES}` allows"
     advice = "delete something, or raise the quota (`raftos quota ls`)"
     if used_bytes >= limit:

@@ -20,8 +20,10 @@ from raftos.member.requests.proposer import Write
 from raftos.state.machine import Machine
 
 NOTICE = b"disk"
-MEASURE_S, MEASURE_LOW_S = 0.25, 0.02
-MEASURE_AMPLE_S, AMPLE_BYTES = 1.0, 16 << 30
+MEASURE_S = 0.25
+MEASURE_LOW_S = 0.02
+MEASURE_AMPLE_S = 1.0
+AMPLE_BYTES = 16 << 30
 REPEAT_S = 1.0
 NOTICE_VALID_S = 5.0
 _FULL = b"full"
@@ -38,7 +40,8 @@ class DiskGuard:
     def is_rejecting(self) -> bool:
         if not self._full_until_s:
             return False
-        status, now_s = self._consensus.status(), time.monotonic()
+        status = self._consensus.status()
+        now_s = time.monotonic()
         self._full_until_s = {
             each: until_s for each, until_s in self._full_until_s.items() if until_s > now_s
         }
@@ -69,7 +72,9 @@ class DiskGuard:
 
     async def run(self) -> None:
         """Measure this member's disk until cancelled."""
-        own_id, was_full, repeat_at_s = self._consensus.status().member_id, False, 0.0
+        own_id = self._consensus.status().member_id
+        was_full = False
+        repeat_at_s = 0.0
         async with asyncio.TaskGroup() as notices:
             while True:
                 with suppress(OSError, sqlite3.Error):  # Writes report a failing disk.
@@ -77,7 +82,8 @@ class DiskGuard:
                 space = self._machine.space.latest
                 is_full = space is not None and space.is_full
                 if is_full != was_full or (is_full and time.monotonic() >= repeat_at_s):
-                    was_full, repeat_at_s = is_full, time.monotonic() + REPEAT_S
+                    was_full = is_full
+                    repeat_at_s = time.monotonic() + REPEAT_S
                     await self.receive(own_id, content := _FULL if is_full else b"")
                     for peer in self._consensus.status().connected:
                         notices.create_task(self._notify(peer, content))

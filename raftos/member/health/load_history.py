@@ -28,7 +28,11 @@ from raftos.rpc.history import MAX_ROWS, MAX_SAMPLES, STEP_MS, History, Lane, Sh
 ASK = b"history"
 ASK_TIMEOUT_S = 1.0
 
-ABSENT, SILENT, FOLLOWS, LEADS, WORKS = -1, 0, 1, 2, 3
+ABSENT = -1
+SILENT = 0
+FOLLOWS = 1
+LEADS = 2
+WORKS = 3
 _ROLES = {"leader": LEADS, "follower": FOLLOWS, "learner": FOLLOWS, "none": FOLLOWS, "agent": WORKS}
 _LOADS = ("cpu_percent", "memory_percent", "received_bytes_per_s", "sent_bytes_per_s", "daemon_percent")
 _ABSENT_SAMPLE = (ABSENT, *(0 for _ in _LOADS))

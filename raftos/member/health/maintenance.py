@@ -165,7 +165,8 @@ def _replicas(
         for each, store in stores.items()
     }
     available = len(set(member_ids) - placement.leaving)
-    unassigned, left = 0, Counter[str]()
+    unassigned = 0
+    left = Counter[str]()
     for group in placement.groups:
         required = placement.required(group, member_ids)
         holders = [each for each in group.holders if each in member_ids]

@@ -127,7 +127,8 @@ class ClusterMonitor:
         return {own: Reading(self._report()), **found}
 
     async def _ask(self, member_id: str, timeout_s: float) -> Reading | None:
-        sent_ms, sent_s = wall_ms(), time.monotonic()
+        sent_ms = wall_ms()
+        sent_s = time.monotonic()
         try:
             report = decode_report(await self._consensus.ask(member_id, ASK_REPORT, timeout_s))
         except (Unavailable, TimeoutError, *UNDECODABLE):
@@ -179,7 +180,8 @@ class ClusterMonitor:
             lagging=leader.lagging if leader else {},
             failing=leader.machines.failing if leader else {},
         )
-        names, placed = self._names(records), placement or Placement()
+        names = self._names(records)
+        placed = placement or Placement()
         stores = {each: report.store for each, report in reports.items() if report.store}
         leaving = {
             each: removal_blocker(each, placed.groups, stores, names, inputs.down)

@@ -19,7 +19,8 @@ from raftos.member.member import Member
 
 MAX_WAIT_S = 180.0
 """The longest wait, except for the replicas on a new disk. DNS caches expire sooner."""
-MIN_PAUSE_S, MAX_PAUSE_S = 0.02, 1.0
+MIN_PAUSE_S = 0.02
+MAX_PAUSE_S = 1.0
 CATCH_UP_S = 5.0
 
 _log = structlog.get_logger(__name__)
@@ -27,7 +28,8 @@ _log = structlog.get_logger(__name__)
 
 class Startup:
     def __init__(self, member: Member, *, is_new_disk: bool) -> None:
-        self._member, self._is_new_disk = member, is_new_disk
+        self._member = member
+        self._is_new_disk = is_new_disk
         self._poll_timeout_s = ASK_TIMEOUT_S
         self.waits_for: str | None = None
         """Why this member is not ready yet; None once it has been."""
@@ -36,7 +38,8 @@ class Startup:
         self._set("this member has not checked its links and file replicas yet")
 
     def _set(self, reason: str | None) -> None:
-        self.waits_for, self._member.is_starting = reason, reason is not None
+        self.waits_for = reason
+        self._member.is_starting = reason is not None
 
     async def wait(self) -> None:
         began_s = serving_s = time.monotonic()

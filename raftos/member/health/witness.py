@@ -26,10 +26,14 @@ from raftos.state.machine import Machine
 from raftos.state.storage import is_damage
 from raftos.state.view import StateView, Viewed
 
-START, HASH, OPINION = b"round", b"hash", b"opinion"
+START = b"round"
+HASH = b"hash"
+OPINION = b"opinion"
 REQUEST_TIMEOUT_S = 2.0
-POLL_S, WAIT_S = 0.05, 0.5
-MAX_HASHING, KEPT_ROUNDS = 2, 16
+POLL_S = 0.05
+WAIT_S = 0.5
+MAX_HASHING = 2
+KEPT_ROUNDS = 16
 
 Digest = asyncio.Future[bytes | None]
 """Its result is None if the rows could not be hashed."""
@@ -48,9 +52,12 @@ class Witness:
     ) -> None:
         self._distrust = distrust
         self._damage: str | None = None
-        self._consensus, self._machine, self._check = consensus, machine, check
+        self._consensus = consensus
+        self._machine = machine
+        self._check = check
         self._digests: dict[int, Digest] = {}
-        self._index, self._started_s = 0, -math.inf
+        self._index = 0
+        self._started_s = -math.inf
         self._notices: set[asyncio.Task[None]] = set()
         self._closed = threading.Event()
         self.is_copy: Callable[[], bool] = lambda: False
@@ -66,7 +73,8 @@ class Witness:
 
     async def request_round(self) -> None:
         """Raises RaftosError without a leader, or if the leader runs an older version."""
-        status, seen = self._consensus.status(), b"%d" % self._index
+        status = self._consensus.status()
+        seen = b"%d" % self._index
         if status.leader_id is None or not status.has_quorum:
             raise NotReady("no leader is known")
         if status.leader_id == status.member_id:
@@ -78,7 +86,8 @@ class Witness:
         status = self._consensus.status()
         is_on_its_way = int(seen) < self._index and time.monotonic() - self._started_s < WAIT_S
         if status.role == Role.LEADER and not is_on_its_way:
-            self._started_s, index = time.monotonic(), b"%d" % status.last_index
+            self._started_s = time.monotonic()
+            index = b"%d" % status.last_index
             for peer in status.connected:
                 self._notices.add(notice := asyncio.create_task(self._notify(peer, index)))
                 notice.add_done_callback(self._notices.discard)

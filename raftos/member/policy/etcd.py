@@ -48,7 +48,8 @@ def check_lease(
 
 def list_leases(db: sqlite3.Connection, who: Identity, query: etcd.ListLeases) -> etcd.Leases:
     """Omits leases without keys: their ids are all that protects them."""
-    leases, visible = queries.list_leases(db, query), []
+    leases = queries.list_leases(db, query)
+    visible = []
     for lease in leases.ids:
         with suppress(Denied):
             if _require_lease(db, who, "read", lease):

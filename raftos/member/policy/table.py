@@ -23,10 +23,14 @@ from raftos.member.policy import (
 )
 from raftos.member.policy.rules import PUBLIC, Request, Rule, needs
 
-viewer, user = partial(Request, "viewer"), partial(Request, "user")
-operator, admin = partial(Request, "operator", audited=True), partial(Request, "admin", audited=True)
-member, agent = partial(Request, "member", audited=True), partial(Request, "agent", audited=True)
-_READ_PATH, _WRITE_PATH = needs("read", "files", "path"), needs("write", "files", "path")
+viewer = partial(Request, "viewer")
+user = partial(Request, "user")
+operator = partial(Request, "operator", audited=True)
+admin = partial(Request, "admin", audited=True)
+member = partial(Request, "member", audited=True)
+agent = partial(Request, "agent", audited=True)
+_READ_PATH = needs("read", "files", "path")
+_WRITE_PATH = needs("write", "files", "path")
 _WRITE_ROOM = needs("write", "chat", "room")
 
 _TABLE: dict[str, Request] = {

@@ -227,7 +227,8 @@ class Bootstrapper:
         return None
 
     async def _create_cluster(self, voters: tuple[Voter, ...]) -> Config:
-        cluster, cluster_id = self._start.cluster, str(uuid.uuid4())
+        cluster = self._start.cluster
+        cluster_id = str(uuid.uuid4())
         if (restore := self._start.restore) is not None:
             from raftos.node.bootstrap.restore import restore_state
 

@@ -43,7 +43,9 @@ class Folder:
     def __init__(self, start: Start) -> None:
         self._start = start
         self._home = home = Home(Path(start.folder))
-        self._path, self.data, self.config_file = home.folder, home.data, home.config_file
+        self._path = home.folder
+        self.data = home.data
+        self.config_file = home.config_file
         self.stopped_id: str | None = None
         """The former id whose tasks this start has stopped."""
         self._restore_file = self._path / "restore.json"
@@ -143,7 +145,8 @@ class Folder:
 
     def effective(self, config: Config) -> Config:
         """Return `config` plus unsaved settings: the environment and service name. Raises StartupError."""
-        config, service = apply_overrides(config), self._start.service
+        config = apply_overrides(config)
+        service = self._start.service
         names = (*config.names, split_address(service)[0]) if service else config.names
         return msgspec.structs.replace(
             config, names=names, peer_seeds=tuple(map(next_port, self._start.seeds))

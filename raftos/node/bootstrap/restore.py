@@ -32,7 +32,8 @@ from raftos.node.bootstrap.folder import Folder
 from raftos.rpc.cluster import MEMBERS, ShowMembers
 
 CALL_S = 60.0
-FIRST_RETRY_S, MAX_RETRY_S = 0.5, 300.0
+FIRST_RETRY_S = 0.5
+MAX_RETRY_S = 300.0
 _NOT_JOINED = "some seeds have not joined yet"
 
 _log = structlog.get_logger(__name__)

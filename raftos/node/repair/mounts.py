@@ -7,7 +7,8 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-MOUNTED, FSTAB = Path("/proc/self/mounts"), Path("/etc/fstab")
+MOUNTED = Path("/proc/self/mounts")
+FSTAB = Path("/etc/fstab")
 
 
 def mount_of(path: Path) -> tuple[str, str]:
@@ -21,7 +22,8 @@ def unmounted(path: Path) -> str | None:
 
 
 def _mounts_above(path: Path, table: Path) -> dict[str, str]:
-    found, real = {}, Path(os.path.realpath(path))
+    found = {}
+    real = Path(os.path.realpath(path))
     with suppress(OSError):
         for fields in map(bytes.split, table.read_bytes().splitlines()):
             if len(fields) > 1 and not fields[0].startswith(b"#"):

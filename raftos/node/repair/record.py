@@ -22,7 +22,8 @@ from raftos.host.retained import CONFIG_COPY, DAMAGED, MEMBERSHIP
 from raftos.node.repair.mounts import mount_of, unmounted
 from raftos.state.space import file_bytes, require_room
 
-MAX_REPAIRS, WINDOW_S = 3, 24 * 3600
+MAX_REPAIRS = 3
+WINDOW_S = 24 * 3600
 STATE = ("state", "corrupt.json")
 """The entries of the data directory that a rebuild moves."""
 
@@ -58,10 +59,13 @@ class Contents(msgspec.Struct):
 
 class RepairRecord:
     def __init__(self, config_file: Path, config: Config) -> None:
-        self.config_file, self.config, self.data = config_file, config, Path(config.data_dir)
+        self.config_file = config_file
+        self.config = config
+        self.data = Path(config.data_dir)
         self.is_due = asyncio.Event()
         """Set when the running member must stop for a repair."""
-        self._file, self.contents = config_file.with_suffix(".repairs"), Contents()
+        self._file = config_file.with_suffix(".repairs")
+        self.contents = Contents()
         try:
             self.contents = msgspec.json.decode(self._file.read_bytes(), type=Contents)
         except (OSError, *UNDECODABLE) as error:
@@ -88,7 +92,9 @@ class RepairRecord:
 
     def note_start(self, *, is_first: bool) -> None:
         """Call it once the data directory has been opened."""
-        contents, config, copy = self.contents, self.config, self.data / CONFIG_COPY
+        contents = self.contents
+        config = self.config
+        copy = self.data / CONFIG_COPY
         before = msgspec.json.encode(contents)
         contents.mount = mount_of(self.data / "journal")[0]
         if is_first:
@@ -107,7 +113,8 @@ class RepairRecord:
             _log.warning("this member may be unable to repair itself", reason=str(error))
 
     def missing_mount(self) -> str | None:
-        journal, known = self.data / "journal", self.contents.mount
+        journal = self.data / "journal"
+        known = self.contents.mount
         missing = unmounted(journal) or (known if known != mount_of(journal)[0] else "")
         return f"its data was on {missing}, which may be unmounted" if missing else None
 
@@ -143,7 +150,8 @@ class RepairRecord:
 
     def begin(self, reason: str, role: Literal["voter", "learner"], *, rejoins: bool) -> None:
         """Record a permitted repair. Raises StartupError."""
-        before, new_id = self.contents.repairs, secrets.token_hex(8) if rejoins else None
+        before = self.contents.repairs
+        new_id = secrets.token_hex(8) if rejoins else None
         repair = Repair(
             max([int(time.time()), *(each.at_s + 1 for each in before)]),
             reason,

@@ -36,7 +36,8 @@ from raftos.rpc.cluster import JOIN, MEMBERS, REPAIR, Join, RequestRepair, ShowM
 MAJORITY_WAIT_S = 15.0
 """Enough for members that start together. After it the daemon exits, and its next start tries again."""
 LOG_S = 60.0
-CALL_S, RETRY_S = 5.0, 0.25
+CALL_S = 5.0
+RETRY_S = 0.25
 
 Answer = TypeVar("Answer")
 
@@ -45,7 +46,8 @@ _log = structlog.get_logger(__name__)
 
 class Repairer:
     def __init__(self, record: RepairRecord) -> None:
-        self._record, self._config = record, record.config
+        self._record = record
+        self._config = record.config
 
     async def run(self, damage: StartupError | None) -> bool:
         """Repair `damage`, or finish the pending repair; False on a stop signal. Raises RaftosError."""
@@ -58,7 +60,8 @@ class Repairer:
         return not task.cancelled()
 
     async def _repair(self, damage: StartupError | None) -> None:
-        record, data = self._record, self._record.data
+        record = self._record
+        data = self._record.data
         try:
             make_folder(data)
             with locked(data, f"another daemon uses the data directory {data}; stop it first"):
@@ -104,7 +107,9 @@ class Repairer:
                 raise StartupError(f"it last ran at {each.peer_address}, so this directory may be a copy")
 
     async def _rejoin(self, repair: Repair, new_id: str, *, is_resumed: bool) -> None:
-        config, data, file = self._config, self._record.data, self._record.config_file
+        config = self._config
+        data = self._record.data
+        file = self._record.config_file
         stored = load(file)  # Without the overrides from the environment.
         ran_here = await asyncio.to_thread(stop_tasks, data) or self._record.is_due.is_set()
         async with self._client() as core:
@@ -126,7 +131,8 @@ class Repairer:
 
     @asynccontextmanager
     async def _client(self) -> AsyncIterator[Core]:
-        config, authority = self._config, ""
+        config = self._config
+        authority = ""
         known = dict.fromkeys(repair_endpoints(config, self._record.contents.peers))
         if not (endpoints := tuple(each for each in known if each and each != config.told_endpoint)):
             raise StartupError("it knows no other member")

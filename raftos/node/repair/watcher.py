@@ -35,7 +35,9 @@ _log = structlog.get_logger(__name__)
 
 class RepairWatcher:
     def __init__(self, member: Member, record: RepairRecord, journal: Journal) -> None:
-        self._member, self._record, self._journal = member, record, journal
+        self._member = member
+        self._record = record
+        self._journal = journal
         self._started_s = self._retry_s = time.monotonic()
         self._renewer_peers: list[str] = []
         member.warning_sources.append(self._warnings)
@@ -44,7 +46,9 @@ class RepairWatcher:
 
     def _warnings(self) -> list[Alarm]:
         """What this member has done automatically in the last week."""
-        member, contents, found = self._member, self._record.contents, []
+        member = self._member
+        contents = self._record.contents
+        found = []
         for each in contents.repairs:
             if each.is_done and abs(time.time() - each.at_s) < REPORT_S:
                 text = f"it repaired itself at {time_text(1000 * each.at_s)}: {each.reason}"
@@ -61,7 +65,8 @@ class RepairWatcher:
         return found
 
     async def step(self) -> None:
-        member, record = self._member, self._record
+        member = self._member
+        record = self._record
         if record.is_due.is_set():
             return
         with suppress(OSError):  # The journal's open files accept writes after they were deleted.
@@ -83,7 +88,8 @@ class RepairWatcher:
                 await self._remove_replaced()
 
     async def _request_repair(self, damage: str) -> None:
-        member, record = self._member, self._record
+        member = self._member
+        record = self._record
         # If a rebuilt state is wrong again, the damage may be in the unverified snapshot that it came from.
         rejoins = bool(member.trust.journal_damage or (record.last and member.witness.is_copy()))
         try:
@@ -98,14 +104,17 @@ class RepairWatcher:
 
     async def _remove_replaced(self) -> None:
         """Remove at most one voter, so that the cluster is never smaller than before this member joined."""
-        member, status, contents = self._member, self._member.consensus.status(), self._record.contents
+        member = self._member
+        status = self._member.consensus.status()
+        contents = self._record.contents
         await self._keep([each for each in contents.replaceable if each not in status.connected])
         is_early = time.monotonic() - self._started_s < 2 * member.config.down_after_ms / 1000
         if is_early or status.member_id not in status.voters:
             return
         deadline = time.monotonic() + CHANGE_S
         removed = await member.query_one(MEMBER, members.ListRemoved(), deadline)
-        status, records = member.consensus.status(), member.roster.all_records()
+        status = member.consensus.status()
+        records = member.roster.all_records()
         silent = [each for each in contents.replaceable if each in status.voters and each in records]
         if not silent or has_taken_a_place(member.config, contents.joined_s, status.removed, removed.items):
             await self._keep([])

@@ -23,15 +23,18 @@ from raftos.state.events import EventBatch
 
 ROUND_STEPS = 4_000
 """A step is one look at a node."""
-SERVICE_STEPS, INSTANCE_STEPS = 50, 5
+SERVICE_STEPS = 50
+INSTANCE_STEPS = 5
 RETRIED_PER_TICK = 20
-SWEEP_MS, SWEPT = 2_000, 8
+SWEEP_MS = 2_000
+SWEPT = 8
 FREEING_EVENTS = (b"tasks.ended", b"tasks.returned", b"services.changed", b"ledger.")
 
 
 class Agenda:
     def __init__(self, tracker: HeartbeatTracker) -> None:
-        self._tracker, self._cache = tracker, tracker.cache
+        self._tracker = tracker
+        self._cache = tracker.cache
         self.views: dict[str, ServiceView] = {}
         """All services; the one that was read longest ago comes first."""
         self.due: dict[str, None] = {}
@@ -66,7 +69,8 @@ class Agenda:
 
     def next_round(self) -> list[str]:
         """The due services that fit into the budget of one round, and at least one."""
-        names, steps = [], 0
+        names = []
+        steps = 0
         for name in self.due:
             if steps >= ROUND_STEPS:
                 break

@@ -35,10 +35,8 @@ class Capacity:
                 own = (each for each in cache.holds[node].values() if each.service == service.record.name)
                 self._promised[node] += (replace(service.footprint, demand=each.demand) for each in own)
             for instance in service.instances:
-                queue, is_assigned = (
-                    cache.queues.get(instance.task >> NUMBER_BITS),
-                    instance.task in cache.places,
-                )
+                queue = cache.queues.get(instance.task >> NUMBER_BITS)
+                is_assigned = instance.task in cache.places
                 if queue and not is_assigned and cache.shares[queue.principal].obstacle(queue.demand):
                     # Over its owner's limit, it must not keep other services off the node.
                     self._ports[instance.node] |= instance.footprint.ports
@@ -56,12 +54,15 @@ class Capacity:
         return [node for node in self._cache.fleet.nodes if can_take(node, footprint.demand)]
 
     def has_room(self, node: Node, footprint: Footprint, replaces: Instance | None = None) -> bool:
-        ports, held = self._ports[node.name], self._held[node.name]
+        ports = self._ports[node.name]
+        held = self._held[node.name]
         if replaces and replaces.node == node.name:
-            ports, held = ports - replaces.footprint.ports, held - Counter(replaces.footprint.demand.needs)
+            ports = ports - replaces.footprint.ports
+            held = held - Counter(replaces.footprint.demand.needs)
         for other in self._promised[node.name]:
             if other.service != footprint.service:
-                ports, held = ports | other.ports, held + Counter(other.demand.needs)
+                ports = ports | other.ports
+                held = held + Counter(other.demand.needs)
         return footprint.ports.isdisjoint(ports) and _fits(footprint, node.capacity, held)
 
     def secure(self, service: ServiceView, nodes: list[Node], key: int, old: Instance | None) -> str:
@@ -95,7 +96,8 @@ class Capacity:
 
     def _free_for(self, node: Node, service: ServiceView) -> Counter[str]:
         """What is neither used nor promised, except to the service's instances that have not started."""
-        cache, free = self._cache, Counter(node.free)
+        cache = self._cache
+        free = Counter(node.free)
         free.subtract(self._unassigned[node.name])
         for each in service.instances:
             if each.node == node.name and each.task_state < RUNNING:
@@ -112,7 +114,8 @@ class Capacity:
 
     def can_start_now(self, node: Node, service: ServiceView, now_ms: int) -> bool:
         """Whether the node has the resources now, apart from those held for other services."""
-        taken, holds = self._unassigned[node.name], self._cache.holds.get(node.name, {}).values()
+        taken = self._unassigned[node.name]
+        holds = self._cache.holds.get(node.name, {}).values()
         for hold in holds:
             if hold.service != service.record.name:
                 taken = taken + Counter(hold.demand.needs)

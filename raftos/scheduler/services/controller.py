@@ -84,7 +84,8 @@ class ServiceController:
         try:
             await self._round()
         except Exception:
-            self.has_planned, self._is_loaded = True, False
+            self.has_planned = True
+            self._is_loaded = False
             raise
         self.has_planned |= not self._unplanned
         await asyncio.sleep(PAUSE_S)
@@ -93,9 +94,13 @@ class ServiceController:
         return LOCKED_TICK_S if self._is_transferring else coalesced(TICK_S)
 
     async def _round(self) -> None:
-        member, agenda = self._member, self._agenda
+        member = self._member
+        agenda = self._agenda
         if member.machine.limits.get(SCHEDULING) == 0:
-            self._outages, self._volumes, self._volumes_revision, self._is_loaded = Outages(), [], 0, False
+            self._outages = Outages()
+            self._volumes = []
+            self._volumes_revision = 0
+            self._is_loaded = False
             agenda.views.clear()
             self._check_externals()
             self._remove_volumes()
@@ -120,7 +125,9 @@ class ServiceController:
 
     async def _read(self) -> tuple[list[str], list[Transfer]]:
         """Read the services that have changed or are to be planned; return the latter, and the transfers."""
-        member, agenda, cache = self._member, self._agenda, self._tracker.cache
+        member = self._member
+        agenda = self._agenda
+        cache = self._tracker.cache
         transfers = member.read_now(unfinished) if member.machine.level >= StartTransfer.since else []
         users = [each.record.name for each in users_of(transfers, self._services).values()]
         changed, cache.changed_services = cache.changed_services, {}
@@ -134,7 +141,8 @@ class ServiceController:
         if names is None:
             names = dict.fromkeys((*agenda.due, *agenda.views, *(each.record.name for each in views)))
             agenda.add(names)
-            self._is_loaded, self._unplanned = True, set(names)
+            self._is_loaded = True
+            self._unplanned = set(names)
         if cache.unloaded:  # Otherwise older tasks of any priority would take their room.
             tasks = [each.task for view in views for each in (*view.instances, view.record.before) if each]
             tasks += [task_of(each.task) for each in transfers if each.task]
@@ -146,7 +154,8 @@ class ServiceController:
         ] + users, transfers
 
     async def _read_volumes(self) -> None:
-        machine, before = self._member.machine, self._volumes
+        machine = self._member.machine
+        before = self._volumes
         if not machine.tallies.get(VOLUMES):
             self._volumes = []
         elif machine.revision != self._volumes_revision:
@@ -221,7 +230,8 @@ class ServiceController:
         launches = CounterMetricFamily("raftos_service_launches", "Instances launched.", labels=labels)
         down = GaugeMetricFamily("raftos_service_down", "1 while it counts for SERVICE_DOWN.", labels=labels)
         for service in self._services:
-            record, name = service.record, [service.record.name]
+            record = service.record
+            name = [service.record.name]
             is_external = record.settings.mode == "external"
             desired.add_metric(name, len(service.externals) if is_external else record.desired)
             healthy.add_metric(name, len(healthy_since(service, self._nodes)))

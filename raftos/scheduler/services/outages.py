@@ -35,11 +35,13 @@ class Outages:
         self, name: str, service: ServiceView | None, nodes: Mapping[str, Node], now_ms: int
     ) -> float:
         """Update one service, which is None once it is removed. Returns when it may become down."""
-        began_ms, was_down = self._began_ms.pop(name, now_ms), name in self.down
+        began_ms = self._began_ms.pop(name, now_ms)
+        was_down = name in self.down
         self.down.discard(name)
         if service is None:
             return math.inf
-        record, since = service.record, healthy_since(service, nodes)
+        record = service.record
+        since = healthy_since(service, nodes)
         is_wanted = service.externals if record.settings.mode == "external" else record.desired
         is_stable = any(now_ms - each >= WATCH_MS for each in since)
         # A rollout has its own deadline, and ends as failed or rolled back if it misses that.

@@ -75,7 +75,8 @@ class ServicePlanner:
         names: Iterable[str] | None = None,
     ) -> list[Command]:
         """Plan the transfers, their services, and the named services; by default all."""
-        capacity, reports = Capacity(self._tracker.cache, services), self._tracker.instance_reports()
+        capacity = Capacity(self._tracker.cache, services)
+        reports = self._tracker.instance_reports()
         managed = {each.record.name: each for each in services if each.record.settings.mode != "external"}
         users = users_of(transfers, services)
         chosen = {*(managed if names is None else names), *(each.record.name for each in users.values())}
@@ -158,7 +159,8 @@ class _Round:
         self._commands: list[Command] = []
 
     def plan(self, reports: dict[int, InstanceReport], autoscaler: Autoscaler) -> list[Command]:
-        record, instances = self._record, self._service.instances
+        record = self._record
+        instances = self._service.instances
         self._observe_all(reports)
         if any(
             isinstance(each, Reap | EndBefore) or (isinstance(each, Retire) and each.failure)
@@ -190,7 +192,8 @@ class _Round:
 
     def _pause_for_transfer(self) -> None:
         """Stop the instance. Its room stays held, which a new leader has to do again."""
-        service, cache = self._service, self._tracker.cache
+        service = self._service
+        cache = self._tracker.cache
         self._reconcile(service.instances, 0, [])
         self._waits_for = "the export, import or move of its volume"
         held = {hold.service for node in self._eligible for hold in cache.holds.get(node.name, {}).values()}
@@ -273,7 +276,8 @@ class _Round:
         """Act on what happened to an instance, whatever the desired count is."""
         if report is not None:
             self._note_start(instance, report)
-        settings, age_ms = self._settings, self._now_ms - instance.since_ms
+        settings = self._settings
+        age_ms = self._now_ms - instance.since_ms
         if instance.task_state > STOPPING:
             self._commands.append(Reap(*self._head, instance.task))
         elif instance.task_state < RUNNING:
@@ -305,13 +309,15 @@ class _Round:
         if report.healthy != (instance.phase == "healthy") or (report.detail and not instance.detail):
             self._commands.append(MarkInstance(*self._head, instance.task, report.healthy, report.detail))
             if report.healthy or instance.phase == "healthy":
-                instance.phase, instance.since_ms = "healthy" if report.healthy else "unhealthy", self._now_ms
+                instance.phase = "healthy" if report.healthy else "unhealthy"
+                instance.since_ms = self._now_ms
         elif not report.healthy and age_ms >= deadline_ms and not self._service.suspended:
             self._retire(instance, f"not healthy within {deadline_ms / 1000:g} s: {report.detail}")
 
     def _assign(self, instance: Instance) -> None:
         """Place an instance on a drained node, which the scheduler does not consider."""
-        cache, node = self._tracker.cache, self._node(instance)
+        cache = self._tracker.cache
+        node = self._node(instance)
         queue = cache.queues.get(instance.task >> NUMBER_BITS)
         if queue and queue.placeable() and node.room.count(queue) and node.rests_until_ms <= self._now_ms:
             share = cache.shares[queue.principal]
@@ -339,7 +345,8 @@ class _Round:
             return False
         if age_ms < MOVE_PENDING_AFTER_MS or self._settings.mode == "every_node":
             return False
-        footprint, capacity = self._service.footprint, self._capacity
+        footprint = self._service.footprint
+        capacity = self._capacity
         is_blocked = instance.task_state == PENDING or min(self._node(instance).free.values(), default=0) < 0
         return is_blocked and any(
             capacity.has_room(node, footprint) and capacity.can_start_now(node, self._service, self._now_ms)
@@ -349,7 +356,8 @@ class _Round:
     # The whole service
 
     def _desired(self, reports: dict[int, InstanceReport], autoscaler: Autoscaler) -> int:
-        record, scale = self._record, self._settings.autoscale
+        record = self._record
+        scale = self._settings.autoscale
         if record.stopped:
             return 0
         if self._settings.mode == "every_node":
@@ -366,7 +374,8 @@ class _Round:
         return autoscaler.replicas(scale, record.desired, percents, self._now_ms)
 
     def _rollout_failure(self, desired: int) -> str:
-        record, settings = self._record, self._settings
+        record = self._record
+        settings = self._settings
         if (
             record.rollout.state != "running"
             or record.stopped
@@ -397,7 +406,8 @@ class _Round:
         by_node: defaultdict[str, list[Instance]] = defaultdict(list)
         for instance in self._service.instances:
             by_node[instance.node].append(instance)
-        untouched, changing = [], 0
+        untouched = []
+        changing = 0
         for node in self._eligible:
             instances = by_node.pop(node.name, [])
             if instances and all(self._is_serving(each) and not self._is_current(each) for each in instances):
@@ -503,7 +513,9 @@ class _Round:
         self, count: int, beside: list[Instance], outdated: list[Instance], nodes: list[Node]
     ) -> bool:
         """Launch instances unless the service is backing off. Returns False if one fits on no node."""
-        failure, footprint, capacity = self._record.failure, self._service.footprint, self._capacity
+        failure = self._record.failure
+        footprint = self._service.footprint
+        capacity = self._capacity
         suspect = None
         if failure is not None and failure.version == self._record.target:
             if self._now_ms < failure.at_ms + backoff_ms(failure.count):
@@ -515,7 +527,8 @@ class _Round:
             phases = {each.phase for each in self._service.instances if self._is_current(each)}
             if "healthy" not in phases:
                 count = min(count, 0 if "starting" in phases or self._launches else 1)
-        on_node, replaced = Counter(each.node for each in beside), Counter(each.node for each in outdated)
+        on_node = Counter(each.node for each in beside)
+        replaced = Counter(each.node for each in outdated)
         in_domain = Counter(self._domain(self._node(each)) for each in beside)
 
         def rank(node: Node) -> tuple[bool, bool, bool, bool, int, int, float, str]:

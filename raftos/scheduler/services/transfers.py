@@ -40,7 +40,9 @@ def plan_transfer(
     term: int,
     now_ms: int,
 ) -> list[Command]:
-    cache, step, age_ms = tracker.cache, transfer.steps[0], now_ms - transfer.step_since_ms
+    cache = tracker.cache
+    step = transfer.steps[0]
+    age_ms = now_ms - transfer.step_since_ms
     advance = partial(AdvanceTransfer, term, transfer.id, step)
     if step == "clean_up":
         temporary = [files.Remove(transfer.path, recursive=True), files.Purge(transfer.path)]
@@ -57,10 +59,8 @@ def plan_transfer(
             return [advance(f"the node {name} is down")]
     if not all(cache.nodes[name].alive for name in names):
         return []
-    node, changes_node = (
-        cache.nodes[transfer.node],
-        any(each.node != transfer.node for each in transfer.volumes),
-    )
+    node = cache.nodes[transfer.node]
+    changes_node = any(each.node != transfer.node for each in transfer.volumes)
     is_closed = node.draining if changes_node else node.is_shutting_down
     hindrance = f"{node.name} is draining" if is_closed else service and service.suspended
     if service and service.instances and hindrance and "stop" in transfer.steps[1:]:
@@ -78,10 +78,8 @@ def plan_transfer(
 
 
 def _follow_task(transfer: Transfer, cache: SchedulerCache, term: int, now_ms: int) -> list[Command]:
-    node, advance = (
-        cache.nodes[transfer.task_node],
-        partial(AdvanceTransfer, term, transfer.id, transfer.steps[0]),
-    )
+    node = cache.nodes[transfer.task_node]
+    advance = partial(AdvanceTransfer, term, transfer.id, transfer.steps[0])
     if (queue := cache.queues.get(int(transfer.task))) is None:
         return [advance()]
     if not queue.waiting:

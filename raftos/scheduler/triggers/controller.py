@@ -32,7 +32,8 @@ class TriggerController:
     has_planned = True
 
     def __init__(self, member: Member, _tracker: object, term: int, submit: Submit) -> None:
-        self._member, self._submit = member, submit
+        self._member = member
+        self._submit = submit
         self._planner = TriggerPlanner(term, member.config.name)
         self._began_s = time.monotonic()
         self._jobs = Jobs()
@@ -49,13 +50,15 @@ class TriggerController:
 
     async def _round(self) -> float:
         """Returns the longest pause before the next round, in seconds."""
-        member, planner = self._member, self._planner
+        member = self._member
+        planner = self._planner
         if (
             not (member.machine.tallies.get(TRIGGERS) or planner.triggers)
             or member.machine.limits.get(SCHEDULING) == 0
         ):
             return 1
-        alarms, leading_ms = member.alarms(), int((time.monotonic() - self._began_s) * 1000)
+        alarms = member.alarms()
+        leading_ms = int((time.monotonic() - self._began_s) * 1000)
         reported = planner.unreadable
         _, commands = await member.read_at_once(lambda db: planner.plan(db, wall_ms(), alarms, leading_ms))
         for name in planner.unreadable - reported:

@@ -36,7 +36,9 @@ class EventWindow:
 
     def __init__(self, db: sqlite3.Connection, start: int, triggers: Sequence[TriggerRecord]) -> None:
         page = events.page(db, start, PAGE_BYTES)
-        self._db, self._start, self._dropped = db, start, page.dropped
+        self._db = db
+        self._start = start
+        self._dropped = page.dropped
         self.end = page.entries[-1].last_revision if page.entries else max(start, page.dropped)
         kinds = {record.settings.source.event: record for record in triggers}.values()
         markers = {f"{domain}.".encode() for record in kinds for domain in _domains(record)}
@@ -57,7 +59,8 @@ class EventWindow:
 
     def data_for(self, record: TriggerRecord) -> str | None:
         """The JSON for a run; None if the trigger does not fire."""
-        found, size_bytes = [], 0
+        found = []
+        size_bytes = 0
         for event in self._matches(record):
             size_bytes += len(msgspec.json.encode(event)) + 1
             if size_bytes > MAX_DATA_BYTES:
@@ -69,7 +72,9 @@ class EventWindow:
         return msgspec.json.encode({"events": found, "complete": is_complete}).decode()
 
     def _matches(self, record: TriggerRecord) -> Iterator[Event]:
-        source, principal, places = record.settings.source, record.origin.principal, set()
+        source = record.settings.source
+        principal = record.origin.principal
+        places = set()
         for key in (f"{domain}:{source.prefix}" for domain in _domains(record)):
             at = bisect_left(self._index, (key, 0))
             while at < len(self._index) and self._index[at][0].startswith(key):

@@ -57,7 +57,8 @@ class TriggerPlanner:
     """The planner of one term. `now_ms` is the wall clock."""
 
     def __init__(self, term: int, leader: str = "") -> None:
-        self._term, self._leader = term, leader
+        self._term = term
+        self._leader = leader
         self._second = self._read_to = self._handled_to = 0
         self.triggers: list[TriggerRecord] = []
         self._loaded_to = -1
@@ -111,7 +112,8 @@ class TriggerPlanner:
         active = [each for each in self.triggers if not each.paused and (is_tick or each.queued)]
         window, commands = self._read_events(db, active if is_tick else [])
         if is_first:
-            self._second, self._read_to = now_ms // 1000, window.end if window else self._handled_to
+            self._second = now_ms // 1000
+            self._read_to = window.end if window else self._handled_to
             again = (each for each in active if each.name in self._suspended)
             self._suspended = frozenset(each.name for each in again if records.suspension(db, each))
         elif not self._is_confirmed:
@@ -120,7 +122,8 @@ class TriggerPlanner:
             active = [each for each in active if each.name in self._left]
         if window is None or window.is_empty:
             active = [each for each in active if each.queued or not each.settings.source.event]
-        self._left, self._is_confirmed = set(), False
+        self._left = set()
+        self._is_confirmed = False
         commands += self._advances(db, active, window, _Tick(now_ms, alarms, leading_ms) if is_tick else None)
         return commands + (self._reviews(db, now_ms) if is_first else [])
 
@@ -132,7 +135,8 @@ class TriggerPlanner:
         tick: _Tick | None,
     ) -> list[Command]:
         commands: list[Command] = []
-        is_tick, (now_ms, alarms, leading_ms) = tick is not None, tick or _Tick()
+        is_tick = tick is not None
+        (now_ms, alarms, leading_ms) = tick or _Tick()
         is_skewed = any((each.alarm, each.node) == (CLOCK_SKEW, self._leader) for each in alarms)
         trusts_clock = leading_ms >= ALARM_WARM_UP_MS and not is_skewed
         for at, record in enumerate(active):
@@ -210,7 +214,8 @@ class TriggerPlanner:
 
 
 def _is_stuck(db: sqlite3.Connection, record: TriggerRecord, run: int, state: str, now_ms: int) -> bool:
-    age_ms, source = now_ms - queries.submitted_ms(db, run), record.settings.source
+    age_ms = now_ms - queries.submitted_ms(db, run)
+    source = record.settings.source
     if state == "pending" and age_ms > STUCK_MS:
         return True
     if age_ms <= OVERTAKEN_MS[state] or record.settings.overlap == "allow":
@@ -229,7 +234,8 @@ def _needs_checkpoint(db: sqlite3.Connection, stored: int, handled: int) -> bool
         return False
     if events.dropped_revision(db) > stored or handled - stored > CHECKPOINT_REVISIONS:
         return True
-    oldest_ms, newest_ms = events.time_after(db, stored), events.time_after(db, handled - 1)
+    oldest_ms = events.time_after(db, stored)
+    newest_ms = events.time_after(db, handled - 1)
     return oldest_ms is not None and newest_ms is not None and newest_ms - oldest_ms > CHECKPOINT_MS
 
 

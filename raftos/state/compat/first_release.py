@@ -52,7 +52,8 @@ def precheck(command: Command, level: int) -> Rejected | None:
 
 def _apply_kv(apply: Apply, db: sqlite3.Connection, command: Command, context: Context) -> Result:
     """Count locks as keys while the command runs, and report them as keys."""
-    counts, first_event = context.counts, len(context.events)
+    counts = context.counts
+    first_event = len(context.events)
     locks = counts[kv.LOCKS]
     counts[kv.KEYS] += locks
     counts[kv.LOCKS] -= locks

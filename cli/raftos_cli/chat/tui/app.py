@@ -175,9 +175,11 @@ class Chat(App[Exception]):
         if not self._has_widgets:
             return
         self.query_one("#title", Line).left, self.query_one("#title", Line).right = self._title()
-        context, footer = self.query_one("#context", Line), self.query_one("#footer", Line)
+        context = self.query_one("#context", Line)
+        footer = self.query_one("#footer", Line)
         context.left = self._above_composer()
-        footer.left, footer.right = self._footer(), Text(HINTS, style=looks.FAINT)
+        footer.left = self._footer()
+        footer.right = Text(HINTS, style=looks.FAINT)
 
     def _title(self) -> tuple[Text, Text]:
         room = self.model.room
@@ -207,7 +209,8 @@ class Chat(App[Exception]):
         return _typing(self.model.typing())
 
     def _footer(self) -> Text:
-        link, behind_s = self.model.link, self.session.behind_s
+        link = self.model.link
+        behind_s = self.session.behind_s
         now = time.monotonic()
         if link.member is None:
             return self._disconnected_footer(now)
@@ -256,7 +259,9 @@ class Chat(App[Exception]):
                 self.composer.text if self._editing is None else self._saved_draft
             )
             self._write(self._drafts.get(room, ""))
-            self._draft_room, self._reply_to, self._editing = room, None, None
+            self._draft_room = room
+            self._reply_to = None
+            self._editing = None
         (self.composer if around is None else self.messages).focus()
         self._show(jump_to=around)
 
@@ -366,13 +371,15 @@ class Chat(App[Exception]):
         self._show()
 
     def _reply(self, message: Message) -> None:
-        self._reply_to, self._editing = message, None
+        self._reply_to = message
+        self._editing = None
         self.composer.focus()
         self._tick()
 
     def _edit(self, message: Message) -> None:
         self._saved_draft = self.composer.text if self._editing is None else self._saved_draft
-        self._reply_to, self._editing = None, message
+        self._reply_to = None
+        self._editing = message
         self._write(message.text)
         self.composer.focus()
         self._tick()

@@ -146,7 +146,8 @@ class Search(Dialog[Found | None]):
     @on(Input.Submitted)
     @work(exclusive=True)
     async def search(self, submitted: Input.Submitted) -> None:
-        remark, results = self.query_one("#remark", Static), self.query_one(OptionList)
+        remark = self.query_one("#remark", Static)
+        results = self.query_one(OptionList)
         try:
             page = await self._client.chat.search(submitted.value)
         except RaftosError as error:

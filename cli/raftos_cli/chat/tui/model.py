@@ -201,7 +201,8 @@ class Model:
     def show(self, room: str, messages: Sequence[Message], first: int, last: int) -> None:
         """Replace the loaded messages with `messages` of `room`, which retains `first` to `last`."""
         known = self.rooms.setdefault(room, Room(room))
-        known.first, known.last = first, max(known.last, last)
+        known.first = first
+        known.last = max(known.last, last)
         low = messages[0].sequence if messages else last + 1
         high = messages[-1].sequence if messages else last
         self.window = Window(room, list(messages), low, high, follows=high >= last)
@@ -301,7 +302,8 @@ class Model:
         return outgoing
 
     def mark_sent(self, outgoing: Outgoing, sequence: int) -> None:
-        outgoing.state, outgoing.sequence = "sent", sequence
+        outgoing.state = "sent"
+        outgoing.sequence = sequence
         self._own.add((outgoing.room, sequence))
         if outgoing.edits is not None:
             self._remove(outgoing)
@@ -313,13 +315,16 @@ class Model:
 
     def mark_failed(self, outgoing: Outgoing, reason: str) -> None:
         """Mark a message as failed. An identical message in the history must then be another client's."""
-        outgoing.state, outgoing.reason, outgoing.sequence = "failed", reason, None
+        outgoing.state = "failed"
+        outgoing.reason = reason
+        outgoing.sequence = None
         if outgoing not in self.outgoing:
             self.outgoing.append(outgoing)
 
     def mark_unknown(self, outgoing: Outgoing, reason: str) -> None:
         """Record that the outcome of sending a message is unknown."""
-        outgoing.state, outgoing.reason = "unknown", reason
+        outgoing.state = "unknown"
+        outgoing.reason = reason
         self._remove_delivered()
 
     def drop(self, outgoing: Outgoing) -> None:

@@ -42,8 +42,10 @@ PAGE = 100
 RETRY_DELAY_S = 0.5
 PRESENCE_INTERVAL_S = 0.5
 POLL_INTERVAL_S = 2.0
-HERE_AGAIN_S, HERE_TTL_S = 20.0, 45.0
-TYPING_AGAIN_S, TYPING_TTL_S = 3.0, 6.0
+HERE_AGAIN_S = 20.0
+HERE_TTL_S = 45.0
+TYPING_AGAIN_S = 3.0
+TYPING_TTL_S = 6.0
 TYPING_FOR_S = 4.0
 """Seconds after the last keystroke for which the user is reported as typing."""
 GONE_TTL_S = 0.001
@@ -150,7 +152,8 @@ class Session:
         return outgoing
 
     def send_again(self, outgoing: Outgoing) -> None:
-        outgoing.state, outgoing.reason = "waiting", ""
+        outgoing.state = "waiting"
+        outgoing.reason = ""
         self._send_soon()
 
     def typed(self) -> None:
@@ -309,7 +312,8 @@ class Session:
             self.model.mark_sent(outgoing, sequence)
 
     async def _submit(self, outgoing: Outgoing) -> int:
-        chat, user = self._client.chat, self.model.user
+        chat = self._client.chat
+        user = self.model.user
         if outgoing.edits is not None:
             done = await chat.edit(outgoing.room, outgoing.edits, outgoing.text, sender=user)
         else:
@@ -341,12 +345,14 @@ class Session:
         if presence == self._announced and now - self._announced_at < again_s:
             return
         await self._client.beacons.announce(_topic(presence.room), self.model.user, state, ttl_s=ttl_s)
-        self._announced, self._announced_at = presence, now
+        self._announced = presence
+        self._announced_at = now
 
     def _leave_room(self) -> Coroutine[Any, Any, None]:
         """Return a coroutine that withdraws presence from the open room and saves its read marker."""
         presence, self._announced = self._announced, None
-        room, sequence = self.model.room, self.model.to_mark()
+        room = self.model.room
+        sequence = self.model.to_mark()
         return self._send_leave(presence, room, sequence)
 
     async def _send_leave(self, presence: _Presence | None, room: Room | None, sequence: int | None) -> None:
@@ -358,11 +364,13 @@ class Session:
                 await self._mark(room, sequence)
 
     async def _poll_room(self) -> None:
-        window, now = self.model.window, time.monotonic()
+        window = self.model.window
+        now = time.monotonic()
         if window is None or now - self._polled_at < POLL_INTERVAL_S:
             return
         self._polled_at = now
-        room, sequence = self.model.room, self.model.to_mark()
+        room = self.model.room
+        sequence = self.model.to_mark()
         if room is not None and sequence is not None:
             await self._mark(room, sequence)
         people = list(await self._client.beacons.list(_topic(window.room)))

@@ -80,7 +80,8 @@ class Messages(ScrollView, can_focus=True):
         """Redraw from the model. Stay at the bottom if already there; otherwise keep the top line in
         place.
         """
-        was_at_end, place = self._model.at_bottom, self._place()
+        was_at_end = self._model.at_bottom
+        place = self._place()
         self._lay_out()
         if jump_to is not None:
             self.selected = jump_to
@@ -119,7 +120,8 @@ class Messages(ScrollView, can_focus=True):
 
     def render_line(self, y: int) -> Strip:
         line = y + self.scroll_offset.y
-        width, base = self.scrollable_content_region.width, self.rich_style
+        width = self.scrollable_content_region.width
+        base = self.rich_style
         if not 0 <= line < self._height:
             return Strip.blank(width, base)
         number = bisect_right(self._tops, line) - 1

@@ -56,8 +56,11 @@ for homes in /var/tmp/raftos-*-home; do
 done
 """
 """Tasks can write to /var/tmp and leave links in an earlier copy, which `cp` must not write through."""
-MALFORMED, DENIED = 2, 6
-"""The CLI's exit codes for a token that cannot be used."""
+
+# The CLI's exit codes for a token that cannot be used.
+MALFORMED = 2
+DENIED = 6
+
 NO_STATUS = "cannot read the members' status, so none can be removed or restarted; first restore the quorum"
 MANUAL = "docs/operations/kubernetes.md"
 CHECKSUM = "checksum/raftos"
@@ -474,7 +477,8 @@ def revive(name: str) -> None:
 
     This returns once any pod is ready, so a later outage cannot spread a template that does not work.
     """
-    deadline_s, is_replaced = time.monotonic() + OUTAGE_S, False
+    deadline_s = time.monotonic() + OUTAGE_S
+    is_replaced = False
     while not ready_pods(pods := member_pods(name)):
         if time.monotonic() > deadline_s:
             revision = call("GET", f"statefulsets/{name}")["status"]["updateRevision"]

@@ -28,7 +28,8 @@ class StatusError(Exception):
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
-        self.code, self.message = code, message
+        self.code = code
+        self.message = message
 
 
 class Slots:
@@ -58,8 +59,11 @@ class Call:
     def __init__(
         self, connection: Carrier, stream_id: int, headers: dict[bytes, bytes], arrived_s: float
     ) -> None:
-        self.arrived_s, self.queued_s = arrived_s, 0.0
-        """When the headers arrived, and how long the latest data waited for the parser."""
+
+        # When the headers arrived, and how long the latest data waited for the parser.
+        self.arrived_s = arrived_s
+        self.queued_s = 0.0
+
         self.connection = connection
         self.slots = connection.slots
         """The handler may choose others before it receives a message."""

@@ -33,13 +33,20 @@ MAX_UNPARSED_BYTES = 64 * 1024
 """The limit on an incomplete frame or header block, which h2 would buffer up to 16 MiB."""
 CONNECTION_WINDOW_BYTES = 4 * 1024 * 1024
 """Also the limit on the input of calls that are not authenticated yet."""
-MAX_CONTROL_FRAMES, CONTROL_FRAMES_PER_S = 2 * MAX_STREAMS, 100
-"""The burst and the rate of pings, resets and settings, besides two for each data frame that is sent."""
-PING_AFTER_S, SILENT_S = 60.0, 80.0
+
+# The burst and the rate of pings, resets and settings, besides two for each data frame that is sent.
+MAX_CONTROL_FRAMES = 2 * MAX_STREAMS
+CONTROL_FRAMES_PER_S = 100
+
+PING_AFTER_S = 60.0
+SILENT_S = 80.0
 STALLED_S = 60.0
 """A call whose client reads nothing of its output for this long is reset."""
-SLICE_BYTES, FLUSH_BYTES = 8 * 1024, 1024 * 1024
-"""How much one connection parses and writes before the event loop serves others."""
+
+# How much one connection parses and writes before the event loop serves others.
+SLICE_BYTES = 8 * 1024
+FLUSH_BYTES = 1024 * 1024
+
 MAX_SLICES = 96
 """Input is read ahead of the parser, so that a call's wait for it counts against the call's deadline."""
 
@@ -83,7 +90,8 @@ class _Server(H2Connection):
         if count < MAX_STREAMS and len(self.streams) < self._next_scan:
             return count
         count = super().open_inbound_streams
-        self._next_scan, self.ended_streams = 2 * count, 0
+        self._next_scan = 2 * count
+        self.ended_streams = 0
         return count
 
 
@@ -122,7 +130,8 @@ class Http2Connection:
 
     def data_received(self, data: bytes) -> None:
         if not self._is_closed:
-            self.input_s, self._has_pinged = time.monotonic(), False
+            self.input_s = time.monotonic()
+            self._has_pinged = False
             for at in range(0, len(data), SLICE_BYTES):
                 self._input.append((self.input_s, data[at : at + SLICE_BYTES]))
             self._parse()
@@ -240,7 +249,9 @@ class Http2Connection:
 
     def _write(self, call: Call, max_bytes: int) -> int:
         """Send what the windows allow, and the status after the last message. Return the bytes sent."""
-        h2, stream_id, sent_bytes = self._h2, call.stream_id, 0
+        h2 = self._h2
+        stream_id = call.stream_id
+        sent_bytes = 0
         del self._unsent[call]
         if call.output and not call.has_sent_headers:
             call.has_sent_headers = True

@@ -29,8 +29,10 @@ from raftos.rpc.base import Identity
 from raftos.security.keys import CERTIFICATE_URI
 from raftos.state.domains import etcd
 
-DEADLINE_S, MAX_DEADLINE_S = 7.0, 60.0
-"""The time for a call without a `grpc-timeout`, as in etcd, and the most that one gets."""
+# The time for a call without a `grpc-timeout`, as in etcd, and the most that one gets.
+DEADLINE_S = 7.0
+MAX_DEADLINE_S = 60.0
+
 RECEIVE_S = 30.0
 LOST_S = 3.0
 """Calls end when this member has had no leader for this long, so that the client fails over."""
@@ -46,7 +48,8 @@ MAX_RENEWALS = 128
 """How many renewals of one stream are in flight."""
 
 _PACKAGE = "/etcdserverpb."
-_LOCK, _ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
+_LOCK = "/v3lockpb.Lock/"
+_ELECTION = "/v3electionpb.Election/"
 _READS = frozenset(
     {
         "KV/Range",
@@ -202,7 +205,8 @@ class GrpcGateway:
         data = await _receive_one(call, max_bytes, reserve)
         if call.queued_s > max(ITERATION_S, deadline - time.monotonic()):
             raise admission.rejection()  # It has waited for the parser for longer than it has left.
-        request, encode = _decode(method.request, data), partial(_encode, method.response)
+        request = _decode(method.request, data)
+        encode = partial(_encode, method.response)
         if _may_return_much(request):
             await call.reserve_large_slot()
         if call.slots.running is None:

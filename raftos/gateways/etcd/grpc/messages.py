@@ -99,9 +99,11 @@ def _build() -> dict[str, Any]:
             label = field_kind.LABEL_REPEATED if kind.endswith("[]") else field_kind.LABEL_OPTIONAL
             field = message.field.add(name=field_name, number=int(text), label=label)
             if (base := kind.removesuffix("[]")) in ENUMS:
-                field.type, field.type_name = field_kind.TYPE_ENUM, f".{base}.Values"
+                field.type = field_kind.TYPE_ENUM
+                field.type_name = f".{base}.Values"
             elif base in FIELDS:
-                field.type, field.type_name = field_kind.TYPE_MESSAGE, f".{base}"
+                field.type = field_kind.TYPE_MESSAGE
+                field.type_name = f".{base}"
             else:
                 field.type = getattr(field_kind, f"TYPE_{base.upper()}")
     pool = descriptor_pool.DescriptorPool()  # Private, so that no etcd client in this process can clash.

@@ -26,7 +26,8 @@ class ParseQueue:
             self._left_s = ITERATION_S
             asyncio.get_running_loop().call_soon(self._next_iteration)
         while self._parsers and self._left_s > 0:
-            parse, began_s = next(iter(self._parsers)), time.monotonic()
+            parse = next(iter(self._parsers))
+            began_s = time.monotonic()
             del self._parsers[parse]
             if parse():
                 self._parsers[parse] = None

@@ -169,7 +169,8 @@ def apply_create_token(
                 id=shown(command.id),
             ),
         )
-    name, role = command.name, command.role
+    name = command.name
+    role = command.role
     if command.user is not None:
         owner = db.execute(_USER, (command.user,)).fetchone()
         if owner is None:

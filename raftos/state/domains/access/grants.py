@@ -119,7 +119,8 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
         if kind == "secret" and self.named_secrets is not None:
             named = (each for each in self.named_secrets if each.startswith(within))
             return list(_disjoint(each for each in named if self.allows(mode, kind, each)))
-        granted, start = self.write if mode == "write" else self.read, f"{kind}:{within}"
+        granted = self.write if mode == "write" else self.read
+        start = f"{kind}:{within}"
         if (not self.restricted and kind != "secret") or _covers(granted, start):
             return [within]
         return [each[len(kind) + 1 :] for each in granted if each.startswith(start)]

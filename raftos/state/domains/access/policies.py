@@ -141,7 +141,8 @@ def owns_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
 def transferred(db: sqlite3.Connection, user: str) -> tuple[str, ...]:
     """The prefixes of a removed user of this name that another principal has received."""
     name = heir_policy(user)
-    policy, used = _stored(db, name), db.execute(_USED_BY, (f" {name} ",)).fetchone()
+    policy = _stored(db, name)
+    used = db.execute(_USED_BY, (f" {name} ",)).fetchone()
     return compile_grants(policy.read + policy.write, None) if policy and used else ()
 
 

@@ -47,8 +47,11 @@ from raftos.state.domains.access.policy_types import (
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
-TOKENS, USERS, CHANGES = "access.tokens", "access.users", "access.changes"
-MAX_TOKENS, MAX_USERS = 10_000, 1_000
+TOKENS = "access.tokens"
+USERS = "access.users"
+CHANGES = "access.changes"
+MAX_TOKENS = 10_000
+MAX_USERS = 1_000
 MAX_LISTED = 50_000
 MAX_LOGINS = 100
 MAX_DERIVED = 5

@@ -25,7 +25,9 @@ from raftos.state.domains.agents.types import AGENTS, SHUTTING_DOWN, AgentForgot
 from raftos.state.tally import enabled_level
 
 DAY_MS = 86_400_000
-SHUT_DOWN_LEFT_MS, LEFT_MS, KEPT_MS = 3_600_000, 7 * DAY_MS, 90 * DAY_MS
+SHUT_DOWN_LEFT_MS = 3_600_000
+LEFT_MS = 7 * DAY_MS
+KEPT_MS = 90 * DAY_MS
 MAX_DELETED = 20
 """The limit for one command, because each revocation reads all tokens."""
 

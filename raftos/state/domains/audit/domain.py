@@ -105,7 +105,8 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
         number, *_ = row
         if before is not None and (number != expected or _hash(before, tuple(row)) != found):
             yield f"audit entry {number} breaks the hash chain"
-        before, expected = found, number + 1
+        before = found
+        expected = number + 1
 
 
 DOMAIN = Domain(

@@ -174,12 +174,16 @@ def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> R
 
 
 def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Result:
-    room, sender, text, reply_to = command.room, command.sender, command.text, command.reply_to
+    room = command.room
+    sender = command.sender
+    text = command.text
+    reply_to = command.reply_to
     context.run(_NEXT, (room, context.time_ms, reply_to or 0))
     if not context.noted:
         return _post_rejection(db, command)
     noted = context.noted.pop()
-    number, sequence = noted >> 40, noted & 0xFF_FFFF_FFFF
+    number = noted >> 40
+    sequence = noted & 0xFF_FFFF_FFFF
     row = (context.revision, number, sequence, sender, context.time_ms, reply_to, text)
     if context.level >= POLICIES_SINCE:
         context.run(_POST_WITH_LOGIN, (*row, command.login or None))
@@ -192,13 +196,19 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
 
 def buffer_post(rows: RowBuffer, command: Post, context: Context) -> Ok | None:
     """Post through the write buffer; return None if `apply_post` must run, as it must in an empty room."""
-    room, sender, text, known = command.room, command.sender, command.text, rows.known[_SET_LAST]
+    room = command.room
+    sender = command.sender
+    text = command.text
+    known = rows.known[_SET_LAST]
     if (row := known.get(room)) is None:
         row = context.run(ROOM_BY_NAME, (room,)).fetchone()
         _, last, trimmed, archived, *_ = row or (0, 0, 0, True)
         if archived or last == trimmed or context.level < POLICIES_SINCE:
             return None
-    number, sequence, revision, time_ms = row[0], row[1] + 1, context.revision, context.time_ms
+    number = row[0]
+    sequence = row[1] + 1
+    revision = context.revision
+    time_ms = context.time_ms
     if (command.reply_to or 0) >= sequence:
         return None
     known[room] = rows.dirty[_SET_LAST][room] = number, sequence, time_ms

@@ -169,7 +169,8 @@ class _Writer:
         old = self.current(step.key, with_value=step.prev or step.keep_value)
         value = old.value if old and step.keep_value else step.value
         lease = old.lease if old and step.keep_lease else step.lease
-        mod, run = self.before + 1, self.context.run
+        mod = self.before + 1
+        run = self.context.run
         row = (mod, self.rows, step.key, old.created if old else mod, old.version + 1 if old else 1, lease)
         run(_SUPERSEDE, (mod, step.key))
         if self.layout is INLINE or not value:
@@ -221,7 +222,8 @@ def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected |
             ]
             if why := next(filter(None, missing[::-1] if txn.alone else missing), ""):
                 return Rejected("not_found" if why == NO_LEASE else "invalid", why)
-    compacted, delete_count = writer.context.counts[COMPACTED], 0
+    compacted = writer.context.counts[COMPACTED]
+    delete_count = 0
     for step in steps:
         if isinstance(step, Find) and (rejected := out_of_reach(step.revision, writer.before, compacted)):
             return rejected
@@ -390,7 +392,8 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
 
 
 def apply_compact(_db: sqlite3.Connection, command: Compact, context: Context) -> Result:
-    revision, compacted = context.counts[REVISION] + 1, context.counts[COMPACTED]
+    revision = context.counts[REVISION] + 1
+    compacted = context.counts[COMPACTED]
     if command.revision > revision:
         return Rejected("invalid", IS_FUTURE)
     if command.revision <= compacted:

@@ -162,7 +162,8 @@ def with_values(db: sqlite3.Connection, pairs: Sequence[Pair], page_bytes: int) 
 def read_transaction(db: sqlite3.Connection, txn: Txn) -> Done:
     """Answer a transaction that has no put or delete, as its command would."""
     with _snapshot(db) as position:
-        taken, left_bytes = choose_branches(db, position.layout, txn), MAX_RESPONSE_BYTES
+        taken = choose_branches(db, position.layout, txn)
+        left_bytes = MAX_RESPONSE_BYTES
         branches = [Taken(place, succeeded, []) for place, succeeded in taken.items()]
         for branch in branches:
             for step in chosen_steps(txn, taken, branch.branch):
@@ -205,7 +206,8 @@ def wanted_changes(
     with _snapshot(db) as (revision, compacted, layout), closing(db.execute(_CHANGES, (since,))) as rows:
         if since < compacted:
             return Page([], revision, compacted)
-        value_of, previous_of = _VALUE.format(value=layout.value), _PREVIOUS.format(value=layout.value)
+        value_of = _VALUE.format(value=layout.value)
+        previous_of = _PREVIOUS.format(value=layout.value)
         for scanned, (key, created, mod, version, lease, sub) in enumerate(rows):
             is_full = new_bytes > MAX_PAGE_BYTES or new_bytes + old_bytes > 2 * MAX_PAGE_BYTES
             if mod != last and (is_full or len(found) > limit or scanned > MAX_SCANNED):
@@ -227,7 +229,8 @@ def wanted_changes(
 
 
 def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
-    keys, size_bytes = [], 0
+    keys = []
+    size_bytes = 0
     with closing(db.execute(_LEASE, (query.id, query.now_ms))) as rows:
         first = rows.fetchone()
         revision, now_ms, ttl_ms, expires_ms, first_key = first

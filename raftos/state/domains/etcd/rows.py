@@ -130,7 +130,8 @@ def _is_true(db: sqlite3.Connection, layout: Layout, compare: Compare) -> bool:
     A missing key has no value, and 0 for its version, revisions and lease.
     """
     keys, values = within(compare.key, compare.range_end)
-    is_value, sign = compare.target == "value", _SIGNS[compare.sign]
+    is_value = compare.target == "value"
+    sign = _SIGNS[compare.sign]
     column, expected = (layout.value, compare.value) if is_value else (compare.target, compare.number)
     select = f"SELECT {column} FROM {layout.current} WHERE {keys} AND {CURRENT}"  # noqa: S608
     with closing(db.execute(select, values)) as rows:

@@ -24,7 +24,9 @@ from raftos.state.command import Answers, Command, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import check_count, check_integers, check_number
 
-REVISION, COMPACTED, LEASES = "etcd.revision", "etcd.compacted", "etcd.leases"
+REVISION = "etcd.revision"
+COMPACTED = "etcd.compacted"
+LEASES = "etcd.leases"
 NEWEST = 2**63 - 1
 """The sentinel stored as a key version's end revision (`until`) while that version is still current."""
 MAX_STEPS = 128
@@ -34,7 +36,8 @@ MAX_BULK_DELETED = 25_000
 """The number of keys that the larger deletes of one log entry may delete together, from level 5."""
 MAX_FOUND = 100_000
 MAX_REQUEST_BYTES = 1_572_864
-LEAST_TTL_S, MAX_TTL_S = 2, 9_000_000_000
+LEAST_TTL_S = 2
+MAX_TTL_S = 9_000_000_000
 MAX_LEASES = 100_000
 MAX_ENDING = 100
 MAX_TRIMS = 10

@@ -160,7 +160,8 @@ def add_to(
     Returns the new version number and the change in the file's size in bytes.
     """
     if spot.file is None:
-        (file, version), before = _create_file(db, chain, spot, ids, context), 0
+        (file, version) = _create_file(db, chain, spot, ids, context)
+        before = 0
     else:
         file = spot.file
         version, before = supersede(db, file, rules_of(chain).keep_ms, context)
@@ -478,7 +479,8 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
     if spot.folder is None:
         if rejected := check_target(db, spot, command.expect_version, 0):
             return rejected
-        files, size_bytes = 1, trash_file(db, spot, command.author, context)
+        files = 1
+        size_bytes = trash_file(db, spot, command.author, context)
     elif command.expect_version and context.level >= FOLDER_CONDITION_SINCE:  # A folder's version is 0.
         return Rejected("conflict", f"{shown(command.path)} is a folder, which has no version")
     else:
@@ -486,7 +488,8 @@ def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy
         empty = is_empty(db, folder.number)
         if not empty and not command.recursive:
             return Rejected("conflict", f"{shown(command.path)} is not empty; use `-r` to delete all of it")
-        files, size_bytes = folder.files, folder.size_bytes
+        files = folder.files
+        size_bytes = folder.size_bytes
         _detach_folder(db, folder, spot, context)
         if empty:
             delete_empty_folder(db, [*spot.chain, folder], context)
@@ -523,7 +526,8 @@ def _removals(db: sqlite3.Connection, path: str) -> Iterator[Removal]:
     """Yield the last deletion of the path itself, and that of each ancestor folder that contained it."""
     parts = parts_of(path)
     for cut in range(len(parts), 0, -1):
-        above, rest = "/" + "/".join(parts[:cut]), "/" + "/".join(parts[cut:])
+        above = "/" + "/".join(parts[:cut])
+        rest = "/" + "/".join(parts[cut:])
         for number, kind, subject in db.execute(_TRASHED, (above,)).fetchall():
             if cut == len(parts) and kind != EMPTY_FOLDER:
                 file, folder = (subject, None) if kind == FILE else (None, folder_of(db, subject))
@@ -535,7 +539,8 @@ def _removals(db: sqlite3.Connection, path: str) -> Iterator[Removal]:
 
 
 def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) -> Result:
-    source, removal = find(db, command.path), None
+    source = find(db, command.path)
+    removal = None
     if command.version is None and source.exists and command.to is None:
         return Rejected(
             "conflict",

@@ -71,7 +71,9 @@ def apply_claim_many(
         return Rejected(
             "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
         )
-    content, size_bytes, hashes = context.revision << ID_BITS, sum(command.sizes), b"".join(command.hashes)
+    content = context.revision << ID_BITS
+    size_bytes = sum(command.sizes)
+    hashes = b"".join(command.hashes)
     db.execute(_NEW_UPLOAD, (content, command.upload, segments, context.time_ms + UPLOAD_MS))
     db.execute(_NEW_CONTENT, (content, 0, size_bytes, len(command.hashes), b"", command.group))
     db.execute(_NEW_SEGMENT, (content << SEGMENT_BITS, size_bytes, hashes))
@@ -157,7 +159,8 @@ class _BundleWriter:
         self._group = group
         self._author = author
         self._context = context
-        self._ids, self._numbers = Ids(context), Ids(context)
+        self._ids = Ids(context)
+        self._numbers = Ids(context)
         self._contents: list[tuple[int, int, int, int, bytes, int]] = []
         self._segments: list[tuple[int, int, bytes]] = []
         self._folder: str | None = None
@@ -171,7 +174,9 @@ class _BundleWriter:
         """The indexes, in the upload's chunk list, of the chunks that a created file uses."""
 
     def make(self, file: Bundled) -> Made:
-        db, name, size_bytes = self._db, self._hashes[file.chunk], file.size_bytes
+        db = self._db
+        name = self._hashes[file.chunk]
+        size_bytes = file.size_bytes
         spot = self._find(file.path)
         rejected = check_target(db, spot, file.expect_version, size_bytes)
         if rejected := rejected or check_retained(db, spot.path, size_bytes, self._context):
@@ -210,7 +215,8 @@ class _BundleWriter:
 
     def end(self) -> None:
         """Write the buffered content rows and folder sizes of all created files to the database."""
-        db, counts = self._db, self._context.counts
+        db = self._db
+        counts = self._context.counts
         self._write_totals()
         db.executemany(_NEW_CONTENT, self._contents)
         db.executemany(_NEW_SEGMENT, self._segments)

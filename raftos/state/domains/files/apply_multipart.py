@@ -93,7 +93,8 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
         return Rejected(
             "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
         )
-    content, headers = context.revision << ID_BITS, encode_headers(command.headers)
+    content = context.revision << ID_BITS
+    headers = encode_headers(command.headers)
     expires_ms = context.time_ms + JOINING_MS
     db.execute(_NEW_UPLOAD, (content, command.upload, expires_ms))
     # A row of `file_contents` must name a placement group (a set of replica nodes). `_FIRST_GROUP` is a

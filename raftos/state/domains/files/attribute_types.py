@@ -53,7 +53,8 @@ class Attributes(msgspec.Struct, frozen=True, gc=False):
     @classmethod
     def from_headers(cls, headers: Mapping[str, str]) -> Attributes:
         """Any client can write headers, so malformed values count as unknown."""
-        mode, mtime = headers.get("mode", ""), headers.get("mtime_ns", "")
+        mode = headers.get("mode", "")
+        mtime = headers.get("mtime_ns", "")
         return cls(
             int(mode, 8) & MODE_BITS if _MODE.fullmatch(mode) else None,
             int(mtime) if _MTIME.fullmatch(mtime) else None,

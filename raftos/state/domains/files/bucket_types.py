@@ -19,9 +19,12 @@ from raftos.state.features import since
 from raftos.state.limits import check_count, check_number, check_text, shown
 
 TAG_PREFIX = "tag:"
-MAX_TAGS, MAX_TAG_KEY, MAX_TAG_VALUE = 10, 128, 256
+MAX_TAGS = 10
+MAX_TAG_KEY = 128
+MAX_TAG_VALUE = 256
 MAX_BUCKET_TAGS = 50
-MAX_CORS_RULES, MAX_LIFECYCLE_RULES = 100, 1_000
+MAX_CORS_RULES = 100
+MAX_LIFECYCLE_RULES = 1_000
 MAX_RULES_BYTES = 64 * 1024
 MAX_RULE_ID = 255
 CORS_METHODS = ("GET", "PUT", "HEAD", "POST", "DELETE")
@@ -154,7 +157,8 @@ class SetRules(Command, frozen=True, tag="files.set_rules"):
 
     def validate(self) -> None:
         _check_bucket(self)
-        cors, lifecycle = self.cors or (), self.lifecycle or ()
+        cors = self.cors or ()
+        lifecycle = self.lifecycle or ()
         check_count("CORS rules", len(cors), 0, MAX_CORS_RULES)
         check_count("lifecycle rules", len(lifecycle), 0, MAX_LIFECYCLE_RULES)
         rules: tuple[CorsRule | LifecycleRule, ...] = (*cors, *lifecycle)

@@ -120,7 +120,8 @@ def _store_rules(db: sqlite3.Connection, path: str, rules: BucketRules, context:
 def apply_expire_file(db: sqlite3.Connection, command: ExpireFile, context: Context) -> Result:
     """The age is measured in cluster time, so a wall clock that runs ahead deletes nothing early."""
     bucket, _, key = command.path[1:].partition("/")
-    file, expiry = find(db, command.path).file, bucket_rules(db, bucket).expiry(key)
+    file = find(db, command.path).file
+    expiry = bucket_rules(db, bucket).expiry(key)
     if file is not None and expiry is not None:
         _, _, written_ms = db.execute(_NEWEST, (file,)).fetchone()
         if written_ms + expiry[0] * DAY_MS <= context.time_ms:

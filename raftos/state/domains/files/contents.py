@@ -53,10 +53,12 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 VERSION, TRASH, TREE, CONTENT, PURGED_CONTENT, MOVES = range(6)
 
-TAKES_PARTS, BUNDLE = 0, -1
-"""Special values of the column `file_uploads.segments`, which normally counts an upload's batches of chunks.
-`TAKES_PARTS` marks a multipart upload, and `BUNDLE` a batched upload of small files.
-"""
+
+# Special values of the column `file_uploads.segments`, which normally counts an upload's batches of chunks.
+# `TAKES_PARTS` marks a multipart upload, and `BUNDLE` a batched upload of small files.
+TAKES_PARTS = 0
+BUNDLE = -1
+
 SEGMENT_BITS = 10
 """The number of low bits that hold the segment number in the id of a segment (a batch of a file's chunks).
 The id is `content << SEGMENT_BITS | number`.

@@ -63,7 +63,8 @@ JOIN file_contents ON id = p.content WHERE path = ?1 OR (path > ?1 || '/' AND pa
 
 def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
     step = _Step(db, command, context)
-    rows, released = 0, () if command.only_path else step.released()
+    rows = 0
+    released = () if command.only_path else step.released()
     for item_rows in chain(step.trash(), step.inside_deleted_folders(), step.old_versions(), released):
         rows += item_rows
         if rows >= STEP_ROWS:
@@ -97,11 +98,15 @@ class _Step:
         for spot in _inside_deleted_folders(self._db, self._path):
             if spot.file is not None:
                 yield from self._drop_old(spot.file)
-                files, size_bytes, name = 1, current(self._db, spot.file).size_bytes, spot.name
+                files = 1
+                size_bytes = current(self._db, spot.file).size_bytes
+                name = spot.name
                 self._drop(FILE, spot.file)
             else:
                 assert spot.folder is not None
-                files, size_bytes, name = spot.folder.files, spot.folder.size_bytes, f"{spot.name}/"
+                files = spot.folder.files
+                size_bytes = spot.folder.size_bytes
+                name = f"{spot.name}/"
                 self._drop(FOLDER, spot.folder.number)
             unlink(self._db, spot.chain[-1].number, name, self._context)
             add_totals(self._db, spot.chain, -files, -size_bytes)

@@ -83,7 +83,8 @@ def replicate_folder(
 
 
 def apply_replicate(db: sqlite3.Connection, _command: Replicate, context: Context) -> Result:
-    rows, groups = 0, set[int]()
+    rows = 0
+    groups = set[int]()
     while rows < MAX_ROWS - MAX_CHUNKS - 10:
         # Contents come first, which keeps their queue short.
         if row := db.execute(_NEXT_CONTENT).fetchone():

@@ -259,7 +259,8 @@ def drop_file(
 def _expire_trash(db: sqlite3.Connection, number: int, removal: int, age_ms: int, context: Context) -> int:
     """`age_ms` is the time from the deletion until this step was due; 0 for a deletion before level 9."""
     found = db.execute(GET_TRASH, (removal,)).fetchone()
-    rows, is_done = 1, True
+    rows = 1
+    is_done = True
     if found is not None:
         kind, subject, path = found
         if context.level >= VERSION_RETENTION_SINCE:

@@ -125,12 +125,14 @@ def folder_of(db: sqlite3.Connection, number: int) -> Folder:
 def entries_after(db: sqlite3.Connection, folder: int, after: str) -> Iterator[tuple[str, int]]:
     """The entries under a folder that follow the relative path `after`, depth first."""
     *above, last = after.split("/")
-    stack, prefix = [], ""
+    stack = []
+    prefix = ""
     for part in above:
         stack.append((folder, prefix, f"{part}/"))
         if (row := db.execute(_ENTRY, (folder, f"{part}/")).fetchone()) is None:
             break
-        folder, prefix = row[0], f"{prefix}{part}/"
+        folder = row[0]
+        prefix = f"{prefix}{part}/"
     else:
         stack.append((folder, prefix, last))
     while stack:

@@ -35,8 +35,11 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 IDLE_MS = 7 * 24 * 3_600_000
 """A holder that is unresponsive for this long is evicted without a conflict."""
-MAX_HOLDERS, MAX_RANGES_BYTES = 1_000, 512 << 10
-"""The limits of all other locks on a file, which bound the work of a command."""
+
+# The limits of all other locks on a file, which bound the work of a command.
+MAX_HOLDERS = 1_000
+MAX_RANGES_BYTES = 512 << 10
+
 
 _LOCKS = """
 SELECT token, name, sequence, ranges FROM inode_locks JOIN inode_holders USING (token)
@@ -62,7 +65,8 @@ def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Contex
     own = next((row[2:] for row in rows if row[0] == token), None)
     if not (inode or own or _is_deleted(db, command.number, context)):
         return Ok(InodeLock(token))  # The caller is authorized only for the path that it named.
-    expired, exclusive = [], [each for each in command.ranges if each.exclusive]
+    expired = []
+    exclusive = [each for each in command.ranges if each.exclusive]
     for other, other_name, _, blob in rows:
         if other != token and (blocker := _conflict(command.ranges, exclusive, _decode(blob))):
             if _lease(db, other_name):

@@ -87,5 +87,6 @@ def path_to(db: sqlite3.Connection, subject: int | None, *, or_deleted: bool = F
         if row is None:
             trashed = db.execute("SELECT path FROM file_trash WHERE subject = ?", (subject,)).fetchone()
             return trashed[0] + path if trashed and or_deleted else None
-        subject, path = row[0], f"/{row[1].removesuffix('/')}{path}"
+        subject = row[0]
+        path = f"/{row[1].removesuffix('/')}{path}"
     return path or "/"

@@ -152,7 +152,8 @@ def _write(context: Context, put: Put | TxnPut) -> int:
     context.run(_WRITE, (put.key, context.revision, expires_ms, b"" if large else put.value))
     if context.noted:
         noted = context.noted.pop()
-        version, replaced_bytes = noted >> 21, noted & 0x1F_FFFF
+        version = noted >> 21
+        replaced_bytes = noted & 0x1F_FFFF
         if large or not replaced_bytes:
             replaced_bytes += contents.replace(context, put.key, large)
         context.counts[STATE_BYTES] += len(put.value) - replaced_bytes
@@ -201,7 +202,10 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
     is_conditional = command.expect_version is not None or command.expect_revision
     if is_conditional or counts[KEYS] + counts[LOCKS] >= context.most[KEYS]:
         return None
-    key, value, revision, known = command.key, command.value, context.revision, rows.known[_REWRITE]
+    key = command.key
+    value = command.value
+    revision = context.revision
+    known = rows.known[_REWRITE]
     expires_ms = None if command.ttl_ms is None else context.time_ms + command.ttl_ms
     if (row := known.get(key)) is None:
         version = _write(context, command)
@@ -210,12 +214,15 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
         _, version, _, _, replaced = row
         version += 1
         row = stored = key, version, revision, expires_ms, value
-        is_large, was_large = len(value) > MAX_INLINE_BYTES, len(replaced) > MAX_INLINE_BYTES
+        is_large = len(value) > MAX_INLINE_BYTES
+        was_large = len(replaced) > MAX_INLINE_BYTES
         if (is_large or was_large) and context.level >= LARGE_VALUES_SINCE:
             if is_large != was_large:
                 return None
-            stored, rows.dirty[contents.REWRITE][key] = (*row[:-1], b""), (key, value)
-        known[key], rows.dirty[_REWRITE][key] = row, stored
+            stored = (*row[:-1], b"")
+            rows.dirty[contents.REWRITE][key] = (key, value)
+        known[key] = row
+        rows.dirty[_REWRITE][key] = stored
         counts[STATE_BYTES] += len(value) - len(replaced)
         context.emit(KeyWritten(key, version), value)
     return Ok(Written(key, version, revision))
@@ -243,13 +250,16 @@ def apply_increment(db: sqlite3.Connection, command: Increment, context: Context
 
 def buffer_increment(rows: RowBuffer, command: Increment, context: Context) -> Ok | None:
     """Increment an existing key in the write buffer; return None if `apply_increment` must run."""
-    key, revision, known = command.key, context.revision, rows.known[_REWRITE]
+    key = command.key
+    revision = context.revision
+    known = rows.known[_REWRITE]
     if (row := known.get(key) or context.run(_ROW, (key,)).fetchone()) is None:
         return None
     _, version, _, expires_ms, replaced = row
     if len(replaced) > MAX_INLINE_BYTES or (number := _sum(replaced, command.by)) is None:
         return None
-    version, value = version + 1, b"%d" % number
+    version = version + 1
+    value = b"%d" % number
     known[key] = rows.dirty[_REWRITE][key] = key, version, revision, expires_ms, value
     context.counts[STATE_BYTES] += len(value) - len(replaced)
     context.emit(KeyWritten(key, version), value)

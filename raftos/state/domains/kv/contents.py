@@ -17,7 +17,8 @@ from raftos.state.tally import enabled_level
 
 MAX_INLINE_BYTES = 800
 """With a key of ordinary length, this fits the 1,002 bytes that a row may take in a page."""
-STEP_BYTES, STEP_KEYS = 4 << 20, 10_000
+STEP_BYTES = 4 << 20
+STEP_KEYS = 10_000
 
 REWRITE = "UPDATE kv_values SET value = ?2 WHERE key = ?1"
 _SIZE = "SELECT rowid, length(value) FROM kv_values WHERE key = ?"
@@ -67,5 +68,6 @@ def apply_move(db: sqlite3.Connection, _command: MoveValues, context: Context) -
             [(value,)] = db.execute("SELECT value FROM kv WHERE key = ?", (key,))
             db.execute("UPDATE kv SET value = x'' WHERE key = ?", (key,))
             replace(context, key, value)
-            moved, moved_bytes = moved + 1, moved_bytes + size_bytes
+            moved = moved + 1
+            moved_bytes = moved_bytes + size_bytes
     return Ok(MovedValues())

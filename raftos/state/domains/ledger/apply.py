@@ -63,19 +63,23 @@ def open_account(
         raise Conflict(f"the account {command.name} exists")
     if context.counts[ACCOUNTS] >= context.most[ACCOUNTS]:
         raise LimitReached(f"the quota `{ACCOUNTS}` of {context.most[ACCOUNTS]} is reached")
-    block, name = BlockBuilder(db, context), command.name
+    block = BlockBuilder(db, context)
+    name = command.name
     account = AccountRow(name, command.unit, owner.principal, None, command.floor, command.key, contract)
     block.accounts[name] = account
     proof = f"contract:{contract}" if contract else command.key or ""
     block.add(LedgerEntry("open", "", name, name, command.floor, command.unit, owner.principal, proof=proof))
-    account.anchor, account.principal_number = block.commit().hash, principals.bind(db, owner, context).number
+    account.anchor = block.commit().hash
+    account.principal_number = principals.bind(db, owner, context).number
     db.execute("INSERT INTO ledger_accounts VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", astuple(account))
     context.counts[ACCOUNTS] += 1
     return Ok(account.shown())
 
 
 def chown_account(db: sqlite3.Connection, command: ChownAccount, context: Context) -> Ok:
-    block, owner, name = BlockBuilder(db, context), principals.named(db, command.principal), command.name
+    block = BlockBuilder(db, context)
+    owner = principals.named(db, command.principal)
+    name = command.name
     block.add(LedgerEntry("owner", "", name, name, 0, block.account(name).unit, owner.principal))
     block.commit()
     db.execute(_CHOWN, (owner.principal, principals.bind(db, owner, context).number, name))
@@ -84,7 +88,8 @@ def chown_account(db: sqlite3.Connection, command: ChownAccount, context: Contex
 
 def authorized_unit(db: sqlite3.Connection, block: BlockBuilder, caller: Origin, transfer: Transfer) -> str:
     """The unit of a transfer that the caller may make."""
-    account, signature = block.account(transfer.debit), transfer.signature
+    account = block.account(transfer.debit)
+    signature = transfer.signature
     if account.contract:
         raise Denied(f"only its contract can debit {account.name}; use `raftos ledger contract call`")
     if not _owns(db, caller, account):
@@ -105,7 +110,8 @@ def refuse_contract(block: BlockBuilder, credit: str) -> None:
 
 
 def post_transfers(db: sqlite3.Connection, command: PostTransfers, context: Context) -> Ok:
-    block, caller = BlockBuilder(db, context), caller_of(command.origin)
+    block = BlockBuilder(db, context)
+    caller = caller_of(command.origin)
     entries = [each.entry(authorized_unit(db, block, caller, each)) for each in command.transfers]
     earlier = {records.repeated(db, entry) for entry in entries}
     if len(earlier) > 1:
@@ -119,7 +125,8 @@ def post_transfers(db: sqlite3.Connection, command: PostTransfers, context: Cont
 
 
 def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> Ok:
-    block, transfer = BlockBuilder(db, context), command.transfer
+    block = BlockBuilder(db, context)
+    transfer = command.transfer
     entry = transfer.entry(
         authorized_unit(db, block, caller_of(command.origin), transfer), command.timeout_ms
     )
@@ -136,7 +143,8 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
 
 
 def end_hold(db: sqlite3.Connection, command: SettleHold | ReleaseHold | ExpireHold, context: Context) -> Ok:
-    block, key = BlockBuilder(db, context), (command.debit, command.id)
+    block = BlockBuilder(db, context)
+    key = (command.debit, command.id)
     found = records.entries_with_id(db, *key)
     if not found or (hold := found[0].entry).kind != "hold":
         raise NotFound(f"{command.debit} has no hold {shown(command.id)}")

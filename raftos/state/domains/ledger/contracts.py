@@ -75,7 +75,9 @@ def store_contract(db: sqlite3.Connection, command: StoreContract, context: Cont
 
 
 def record_call(db: sqlite3.Connection, command: RecordCall, context: Context) -> Ok:
-    block, call, caller = records.BlockBuilder(db, context), command.call, caller_of(command.caller)
+    block = records.BlockBuilder(db, context)
+    call = command.call
+    caller = caller_of(command.caller)
     if (receipt := records.repeated(db, call)) is not None:
         return Ok(receipt)
     contract = get_contract(db, GetContract(call.debit))

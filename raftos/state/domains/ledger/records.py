@@ -120,8 +120,11 @@ class BlockBuilder:
         return account
 
     def add(self, entry: LedgerEntry) -> None:
-        debit, credit, amount = self.account(entry.debit), self.account(entry.credit), entry.amount
-        context, kind = self._context, entry.kind
+        debit = self.account(entry.debit)
+        credit = self.account(entry.credit)
+        amount = entry.amount
+        context = self._context
+        kind = entry.kind
         if debit.unit != credit.unit:
             raise InvalidInput(f"{debit.name} counts {debit.unit}, and {credit.name} counts {credit.unit}")
         if kind not in {"settle", "release", "charge"} and context.counts[ENTRIES] >= context.most[ENTRIES]:

@@ -19,8 +19,10 @@ from raftos.state.domains.access import OriginField
 from raftos.state.domains.ledger.blocks import Block, LedgerEntry
 from raftos.state.limits import MAX_INTEGER, check_count, check_name, check_number, check_text, shown
 
-ACCOUNTS, ENTRIES = "ledger.accounts", "ledger.entries"
-MAX_ACCOUNTS, MAX_ENTRIES = 100_000, 5_000_000
+ACCOUNTS = "ledger.accounts"
+ENTRIES = "ledger.entries"
+MAX_ACCOUNTS = 100_000
+MAX_ENTRIES = 5_000_000
 MAX_GROUP = 100
 MAX_ID_BYTES = 128
 MAX_MEMO_BYTES = 256
@@ -83,7 +85,8 @@ class Transfer(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True
 
     def entry(self, unit: str = "", timeout_ms: int = 0) -> LedgerEntry:
         """Build the ledger entry: a hold if `timeout_ms` is set, otherwise a transfer."""
-        kind, proof = "hold" if timeout_ms else "transfer", self.signature.value if self.signature else ""
+        kind = "hold" if timeout_ms else "transfer"
+        proof = self.signature.value if self.signature else ""
         return LedgerEntry(
             kind, self.id, self.debit, self.credit, self.amount, unit, self.memo, timeout_ms, proof
         )

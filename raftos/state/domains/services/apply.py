@@ -55,7 +55,8 @@ def editable(
     db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
 ) -> ServiceRecord | Rejected:
     """The service, if the caller may change it."""
-    record, caller = records.load(db, name), principals.caller_of(origin)
+    record = records.load(db, name)
+    caller = principals.caller_of(origin)
     if record is None:
         return records.missing(name)
     if caller.delegate:
@@ -108,10 +109,8 @@ def refuse_routes(
     for route in routes:
         if record.revision and route in record.settings.routes:
             continue
-        query, parent = (
-            _OTHER_SUBDOMAINS if route.is_wildcard else _OTHER_ROUTES,
-            route.host.partition(".")[2],
-        )
+        query = _OTHER_SUBDOMAINS if route.is_wildcard else _OTHER_ROUTES
+        parent = route.host.partition(".")[2]
         for host, path, service, principal in db.execute(
             query, (route.host, f"*.{parent}", record.name)
         ).fetchall():
@@ -147,7 +146,8 @@ def _commit(
     db: sqlite3.Connection, record: ServiceRecord, context: Context, attached: Iterable[str] = ()
 ) -> Ok:
     context.counts[SERVICES] += not record.revision
-    record.revision, record.origin = context.revision, principals.bind(db, record.origin, context)
+    record.revision = context.revision
+    record.origin = principals.bind(db, record.origin, context)
     for name in attached:
         volumes.attach(db, name, record.name, record.owner, record.origin, context)
     db.execute("DELETE FROM service_routes WHERE service = ?", (record.name,))
@@ -167,13 +167,15 @@ def resolve(
     command: PutService, record: ServiceRecord, current: Template | None
 ) -> tuple[Template, ServiceSettings]:
     """Return the template and settings that a command requests, with defaults and retained values."""
-    spec, settings = command.spec, command.settings
+    spec = command.spec
+    settings = command.settings
     stored = current.spec.env if current else {}
     env = {name: stored[name] for name in command.keep_env if name in stored} | spec.env
     spec = replace(spec, env=env, needs={"cpu": DEFAULT_CPU, **spec.needs})
     if (scale := settings.autoscale) is not None:
         settings = replace(settings, replicas=min(max(record.settings.replicas, scale.min), scale.max))
-    mounts, before = command.volumes or {}, command.before or ""
+    mounts = command.volumes or {}
+    before = command.before or ""
     template = Template(spec, command.check, command.fixed_ports, command.tls, mounts, before)
     return replace(template, check_host=_check_host(command, current)), settings
 

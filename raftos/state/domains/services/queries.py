@@ -139,7 +139,8 @@ def find_instances(db: sqlite3.Connection, query: FindInstances) -> ServiceInsta
     if query.near:
         row = db.execute("SELECT more FROM agents WHERE name = ?", (query.near,)).fetchone()
         _, zone, region = _location(row[0] if row else None)
-    zone, region = query.zone or zone, query.region or region
+    zone = query.zone or zone
+    region = query.region or region
     healthy.sort(key=lambda each: distance(each, query.near, zone, region))
     return ServiceInstances(healthy)
 
@@ -217,10 +218,12 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
     record = records.load(db, query.name)
     if record is None:
         raise NotFound(records.missing(query.name).message)
-    instances, versions = instances_of(db, record.name), []
+    instances = instances_of(db, record.name)
+    versions = []
     for version, created_ms, blob in db.execute(_VERSIONS, (record.name,)).fetchall():
         stored = records.decode_template(blob)
-        spec, names = replace(stored.spec, env={}), sorted(stored.spec.env)
+        spec = replace(stored.spec, env={})
+        names = sorted(stored.spec.env)
         versions.append(
             ServiceVersion(
                 version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports, stored.tls,

@@ -200,7 +200,8 @@ class _VersionSize(NamedTuple):
 def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Template, context: Context) -> None:
     """Store a version and begin its rollout. The oldest goes, unless a rollback would need it."""
     kept = [_VersionSize(*row) for row in db.execute(_VERSIONS, (record.name,))]
-    version, blob = kept[-1].version + 1 if kept else 1, encode(template)
+    version = kept[-1].version + 1 if kept else 1
+    blob = encode(template)
     if len(kept) >= KEPT_VERSIONS:
         needed = {record.stable, record.previous, record.target if context.level >= ROLLOUTS_SINCE else 0}
         unneeded = [row for row in kept if row.version not in needed]
@@ -215,7 +216,8 @@ def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Templat
 def begin_rollout(db: sqlite3.Connection, record: ServiceRecord, version: int, context: Context) -> None:
     template = template_of(db, record.name, version)
     record.fallback = record.target if template and template.before and not template.is_prepared else None
-    record.version, record.failure = version, None
+    record.version = version
+    record.failure = None
     record.rollout = Rollout(version, "running", context.time_ms)
 
 

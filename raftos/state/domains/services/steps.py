@@ -231,7 +231,8 @@ class EndBefore(Step, frozen=True, tag="services.end_before"):
         state, exit_code, reason, node = db.execute(_TASK, (self.task,)).fetchone() or _GONE
         if record.before is None or record.before.task != self.task or state < SUCCEEDED:
             return _STALE
-        version, record.before = record.before.version, None
+        version = record.before.version
+        record.before = None
         _note_ended(record, self.task, node, context)
         if state == SUCCEEDED:
             records.amend_version(db, record.name, version, context, is_prepared=True)
@@ -320,7 +321,8 @@ def _note_failure(record: ServiceRecord, task: int, row: _InstanceRow, reason: s
     _, node, version, created_ms = row
     if version != record.target or (record.failure and record.failure.version == record.version != version):
         return  # The second case keeps the failure of a `before` command.
-    last, count = record.failure, 1
+    last = record.failure
+    count = 1
     if last is not None and last.version == version and context.time_ms - created_ms < STABLE_MS:
         count = last.count + (created_ms >= last.at_ms)  # Instances that started together count once.
     record.failure = InstanceFailure(name_of(task), node, version, reason, context.time_ms, count)
@@ -332,12 +334,15 @@ class EndRollout(Step, frozen=True, tag="services.end_rollout"):
     failure: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
-        version, state = record.version, "failed" if self.failure else "complete"
+        version = record.version
+        state = "failed" if self.failure else "complete"
         if record.stable != version:
             if not self.failure:
                 record.previous, record.stable = record.stable, version
             elif record.stable:
-                record.version, record.revision, state = record.stable, context.revision, "rolled_back"
+                record.version = record.stable
+                record.revision = context.revision
+                state = "rolled_back"
                 record.fallback = None
         records.cancel_before(db, record, context, force=False)
         record.rollout = Rollout(version, state, context.time_ms, self.failure)

@@ -49,7 +49,8 @@ _REMEDIES = {
 
 def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -> Result:
     context.count_rows(context.counts[AGENTS])  # The checks may read every node.
-    origin, where = principals.caller_of(command.origin), {**command.where, TMUX: "yes"}
+    origin = principals.caller_of(command.origin)
+    where = {**command.where, TMUX: "yes"}
     if principals.needs_isolation(db, origin):
         where |= {ISOLATED: "yes"} if command.unenforced else {ISOLATED: "yes", PRIVATE_UIDS: "yes"}
     if not command.unenforced:

@@ -107,7 +107,8 @@ def show(db: sqlite3.Connection, query: ShowSession) -> SessionDetail:
 def detail(db: sqlite3.Connection, session: str) -> SessionDetail:
     if (record := load(db, session)) is None:
         raise NotFound(missing(session))
-    task, principal = tasks.show(db, Show(session)), record.origin.principal
+    task = tasks.show(db, Show(session))
+    principal = record.origin.principal
     deadline_ms, cause = _deadline(db, record)
     [(closes_ms,)] = db.execute(f"SELECT {wall_of('?1')}", (deadline_ms,))
     usual = {"succeeded": "its last window was closed", "cancelled": "it was closed"}.get(task.state, "")

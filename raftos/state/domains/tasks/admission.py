@@ -53,10 +53,8 @@ class Admission:
         needs = {"cpu": CORE, **spec.needs}
         for name in LIMITED_RESOURCES:
             if name in self._limits and (needed := needs.get(name, 0) * together) > self._limits[name].amount:
-                limit, subject = (
-                    self._limits[name],
-                    f"{together} tasks need" if together > 1 else "the task needs",
-                )
+                limit = self._limits[name]
+                subject = f"{together} tasks need" if together > 1 else "the task needs"
                 problem = f"{subject} {amount_of(name, needed)}; request less"
                 return self._reject(limit, amount_of(name, limit.amount), problem)
         return None

@@ -81,7 +81,8 @@ INSERT INTO submissions (
     failed, cancelled, ending, id, count, open, growing, waits, retries, losses, created_ms, key, kept{}
 ) VALUES (0, 0, 0, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?{})
 """
-_NEW, _NEW_OWNED = _INSERT.format("", ""), _INSERT.format(", principal", ", ?")
+_NEW = _INSERT.format("", "")
+_NEW_OWNED = _INSERT.format(", principal", ", ?")
 _NEW_NAMED = _INSERT.format(", principal, kind, name, owner", ", ?, ?, ?, ?")
 _NEW_TASK = """
 INSERT INTO tasks (id, state, attempt, token, since_ms, not_before_ms, failures, losses, item)
@@ -126,7 +127,9 @@ def apply_submit(
         or admission.check_queue(count)
     ):
         return rejected
-    spec, number, now = command.spec, context.revision, context.time_ms
+    spec = command.spec
+    number = context.revision
+    now = context.time_ms
     if origin is not None:
         origin = principals.bind(db, origin, context)
         spec = with_isolation(db, spec, origin)
@@ -237,7 +240,8 @@ def _check_task_quota(count: int, context: Context) -> Rejected | None:
 def _add_tasks(
     db: sqlite3.Connection, submission: int, first: int, count: int, items: Sequence[str], context: Context
 ) -> None:
-    at, now = submission << NUMBER_BITS | first, context.time_ms
+    at = submission << NUMBER_BITS | first
+    now = context.time_ms
     blobs = [item.encode() for item in items]
     db.executemany(_NEW_TASK, [(at + n, now, blobs[n] if blobs else None) for n in range(count)])
     context.counts[KEPT] += count
@@ -264,7 +268,9 @@ WHERE id = ?3 AND attempt = ?4 AND node = ?5 AND state IN ({ASSIGNED}, {RUNNING}
 def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> Result:
     if rejected := deposed(command.term, context):
         return rejected
-    noted, token, now = context.noted, context.revision, context.time_ms
+    noted = context.noted
+    token = context.revision
+    now = context.time_ms
     changed: list[int] = []
     check = LaunchCheck(db, context)
     for node, tasks, start in map(msgspec.structs.astuple, command.nodes):
@@ -272,7 +278,8 @@ def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> R
         state = RUNNING if start else ASSIGNED
         db.executemany(_ASSIGN, [(state, token, node, now, task) for task in tasks])
         if noted:
-            assigned, attempts = noted[::2], noted[1::2]
+            assigned = noted[::2]
+            attempts = noted[1::2]
             context.emit(TasksAssigned(node, [name_of(task) for task in assigned], attempts, start))
             changed += assigned
             noted.clear()

@@ -45,7 +45,8 @@ def new_task(kept: Kept) -> NewTask | None:
     spec = kept.spec
     if any((kept.array, kept.after, kept.service, kept.session, spec.ports, spec.is_sensitive)):
         return None
-    demand, principal = demand_of(kept), kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL
+    demand = demand_of(kept)
+    principal = kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL
     return NewTask(
         principal,
         Demand(

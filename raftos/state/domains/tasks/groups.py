@@ -69,11 +69,13 @@ class _Rank(NamedTuple):
 
 
 def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: Context) -> Result:
-    first, now_ms = command.first, context.time_ms
+    first = command.first
+    now_ms = context.time_ms
     row = db.execute("SELECT last FROM task_group_restarts WHERE first = ?", (first,)).fetchone()
     if row is None:
         return Ok(Done([]))
-    last, submission = row[0], first >> NUMBER_BITS
+    last = row[0]
+    submission = first >> NUMBER_BITS
     ranks = [_Rank(*rank) for rank in db.execute(_RANKS, (first, last))]
     states = [rank.state for rank in ranks]
     if not ranks or max(states) > SUCCEEDED:

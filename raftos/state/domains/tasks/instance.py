@@ -15,7 +15,8 @@ App = Literal["shell", "jupyter", "desktop"]
 APP_PORT = "app"
 SECOND_TRANSFER_KEY = "RAFTOS_SECOND_TRANSFER_KEY"
 """While the cluster secret is rotated, the other key that an earlier step may have used."""
-TRANSFER_KEY, TRANSFER_WARNING = "RAFTOS_TRANSFER_KEY", "RAFTOS_TRANSFER_WARNING"
+TRANSFER_KEY = "RAFTOS_TRANSFER_KEY"
+TRANSFER_WARNING = "RAFTOS_TRANSFER_WARNING"
 STAGING = "-staging"
 """The suffix of the directory in which a volume's copy is built."""
 

@@ -78,10 +78,13 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 KEPT = "tasks.kept"
 
-CANCELLING, DOOMED, SETTLED = 1, 2, 3
-"""Values of the column `submissions.ending`: the submission is being cancelled, is failing because a
-dependency failed, or needs no further `tasks.settle` command.
-"""
+
+# Values of the column `submissions.ending`: the submission is being cancelled, is failing because a
+# dependency failed, or needs no further `tasks.settle` command.
+CANCELLING = 1
+DOOMED = 2
+SETTLED = 3
+
 
 FIRST_PAUSE_MS = 1_000
 MAX_PAUSE_MS = 5 * 60_000
@@ -330,7 +333,8 @@ class Ended:
             self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 
     def _store_attempt(self, item: Ending, *, lost: bool) -> None:
-        now, reason = self._context.time_ms, item.reason or None
+        now = self._context.time_ms
+        reason = item.reason or None
         row = (item.task, item.attempt, item.node, lost, now, item.exit_code, reason, encode(item.usage))
         self._db.execute(_STORE_ATTEMPT, row)
         self._context.counts[STATE_BYTES] += ROW_BYTES + len(item.reason.encode())
@@ -354,7 +358,8 @@ class Ended:
         rows = []
         for (submission, state), tasks in self._ended.items():
             count = len(tasks)
-            failed, cancelled = count * (state == FAILED), count * (state == CANCELLED)
+            failed = count * (state == FAILED)
+            cancelled = count * (state == CANCELLED)
             rows.append((count, failed, cancelled, context.time_ms, submission))
         self._db.executemany(_COUNT_ENDED, rows)
         for ((submission, state), tasks), left in zip(
@@ -494,7 +499,8 @@ def end_some(
     Unstarted tasks move to the final `state`, and running tasks are marked as stopping. Returns the number of
     each.
     """
-    ended, now = Ended(db, context), context.time_ms
+    ended = Ended(db, context)
+    now = context.time_ms
     stopping: defaultdict[str, list[str]] = defaultdict(list)
     rows = db.execute(_TO_END, (first, last, MAX_BULK)).fetchall()
     meter(db, [task for task, at, _ in rows if at == RUNNING], context)
@@ -522,7 +528,8 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
         state = CANCELLED
         reason = _failure_limit_reason(db, submission) or "cancelled"
         if ending == DOOMED:
-            state, reason = FAILED, db.execute(_EXPLAINED, (submission,)).fetchone()[0]
+            state = FAILED
+            reason = db.execute(_EXPLAINED, (submission,)).fetchone()[0]
         first = submission << NUMBER_BITS
         if sum(end_some(db, first, first | MAX_ARRAY, state, reason, context)) < MAX_BULK:
             db.execute(_SETTLED, (context.time_ms, submission))

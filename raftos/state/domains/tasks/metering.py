@@ -66,7 +66,9 @@ class Metered(msgspec.Struct, frozen=True):
 
     def reserved(self, duration_ms: int) -> tuple[int, int, int]:
         needs = self.spec.needs
-        cpu, memory, gpu = needs.get("cpu", CORE), needs.get("memory", 0) >> 20, needs.get("gpu", 0)
+        cpu = needs.get("cpu", CORE)
+        memory = needs.get("memory", 0) >> 20
+        gpu = needs.get("gpu", 0)
         return cpu * duration_ms, memory * duration_ms, gpu * duration_ms
 
 
@@ -88,7 +90,8 @@ def meter(db: sqlite3.Connection, attempts: Iterable[int | Ending], context: Con
             [(blob,)] = db.execute("SELECT kept FROM submissions WHERE id = ?", (task >> NUMBER_BITS,))
             work = submissions[task >> NUMBER_BITS] = decode_metered(blob)
         node, attempt_number, since_ms = row
-        duration_ms, key = context.time_ms - since_ms, (work.origin.principal, work.owner, node)
+        duration_ms = context.time_ms - since_ms
+        key = (work.origin.principal, work.owner, node)
         if isinstance(attempt, int):
             added = Totals(0, *work.reserved(duration_ms))
         elif attempt.started and (node, attempt_number) == (attempt.node, attempt.attempt):

@@ -144,7 +144,8 @@ def search(
     """
     filters = {"name": query.name, "owner": query.owner, "kind": query.kind}
     wanted = {column: value for column, value in filters.items() if value}
-    (low, high), node = STATE_RANGES[query.state], getattr(query, "node", None)
+    (low, high) = STATE_RANGES[query.state]
+    node = getattr(query, "node", None)
     values = {**wanted, "first": first, "last": last, "low": low, "high": high, "node": node}
     conditions = f"{owned_by(principal)} AND {_HAS_TASK if query.state or node else 'TRUE'}"
     if isinstance(query, ListSubmissions) and query.name and not query.with_archived:

@@ -71,7 +71,8 @@ class LaunchCheck:
 
     def cancel_forbidden(self, node: str, tasks: Iterable[int]) -> None:
         """Cancel the tasks, about to launch on a node, that their owner may no longer run there."""
-        db, context = self._db, self._context
+        db = self._db
+        context = self._context
         if context.level < PRINCIPALS_SINCE:
             return
         for submission, numbers in by_submission(tasks):
@@ -117,7 +118,8 @@ def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
         return _Permission()
     kept = decode_kept(row[0])
     assert kept.origin is not None
-    origin, spec = kept.origin, kept.spec
+    origin = kept.origin
+    spec = kept.spec
     reason = principals.launch_refusal(db, origin, spec.image)
     if reason and not _ends_with_token(row[0]) and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.

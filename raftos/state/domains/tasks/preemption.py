@@ -40,7 +40,8 @@ class Preempt(Command, frozen=True, tag="tasks.preempt"):
 def apply_preempt(db: sqlite3.Connection, command: Preempt, context: Context) -> Result:
     if rejected := deposed(command.term, context):
         return rejected
-    reason, marked = PREEMPTED + command.by, defaultdict(list)
+    reason = PREEMPTED + command.by
+    marked = defaultdict(list)
     for task, attempt in command.items:
         for (node,) in db.execute(_MARK, (reason, task, attempt)).fetchall():
             marked[node].append(task)

@@ -100,7 +100,8 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         db.execute("UPDATE submissions SET kept = ? WHERE id = ?", (changed, submission))
         context.counts[STATE_BYTES] += len(changed) - len(blob)
     waits = _renew_dependencies(db, submission, kept, context, is_live=not ending and ended_ms is None)
-    size, more = kept.together or 1, len(rows) == MAX_BULK
+    size = kept.together or 1
+    more = len(rows) == MAX_BULK
     if size == 1 or context.level < WHOLE_RETRY_SINCE:
         _reopen(db, rows, kept, waits, 0, context)
         return Ok(Retried(command.id, len(rows), more))

@@ -53,7 +53,8 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
         return Rejected("denied", f"the transfer cannot run: {reason}")
     if command.kind == "export" and (rejected := check_target(db, find(db, command.path), None, 0)):
         return rejected
-    origin, suffix = principals.bind(db, caller, context), f"-{context.revision}-{context.time_ms}"
+    origin = principals.bind(db, caller, context)
+    suffix = f"-{context.revision}-{context.time_ms}"
     if command.volume and not chosen:
         created = volumes.attach(db, command.volume, "", command.owner, origin, context)
         volumes.save(db, created := replace(created, state="locked", node=node))
@@ -76,7 +77,8 @@ def _plan_copy(db: sqlite3.Connection, transfer: Transfer) -> None:
     """Keep the volumes' paths and encrypt a move, or warn that a node is too old for that."""
     known = [pass_on_path(db, each, each.short_name + transfer.suffix) for each in transfer.volumes]
     old = sorted(name for name in {transfer.volumes[0].node, transfer.node} if not root_of(db, name))
-    transfer.is_encrypted, effects = transfer.kind == "move" and not old, []
+    transfer.is_encrypted = transfer.kind == "move" and not old
+    effects = []
     if (transfer.node in old or not all(known)) and not steps.in_container(db, transfer):
         effects.append("the volume's path changes, which breaks a program that has stored it")
     if transfer.kind == "move" and old:
@@ -116,7 +118,8 @@ def _choose(
 
 
 def _refuse_overlap(db: sqlite3.Connection, chosen: list[Volume], caller: Origin) -> Rejected | None:
-    others, names = records.unfinished(db), {each.name for each in chosen}
+    others = records.unfinished(db)
+    names = {each.name for each in chosen}
     for other in others:
         if shared := names.intersection(each.name for each in other.volumes):
             return Rejected("conflict", f"the volume {min(shared)} has an unfinished {other.kind}")

@@ -80,7 +80,8 @@ def _submit_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -
 
 
 def _begin_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -> Rejected | None:
-    transfer.step_since_ms, transfer.task = context.time_ms, ""
+    transfer.step_since_ms = context.time_ms
+    transfer.task = ""
     if transfer.steps[0] == "stop":
         for volume in _current(db, transfer):
             volumes.save(db, replace(volume, state="locked"))
@@ -106,7 +107,8 @@ def apply_advance(db: sqlite3.Connection, command: AdvanceTransfer, context: Con
     found = records.list_transfers(db, ListTransfers(command.id)).items
     if not found or (transfer := found[0]).steps[:1] != [command.step]:
         return _STALE
-    current, error = _current(db, transfer), command.error
+    current = _current(db, transfer)
+    error = command.error
     if command.step == "clean_up":
         return records.save(db, replace(transfer, steps=[]), context.revision)
     if (
@@ -136,7 +138,9 @@ def apply_advance(db: sqlite3.Connection, command: AdvanceTransfer, context: Con
     if not error and (rejected := _begin_step(db, transfer, context)):
         error = rejected.message
     if error or transfer.steps == ["clean_up"]:
-        transfer.steps, transfer.task, transfer.error = ["clean_up"], "", error
+        transfer.steps = ["clean_up"]
+        transfer.task = ""
+        transfer.error = error
         _finish(db, transfer, current, context)
     return records.save(db, transfer, context.revision)
 

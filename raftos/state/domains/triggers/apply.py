@@ -44,7 +44,8 @@ def editable(
     db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
 ) -> TriggerRecord | Rejected:
     """The trigger, if the caller may change it."""
-    record, caller = records.load(db, name), principals.caller_of(origin)
+    record = records.load(db, name)
+    caller = principals.caller_of(origin)
     if record is None:
         return records.missing(name)
     if caller.delegate:
@@ -65,7 +66,8 @@ def settings_of(command: PutTrigger) -> Settings:
 def _start_from_now(record: TriggerRecord, context: Context) -> None:
     record.longest_step = ()
     record.cursor = context.wall_of(context.time_ms) if record.settings.source.cron else context.revision
-    record.alarmed, record.gap = (), ""
+    record.alarmed = ()
+    record.gap = ""
 
 
 def _drop(db: sqlite3.Connection, statement: str, name: str, context: Context) -> None:
@@ -121,10 +123,12 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
         return Rejected("conflict", f"the trigger {command.name} {why}")
     if context.level >= OUTCOMES_SINCE and not is_new and records.spec_of(db, record.name) != command.spec:
         _cancel_unstarted(db, record, context, requeue=record.settings.source == command.source)
-    former, record.settings = record.settings.source, settings_of(command)
+    former = record.settings.source
+    record.settings = settings_of(command)
     if is_new or former != command.source:
         _start_from_now(record, context)
-    record.revision, record.origin = context.revision, principals.bind(db, record.origin, context)
+    record.revision = context.revision
+    record.origin = principals.bind(db, record.origin, context)
     _drop(db, _DROP_SPEC, record.name, context)
     blob = records.encode(command.spec)
     db.execute("INSERT INTO trigger_specs VALUES (?, ?)", (record.name, blob))
@@ -148,7 +152,8 @@ def apply_chown(db: sqlite3.Connection, command: ChownTrigger, context: Context)
         return records.missing(command.name)
     if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
         return owner
-    record.owner, record.origin = owner[0], principals.bind(db, owner[1], context)
+    record.owner = owner[0]
+    record.origin = principals.bind(db, owner[1], context)
     record.revision = context.revision
     return records.save(db, record, context)
 
@@ -187,7 +192,8 @@ def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, c
         "CAUSE": due.cause,
         "DATA": due.data,
     }
-    spec, settings = records.spec_of(db, record.name), record.settings
+    spec = records.spec_of(db, record.name)
+    settings = record.settings
     spec = replace(spec, env=spec.env | {VARIABLE_PREFIX + name: value for name, value in values.items()})
     submit = Submit(
         spec, settings.count, priority=settings.priority, owner=record.owner, origin=record.origin

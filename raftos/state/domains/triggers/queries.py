@@ -37,7 +37,9 @@ def _run(
 
 
 def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
-    source, suspension, next_ms = record.settings.source, records.suspension(db, record), None
+    source = record.settings.source
+    suspension = records.suspension(db, record)
+    next_ms = None
     if source.cron and not (record.paused or suspension):
         try:
             next_ms = next_occurrence(source.cron, source.zone, record.cursor)
@@ -72,7 +74,8 @@ def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
     if row is None:
         raise NotFound(records.missing(query.name).message)
     record_blob, spec_blob = row
-    record, spec = records.decode_record(record_blob), records.decode_spec(spec_blob)
+    record = records.decode_record(record_blob)
+    spec = records.decode_spec(spec_blob)
     return TriggerDetail(
         **asdict(_summary(db, record)),
         spec=replace(spec, env={}),

@@ -159,6 +159,7 @@ def skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> 
         context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
     for record in load_all(db):
         record.cursor = max(record.cursor, wall_ms) if record.settings.source.cron else context.revision - 1
-        record.queued, record.blocked = 0, False
+        record.queued = 0
+        record.blocked = False
         record.gap = f"occurrences before the restore at {time_text(wall_ms)} were skipped"
         db.execute("UPDATE triggers SET record = ? WHERE name = ?", (encode(record), record.name))

@@ -71,7 +71,8 @@ def record_outcomes(db: sqlite3.Connection, record: TriggerRecord, context: Cont
     for run, outcome in sorted(ended, key=lambda pair: (pair[1].ended_ms, pair[0])):
         record.outcomes[run] = outcome
         if outcome.state == "succeeded":
-            record.failed, record.succeeded_ms = 0, context.wall_of(outcome.ended_ms)
+            record.failed = 0
+            record.succeeded_ms = context.wall_of(outcome.ended_ms)
         elif outcome.state == "failed":
             record.failed = run
     older = [run for run, _, _ in record.runs[KEPT_RUNS:] if run not in record.outcomes]

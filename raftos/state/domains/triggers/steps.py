@@ -89,7 +89,9 @@ def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) ->
         return Rejected("conflict", "the trigger changed after this step was planned")
     if record.settings.source.cron and context.level >= SCHEDULE_REWIND_SINCE:
         _note_step(record, command)
-    record.cursor, record.alarmed, record.gap = command.cursor, command.alarmed, command.gap or record.gap
+    record.cursor = command.cursor
+    record.alarmed = command.alarmed
+    record.gap = command.gap or record.gap
     is_running = records.blocking_run(db, record) is not None
     accepted = command.occurrences[: _room(record, is_running=is_running)]
     for blob in map(records.encode, accepted):

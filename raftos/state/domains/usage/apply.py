@@ -115,7 +115,8 @@ def _check_budget(db: sqlite3.Connection, principal: str, name: str, *, is_new: 
         raise Conflict("there is no price list; set one with `raftos budget prices`")
     if principal == CLUSTER_PRINCIPAL:
         raise InvalidInput("the holder of the cluster secret cannot have a budget; name a user or token")
-    account, revenue = records.load(db, name), records.load(db, prices.account)
+    account = records.load(db, name)
+    revenue = records.load(db, prices.account)
     if account.key or account.contract:
         raise InvalidInput(f"{name} has a wallet or a contract, so the cluster cannot debit it")
     if account.unit != revenue.unit or name == revenue.name:
@@ -134,7 +135,8 @@ def meter_tasks(db: sqlite3.Connection, command: MeterTasks, context: Context) -
 
 
 def charge_account(db: sqlite3.Connection, command: ChargeAccount, context: Context) -> Ok:
-    account, prices = records.load(db, command.account), prices_of(db)
+    account = records.load(db, command.account)
+    prices = prices_of(db)
     if account.accrued and prices is not None:
         with suppress(InvalidInput):  # A balance at the limit of its range: the charge stays accrued.
             block = records.BlockBuilder(db, context)
@@ -148,7 +150,8 @@ def charge_account(db: sqlite3.Connection, command: ChargeAccount, context: Cont
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    prices, running = prices_of(db), db.execute(_RUNNING).fetchall()
+    prices = prices_of(db)
+    running = db.execute(_RUNNING).fetchall()
     interval_ms = HOUR_MS if prices is None else min(60_000, max(prices.grace_ms, 1_000))
     # When one task is due, those that are half due go with it: fewer log entries.
     ages = [

@@ -57,10 +57,8 @@ def report(db: sqlite3.Connection, query: GetUsage, principal: str | None = None
 def _parts(
     db: sqlite3.Connection, query: GetUsage, principal: str | None
 ) -> Iterator[tuple[tuple[str, str], Totals]]:
-    first, last = (
-        query.since_ms // DAY_MS,
-        (MAX_INTEGER if query.until_ms is None else query.until_ms) // DAY_MS,
-    )
+    first = query.since_ms // DAY_MS
+    last = (MAX_INTEGER if query.until_ms is None else query.until_ms) // DAY_MS
     for row in db.execute(_STORED, (query.by, first, last, principal, query.node)):
         yield row[:2], Totals(*map(int, row[2:]))
     [(today, date)] = db.execute(_TODAY, (query.now_ms,))

@@ -76,7 +76,8 @@ def resolve(db: sqlite3.Connection, name: str, origin: Origin, service: str = ""
 
 def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Rejected:
     """The volume that its owner or an admin names in a command. `NAME.0` is the one stored as `NAME`."""
-    own, exact = resolve(db, name, caller), find(db, name.removesuffix(".0"))
+    own = resolve(db, name, caller)
+    exact = find(db, name.removesuffix(".0"))
     is_admin = principals.role_of(db, caller) == "admin"
     if (volume := own or exact) is None:
         return _missing(name)
@@ -126,10 +127,8 @@ def attach(
     """Give a volume to a service, and create it if necessary. `origin` has its number."""
     if (volume := resolve(db, name, origin, service)) is None:
         # A restored cluster can repeat a revision, so the time is part of the directory's name.
-        directory, created_ms = (
-            f"{name}-{context.revision}-{context.time_ms}",
-            context.wall_of(context.time_ms),
-        )
+        directory = f"{name}-{context.revision}-{context.time_ms}"
+        created_ms = context.wall_of(context.time_ms)
         stored_name = f"{name}.{context.revision}" if find(db, name) else name
         volume = Volume(stored_name, "new", "", "", "", "", 0, directory, created_ms)
         context.counts[VOLUMES] += 1

@@ -33,7 +33,8 @@ def pin_path(db: sqlite3.Connection, volume: Volume) -> None:
 def pass_on_path(db: sqlite3.Connection, volume: Volume, directory: str) -> bool:
     """Give a new copy the volume's path, and return whether that is known."""
     pin_path(db, volume)
-    path, agent = paths_of(db, volume.directory)[0], found(db, volume.node)
+    path = paths_of(db, volume.directory)[0]
+    agent = found(db, volume.node)
     replaces = f"{root_of(db, volume.node)}/{volume.directory}" if agent and agent.state == "alive" else ""
     db.execute(_SAVE, (directory, path, replaces))
     return bool(path)

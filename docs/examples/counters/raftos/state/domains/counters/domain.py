@@ -28,7 +28,8 @@ def get(db: sqlite3.Connection, query: Get) -> Counter:
 
 
 def apply_add(db: sqlite3.Connection, command: Add, context: Context) -> Result:
-    name, before = command.name, get(db, Get(command.name)).amount
+    name = command.name
+    before = get(db, Get(command.name)).amount
     amount = before + command.amount
     added_rows = bool(amount) - bool(before)
     if not 0 <= amount <= MAX_AMOUNT:
