@@ -1,8 +1,8 @@
 """Chooses the replica count of an autoscaled service from its CPU use.
 
 Three instances at 90 % of their reservation, with a target of 60 %, give ceil(3 x 90 / 60) = 5. A higher
-count applies at once. A lower one applies only after every sample of `down_after_ms` supported it, so a new
-leader holds the count for that long.
+count applies immediately. A lower one applies only after every sample of `down_after_ms` supported it, so a
+new leader holds the count for that long.
 """
 
 from __future__ import annotations
@@ -27,10 +27,12 @@ class Autoscaler:
         if current != self._replicas:  # A new leader, or a user set the count.
             self._needed_ms = {current: now_ms}
         load = sum(percents) / scale.cpu_percent
-        needed = current if abs(load - current) <= TOLERANCE * current else math.ceil(load)
-        if len(percents) < current:
+        is_near_target = abs(load - current) <= TOLERANCE * current
+        needed = current if is_near_target else math.ceil(load)
+        if len(percents) < current:  # The instances without a sample may be busy, so do not scale down.
             needed = max(needed, current)
-        self._needed_ms[min(max(needed, scale.min), scale.max)] = now_ms
+        needed = min(max(needed, scale.min), scale.max)
+        self._needed_ms[needed] = now_ms
         self._replicas = max(
             count
             for count, at_ms in self._needed_ms.items()

@@ -23,7 +23,7 @@ from raftos.scheduler.services.agenda import Agenda
 from raftos.scheduler.services.outages import Outages, healthy_since
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.transfers import users_of
-from raftos.scheduler.services.view import ServiceView, read_services
+from raftos.scheduler.services.view import ExternalInstance, ServiceView, read_services
 from raftos.state.command import Command
 from raftos.state.domains import access
 from raftos.state.domains.services import SERVICES, HealthCheck, host_for_checks
@@ -37,10 +37,12 @@ from raftos.state.events import EventBatch
 from raftos.state.tally import SCHEDULING
 
 TICK_S = 0.5
+"""The interval at which deadlines and failing health checks are noticed."""
 LOCKED_TICK_S = 0.1
+"""The interval while a transfer has locked a volume: shorter, because its service is down."""
 PAUSE_S = 0.02
 """The shortest time between two rounds."""
-COMMANDS_AT_ONCE = 500
+BATCH_COMMANDS = 500
 
 Submit = Callable[[Sequence[Command]], Awaitable[object]]
 
@@ -57,16 +59,18 @@ class ServiceController:
         self._planner = ServicePlanner(tracker, term)
         self._agenda = Agenda(tracker)
         self._services = self._agenda.views.values()
-        self._is_loaded = self._is_transferring = False
+        self._is_loaded = False
+        self._is_transferring = False
         self._unplanned: set[str] = set()
         """The services that this leader found, and has not planned yet."""
         self._volumes_revision = 0
         self._ticked_s = 0.0
         self._monitors: dict[tuple[tuple[str, int], HealthCheck, str, str], HealthMonitor] = {}
         self.has_planned = False
-        """Whether the first rounds have secured the room of stopped services, or one has failed."""
+        """Whether the first rounds have secured the capacity of stopped services, or one has failed."""
         self._woken = asyncio.Event()
-        self.wake = tracker.on_health_change = self._woken.set
+        self.wake = self._woken.set
+        tracker.on_health_change = self.wake
         self._jobs = Jobs()
         self._jobs.start("services", self._run, wake=self._woken, retry_s=TICK_S)
 
@@ -81,22 +85,25 @@ class ServiceController:
             self.wake()
 
     async def _run(self) -> float:
+        """Run one round, and return the seconds until the next."""
         try:
             await self._round()
         except Exception:
             self.has_planned = True
             self._is_loaded = False
             raise
-        self.has_planned |= not self._unplanned
+        if not self._unplanned:
+            self.has_planned = True
         await asyncio.sleep(PAUSE_S)
         if self._agenda.due and self._is_loaded:
             return 0
         return LOCKED_TICK_S if self._is_transferring else coalesced(TICK_S)
 
     async def _round(self) -> None:
+        """Read and plan the services that are due, and submit the resulting commands."""
         member = self._member
         agenda = self._agenda
-        if member.machine.limits.get(SCHEDULING) == 0:
+        if member.machine.limits.get(SCHEDULING) == 0:  # Scheduling is paused.
             self._outages = Outages()
             self._volumes = []
             self._volumes_revision = 0
@@ -115,47 +122,66 @@ class ServiceController:
         deadlines = {
             name: self._outages.observe(name, agenda.views.get(name), self._nodes, now_ms) for name in names
         }
-        steps = self._planner.plan(self._services, now_ms, transfers, names) if names or transfers else []
-        deadlines |= {each.name: now_ms for each in steps if isinstance(each, Step)}  # It may be rejected.
+        steps: list[Command] = []
+        if names or transfers:
+            steps = self._planner.plan(self._services, now_ms, transfers, names)
+        # A step may be rejected, which causes no event, so plan its service again at the next tick.
+        deadlines |= {step.name: now_ms for step in steps if isinstance(step, Step)}
         agenda.planned(names, now_ms, deadlines)
         self._unplanned.difference_update(names)
         commands = self._check_externals() + self._remove_volumes() + steps
-        for at in range(0, len(commands), COMMANDS_AT_ONCE):
-            await self._submit(commands[at : at + COMMANDS_AT_ONCE])
+        for start in range(0, len(commands), BATCH_COMMANDS):
+            await self._submit(commands[start : start + BATCH_COMMANDS])
 
     async def _read(self) -> tuple[list[str], list[Transfer]]:
         """Read the services that have changed or are to be planned; return the latter, and the transfers."""
         member = self._member
         agenda = self._agenda
         cache = self._tracker.cache
-        transfers = member.read_now(unfinished) if member.machine.level >= StartTransfer.since else []
-        users = [each.record.name for each in users_of(transfers, self._services).values()]
-        changed, cache.changed_services = cache.changed_services, {}
+        transfers: list[Transfer] = []
+        if member.machine.level >= StartTransfer.since:
+            transfers = member.read_now(unfinished)
+        transferring = [view.record.name for view in users_of(transfers, self._services).values()]
+        changed = cache.changed_services
+        cache.changed_services = {}
         agenda.add(changed)
-        names = dict.fromkeys((*changed, *agenda.next_round(), *users)) if self._is_loaded else None
+        names: dict[str, None] | None = None  # None reads all services.
+        if self._is_loaded:
+            names = dict.fromkeys((*changed, *agenda.next_round(), *transferring))
         views: list[ServiceView] = []
         if names != {} and member.machine.tallies.get(SERVICES):
+            # Read the transfers again, so that they are from the same revision as the services.
             _, (views, transfers) = await member.read_at_once(
                 lambda db: (read_services(db, names), transfers and unfinished(db))
             )
         if names is None:
-            names = dict.fromkeys((*agenda.due, *agenda.views, *(each.record.name for each in views)))
+            names = dict.fromkeys((*agenda.due, *agenda.views, *(view.record.name for view in views)))
             agenda.add(names)
             self._is_loaded = True
             self._unplanned = set(names)
-        if cache.unloaded:  # Otherwise older tasks of any priority would take their room.
-            tasks = [each.task for view in views for each in (*view.instances, view.record.before) if each]
-            tasks += [task_of(each.task) for each in transfers if each.task]
-            member.read_now(partial(load_early, cache, tasks, member.consensus.cluster_time_ms()))
+        if cache.unloaded:
+            self._load_tasks_early(views, transfers)
         agenda.update(names, views)
-        self._is_transferring = any(each.is_locked for each in views)
-        return [
-            name for name in agenda.next_round() if name in names and name not in users
-        ] + users, transfers
+        self._is_transferring = any(view.is_locked for view in views)
+        due = [name for name in agenda.next_round() if name in names and name not in transferring]
+        return due + transferring, transfers
+
+    def _load_tasks_early(self, views: list[ServiceView], transfers: list[Transfer]) -> None:
+        """Load the tasks of these services and transfers into the scheduler cache, ahead of the queue."""
+        # Otherwise older tasks of any priority would take their capacity.
+        tasks: list[int] = []
+        for view in views:
+            tasks += [instance.task for instance in view.instances]
+            if view.record.before:
+                tasks.append(view.record.before.task)
+        tasks += [task_of(transfer.task) for transfer in transfers if transfer.task]
+        now_ms = self._member.consensus.cluster_time_ms()
+        self._member.read_now(partial(load_early, self._tracker.cache, tasks, now_ms))
 
     async def _read_volumes(self) -> None:
+        """Read the volumes. If any has changed, all services with volumes become due."""
         machine = self._member.machine
-        before = self._volumes
+        previous = self._volumes
         if not machine.tallies.get(VOLUMES):
             self._volumes = []
         elif machine.revision != self._volumes_revision:
@@ -163,14 +189,16 @@ class ServiceController:
                 lambda db: list_volumes(db, ListVolumes())
             )
             self._volumes = page.items
-        if self._volumes != before:
-            self._agenda.add(each.record.name for each in self._services if each.held_volumes)
+        if self._volumes != previous:
+            self._agenda.add(service.record.name for service in self._services if service.held_volumes)
 
     def _remove_volumes(self) -> list[Command]:
         """Ask nodes to delete the directories of removed volumes, and delete the records of those done."""
         commands: list[Command] = []
         pending: dict[str, tuple[str, ...]] = {}
-        for volume in (each for each in self._volumes if each.state == "removing"):
+        for volume in self._volumes:
+            if volume.state != "removing":
+                continue
             node = self._nodes.get(volume.node)
             if (
                 node is None
@@ -184,37 +212,46 @@ class ServiceController:
         return commands
 
     def _check_externals(self) -> list[Command]:
+        """Keep a health monitor for each external instance; return commands that record any changes."""
         commands: list[Command] = []
         unused = set(self._monitors)
-        for service in [each for each in self._services if each.externals]:
-            head = (service.record.name, self._term, service.record.revision)
+        for service in self._services:
+            if not service.externals:
+                continue
+            header = (service.record.name, self._term, service.record.revision)
             host = host_for_checks(service.record.settings.routes)
-            for each in service.externals:
-                key = (each.endpoint, each.check, host, each.check_host)
+            for external in service.externals:
+                key = (external.endpoint, external.check, host, external.check_host)
                 unused.discard(key)
                 if key not in self._monitors:
-                    prober = Prober(each.check, each.check_host or host, is_host_fixed=bool(each.check_host))
-                    self._monitors[key] = HealthMonitor(
-                        each.check, partial(prober, *each.endpoint), self.wake
-                    )
+                    self._monitors[key] = self._start_monitor(external, host)
                 monitor = self._monitors[key]
-                if monitor.healthy is not None and each.phase != (
-                    "healthy" if monitor.healthy else "unhealthy"
-                ):
-                    commands.append(MarkExternal(*head, each.endpoint, monitor.healthy, monitor.detail))
+                if monitor.healthy is None:  # It has no result yet.
+                    continue
+                phase = "healthy" if monitor.healthy else "unhealthy"
+                if external.phase != phase:
+                    commands.append(MarkExternal(*header, external.endpoint, monitor.healthy, monitor.detail))
         for key in unused:
             self._monitors.pop(key).close()
         return commands
 
+    def _start_monitor(self, external: ExternalInstance, default_host: str) -> HealthMonitor:
+        host = external.check_host or default_host
+        prober = Prober(external.check, host, is_host_fixed=bool(external.check_host))
+        return HealthMonitor(external.check, partial(prober, *external.endpoint), self.wake)
+
     def alarms(self) -> Iterator[Alarm]:
-        """They name no service, because every user can read them."""
-        if count := sum(bool(each.suspended) and not each.record.stopped for each in self._services):
+        """Yield the alarms for services that are suspended or down."""
+        # They name no service, because every user can read them.
+        count = sum(1 for service in self._services if service.suspended and not service.record.stopped)
+        if count:
             yield Alarm(
                 SUSPENDED,
                 f"{count} service(s) cannot start instances because their owner may no longer run tasks; "
                 "find them with `raftos service ls`, and use `service chown` or `service rm`",
             )
-        if down := self._outages.down:
+        down = self._outages.down
+        if down:
             yield Alarm(
                 SERVICE_DOWN,
                 f"{len(down)} service(s) have no healthy instance; find them with `raftos service ls`, and "
@@ -231,13 +268,13 @@ class ServiceController:
         down = GaugeMetricFamily("raftos_service_down", "1 while it counts for SERVICE_DOWN.", labels=labels)
         for service in self._services:
             record = service.record
-            name = [service.record.name]
+            label_values = [service.record.name]
             is_external = record.settings.mode == "external"
-            desired.add_metric(name, len(service.externals) if is_external else record.desired)
-            healthy.add_metric(name, len(healthy_since(service, self._nodes)))
-            launches.add_metric(name, record.launches)
-            down.add_metric(name, record.name in self._outages.down)
+            desired.add_metric(label_values, len(service.externals) if is_external else record.desired)
+            healthy.add_metric(label_values, len(healthy_since(service, self._nodes)))
+            launches.add_metric(label_values, record.launches)
+            down.add_metric(label_values, record.name in self._outages.down)
         volumes = GaugeMetricFamily("raftos_volumes", "Volumes on a node.", labels=["node"])
-        for node, count in Counter(each.node for each in self._volumes if each.node).items():
+        for node, count in Counter(volume.node for volume in self._volumes if volume.node).items():
             volumes.add_metric([node], count)
         yield from (desired, healthy, launches, down, volumes)

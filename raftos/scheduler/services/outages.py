@@ -11,21 +11,24 @@ from raftos.scheduler.services.view import ServiceView
 from raftos.state.domains.tasks import RUNNING
 
 DOWN_AFTER_MS = 30_000
+"""How long an outage lasts before the service counts as down, so that a restart raises no alarm."""
 
 
 def healthy_since(service: ServiceView, nodes: Mapping[str, Node]) -> list[int]:
     """When each instance in discovery became healthy; 0 for an external one."""
-    return [0 for each in service.externals if each.phase == "healthy"] + [
-        each.since_ms
-        for each in service.instances
-        if (each.phase, each.task_state) == ("healthy", RUNNING)
-        and each.node in nodes
-        and nodes[each.node].alive
-    ]
+    times_ms = [0 for external in service.externals if external.phase == "healthy"]
+    for instance in service.instances:
+        is_healthy = instance.phase == "healthy" and instance.task_state == RUNNING
+        if is_healthy and instance.node in nodes and nodes[instance.node].alive:
+            times_ms.append(instance.since_ms)
+    return times_ms
 
 
 class Outages:
-    """An outage ends when an instance stays healthy for `WATCH_MS`, which one in a crash loop does not."""
+    """The services that have no stable instance, and since when.
+
+    An outage ends when an instance stays healthy for `WATCH_MS`, which one in a crash loop does not.
+    """
 
     def __init__(self) -> None:
         self._began_ms: dict[str, int] = {}
@@ -41,15 +44,16 @@ class Outages:
         if service is None:
             return math.inf
         record = service.record
-        since = healthy_since(service, nodes)
+        healthy_times_ms = healthy_since(service, nodes)
         is_wanted = service.externals if record.settings.mode == "external" else record.desired
-        is_stable = any(now_ms - each >= WATCH_MS for each in since)
+        is_stable = any(now_ms - since_ms >= WATCH_MS for since_ms in healthy_times_ms)
         # A rollout has its own deadline, and ends as failed or rolled back if it misses that.
         is_deploying = record.rollout.state == "running" and not was_down
         if not is_wanted or is_stable or is_deploying:
             return math.inf
         self._began_ms[name] = began_ms
-        if now_ms - began_ms < DOWN_AFTER_MS or (since and not was_down):
+        may_be_recovering = bool(healthy_times_ms) and not was_down
+        if now_ms - began_ms < DOWN_AFTER_MS or may_be_recovering:
             return began_ms + DOWN_AFTER_MS
         self.down.add(name)
         return math.inf

@@ -60,9 +60,9 @@ class ServiceView(msgspec.Struct):
     suspended: str = ""
     """Why the service's owner cannot launch tasks; empty if the owner can."""
     volumes: list[Volume] = []
-    """Those of a new instance."""
+    """The volumes that a new instance would mount."""
     held_volumes: list[Volume] = []
-    """Also those that an old instance uses, or that a rollback would need."""
+    """All its volumes, including those that an old instance uses, or that a rollback would need."""
     unpinned: set[int] = set()
     """Which of the current, target and stable versions have an image whose digest is not pinned yet."""
     stop_timeout_ms: int = 0
@@ -75,13 +75,15 @@ class ServiceView(msgspec.Struct):
     @property
     def progressed_ms(self) -> int:
         """When the rollout last made progress."""
-        current = (each for each in self.instances if each.version == self.record.version)
-        return max(
-            (self.record.rollout.since_ms, *(each.since_ms for each in current if each.task_state == RUNNING))
-        )
+        latest_ms = self.record.rollout.since_ms
+        for instance in self.instances:
+            if instance.version == self.record.version and instance.task_state == RUNNING:
+                latest_ms = max(latest_ms, instance.since_ms)
+        return latest_ms
 
     @property
     def rollout_timeout_ms(self) -> int:
+        """How long a rollout may make no progress: the longest that replacing one instance can take."""
         settings = self.record.settings
         return (
             settings.healthy_deadline_ms + settings.min_healthy_ms + settings.drain_ms + self.stop_timeout_ms
@@ -89,22 +91,22 @@ class ServiceView(msgspec.Struct):
 
     @property
     def is_locked(self) -> bool:
-        return any(each.state == "locked" for each in self.held_volumes)
+        """Whether an export, import or move has locked one of its volumes."""
+        return any(volume.state == "locked" for volume in self.held_volumes)
 
 
 def read_services(db: sqlite3.Connection, names: Iterable[str] | None = None) -> list[ServiceView]:
-    """Those of the named services that exist; by default all."""
-    found = (
-        records.load_all(db) if names is None else filter(None, (records.load(db, name) for name in names))
-    )
-    return [
-        _view(db, each, [Instance(*row) for row in queries.instance_rows(db, each.name)]) for each in found
-    ]
+    """Read the named services, skipping any that do not exist; by default all."""
+    if names is None:
+        return [_view(db, record) for record in records.load_all(db)]
+    loaded = (records.load(db, name) for name in names)
+    return [_view(db, record) for record in loaded if record]
 
 
-def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instance]) -> ServiceView:
+def _view(db: sqlite3.Connection, record: ServiceRecord) -> ServiceView:
+    instances = [Instance(*row) for row in queries.instance_rows(db, record.name)]
     template = records.template_of(db, record.name, record.target or record.version)
-    if template is None:
+    if template is None:  # An external service runs no tasks.
         externals = [
             ExternalInstance((address, port), phase, options.check, options.check_host)
             for address, port, phase, options in queries.externals_of(db, record.name)
@@ -114,17 +116,18 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
     if principals.needs_isolation(db, record.origin):
         spec = msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
     held = volumes.of_service(db, record.name) if enabled_level(db) >= VOLUMES_SINCE else []
-    attached = [each for each in held if each.short_name in template.volumes]
-    if node := next((each.node for each in attached if each.node), None):
+    attached = [volume for volume in held if volume.short_name in template.volumes]
+    node = next((volume.node for volume in attached if volume.node), None)
+    if node:  # An instance must run where its volumes are.
         spec = msgspec.structs.replace(spec, where={**spec.where, "node": node})
-    mounts = tuple(VolumeMount(each.name, each.directory) for each in attached)
+    mounts = tuple(VolumeMount(volume.name, volume.directory) for volume in attached)
     options = InstanceOptions(record.name, 0, HealthCheck("none"), template.fixed_ports, volumes=mounts)
     footprint = _footprint(Kept(spec, service=options))
     footprints = {record.target: footprint}
     for instance in instances:
         if instance.version not in footprints:
-            kept = submission_of_task(db, instance.task)
-            footprints[instance.version] = _footprint(kept) if kept else Footprint()
+            submission = submission_of_task(db, instance.task)
+            footprints[instance.version] = _footprint(submission) if submission else Footprint()
         instance.footprint = footprints[instance.version]
     templates = {record.target or record.version: template}
     for version in {record.version, record.stable} - {0, *templates}:
@@ -136,22 +139,23 @@ def _view(db: sqlite3.Connection, record: ServiceRecord, instances: list[Instanc
         suspended=records.suspension(db, record, spec),
         volumes=attached,
         held_volumes=held,
-        unpinned={version for version, each in templates.items() if _awaits_digest(db, each)},
-        stop_timeout_ms=max(each.spec.stop_timeout_ms for each in templates.values()),
+        unpinned={version for version, template in templates.items() if _awaits_digest(db, template)},
+        stop_timeout_ms=max(template.spec.stop_timeout_ms for template in templates.values()),
         before_state=state_of(db, record.before.task) if record.before else None,
     )
 
 
 def _awaits_digest(db: sqlite3.Connection, template: Template) -> bool:
+    """Whether the template names its image by a tag that is not pinned to a digest yet."""
     has_tag = template.spec.image is not None and "@" not in template.spec.image
     return has_tag and template.image is None and enabled_level(db) >= ROLLOUTS_SINCE
 
 
-def _footprint(kept: Kept) -> Footprint:
-    assert kept.service is not None
+def _footprint(submission: Kept) -> Footprint:
+    assert submission.service is not None
     return Footprint(
-        demand_of(kept),
-        frozenset(kept.service.fixed_ports.values()),
-        bool(kept.service.volumes),
-        kept.service.name,
+        demand_of(submission),
+        frozenset(submission.service.fixed_ports.values()),
+        bool(submission.service.volumes),
+        submission.service.name,
     )

@@ -22,7 +22,8 @@ from raftos.state.domains.triggers import TRIGGERS
 from raftos.state.tally import SCHEDULING
 
 QUEUE_POLL_S = 0.1
-COMMANDS_AT_ONCE = 50
+"""The interval between rounds while an occurrence waits for an earlier run to end."""
+BATCH_COMMANDS = 50
 
 Submit = Callable[[Sequence[Command]], Awaitable[list[RaftosError | None]]]
 _log = structlog.get_logger(__name__)
@@ -30,6 +31,7 @@ _log = structlog.get_logger(__name__)
 
 class TriggerController:
     has_planned = True
+    """Triggers hold no capacity, so the scheduler need not wait for their first round."""
 
     def __init__(self, member: Member, _tracker: object, term: int, submit: Submit) -> None:
         self._member = member
@@ -43,19 +45,21 @@ class TriggerController:
         self._jobs.cancel()
 
     def follow(self, _batch: object) -> None:
-        """The planner reads the stored events instead."""
+        """Do nothing: the planner reads the stored events instead."""
 
     async def _run(self) -> float:
-        return min(await self._round(), (1002 - wall_ms() % 1000) / 1000)
+        """Run one round, and return the seconds until the next."""
+        max_pause_s = await self._round()
+        # Schedules become due on whole seconds, so wake just after the next one.
+        next_second_ms = 1002 - wall_ms() % 1000
+        return min(max_pause_s, next_second_ms / 1000)
 
     async def _round(self) -> float:
-        """Returns the longest pause before the next round, in seconds."""
+        """Plan the triggers and submit their commands. Returns the longest pause after that, in seconds."""
         member = self._member
         planner = self._planner
-        if (
-            not (member.machine.tallies.get(TRIGGERS) or planner.triggers)
-            or member.machine.limits.get(SCHEDULING) == 0
-        ):
+        has_triggers = member.machine.tallies.get(TRIGGERS) or planner.triggers
+        if not has_triggers or member.machine.limits.get(SCHEDULING) == 0:
             return 1
         alarms = member.alarms()
         leading_ms = int((time.monotonic() - self._began_s) * 1000)
@@ -63,24 +67,27 @@ class TriggerController:
         _, commands = await member.read_at_once(lambda db: planner.plan(db, wall_ms(), alarms, leading_ms))
         for name in planner.unreadable - reported:
             _log.error("triggers: unknown time zone; upgrade tzdata on this member", trigger=name)
-        refusals = []
-        for at in range(0, len(commands), COMMANDS_AT_ONCE):
-            refusals += await self._submit(commands[at : at + COMMANDS_AT_ONCE])
-        if any(refusals):
+        errors = []
+        for start in range(0, len(commands), BATCH_COMMANDS):
+            errors += await self._submit(commands[start : start + BATCH_COMMANDS])
+        if any(errors):
             return 1
         planner.confirm()
         if commands:
             return 0
-        return QUEUE_POLL_S if any(each.queued and not each.paused for each in planner.triggers) else 1
+        has_queued = any(record.queued and not record.paused for record in planner.triggers)
+        return QUEUE_POLL_S if has_queued else 1
 
     def alarms(self) -> Iterator[Alarm]:
-        if count := sum(map(bool, map(self._planner.problem_of, self._planner.triggers))):
+        count = sum(1 for record in self._planner.triggers if self._planner.problem_of(record))
+        if count:
             yield Alarm(  # It names no trigger, because every user can read it.
                 TRIGGER_FAILED,
                 f"{count} trigger(s) have failed, are stuck or are suspended; find them with "
                 "`raftos trigger ls`, and the cause with `raftos trigger show NAME`",
             )
-        if not (ahead := self._planner.ahead_of(wall_ms())):
+        ahead = self._planner.ahead_of(wall_ms())
+        if not ahead:
             return
         first = ahead[0]
         message = (

@@ -18,16 +18,24 @@ from raftos.state.domains.table import EVENTS
 from raftos.state.domains.triggers.records import TriggerRecord
 
 PAGE_BYTES = 4 << 20
+"""How much of the stored events one round reads."""
 MAX_DATA_BYTES = 32 << 10
+"""The limit on the events that one run receives. Beyond it, they are marked as incomplete."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
 
 def _subjects(event: Event) -> list[str]:
-    return [str(event[EVENTS[event["type"]]]), *([event["to"]] if event["type"] == "files.moved" else [])]
+    """The names that a trigger's prefix can match, such as a key or a path. A move has two."""
+    subject_field = EVENTS[event["type"]]
+    subjects = [str(event[subject_field])]
+    if event["type"] == "files.moved":
+        subjects.append(event["to"])
+    return subjects
 
 
 def _domains(record: TriggerRecord) -> set[str]:
+    """The domains whose events a trigger watches: `files` for `files.moved`."""
     return {topic.partition(".")[0] for topic in record.settings.source.event.split(",")}
 
 
@@ -40,57 +48,74 @@ class EventWindow:
         self._start = start
         self._dropped = page.dropped
         self.end = page.entries[-1].last_revision if page.entries else max(start, page.dropped)
-        kinds = {record.settings.source.event: record for record in triggers}.values()
-        markers = {f"{domain}.".encode() for record in kinds for domain in _domains(record)}
-        bodies = [entry.body for entry in page.entries if any(each in entry.body for each in markers)]
+        # Decode only the entries that mention a watched domain.
+        by_topics = {record.settings.source.event: record for record in triggers}
+        markers = {f"{domain}.".encode() for record in by_topics.values() for domain in _domains(record)}
+        bodies = [entry.body for entry in page.entries if any(marker in entry.body for marker in markers)]
         self._events = [stamped for body in bodies for stamped in _decode(body)]
         self._index = sorted(
-            (f"{event['type'].partition('.')[0]}:{subject}", place)
-            for place, (_, event) in enumerate(self._events)
+            (f"{event['type'].partition('.')[0]}:{subject}", position)
+            for position, (_, event) in enumerate(self._events)
             for subject in _subjects(event)
         )
+        """Pairs of `DOMAIN:SUBJECT` and a position in `_events`, sorted for searches by prefix."""
 
     @property
     def is_empty(self) -> bool:
         return not self._events and self._dropped <= self._start
 
     def has_gap(self, record: TriggerRecord) -> bool:
+        """Whether events expired before the trigger could be matched against them."""
         return self._dropped > max(self._start, record.cursor)
 
     def data_for(self, record: TriggerRecord) -> str | None:
         """The JSON for a run; None if the trigger does not fire."""
-        found = []
+        included = []
         size_bytes = 0
         for event in self._matches(record):
             size_bytes += len(msgspec.json.encode(event)) + 1
             if size_bytes > MAX_DATA_BYTES:
                 break
-            found.append(event)
+            included.append(event)
         if not (size_bytes or self.has_gap(record)):
             return None
         is_complete = size_bytes <= MAX_DATA_BYTES and not self.has_gap(record)
-        return msgspec.json.encode({"events": found, "complete": is_complete}).decode()
+        return msgspec.json.encode({"events": included, "complete": is_complete}).decode()
 
     def _matches(self, record: TriggerRecord) -> Iterator[Event]:
+        """Yield the events after the trigger's cursor that it watches and its owner may read."""
         source = record.settings.source
         principal = record.origin.principal
-        places = set()
-        for key in (f"{domain}:{source.prefix}" for domain in _domains(record)):
-            at = bisect_left(self._index, (key, 0))
-            while at < len(self._index) and self._index[at][0].startswith(key):
-                places.add(self._index[at][1])
-                at += 1
-        if not places:
+        positions = self._positions_for(record)
+        if not positions:
             return
         audience = Audience(grants_of(self._db, principal), principal, lambda read: read(self._db))
-        for revision, stored in (self._events[place] for place in sorted(places)):
-            event = audience(stored) if revision > record.cursor else None
+        for position in sorted(positions):
+            revision, stored = self._events[position]
+            if revision <= record.cursor:
+                continue
+            event = audience(stored)
             if event and event["type"] in event_types(source.event) and _is_under(event, source.prefix):
                 yield {"revision": revision, **event}
 
+    def _positions_for(self, record: TriggerRecord) -> set[int]:
+        """Find the events in the trigger's domains whose subject starts with its prefix."""
+        positions = set()
+        for domain in _domains(record):
+            prefix = f"{domain}:{record.settings.source.prefix}"
+            first_row = bisect_left(self._index, (prefix, 0))
+            for row in range(first_row, len(self._index)):
+                key, position = self._index[row]
+                if not key.startswith(prefix):
+                    break
+                positions.add(position)
+        return positions
+
 
 def _is_under(event: Event, prefix: str) -> bool:
-    """Job files match only a prefix that names them. Otherwise a script's outputs would fire it again."""
-    if f"{event.get('path')}/".startswith(f"{JOBS_FOLDER}/") and not prefix.startswith(JOBS_FOLDER):
+    """Whether a subject of the event starts with the prefix."""
+    # Job files match only a prefix that names them. Otherwise a script's outputs would fire it again.
+    is_job_file = f"{event.get('path')}/".startswith(f"{JOBS_FOLDER}/")
+    if is_job_file and not prefix.startswith(JOBS_FOLDER):
         return "to" in event and event["to"].startswith(prefix)
     return any(subject.startswith(prefix) for subject in _subjects(event))
