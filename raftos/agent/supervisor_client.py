@@ -44,6 +44,8 @@ _log = structlog.get_logger(__name__)
 
 
 class Here(msgspec.Struct, frozen=True, tag_field="is", tag="here"):
+    """A supervisor's first message. The states of `runs` commands follow it."""
+
     pid: int
     containment: Literal["cgroup", "tree"]
     limits_memory: bool
@@ -90,6 +92,8 @@ class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
 
 
 class Counted(msgspec.Struct, frozen=True, tag_field="is", tag="counted"):
+    """The response to `count`: the run of each process, and the OOM kills that each run survived."""
+
     pids: dict[int, str]
     memory_kills: dict[str, int] = {}
 
@@ -164,7 +168,8 @@ class SupervisorClient:
         while True:
             await self._needed.wait()
             try:
-                await self._read_events(*await self._connect())
+                reader, writer = await self._connect()
+                await self._read_events(reader, writer)
             except OSError as error:
                 _log.error("the supervisor is unavailable, so no command can run", reason=str(error))
                 self._return_unsent(f"the supervisor on this node is unavailable: {error}")
@@ -174,15 +179,19 @@ class SupervisorClient:
                     self._guard.close()
                     self._guard = None
 
-    def _return_unsent(self, why: str) -> None:
+    def _return_unsent(self, message: str) -> None:
         """Report commands never sent to a supervisor as not started, so that another node can run them."""
         for run in sorted(self._unsent):
             self._unsent.discard(run)
-            self._on_event(
-                Ended(run, End("not_started", None, why, is_broken=True), self._orders.pop(run).note)
-            )
+            order = self._orders.pop(run)
+            end = End("not_started", None, message, is_broken=True)
+            self._on_event(Ended(run, end, order.note))
 
     def start(self, order: Order) -> None:
+        """Send an order, or queue it until a supervisor is connected.
+
+        If the supervisor is too old for the order, the command is reported as not started.
+        """
         if self._writer is not None and order.level > self.level:
             self._orders.pop(order.run, None)
             self._unsent.discard(order.run)
@@ -204,9 +213,8 @@ class SupervisorClient:
             self._orders[run] = self._orders[run]._replace(until_s=leases[run])
         self._send({"do": "cover", "runs": leases})
         if self._guard is not None:
-            with suppress(
-                OSError
-            ):  # The guard then learns of the renewal from the supervisor, or gets the next.
+            # After an error, the guard learns of the renewal from the supervisor, or gets the next one.
+            with suppress(OSError):
                 self._guard.send(msgspec.json.encode(leases))
 
     def stop(self, run: str, grace_s: float, reason: Reason = "stopped") -> None:
@@ -245,7 +253,8 @@ class SupervisorClient:
             _log.warning("cannot replace the supervisor of an older version", reason=str(error))
             return False
         _log.info("replacing the idle supervisor of an older version", keeper_level=self.here.level)
-        self.here = self._writer = None
+        self.here = None
+        self._writer = None
         self._connected.clear()
         return True
 
@@ -303,13 +312,15 @@ class SupervisorClient:
             raise OSError(f"the supervisor exited with code {started.returncode}; see {log.name}")
 
     async def _read_events(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Handle the supervisor's events until the connection closes."""
         try:
-            left: int | None = None
+            # How many runs of the initial state are still to come; None before and after it.
+            unreported: int | None = None
             while line := await reader.readline():
                 event = decode_event(line)
                 if isinstance(event, Here):
                     self.here = event
-                    left = event.runs
+                    unreported = event.runs
                     self._in_use.clear()
                 elif isinstance(event, Counted):
                     self.memory_kills = event.memory_kills
@@ -317,10 +328,11 @@ class SupervisorClient:
                 elif not isinstance(event, Away):
                     self._orders.pop(event.run, None)
                     self._in_use.add(event.run)
-                    left = None if left is None else left - 1
+                    if unreported is not None:
+                        unreported -= 1
                     self._on_event(event)
-                if left == 0:
-                    left = None
+                if unreported == 0:
+                    unreported = None
                     self._on_caught_up(writer)
         except ConnectionError:
             pass  # The supervisor died; its replacement reports the outcome of each run.
@@ -343,8 +355,8 @@ class SupervisorClient:
         if self._replace_if_outdated():
             return
         if self._renewer is not None:
-            argv, say = self._renewer
-            self._send({"do": "lead", "argv": argv, "say": say})
+            argv, configuration = self._renewer
+            self._send({"do": "lead", "argv": argv, "say": configuration})
         self._send({"do": "protect", "paths": self._protected})
         self._connected.set()
         self.caught_up.set()
@@ -372,20 +384,25 @@ def stop_supervisor(folder: Path) -> None:
     """End the supervisor of a folder and all its commands, if it runs in this pid namespace."""
     with suppress(OSError), connect(folder) as connection, connection.makefile("rb") as lines:
         connection.settimeout(RETRY_S)
-        if (
-            _is_visible(connection)
-            and (line := lines.readline())
-            and isinstance(here := decode_event(line), Here)
-        ):
-            os.kill(here.pid, signal.SIGTERM)
+        if not _is_visible(connection):
+            return
+        line = lines.readline()
+        if not line:
+            return
+        event = decode_event(line)
+        if isinstance(event, Here):
+            os.kill(event.pid, signal.SIGTERM)
 
 
 def _is_visible(connection: socket.socket) -> bool:
     """Whether the peer is in this pid namespace. If not, its pid names a different process here."""
-    return bool(_UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))[0])
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    pid, _, _ = _UCRED.unpack(credentials)
+    return bool(pid)
 
 
 def _is_used(record: Path) -> bool:
+    """Whether a supervisor's record may list commands."""
     try:
         return record.stat().st_size > 0
     except OSError:

@@ -43,6 +43,7 @@ PR_SET_CHILD_SUBREAPER = 36
 SOCKET = "keeper.socket"
 LOCK_RETRY_S = 0.005
 LOCK_WITHIN_S = 10.0
+"""How long a new supervisor waits for the previous one and its watchdogs to exit."""
 LAST_GUARD = """
 read -r _
 for _ in 1 2 3; do
@@ -90,11 +91,14 @@ def main(folder: str, kind: str) -> int:
     lock = take_lock()
     if lock is None:
         return 1
-    containment: Containment = (open_cgroups(Path()) if kind == Cgroups.kind else None) or Tree()
+    cgroups = open_cgroups(Path()) if kind == Cgroups.kind else None
+    containment: Containment = cgroups or Tree()
     record = Record(Path("record"))
     clean_up(record)
-    if kind == Cgroups.kind and (own := writable_groups()):
-        containment = V1Containment(containment, own, Path())
+    if kind == Cgroups.kind:
+        v1_groups = writable_groups()
+        if v1_groups:
+            containment = V1Containment(containment, v1_groups, Path())
     for name in (SOCKET, GUARD_SOCKET):
         Path(name).unlink(missing_ok=True)
     inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -102,32 +106,35 @@ def main(folder: str, kind: str) -> int:
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.bind(SOCKET)
     listener.listen()
+    # The agent waits for the parent to exit, and can then connect.
     if os.fork():
         return 0
     start_last_guard(lock)
     Path("lock").write_text(str(os.getpid()), encoding="ascii")
-    shared = Deadlines()
+    deadlines = Deadlines()
     become_subreaper()
-    if supervisor_pid := os.fork():
+    supervisor_pid = os.fork()
+    if supervisor_pid:
         listener.close()
-        guard(supervisor_pid, shared, inbox)
+        guard(supervisor_pid, deadlines, inbox)
         containment.clean_up()
     else:
         inbox.close()
         become_subreaper()
-        Supervisor(listener, record, containment, shared.publish).run()
+        Supervisor(listener, record, containment, deadlines.publish).run()
     return 0
 
 
 def start_last_guard(lock: int) -> None:
     """Become the outer watchdog, a shell that holds the lock until it exits; only a forked child returns."""
     become_subreaper()
-    ended, _alive = os.pipe()
+    # The guard and the supervisor keep the write end open, so the shell reads EOF once both have exited.
+    read_end, _write_end = os.pipe()
     if os.fork():
         os.set_inheritable(lock, True)
-        os.dup2(ended, 0)
+        os.dup2(read_end, 0)
         os.execv("/bin/sh", ["sh", "-c", LAST_GUARD])  # noqa: S606 - the outer watchdog is a shell script
-    os.close(ended)
+    os.close(read_end)
 
 
 def become_subreaper() -> None:
@@ -152,30 +159,41 @@ def clean_up(record: Record) -> None:
 
     So is a command whose exit was not reported before a reboot, as the shutdown may have caused that exit.
     """
-    unfinished = [known for known in record.known.values() if "end" not in known]
+    unfinished = [entry for entry in record.known.values() if "end" not in entry]
     boot = procfs.boot_id()
-    ungrouped = [known for known in unfinished if known["boot"] == boot and known["kind"] == Tree.kind]
+    ungrouped = [entry for entry in unfinished if entry["boot"] == boot and entry["kind"] == Tree.kind]
     # The lock is ours, so a guard that still runs belongs to the directory that this one was copied from.
-    is_copy = "\0raftos.agent.supervisor\0" in procfs.read(f"/proc/{procfs.read('lock')}/cmdline")
-    processes = procfs.all_processes() if ungrouped and not is_copy else ()
-    left = [each for each in processes if any(belongs_to_command(each, known) for known in ungrouped)]
-    kill_stopped(procfs.with_descendants(each.pid for each in left))
-    for process in left:
-        procfs.kill_exact(process.pid, process.started_ticks)
+    guard_pid = procfs.read("lock")
+    is_copy = "\0raftos.agent.supervisor\0" in procfs.read(f"/proc/{guard_pid}/cmdline")
+    if ungrouped and not is_copy:
+        _kill_processes_of(ungrouped)
     now_ms = time.time_ns() // 1_000_000
-    for known in unfinished:
-        record.remember({"run": known["run"], "end": lost(now_ms)})
-    for known in list(record.known.values()):
-        if known.get("boot", boot) != boot and known["end"]["reason"] == "exited":
-            record.remember({"run": known["run"], "end": {**known["end"], "reason": "lost"}})
+    for entry in unfinished:
+        record.remember({"run": entry["run"], "end": lost(now_ms)})
+    for entry in list(record.known.values()):
+        if entry.get("boot", boot) != boot and entry["end"]["reason"] == "exited":
+            record.remember({"run": entry["run"], "end": {**entry["end"], "reason": "lost"}})
 
 
-def belongs_to_command(process: procfs.ProcessStat, known: dict[str, Any]) -> bool:
+def _kill_processes_of(entries: list[dict[str, Any]]) -> None:
+    """Kill the processes of recorded commands that have no cgroup."""
+    survivors = [
+        process
+        for process in procfs.all_processes()
+        if any(belongs_to_command(process, entry) for entry in entries)
+    ]
+    kill_stopped(procfs.with_descendants(process.pid for process in survivors))
+    for process in survivors:
+        procfs.kill_exact(process.pid, process.started_ticks)
+
+
+def belongs_to_command(process: procfs.ProcessStat, entry: dict[str, Any]) -> bool:
     """Whether a process is a recorded command's main process, or has its marker environment variable."""
-    return (process.pid, process.started_ticks) == (known.get("pid"), known.get("ticks")) or (
-        procfs.belongs_to(process.pid, known["uid"])
-        and procfs.has_in_environment(process.pid, f"{MARK}={known['mark']}".encode())
-    )
+    if process.pid == entry.get("pid") and process.started_ticks == entry.get("ticks"):
+        return True
+    if not procfs.belongs_to(process.pid, entry["uid"]):
+        return False
+    return procfs.has_in_environment(process.pid, f"{MARK}={entry['mark']}".encode())
 
 
 if __name__ == "__main__":

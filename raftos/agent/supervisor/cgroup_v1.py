@@ -31,12 +31,14 @@ CHARGE_BYTES = 2**20
 
 def writable_groups() -> dict[str, Path]:
     """This process's v1 groups in which it may create children, by controller."""
-    found = {}
-    for name in CONTROLLERS:
-        own = next((each for each in cgroups(Path("/proc/self"), name) if (each / "tasks").is_file()), None)
-        if own and os.access(own, os.W_OK) and os.access(own / "tasks", os.W_OK):
-            found[name] = own
-    return found
+    groups = {}
+    for controller in CONTROLLERS:
+        candidates = cgroups(Path("/proc/self"), controller)
+        # Only a v1 group has a `tasks` file.
+        group = next((path for path in candidates if (path / "tasks").is_file()), None)
+        if group and os.access(group, os.W_OK) and os.access(group / "tasks", os.W_OK):
+            groups[controller] = group
+    return groups
 
 
 def _mounts(kind: str) -> list[str]:
@@ -44,11 +46,14 @@ def _mounts(kind: str) -> list[str]:
 
 
 def _mirrors(parent: str) -> list[str]:
-    """A container runtime creates its `--cgroup-parent` in every v1 hierarchy, and leaves it there."""
+    """The paths of a container's `--cgroup-parent` in every v1 hierarchy."""
+    # The container runtime creates them, and leaves them there.
     return [mount + parent for mount in _mounts("cgroup")]
 
 
 class V1Group:
+    """A command's v1 groups, by controller, around the `Group` that tracks its processes."""
+
     def __init__(self, inner: Group, paths: dict[str, Path], shared_cpu: Path | None = None) -> None:
         self._shared_cpu = shared_cpu
         self._inner = inner
@@ -67,6 +72,7 @@ class V1Group:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
+        # Writing 0 moves the calling thread. The callbacks move it back to the daemon's groups.
         with self._inner.entered(), ExitStack() as stack:
             if self._shared_cpu is not None:
                 with suppress(OSError):
@@ -84,11 +90,12 @@ class V1Group:
             write(f"{path}/cgroup.procs", str(pid))
 
     def limit(self, limits: Limits) -> frozenset[str]:
-        if path := self._paths.get("cpu"):
-            write(f"{path}/cpu.cfs_quota_us", str(limits.cpu_quota_us))
-        if path := self._paths.get("pids"):
-            write(f"{path}/pids.max", str(limits.pids))
-        if path := self._paths.get("memory"):
+        if "cpu" in self._paths:
+            write(f"{self._paths['cpu']}/cpu.cfs_quota_us", str(limits.cpu_quota_us))
+        if "pids" in self._paths:
+            write(f"{self._paths['pids']}/pids.max", str(limits.pids))
+        if "memory" in self._paths:
+            path = self._paths["memory"]
             write(f"{path}/memory.limit_in_bytes", str(limits.memory))
             write(f"{path}/memory.swappiness", "0")
             with suppress(OSError):  # This limit requires swap accounting.
@@ -97,7 +104,8 @@ class V1Group:
 
     def container_parent(self) -> str:
         parent = self._inner.container_parent()
-        self._paths, self._mirrors = {}, _mirrors(parent)  # podman sets the limits.
+        self._paths = {}  # podman sets the limits.
+        self._mirrors = _mirrors(parent)
         return parent
 
     def pids(self) -> list[int]:
@@ -110,7 +118,8 @@ class V1Group:
         return self._inner.cpu_s()
 
     def oom_cause(self) -> OomCause | None:
-        if not (path := self._paths.get("memory")):
+        path = self._paths.get("memory")
+        if path is None:
             return self._inner.oom_cause()
         if not self.oom_kills():
             return None
@@ -120,7 +129,8 @@ class V1Group:
         return "limit" if peak + CHARGE_BYTES >= limit else "node"
 
     def oom_kills(self) -> int:
-        if not (path := self._paths.get("memory")):
+        path = self._paths.get("memory")
+        if path is None:
             return self._inner.oom_kills()
         return counters(f"{path}/memory.oom_control").get("oom_kill", 0)
 
@@ -131,25 +141,31 @@ class V1Group:
 
 
 class V1Containment:
-    """`own` is the result of `writable_groups`; `folder` is the agent's."""
+    """Adds v1 limits to `inner`. `daemon_groups` comes from `writable_groups`; `folder` is the agent's."""
 
-    def __init__(self, inner: Containment, own: dict[str, Path], folder: Path) -> None:
+    def __init__(self, inner: Containment, daemon_groups: dict[str, Path], folder: Path) -> None:
         self._inner = inner
-        self._bases = {name: path / base_name(folder) for name, path in own.items()}
+        self._bases = {name: path / base_name(folder) for name, path in daemon_groups.items()}
         self._created = [str(base) for base in self._bases.values()]
-        if unified := writable_cgroup():
-            self._created += _mirrors(str(unified / base_name(folder)).removeprefix(_mounts("cgroup2")[0]))
+        unified = writable_cgroup()
+        if unified:
+            unified_base = str(unified / base_name(folder))
+            unified_mount = _mounts("cgroup2")[0]
+            self._created += _mirrors(unified_base.removeprefix(unified_mount))
         self.kind = inner.kind
         self.spared = inner.spared
-        self.limits_memory = inner.limits_memory or "memory" in own
+        self.limits_memory = inner.limits_memory or "memory" in daemon_groups
         self._remove_groups()
         self._shared_cpu = None
-        if base := self._bases.get("cpu"):
+        base = self._bases.get("cpu")
+        if base:
             with suppress(OSError):
                 base.mkdir(exist_ok=True)
                 write(f"{base}/cpu.shares", str(V1_SHARES))
                 # A new group has no real-time budget, so a program that uses the daemon's would fail there.
-                self._shared_cpu = None if int(read(f"{base.parent}/cpu.rt_runtime_us") or 0) else base
+                real_time_us = int(read(f"{base.parent}/cpu.rt_runtime_us") or 0)
+                if not real_time_us:
+                    self._shared_cpu = base
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
         paths = {name: self._bases[name] / run for name in self._bases.keys() & limits.controllers}

@@ -37,6 +37,7 @@ from raftos.agent.supervisor.spawn import (
 from raftos.common.system import memfd_create
 
 MEASURE_S = 1.0
+"""The interval at which the memory usage of commands is sampled."""
 EMPTY_S = 0.02
 """The retry interval for removing the cgroup of a command that has just ended."""
 READ_BYTES = 256 * 1024
@@ -77,6 +78,7 @@ class Commands:
         self._reserve = DescriptorReserve(self._devnull)
         self._by_pid: dict[int, Run] = {}
         self._emptying: list[Group] = []
+        """The cgroups of ended commands that cannot be removed yet, because processes are still exiting."""
         self._measured_s = 0.0
         self._last_account: tuple[object, User, dict[str, str]] | None = None
         """Consecutive tasks of one account share its lookup and set-up, for at most a second."""
@@ -106,12 +108,14 @@ class Commands:
                 order, None, f"it could not be started: {error.strerror}", is_broken=True
             )
 
-    def _record_not_started(self, order: Order, exit_code: int | None, why: str, *, is_broken: bool) -> None:
+    def _record_not_started(
+        self, order: Order, exit_code: int | None, message: str, *, is_broken: bool
+    ) -> None:
         """Record that a command did not start. `is_broken` means that the node is at fault."""
         self._publish(None)
         now_ms = time.time_ns() // 1_000_000
         end = {
-            "reason": "not_started", "exit_code": exit_code, "message": why, "is_broken": is_broken,
+            "reason": "not_started", "exit_code": exit_code, "message": message, "is_broken": is_broken,
             "began_ms": now_ms, "ended_ms": now_ms,
         }  # fmt: skip
         self._record.remember({"run": order.run, "note": order.note, "end": end})
@@ -125,91 +129,101 @@ class Commands:
         if order.within is not None:
             self._launch_within(self.runs.get(order.within), order, streams)
             return
-        names = [order.environment.get(name) for name in user_names.INPUTS]
-        key = (int(boot_s()), order.user, order.uid, order.home, names)
-        if self._last_account is None or self._last_account[0] != key:
-            self._last_account = key, (account := account_of(order)), _identity(order, account)
-        (_, account, identity) = self._last_account
+        account, identity = self._look_up_account(order)
         mark = secrets.token_hex(8)
-        own = {**order.environment, **identity, MARK: mark}
+        variables = {**order.environment, **identity, MARK: mark}
         if order.scratch is not None:
             make_scratch(order.scratch, account)
             _write_files(order, account)
-            own["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
+            variables["RAFTOS_RESULT"] = f"{order.scratch}/{RESULT}"
         if order.tmp is not None:
             make_scratch(order.tmp, account)
-            own["TMPDIR"] = order.tmp
+            variables["TMPDIR"] = order.tmp
         group = self.containment.group(order.run, mark, order.limits)
-        reads: list[int] = []
+        pipes: list[int] = []
         stdio = streams or [self._devnull]
         with ExitStack() as on_failure, ExitStack() as always:
             on_failure.callback(group.remove)
             argv = order.argv
             if order.container_env is not None:
-                at = argv.index("run") + 1
-                argv = [*argv[:at], f"--cgroup-parent={group.container_parent()}", *argv[at:]]
-                variables = always.enter_context(os.fdopen(memfd_create("environment"), "wb"))
-                variables.write(order.container_env.encode())
-                variables.seek(0)
-                stdio = [variables.fileno()]
-            for _ in () if streams else (STDOUT, STDERR):
-                read, write = os.pipe()
-                on_failure.callback(os.close, read)
-                always.callback(os.close, write)
-                reads.append(read)
-                stdio.append(write)
+                after_run = argv.index("run") + 1
+                argv = [*argv[:after_run], f"--cgroup-parent={group.container_parent()}", *argv[after_run:]]
+                env_file = always.enter_context(os.fdopen(memfd_create("environment"), "wb"))
+                env_file.write(order.container_env.encode())
+                env_file.seek(0)
+                stdio = [env_file.fileno()]
+            if not streams:
+                for _ in (STDOUT, STDERR):
+                    read_end, write_end = os.pipe()
+                    on_failure.callback(os.close, read_end)
+                    always.callback(os.close, write_end)
+                    pipes.append(read_end)
+                    stdio.append(write_end)
             self._announce(order, account, mark)
-            is_ours = order.folder is None
             began_s = boot_s()  # A short command may end before `launch` returns.
             with self._reserve.released():
                 pid = launch(
                     argv,
-                    environment(account, own),
+                    environment(account, variables),
                     order.place,
                     group,
                     stdio,
                     account,
-                    is_ours=is_ours,
+                    is_scratch=order.folder is None,
                     open_files=order.open_files,
                 )
             on_failure.pop_all()
-        self._follow(Run(order, account, group, pid, began_s, own), reads)
+        self._follow(Run(order, account, group, pid, began_s, variables), pipes)
 
-    def _launch_within(self, host: Run | None, order: Order, streams: list[int]) -> None:
-        if host is None or host.state != "running":
+    def _look_up_account(self, order: Order) -> tuple[User, dict[str, str]]:
+        """Return the order's user and the variables that name it, cached for a second. Raises OSError."""
+        inputs = [order.environment.get(name) for name in user_names.INPUTS]
+        key = (int(boot_s()), order.user, order.uid, order.home, inputs)
+        if self._last_account is None or self._last_account[0] != key:
+            account = account_of(order)
+            self._last_account = (key, account, _identity(order, account))
+        _, account, identity = self._last_account
+        return account, identity
+
+    def _launch_within(self, session: Run | None, order: Order, streams: list[int]) -> None:
+        """Spawn a command with the account, environment and cgroup of a running session."""
+        if session is None or session.state != "running":
             raise CannotRun(None, "its session has closed")
-        mark = host.variables[MARK]
-        variables = environment(host.user, host.variables)
-        self._announce(order, host.user, mark)
-        pid = launch_within(order.argv, variables, host.order.place, host.group, streams, host.user)
+        mark = session.variables[MARK]
+        variables = environment(session.user, session.variables)
+        self._announce(order, session.user, mark)
+        pid = launch_within(order.argv, variables, session.order.place, session.group, streams, session.user)
         # A branch of an empty tree has only the descendants of its main process.
-        self._follow(Run(order, host.user, Branch(Tree(), mark), pid, boot_s(), {}), [])
+        self._follow(Run(order, session.user, Branch(Tree(), mark), pid, boot_s(), {}), [])
 
     def _announce(self, order: Order, account: User, mark: str) -> None:
-        """The last step before a launch. Raises LeaseExpired or OSError."""
+        """Record a command and give the guard its lease, just before launch. Raises LeaseExpired, OSError."""
         # Record before starting, so that the next supervisor finds the command if this one crashes.
         self._record.note(starting(order, account, mark, self.containment.kind))
         # The guard cannot freeze a launch and would kill every command, so this follows the disk writes.
         self._publish(order)
         _check_lease(order)
 
-    def _follow(self, run: Run, reads: list[int]) -> None:
+    def _follow(self, run: Run, pipes: list[int]) -> None:
+        """Track a command that has just started: read its output, set its limits and report its pid."""
         name = run.order.run
-        self.runs[name] = self._by_pid[run.pid] = run
+        self.runs[name] = run
+        self._by_pid[run.pid] = run
         self._publish(None)
-        for stream, read in zip((STDOUT, STDERR), reads, strict=False):
-            os.set_blocking(read, False)
-            run.open_streams.add(read)
-            self._watch(read, partial(self._copy, run, stream, read))
-        if not run.apply_limits() and run.order.enforced:
+        for stream, pipe in zip((STDOUT, STDERR), pipes, strict=False):
+            os.set_blocking(pipe, False)
+            run.open_streams.add(pipe)
+            self._watch(pipe, partial(self._copy, run, stream, pipe))
+        is_enforced = run.apply_limits()
+        if run.order.enforced and not is_enforced:
             run.stop("unenforced", boot_s(), 0.0)
         process = procfs.read_stat(run.pid)
         ticks = None if process is None else process.started_ticks
         self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})
         self._notify(name)
 
-    def _watch(self, descriptor: int, act: Callable[[], None]) -> None:
-        self._selector.register(descriptor, selectors.EVENT_READ, act)
+    def _watch(self, descriptor: int, on_readable: Callable[[], None]) -> None:
+        self._selector.register(descriptor, selectors.EVENT_READ, on_readable)
 
     def _close(self, descriptor: int) -> None:
         self._selector.unregister(descriptor)
@@ -217,24 +231,27 @@ class Commands:
 
     # Copying the output of commands, and handling their exit.
 
-    def _copy(self, run: Run, stream: int, read: int) -> None:
+    def _copy(self, run: Run, stream: int, pipe: int) -> None:
+        """Store the output that is available in a pipe, and close the pipe at its end."""
         with suppress(BlockingIOError):
-            if data := os.read(read, READ_BYTES):
-                run.take(stream, data)
+            output = os.read(pipe, READ_BYTES)
+            if output:
+                run.store_output(stream, output)
                 return
-            run.open_streams.discard(read)
-            self._close(read)
+            run.open_streams.discard(pipe)
+            self._close(pipe)
             self._finish_if_drained(run)
 
     def reap(self) -> None:
         """Reap all exited children, including the orphans that the supervisor inherited from commands."""
         with suppress(ChildProcessError):
             while True:
-                pid, status, used = os.wait4(-1, os.WNOHANG)
+                pid, status, rusage = os.wait4(-1, os.WNOHANG)
                 if pid == 0:
                     return
-                if (run := self._by_pid.pop(pid, None)) is not None:
-                    run.on_main_exit(status, used, boot_s())
+                run = self._by_pid.pop(pid, None)
+                if run is not None:
+                    run.on_main_exit(status, rusage, boot_s())
                     self._finish_if_drained(run)
 
     def _finish_if_drained(self, run: Run) -> None:
@@ -243,8 +260,9 @@ class Commands:
             self._finish(run)
 
     def _finish(self, run: Run) -> None:
-        for read in run.open_streams:
-            self._close(read)
+        """Release a command's resources, then record and report its end."""
+        for pipe in run.open_streams:
+            self._close(pipe)
         end = run.end()
         if run.order.scratch is not None:
             with suppress(OSError):  # If the scratch directory is not empty, the agent removes it.
@@ -263,11 +281,12 @@ class Commands:
         for run in list(self.runs.values()):
             paused_s = run.total_paused_s
             next_s = min(next_s, run.check(now_s))
-            if run.total_paused_s != paused_s:
+            if run.total_paused_s != paused_s:  # It was thawed.
                 self._notify(run.order.run)
             if run.state != "closing":
                 continue
-            if now_s < (settled_s := run.settled_s(has_daemon=self._has_daemon())):
+            settled_s = run.settled_s(has_daemon=self._has_daemon())
+            if now_s < settled_s:
                 next_s = min(next_s, settled_s)
             elif not run.open_streams or now_s >= run.closing_s + DRAIN_S:
                 self._finish(run)
@@ -290,7 +309,7 @@ class Commands:
             run.apply_limits()
 
     def stop_all(self, grace_s: float) -> None:
-        """`grace_s` is for the commands that have no grace period of their own."""
+        """Stop all commands as lost. `grace_s` applies to those without a grace period of their own."""
         for run in self.runs.values():
             run.stop("lost", boot_s(), run.order.grace_s or grace_s)
 
@@ -313,20 +332,24 @@ def account_of(order: Order) -> User:
 
 
 def _write_files(order: Order, account: User) -> None:
-    """Write as the command's user, who owns the directory. In a container, any user may read them."""
+    """Create the order's files in its scratch directory, as the command's user, who owns it."""
+    # A container may run as any user.
     mode = 0o400 if order.container_env is None else 0o444
     for name, content in (order.files or {}).items():
         path = f"{order.scratch}/{name}"
         with acting_as(account):
             os.makedirs(os.path.dirname(path), exist_ok=True)
-            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+            with open(descriptor, "wb") as file:
                 os.fchmod(file.fileno(), mode)
                 file.write(binascii.a2b_base64(content))
 
 
 def _identity(order: Order, account: User) -> dict[str, str]:
     """The variables that replace the passwd entry of an account that has none."""
-    shell = {} if order.uid is None else {"SHELL": order.environment.get("SHELL", user_names.shell())}
+    shell = {}
+    if order.uid is not None:
+        shell["SHELL"] = order.environment.get("SHELL", user_names.shell())
     parent = "." if order.home is None else os.path.dirname(order.home)
     try:
         return shell | user_names.variables(account, parent, order.environment)
@@ -372,10 +395,10 @@ def is_own_folder(path: str) -> bool:
 
 def starting(order: Order, account: User, mark: str, kind: str) -> dict[str, Any]:
     """Build the record saved before a command starts, by which a restarted supervisor finds its processes."""
-    return {
-        "run": order.run, "note": order.note, **({"store_s": order.store_s} if order.store_s else {}),
-        "boot": procfs.boot_id(), "uid": account.uid, "mark": mark, "kind": kind,
-    }  # fmt: skip
+    entry = {"run": order.run, "note": order.note}
+    if order.store_s:
+        entry["store_s"] = order.store_s
+    return entry | {"boot": procfs.boot_id(), "uid": account.uid, "mark": mark, "kind": kind}
 
 
 def lost(now_ms: int) -> dict[str, Any]:

@@ -36,7 +36,9 @@ LEAF = "daemon"
 """The leaf cgroup for the daemon's processes: a cgroup that enables controllers may hold none itself."""
 CONTROLLERS = ("cpu", "memory", "pids")
 CPU_PERIOD_US = 100_000
+"""The kernel's default period for CPU quotas."""
 EMPTY_WITHIN_S = 0.5
+"""How long a cleanup waits for killed processes to leave their cgroups."""
 
 OomCause = Literal["limit", "node"]
 """What was exhausted: the command's own memory limit, or the memory of the host or of an ancestor cgroup."""
@@ -132,7 +134,9 @@ class Cgroup:
     """The cgroup of one command. `home` is the supervisor's own cgroup."""
 
     def __init__(self, path: str, home: Path, controllers: frozenset[str]) -> None:
-        self.cgroup = self._entry = path
+        self.cgroup = path
+        self._entry = path
+        """The cgroup in which its main process starts: `cgroup`, or a leaf below it for podman."""
         self._home = home
         self._controllers = controllers
         self.first: int | None = None
@@ -181,8 +185,10 @@ class Cgroup:
         return None if used_us is None else used_us / 1e6
 
     def oom_cause(self) -> OomCause | None:
+        if "memory" not in self._controllers:
+            return None
         # `oom_kill` counts kills for any cause, and `oom` the times that a limit in this subtree was reached.
-        events = counters(f"{self.cgroup}/memory.events") if "memory" in self._controllers else {}
+        events = counters(f"{self.cgroup}/memory.events")
         if not events.get("oom_kill"):
             return None
         return "limit" if events.get("oom") else "node"
@@ -195,6 +201,8 @@ class Cgroup:
 
 
 class Cgroups:
+    """Creates a cgroup below `base` for each command. `home` is the supervisor's own cgroup."""
+
     kind = "cgroup"
 
     def __init__(self, base: Path, home: Path, controllers: frozenset[str]) -> None:
@@ -230,10 +238,10 @@ class Cgroups:
         if not self._base.exists():
             return
         kill_group(str(self._base))
-        deadline = time.monotonic() + EMPTY_WITHIN_S
-        left = [Cgroup(str(path), path, frozenset()) for path in self._base.iterdir() if path.is_dir()]
-        while left and time.monotonic() < deadline:
-            left = [group for group in left if not group.remove()]
+        deadline_s = time.monotonic() + EMPTY_WITHIN_S
+        remaining = [Cgroup(str(path), path, frozenset()) for path in self._base.iterdir() if path.is_dir()]
+        while remaining and time.monotonic() < deadline_s:
+            remaining = [group for group in remaining if not group.remove()]
             time.sleep(0.001)
         with suppress(OSError):
             self._base.rmdir()
@@ -273,33 +281,37 @@ def kill_group(path: str) -> None:
 
 def writable_cgroup() -> Path | None:
     """The daemon's cgroup v2, if it may create children there."""
-    if (mount := _mount()) is None:
+    mount = _mount()
+    if mount is None:
         return None
-    own = _own_group(mount)
-    own = own.parent if own.name == LEAF else own
-    return own if os.access(own, os.W_OK) else None
+    group = _own_group(mount)
+    if group.name == LEAF:  # A supervisor has already moved the daemon into the leaf.
+        group = group.parent
+    return group if os.access(group, os.W_OK) else None
 
 
-def delegated_controllers(own: Path | None) -> set[str]:
-    if own is None or not _is_delegated(own):
+def delegated_controllers(group: Path | None) -> set[str]:
+    """Those of `CONTROLLERS` that are delegated to this cgroup."""
+    if group is None or not _is_delegated(group):
         return set()
-    return set(CONTROLLERS).intersection(read(f"{own}/cgroup.controllers").split())
+    return set(CONTROLLERS).intersection(read(f"{group}/cgroup.controllers").split())
 
 
-def needs_delegation(own: Path) -> bool:
+def needs_delegation(group: Path) -> bool:
     """Whether the cgroup has controllers that its children cannot get, because it holds processes.
 
     That rule exempts the root cgroup, which has no `cgroup.type`. In a delegated cgroup, the supervisor moves
     the processes to a leaf.
     """
-    has_controllers = not set(CONTROLLERS).isdisjoint(read(f"{own}/cgroup.controllers").split())
-    is_occupied = (own / "cgroup.type").exists() and bool(read(f"{own}/cgroup.procs"))
-    return has_controllers and is_occupied and not _is_delegated(own)
+    has_controllers = not set(CONTROLLERS).isdisjoint(read(f"{group}/cgroup.controllers").split())
+    is_occupied = (group / "cgroup.type").exists() and bool(read(f"{group}/cgroup.procs"))
+    return has_controllers and is_occupied and not _is_delegated(group)
 
 
 def base_name(folder: Path) -> str:
-    named = folder.stat()
-    return f"raftos-{named.st_dev:x}-{named.st_ino:x}"
+    """The name of the parent cgroup of the agent with this directory."""
+    status = folder.stat()
+    return f"raftos-{status.st_dev:x}-{status.st_ino:x}"
 
 
 def open_cgroups(folder: Path) -> Cgroups | None:
@@ -308,26 +320,27 @@ def open_cgroups(folder: Path) -> Cgroups | None:
     Return None if cgroup v2 is missing or not writable.
     """
     mount = _mount()
-    own = writable_cgroup()
-    if mount is None or own is None:
+    daemon_group = writable_cgroup()
+    if mount is None or daemon_group is None:
         return None
-    base = own / base_name(folder)
+    base = daemon_group / base_name(folder)
     try:
-        Cgroups(base, own, frozenset()).clean_up()
+        Cgroups(base, daemon_group, frozenset()).clean_up()
         base.mkdir(exist_ok=True)
         if not _may_enter(base):
             base.rmdir()
             return None
     except OSError:
         return None
-    controllers = _enable(own, base)
+    controllers = _enable(daemon_group, base)
     return Cgroups(base, _own_group(mount), controllers)
 
 
 def _own_group(mount: Path) -> Path:
     """The cgroup v2 of this process, from the line that starts with `0::` (cgroups(7))."""
     lines = read("/proc/self/cgroup").splitlines()
-    return mount / next((line[3:] for line in lines if line.startswith("0::")), "").lstrip("/")
+    path = next((line.removeprefix("0::") for line in lines if line.startswith("0::")), "")
+    return mount / path.lstrip("/")
 
 
 def _mount() -> Path | None:
@@ -348,22 +361,24 @@ def _may_enter(group: Path) -> bool:
         except OSError:
             os._exit(1)
         os._exit(0)
-    return os.waitpid(child, 0)[1] == 0
+    _, status = os.waitpid(child, 0)
+    return status == 0
 
 
-def _enable(own: Path, base: Path) -> frozenset[str]:
-    """Enable the controllers delegated to `own` for the cgroups under `base`, and return them."""
-    if not (delegated := delegated_controllers(own)):
+def _enable(daemon_group: Path, base: Path) -> frozenset[str]:
+    """Enable the controllers delegated to `daemon_group` for the cgroups under `base`, and return them."""
+    delegated = delegated_controllers(daemon_group)
+    if not delegated:
         return frozenset()
     enable_line = " ".join(f"+{name}" for name in delegated)
-    leaf = own / LEAF
+    leaf = daemon_group / LEAF
     try:
         leaf.mkdir(exist_ok=True)
         base.mkdir(exist_ok=True)  # systemd removes empty cgroups when the unit stops.
-        for pid in read(f"{own}/cgroup.procs").split():
+        for pid in read(f"{daemon_group}/cgroup.procs").split():
             with suppress(ProcessLookupError):
                 write(f"{leaf}/cgroup.procs", pid)
-        write(f"{own}/cgroup.subtree_control", enable_line)
+        write(f"{daemon_group}/cgroup.subtree_control", enable_line)
         write(f"{base}/cgroup.subtree_control", enable_line)
     except OSError:
         return frozenset()
@@ -373,9 +388,9 @@ def _enable(own: Path, base: Path) -> frozenset[str]:
 
 def _is_delegated(group: Path) -> bool:
     """Whether systemd has marked the cgroup as delegated (`Delegate=yes`)."""
-    for mark in ("user.delegate", "trusted.delegate"):
+    for attribute in ("user.delegate", "trusted.delegate"):
         with suppress(OSError):
-            if os.getxattr(group, mark) == b"1":
+            if os.getxattr(group, attribute) == b"1":
                 return True
     return False
 
@@ -406,13 +421,14 @@ class Branch:
         raise OSError(errno.ENOTSUP, "containers need a writable cgroup v2 hierarchy")
 
     def pids(self) -> list[int]:
-        first = [] if self.first is None else [self.first]
-        return procfs.with_descendants([*first, *self._tree.orphans_of(self.mark)])
+        main_pids = [] if self.first is None else [self.first]
+        return procfs.with_descendants([*main_pids, *self._tree.orphans_of(self.mark)])
 
     def kill(self) -> None:
         # Parents are killed first. Children forked meanwhile become orphans, found in the next round.
         for _ in range(100):
-            pids = [pid for pid in self.pids() if (found := procfs.read_stat(pid)) and found.state != "Z"]
+            processes = map(procfs.read_stat, self.pids())
+            pids = [process.pid for process in processes if process and process.state != "Z"]
             if not pids:
                 return
             for pid in pids:
@@ -434,6 +450,8 @@ class Branch:
 
 
 class Tree:
+    """Tracks commands without cgroups, and attributes the supervisor's orphans to them."""
+
     kind = "tree"
     limits_memory = False
 
@@ -444,7 +462,8 @@ class Tree:
         """The value of the `MARK` environment variable of each orphaned process seen so far, by pid."""
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
-        branch = self._branches[mark] = Branch(self, mark)
+        branch = Branch(self, mark)
+        self._branches[mark] = branch
         return branch
 
     def orphans_of(self, mark: str) -> list[int]:
@@ -452,11 +471,11 @@ class Tree:
 
         If only one command is running, orphans without the variable are included too.
         """
-        firsts = {branch.first for branch in self._branches.values()} | self.spared
-        orphans = [pid for pid in procfs.children(os.getpid()) if pid not in firsts]
+        started_pids = {branch.first for branch in self._branches.values()} | self.spared
+        orphans = [pid for pid in procfs.children(os.getpid()) if pid not in started_pids]
         self._marks = {pid: self._marks.get(pid) or self._mark_of(pid) for pid in orphans}
         wanted = {mark, None} if len(self._branches) == 1 else {mark}
-        return [pid for pid, found in self._marks.items() if found in wanted]
+        return [pid for pid, orphan_mark in self._marks.items() if orphan_mark in wanted]
 
     def _mark_of(self, pid: int) -> str | None:
         for mark in self._branches:

@@ -39,6 +39,7 @@ def has_crlf_shebang(file: str) -> bool:
 
 
 def _cause(file: str, error_number: int) -> str | None:
+    """Why an existing file cannot be executed; None if inspecting it finds no cause."""
     if os.path.isdir(file):
         return "it is a directory"
     if error_number == errno.EACCES and not os.access(file, os.X_OK, effective_ids=True):

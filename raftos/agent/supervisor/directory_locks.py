@@ -25,4 +25,5 @@ class DirectoryLocks:
 
     def release(self) -> None:
         while self._descriptors:
-            os.close(self._descriptors.popitem()[1])
+            _, descriptor = self._descriptors.popitem()
+            os.close(descriptor)

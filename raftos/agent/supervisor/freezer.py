@@ -20,7 +20,10 @@ class Freezer:
         self._group = group
 
     def freeze(self) -> bool:
-        """Returns False if a process cannot be stopped. Repeat it: a new process group can miss SIGSTOP."""
+        """Freeze the command's processes. Returns False if one cannot be stopped.
+
+        Call it repeatedly, because a new process group can miss SIGSTOP.
+        """
         if freeze_cgroup(self._group.cgroup):
             return True
         pids = self._group.pids()
@@ -57,17 +60,22 @@ def kill_stopped(pids: Iterable[int]) -> None:
     Children go first: the kernel continues a stopped process group once its parent has exited.
     """
     pids = list(pids)  # All count for the order: a parent that waits in vfork(2) is not stopped.
-    stopped = {each.group for each in map(procfs.read_stat, pids) if each and each.state == "T"}
-    _signal_groups(filter(stopped.__contains__, reversed(_process_groups(pids))), signal.SIGKILL)
+    processes = map(procfs.read_stat, pids)
+    stopped = {process.group for process in processes if process and process.state == "T"}
+    newest_first = reversed(_process_groups(pids))
+    _signal_groups((group for group in newest_first if group in stopped), signal.SIGKILL)
 
 
 def _process_groups(pids: Iterable[int]) -> list[int]:
-    """Their process groups, oldest first. A signal to a group also reaches a child that is being forked."""
-    found = sorted(filter(None, map(procfs.read_stat, pids)), key=lambda each: (each.started_ticks, each.pid))
-    return list(dict.fromkeys(each.group for each in found if each.group > 1 and each.group != os.getpgrp()))
+    """The process groups of these processes, oldest first, except those of init and of the caller."""
+    processes = [process for process in map(procfs.read_stat, pids) if process]
+    processes.sort(key=lambda process: (process.started_ticks, process.pid))
+    groups = dict.fromkeys(process.group for process in processes)
+    return [group for group in groups if group > 1 and group != os.getpgrp()]
 
 
 def _signal_groups(groups: Iterable[int], number: int) -> None:
+    """Signal these process groups, which also reaches a child that is being forked."""
     for group in groups:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(group, number)

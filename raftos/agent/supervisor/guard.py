@@ -20,12 +20,15 @@ from raftos.agent.supervisor.run import NEVER_S, Deadline, boot_s
 
 GUARD_SOCKET = "guard.socket"
 WATCH_S = 0.05
+"""The interval between checks while a deadline is near or has passed."""
 IDLE_S = 0.25
+"""The interval between checks otherwise."""
 LATE_S = 0.15
 """How long after a lease expires the guard acts, if the supervisor has not."""
 MAX_STALL_S = 30.0
 """How far renewals can postpone a deadline without the supervisor, which may never continue."""
 SLOT_BYTES = 8 * 1024 * 1024
+"""The space for the encoded deadlines. Only the pages that are written use memory."""
 DATAGRAM_BYTES = 256 * 1024
 
 
@@ -37,7 +40,9 @@ class Deadlines:
 
     def __init__(self) -> None:
         self._slots = [mmap.mmap(-1, SLOT_BYTES) for _ in range(2)]
-        self._version, self._sizes = (memoryview(mmap.mmap(-1, 16)).cast("q") for _ in range(2))
+        self._version = _shared_integers()
+        """Its first item counts the updates, and its parity selects the current slot."""
+        self._sizes = _shared_integers()
         self._published: dict[str, Deadline] | None = None
         self.publish({})
 
@@ -52,20 +57,30 @@ class Deadlines:
         self._version[0] += 1
 
     def read(self) -> dict[str, Deadline]:
+        """Return the latest deadlines, retrying if the writer switches slots meanwhile."""
         while True:
             version = self._version[0]
-            encoded = self._slots[version % 2][: self._sizes[version % 2]]
+            slot = version % 2
+            encoded = self._slots[slot][: self._sizes[slot]]
             # A CPU that reorders stores can show the version before the slot.
             with suppress(ValueError):
                 if version == self._version[0]:
                     return dict(json.loads(encoded))
 
 
+def _shared_integers() -> memoryview:
+    """Allocate two 64-bit integers that are shared across a fork."""
+    return memoryview(mmap.mmap(-1, 16)).cast("q")
+
+
 def enforce(deadlines: dict[str, Deadline], renewals: dict[str, float], now_s: float) -> bool:
     """Freeze the overdue commands that may pause. Returns False if another one is overdue."""
     for run, (until_s, max_pause_s, cgroup) in deadlines.items():
-        due_s = max(until_s, min(renewals.get(run, 0.0), until_s + MAX_STALL_S)) + LATE_S
-        if now_s > due_s and (now_s > due_s + max_pause_s or not freeze_cgroup(cgroup)):
+        renewed_s = min(renewals.get(run, 0.0), until_s + MAX_STALL_S)
+        due_s = max(until_s, renewed_s) + LATE_S
+        if now_s <= due_s:
+            continue
+        if now_s > due_s + max_pause_s or not freeze_cgroup(cgroup):
             return False
     return True
 
@@ -73,11 +88,11 @@ def enforce(deadlines: dict[str, Deadline], renewals: dict[str, float], now_s: f
 def guard(supervisor_pid: int, shared: Deadlines, inbox: socket.socket) -> None:
     """Wait until the supervisor exits or misses a deadline, then kill all descendants."""
 
-    def pass_on(*_: object) -> None:
+    def forward_sigterm(*_: object) -> None:
         with suppress(ProcessLookupError):  # It has exited, and its descendants must still be killed.
             os.kill(supervisor_pid, signal.SIGTERM)
 
-    signal.signal(signal.SIGTERM, pass_on)
+    signal.signal(signal.SIGTERM, forward_sigterm)
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     renewals = b"{}"
     while os.waitpid(supervisor_pid, os.WNOHANG)[0] == 0:
@@ -86,11 +101,17 @@ def guard(supervisor_pid: int, shared: Deadlines, inbox: socket.socket) -> None:
         with suppress(BlockingIOError):
             while True:  # Each datagram names every lease.
                 renewals = inbox.recv(DATAGRAM_BYTES, socket.MSG_DONTWAIT)
-        left_s = min((each[0] for each in deadlines.values()), default=NEVER_S) - now_s
+        earliest_s = min((until_s for until_s, _, _ in deadlines.values()), default=NEVER_S)
+        left_s = earliest_s - now_s
         if left_s < 0 and not enforce(deadlines, json.loads(renewals), now_s):
             os.kill(supervisor_pid, signal.SIGKILL)
             break
         signal.sigtimedwait({signal.SIGCHLD}, WATCH_S if left_s < IDLE_S else IDLE_S)
+    _kill_descendants()
+
+
+def _kill_descendants() -> None:
+    """Kill and reap this process's descendants, until it has no child left."""
     with suppress(ChildProcessError):
         while True:
             pids = procfs.with_descendants(procfs.children(os.getpid()))

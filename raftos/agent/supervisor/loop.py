@@ -47,6 +47,7 @@ from raftos.levels import LEVEL
 TICK_S = 0.2
 READ_BYTES = 256 * 1024
 MAX_STREAMS = 30
+"""The most descriptors that one read from a client accepts."""
 MAX_UNREAD_BYTES = 16 * 1024 * 1024
 """A client with more unread bytes than this is disconnected; it receives the full state on reconnecting."""
 LAST_GRACE_S = 2.0
@@ -72,7 +73,7 @@ class Peer:
         """The deadline for writing buffered outgoing messages to the socket, in seconds of CLOCK_BOOTTIME; 0
         means write immediately.
         """
-        self._received = b""
+        self._partial_line = b""
 
     def receive(self) -> list[dict[str, Any]] | None:
         """Read the available messages; None once the connection is closed."""
@@ -85,14 +86,18 @@ class Peer:
         except ConnectionError:
             return None
         self.streams += streams
-        *lines, self._received = (self._received + received).split(b"\n")
-        return [json.loads(line.decode()) for line in lines] if received else None
+        if not received:
+            return None
+        lines = (self._partial_line + received).split(b"\n")
+        self._partial_line = lines.pop()
+        return [json.loads(line.decode()) for line in lines]
 
     def send(self, message: dict[str, Any]) -> None:
         self.unsent += encode(message).encode() + b"\n"
         self.flush()
 
     def send_soon(self, message: dict[str, Any]) -> None:
+        """Queue a message, to be written with the next one or after `RUNNING_DELAY_S`."""
         if not self.unsent:
             self.flush_s = boot_s() + RUNNING_DELAY_S
         self.unsent += encode(message).encode() + b"\n"
@@ -101,9 +106,11 @@ class Peer:
         self.flush_s = 0.0
         with suppress(BlockingIOError, ConnectionError):
             while self.unsent:
-                del self.unsent[: self.socket.send(self.unsent)]
+                sent_bytes = self.socket.send(self.unsent)
+                del self.unsent[:sent_bytes]
 
     def take_streams(self) -> list[int]:
+        """Remove and return the stdin, stdout and stderr that came with the next order."""
         taken = self.streams[:3]
         self.streams = self.streams[3:]
         return taken
@@ -115,18 +122,18 @@ class Peer:
 
 
 class Supervisor:
-    """The supervisor's event loop. `due` publishes the deadlines of its commands to the guard."""
+    """The supervisor's event loop. `publish` sends the deadlines of its commands to the guard."""
 
     def __init__(
         self,
         listener: socket.socket,
         record: Record,
         containment: Containment,
-        due: Callable[[dict[str, Deadline]], None],
+        publish: Callable[[dict[str, Deadline]], None],
     ) -> None:
         self._listener = listener
         self._record = record
-        self._publish_deadline = due
+        self._publish_deadlines = publish
         self._selector = selectors.DefaultSelector()
         self._commands = Commands(
             self._selector, record, containment, self._notify, self._has_daemon, self._update_deadline
@@ -134,6 +141,7 @@ class Supervisor:
         self._locks = DirectoryLocks()
         self._peers: set[Peer] = set()
         self._owners: dict[str, Peer] = {}
+        """By run, the connection to which a command with its own stdio is bound."""
         self._daemon: Peer | None = None
         self._renewer: Peer | None = None
         self._is_handing_over = False
@@ -146,49 +154,60 @@ class Supervisor:
         """Received client messages not handled yet. One is handled per loop iteration, so that slow command
         starts do not delay lease checks.
         """
-        self._next_s = 0.0
-        self._ending = False
-        self._expects_until_s = boot_s() + CONNECT_TIMEOUT_S
+        self._next_check_s = 0.0
+        self._is_stopping = False
+        self._connect_deadline_s = boot_s() + CONNECT_TIMEOUT_S
 
     def run(self) -> None:
         """Run until no commands and no clients remain. SIGTERM stops the commands, then ends the loop."""
-        woken, wakes = socket.socketpair()
-        for end in (woken, wakes, self._listener):
+        wakeup_reader, wakeup_writer = socket.socketpair()
+        for end in (wakeup_reader, wakeup_writer, self._listener):
             end.setblocking(False)
-        signal.set_wakeup_fd(wakes.fileno(), warn_on_full_buffer=False)
+        signal.set_wakeup_fd(wakeup_writer.fileno(), warn_on_full_buffer=False)
+        # Only a signal that has a handler is written to the wakeup socket.
         signal.signal(signal.SIGCHLD, lambda *_: None)
         for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
             # Commands would inherit an ignored signal, as after `nohup`, and could not be stopped with it.
             if signal.getsignal(number) == signal.SIG_IGN:
                 signal.signal(number, lambda *_: None)
         signal.signal(signal.SIGTERM, lambda *_: self._end())
-        self._selector.register(woken, selectors.EVENT_READ, lambda: self._wake(woken))
+        self._selector.register(wakeup_reader, selectors.EVENT_READ, lambda: self._wake(wakeup_reader))
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
         while self._is_needed():
             # Wait at most one tick, because the clock of `select` stops while the host is suspended.
             began_s = boot_s()
-            timeout_s = min(max(0.0, self._next_s - began_s), TICK_S)
+            timeout_s = min(max(0.0, self._next_check_s - began_s), TICK_S)
             for key, _ in self._selector.select(0 if self._has_message() else timeout_s):
                 key.data()
             if self._has_message():
                 self._handle(*self._waiting.popleft())
-                self._next_s = 0.0
-            if (now_s := boot_s()) >= self._next_s:
-                for peer in list(self._peers) if now_s - began_s > STALL_S else ():
-                    self._receive(peer)
-                self._next_s = self._commands.check(now_s)
-                self._update_deadline()
-                for peer in list(self._peers):
-                    if peer.flush_s > now_s:
-                        self._next_s = min(self._next_s, peer.flush_s)
-                    elif peer.unsent:
-                        self._flush(peer)
+                self._next_check_s = 0.0
+            now_s = boot_s()
+            if now_s >= self._next_check_s:
+                self._check(now_s, has_stalled=now_s - began_s > STALL_S)
         signal.set_wakeup_fd(-1)  # Its socket closes now, and a child may still exit.
+
+    def _check(self, now_s: float, *, has_stalled: bool) -> None:
+        """Enforce the commands' leases and limits, write the delayed events, and schedule the next check."""
+        if has_stalled:  # Renewals may have arrived meanwhile.
+            for peer in list(self._peers):
+                self._receive(peer)
+        self._next_check_s = self._commands.check(now_s)
+        self._update_deadline()
+        for peer in list(self._peers):
+            if peer.flush_s > now_s:
+                self._next_check_s = min(self._next_check_s, peer.flush_s)
+            elif peer.unsent:
+                self._flush(peer)
 
     def _has_message(self) -> bool:
         """Whether a message can be handled. A task starts only once it can survive a daemon restart."""
-        if not self._waiting or self._waiting[0][1].get("order", {}).get("until_s") is None:
-            return bool(self._waiting)
+        if not self._waiting:
+            return False
+        _, message = self._waiting[0]
+        has_lease = message.get("order", {}).get("until_s") is not None
+        if not has_lease:
+            return True
         self._ensure_renewer()
         return self._renewer is not None or self._renewer_process is None or boot_s() >= self._renewer_due_s
 
@@ -196,43 +215,54 @@ class Supervisor:
         return any(peer is not self._renewer for peer in self._peers)
 
     def _is_needed(self) -> bool:
+        """Whether the supervisor still has commands or clients, or awaits its first connection."""
         if self._peers:
-            self._expects_until_s = 0.0
+            self._connect_deadline_s = 0.0
         # The lease renewer keeps the node alive until the daemon can report the ends in the record.
         is_in_use = self._has_daemon() or bool(self._peers and self._record.known)
-        has_clients = not self._ending and (is_in_use or boot_s() < self._expects_until_s)
+        has_clients = not self._is_stopping and (is_in_use or boot_s() < self._connect_deadline_s)
         return has_clients or not self._commands.is_idle
 
-    def _wake(self, woken: socket.socket) -> None:
-        woken.recv(READ_BYTES)
-        if self._renewer_process is not None and (code := self._renewer_process.poll()) is not None:
+    def _wake(self, wakeup_reader: socket.socket) -> None:
+        """Reap the children that have exited, after a signal has woken the loop."""
+        wakeup_reader.recv(READ_BYTES)
+        exit_code = self._renewer_process.poll() if self._renewer_process else None
+        if exit_code is not None:
             self._renewer_process = None
-            self._renewer_launch = (
-                None if code else self._renewer_launch
-            )  # Do not restart a lease renewer that exited with an error.
+            if exit_code:  # Do not restart a lease renewer that exited with an error.
+                self._renewer_launch = None
             self._commands.containment.spared.clear()
         self._commands.reap()
-        self._next_s = 0.0
+        self._next_check_s = 0.0
 
     def _end(self) -> None:
-        self._ending = True
+        self._is_stopping = True
         self._commands.stop_all(LAST_GRACE_S)
 
     def _extend_leases(self, leases: dict[str, float]) -> None:
+        """Extend the leases of running commands, and of those whose orders are still queued."""
         for name, until_s in leases.items():
-            if (run := self._commands.runs.get(name)) is not None:
+            run = self._commands.runs.get(name)
+            if run is not None:
                 run.cover(until_s)
-                self._next_s = 0.0 if run.may_resume else self._next_s
-        for order in (message["order"] for _, message in self._waiting if message["do"] == "start"):
+                if run.may_resume:
+                    self._next_check_s = 0.0
+        queued_orders = (message["order"] for _, message in self._waiting if message["do"] == "start")
+        for order in queued_orders:
             if order.get("until_s") is not None:
                 order["until_s"] = max(order["until_s"], leases.get(order["run"], 0.0))
         self._update_deadline()
 
     def _update_deadline(self, starting: Order | None = None) -> None:
-        deadlines = {name: due for name, run in self._commands.runs.items() if (due := run.deadline())}
+        """Publish the deadlines of all commands to the guard, including one that is about to start."""
+        deadlines = {}
+        for name, run in self._commands.runs.items():
+            deadline = run.deadline()
+            if deadline:
+                deadlines[name] = deadline
         if starting is not None and starting.until_s is not None and boot_s() < starting.until_s:
             deadlines[starting.run] = (starting.until_s, 0.0, "")
-        self._publish_deadline(deadlines)
+        self._publish_deadlines(deadlines)
 
     # Client connections.
 
@@ -246,16 +276,18 @@ class Supervisor:
             self._send_state(peer)
 
     def _send_state(self, peer: Peer) -> None:
+        """Send the supervisor's features, then the state of each run that is not bound to a connection."""
         containment = self._commands.containment
-        runs = [self._event(run) for run in self._record.known if run not in self._owners]
+        events = [self._event(run) for run in self._record.known if run not in self._owners]
         peer.send({
             "is": "here", "pid": os.getpid(), "containment": containment.kind,
-            "limits_memory": containment.limits_memory, "runs": len(runs), "level": LEVEL,
+            "limits_memory": containment.limits_memory, "runs": len(events), "level": LEVEL,
         })  # fmt: skip
-        for event in runs:
+        for event in events:
             peer.send(event)
 
     def _receive(self, peer: Peer) -> None:
+        """Read a client's messages. Renewals apply immediately, and anything slow is queued."""
         messages = peer.receive()
         if messages is None:
             self._disconnect(peer)
@@ -266,6 +298,7 @@ class Supervisor:
                 and peer is self._daemon
                 and message["do"] in {"cover", "forget", "start"}
             ):
+                # The daemon sends these only after it has reached the cluster.
                 self._is_handing_over = False
                 self._notify_renewer()
             if message["do"] == "cover":
@@ -282,10 +315,11 @@ class Supervisor:
         match message["do"]:
             case "start":
                 # Ignore fields that a daemon of another version may have added.
-                known = {name: value for name, value in message["order"].items() if name in Order._fields}
-                self._start(peer, Order(**known))
+                fields = {name: value for name, value in message["order"].items() if name in Order._fields}
+                self._start(peer, Order(**fields))
             case "stop":
-                if (run := self._commands.runs.get(message["run"])) is not None and run.state == "running":
+                run = self._commands.runs.get(message["run"])
+                if run is not None and run.state == "running":
                     run.stop(message.get("reason", "stopped"), boot_s(), message["grace_s"])
             case "count":
                 runs = self._commands.runs.items()
@@ -309,13 +343,15 @@ class Supervisor:
                 self._locks.acquire()
 
     def _notify_renewer(self) -> None:
+        """Send the lease renewer the state of all runs, and whether the daemon is down."""
         if self._renewer is not None:
             self._send_state(self._renewer)
-            say = self._renewer_launch["say"] if self._renewer_launch else ""
-            self._renewer.send({"is": "away", "away": self._daemon is None, "say": say})
+            configuration = self._renewer_launch["say"] if self._renewer_launch else ""
+            self._renewer.send({"is": "away", "away": self._daemon is None, "say": configuration})
 
     def _ensure_renewer(self) -> None:
-        if self._renewer_launch is None or self._renewer_process is not None or self._ending:
+        """Start the lease renewer, if the daemon has configured one and it is not running."""
+        if self._renewer_launch is None or self._renewer_process is not None or self._is_stopping:
             return
         self._renewer_due_s = boot_s() + RENEWER_START_S
         with suppress(OSError):  # Without a renewer, commands end when their leases expire.
@@ -333,7 +369,7 @@ class Supervisor:
         streams = [] if order.output else peer.take_streams()
         if order.run in self._record.known:
             self._notify(order.run)
-        elif not self._ending:
+        elif not self._is_stopping:
             if streams:
                 self._owners[order.run] = peer
             self._commands.start(order, streams)
@@ -347,29 +383,31 @@ class Supervisor:
             self._record.remember({"run": run, "forgotten": True})
 
     def _notify(self, run: str) -> None:
-        """Send a command's state to all clients; for an `exec` command, only to the client that started
-        it.
-        """
+        """Send a command's state to all clients; for an `exec` command, only to the one that started it."""
         self._update_deadline()  # The daemon stops renewing the lease of a command that has ended.
         owner = self._owners.get(run)
         event = self._event(run)
-        if run in self._commands.runs and (paused_s := self._commands.runs[run].total_paused_s):
-            event["paused_s"] = round(paused_s, 1)
-        for peer in self._peers if owner is None else self._peers & {owner}:
+        running = self._commands.runs.get(run)
+        if running is not None and running.total_paused_s:
+            event["paused_s"] = round(running.total_paused_s, 1)
+        recipients = self._peers if owner is None else self._peers & {owner}
+        for peer in recipients:
             if peer is self._renewer and self._daemon is not None and not self._is_handing_over:
                 continue  # It gets the whole state when the daemon disconnects.
-            may_wait = peer is self._daemon and run in self._commands.runs
-            (peer.send_soon if may_wait else peer.send)(event)
+            if peer is self._daemon and running is not None:
+                peer.send_soon(event)
+            else:
+                peer.send(event)
         # The client that started the command has disconnected, so no acknowledgement of its end will come.
         if owner is not None and owner not in self._peers:
             self._forget(run)
 
     def _event(self, run: str) -> dict[str, Any]:
-        known = self._record.known[run]
-        event = {"run": run, "note": known.get("note")}
-        if "end" in known:
-            return {"is": "ended", **event, "end": known["end"]}
-        return {"is": "running", **event, "pid": known["pid"]}
+        entry = self._record.known[run]
+        event = {"run": run, "note": entry.get("note")}
+        if "end" in entry:
+            return {"is": "ended", **event, "end": entry["end"]}
+        return {"is": "running", **event, "pid": entry["pid"]}
 
     def _flush(self, peer: Peer) -> None:
         peer.flush()
@@ -377,15 +415,16 @@ class Supervisor:
             self._disconnect(peer)
 
     def _disconnect(self, peer: Peer) -> None:
+        """Close a connection, drop its queued messages, and stop the commands that are bound to it."""
         self._selector.unregister(peer.socket)
         peer.close()
         self._peers.discard(peer)
-        self._waiting = deque(each for each in self._waiting if each[0] is not peer)
+        self._waiting = deque((sender, message) for sender, message in self._waiting if sender is not peer)
         if peer is self._renewer:
             self._renewer = None
         if peer is self._daemon:
             self._daemon = None
-            self._next_s = 0.0
+            self._next_check_s = 0.0
             self._commands.suspend_limits()
             self._notify_renewer()
         for run in [run for run, owner in self._owners.items() if owner is peer]:

@@ -41,36 +41,47 @@ def read_stat(pid: int) -> ProcessStat | None:
     Fields are counted from after the process name, which may contain any character.
     """
     fields = read(f"/proc/{pid}/stat").rpartition(")")[2].split()
-    return ProcessStat(pid, fields[0], int(fields[19]), int(fields[1]), int(fields[2])) if fields else None
+    if not fields:
+        return None
+    return ProcessStat(
+        pid, fields[0], started_ticks=int(fields[19]), parent=int(fields[1]), group=int(fields[2])
+    )
 
 
 def all_processes() -> Iterator[ProcessStat]:
     for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and (process := read_stat(int(entry.name))) is not None:
+        if not entry.name.isdigit():
+            continue
+        process = read_stat(int(entry.name))
+        if process is not None:
             yield process
 
 
 def children(pid: int) -> list[int]:
     """The pids of a process's children, including zombies."""
-    found: list[int] = []
+    pids: list[int] = []
     with suppress(OSError):
         for thread in Path(f"/proc/{pid}/task").iterdir():
-            found += map(int, read(f"{thread}/children").split())
-    return found
+            pids += map(int, read(f"{thread}/children").split())
+    return pids
 
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
     """These processes, their children, and so on; each parent before its children."""
-    found = list(pids)
-    for pid in found:
-        found += children(pid)
-    return found
+    tree = list(pids)
+    for pid in tree:  # The loop also visits the children that it appends.
+        tree += children(pid)
+    return tree
 
 
 def private_bytes(pid: int) -> int:
     """The resident memory of a process, without shared pages, which would be counted many times."""
     fields = read(f"/proc/{pid}/statm").split()
-    return (int(fields[1]) - int(fields[2])) * PAGE_BYTES if fields else 0
+    if not fields:
+        return 0
+    resident_pages = int(fields[1])
+    shared_pages = int(fields[2])
+    return (resident_pages - shared_pages) * PAGE_BYTES
 
 
 def has_in_environment(pid: int, entry: bytes) -> bool:
@@ -98,7 +109,8 @@ def kill_exact(pid: int, started_ticks: int) -> None:
             handle = os.pidfd_open(pid)
             stack.callback(os.close, handle)
             kill = partial(signal.pidfd_send_signal, handle)
-        if (found := read_stat(pid)) is not None and found.started_ticks == started_ticks:
+        process = read_stat(pid)
+        if process is not None and process.started_ticks == started_ticks:
             kill(signal.SIGKILL)
 
 
@@ -109,10 +121,10 @@ def read(path: str) -> str:
     except OSError:
         return ""
     try:
-        found = b""
-        while more := os.read(descriptor, PAGE_BYTES):
-            found += more
-        return found.decode(errors="replace")
+        content = b""
+        while page := os.read(descriptor, PAGE_BYTES):
+            content += page
+        return content.decode(errors="replace")
     except OSError:
         return ""
     finally:
@@ -133,14 +145,23 @@ def cgroups(process: Path, controller: str) -> Iterator[Path]:
     paths: dict[str, Path] = {}
     for line in read(f"{process}/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
-        if not controllers or controller in controllers.split(","):
-            paths["cgroup" if controllers else "cgroup2"] = Path(path)
+        if not controllers:
+            paths["cgroup2"] = Path(path)
+        elif controller in controllers.split(","):
+            paths["cgroup"] = Path(path)
     for line in read(f"{process}/mountinfo").splitlines():
-        before, _, after = line.partition(" - ")
-        kind = after.partition(" ")[0]
-        if kind not in paths or (kind == "cgroup" and controller not in after.split()[-1].split(",")):
+        mount_fields, _, filesystem_fields = line.partition(" - ")
+        kind = filesystem_fields.partition(" ")[0]
+        if kind not in paths or (
+            kind == "cgroup" and controller not in filesystem_fields.split()[-1].split(",")
+        ):
             continue
         # A container may mount only its own part of the hierarchy.
-        root, mount = (_OCTAL.sub(lambda code: chr(int(code[1], 8)), each) for each in before.split()[3:5])
-        own = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else Path()
-        yield from (mount / group for group in (own, *own.parents))
+        root, mount = map(_unescape, mount_fields.split()[3:5])
+        relative = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else Path()
+        yield from (mount / group for group in (relative, *relative.parents))
+
+
+def _unescape(path: str) -> str:
+    """Decode the octal escapes with which mountinfo writes characters such as a space."""
+    return _OCTAL.sub(lambda code: chr(int(code[1], 8)), path)

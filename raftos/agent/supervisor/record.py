@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 COMPACT_BYTES = 1024 * 1024
+"""A larger file is compacted once it has also grown fourfold, so that rewrites stay rare."""
 
 encode = json.JSONEncoder(separators=(",", ":")).encode
 """A shared JSON encoder; `json.dumps` would create one for each line."""
@@ -70,9 +71,9 @@ class Record:
                     self._apply(json.loads(line.decode()))
                 except (ValueError, LookupError, AttributeError):
                     is_damaged = True
-        for known in self.known.values():
-            if is_damaged or "end" not in known:  # If its first line is lost, assume that a reboot ended it.
-                known.setdefault("boot", "")
+        for entry in self.known.values():
+            if is_damaged or "end" not in entry:  # If its first line is lost, assume that a reboot ended it.
+                entry.setdefault("boot", "")
 
     def _compact(self) -> None:
         """Rewrite the file without the commands whose end was acknowledged; on a full disk, leave it."""
@@ -86,7 +87,8 @@ class Record:
     def _open(self) -> None:
         """Open the file for appending. Raises OSError."""
         self._descriptor = os.open(self._file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        self._initial_bytes = self._bytes = os.fstat(self._descriptor).st_size
+        self._bytes = os.fstat(self._descriptor).st_size
+        self._initial_bytes = self._bytes
 
 
 def _encoded(line: dict[str, Any]) -> bytes:

@@ -62,22 +62,26 @@ DRAIN_S = 1.0
 SETTLE_S = 1.0
 """How long a task's exit is held back if it looks like a shutdown: after SIGTERM, or without a daemon."""
 
-# Any other exit after `SETTLE_S` is held back this long, but at most for this share of the run time.
 BRIEF_SETTLE_S = 0.1
+"""How long any other exit is held back, if the task ran for longer than `SETTLE_S`."""
 BRIEF_SETTLE_SHARE = 0.01
-
+"""Limits that delay to this share of the run time, so that short tasks are hardly slowed."""
 OOM_EXIT_S = 2.0
 """If a command that survives OOM kills exits within this time of one, the kill is taken as the cause."""
 STDERR_TAIL_BYTES = 4_096
+"""How much of stderr is retained, to report its last line."""
 MAX_RESULT_LEVELS = 100
+"""How deeply a result may be nested, so that the agent can decode it."""
 RESULT = ".raftos-result"
 LOST_MARKER = ".raftos-lost"
+"""Appears in the scratch directory when a command is stopped because its attempt is lost."""
 RELAY_MARKER = ".raftos-relay"
-"""As in `launcher/layout.py`, which the supervisor does not import."""
+"""Asks a job's launcher to pass the stop signal on. As in `launcher/layout.py`, which is not imported."""
 
-# The allowance for podman, which shares a task's cgroup. The container's own cgroup has the exact limits.
 ENGINE_BYTES = 128 * 2**20
+"""Additional memory for podman, which shares a task's cgroup. The container's own has the exact limits."""
 ENGINE_PROCESSES = 128
+"""Additional processes and threads, because podman's count towards that cgroup's limit too."""
 
 
 Reason = Literal[
@@ -143,8 +147,10 @@ class Order(NamedTuple):
         memory = self.memory_bytes
         pids = self.max_processes
         if self.container_env is not None:
-            memory = memory and memory + ENGINE_BYTES
-            pids = pids and pids + ENGINE_PROCESSES
+            if memory:
+                memory += ENGINE_BYTES
+            if pids:
+                pids += ENGINE_PROCESSES
         return Limits(self.cpu_limit, memory, pids, self.cpu_weight, not self.survives_oom)
 
     @property
@@ -164,6 +170,7 @@ class Order(NamedTuple):
 
     @property
     def place(self) -> str:
+        """The command's working directory."""
         return self.folder or self.scratch or "/"
 
 
@@ -181,20 +188,23 @@ class Usage:
         self._measured_s: float | None = None
 
     def measure(self, held_bytes: int, now_s: float, since_s: float) -> None:
+        """Add a memory sample. It counts from the previous one, or from `since_s` if it is the first."""
         self.peak_bytes = max(self.peak_bytes, held_bytes)
         self.byte_seconds += held_bytes * (now_s - (self._measured_s or since_s))
         self._measured_s = now_s
 
-    def end(self, waited: resource.struct_rusage, counted_cpu_s: float | None, ran_s: float) -> None:
-        """Finalize the usage. `waited`, from wait4(2), is the fallback when there is no cgroup or sample."""
-        self.cpu_s = waited.ru_utime + waited.ru_stime if counted_cpu_s is None else counted_cpu_s
+    def end(self, rusage: resource.struct_rusage, counted_cpu_s: float | None, ran_s: float) -> None:
+        """Finalize the usage. `rusage`, from wait4(2), is the fallback when there is no cgroup or sample."""
+        self.cpu_s = rusage.ru_utime + rusage.ru_stime if counted_cpu_s is None else counted_cpu_s
         # A child inherits the supervisor's peak RSS, so `ru_maxrss` reflects the command only if higher.
-        if self._measured_s is None and waited.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss:
-            self.peak_bytes = waited.ru_maxrss * 1024
+        if self._measured_s is None and rusage.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss:
+            self.peak_bytes = rusage.ru_maxrss * 1024
             self.byte_seconds = self.peak_bytes * ran_s
 
 
 class Run:
+    """A command that has started. `check` advances it through its deadlines."""
+
     def __init__(
         self, order: Order, user: User, group: Group, pid: int, began_s: float, variables: dict[str, str]
     ) -> None:
@@ -202,7 +212,8 @@ class Run:
         self.variables = variables
         self.user = user
         self.group = group
-        self.pid = group.first = pid
+        self.pid = pid
+        group.first = pid
         self.state: Literal["running", "closing", "ended"] = "running"
         self.open_streams: set[int] = set()
         self.output = None if order.output is None else Writer(order.output, order.output_limit_bytes)
@@ -214,12 +225,15 @@ class Run:
         self.until_s: float | None = None
         self.was_killed = False
         """Whether the supervisor has sent the command SIGKILL, and so has met the lease's deadline."""
-        self._warn_s = self._kill_s = NEVER_S
+        self._warn_s = NEVER_S
+        """When it gets the stop signal or is frozen, unless its lease is renewed."""
+        self._kill_s = NEVER_S
+        """When its grace period ends; `NEVER_S` until it is being stopped."""
         self._kill_main_s = NEVER_S
         """Later than `_kill_s` only for a launcher, and never after the lease."""
-        self._limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
+        self._time_limit_s = NEVER_S if order.time_limit_s is None else self.began_s + order.time_limit_s
         self._status = 0
-        self._waited: resource.struct_rusage | None = None
+        self._rusage: resource.struct_rusage | None = None
         """Set once the main process has exited."""
         self._signalled: set[int] = set()
         self._oom_cause: OomCause | None = None
@@ -228,7 +242,7 @@ class Run:
         self._kernel_kills = 0
         self._memory_kill_s = -NEVER_S
         self._freezer = Freezer(group)
-        self._paused_s: float | None = None
+        self._paused_since_s: float | None = None
         self.total_paused_s = 0.0
         self.may_resume = False
         """Whether it is frozen and has a new lease. The guard must learn that before the next `check`."""
@@ -243,23 +257,35 @@ class Run:
         """Send the stop signal, and schedule SIGKILL for the end of the grace period."""
         if reason == "stopped" and grace_s != 0:
             self._resume(now_s)  # A cancelled attempt that is still current gets its grace period.
-        if self._paused_s is not None:
-            self._kill_s = self._kill_main_s = now_s
+        if self._paused_since_s is not None:
+            # Kill it without a stop signal, which would let it run beside another attempt.
+            self._kill_s = now_s
+            self._kill_main_s = now_s
         if self.state == "running" or reason == "lost":
             self._reason = self._reason or reason
-        if self.state == "running":
-            if self._kill_s == NEVER_S:
-                if reason in {"lease", "lost"}:
-                    self._mark(LOST_MARKER)
-                is_relayed = bool(self.order.store_s) and self._mark(RELAY_MARKER)
-                self._signal(self.pid if is_relayed or self.order.signals_main_only else -self.pid)
-            grace_s = (self.order.grace_s or GRACE_S) if grace_s is None else grace_s
-            self._kill_s = min(self._kill_s, now_s + grace_s)
-            store_s = self.order.store_s if grace_s and reason != "lease" else 0.0
-            self._kill_main_s = min(self._kill_main_s, now_s + grace_s + store_s)
+        if self.state != "running":
+            return
+        if self._kill_s == NEVER_S:
+            self._send_stop_signal(reason)
+        if grace_s is None:
+            grace_s = self.order.grace_s or GRACE_S
+        self._kill_s = min(self._kill_s, now_s + grace_s)
+        # A launcher gets more time to upload its checkpoint, but never beyond the lease.
+        store_s = self.order.store_s if grace_s and reason != "lease" else 0.0
+        self._kill_main_s = min(self._kill_main_s, now_s + grace_s + store_s)
+
+    def _send_stop_signal(self, reason: Reason) -> None:
+        """Signal the command's process group, or only its main process if that passes the signal on."""
+        if reason in {"lease", "lost"}:
+            self._mark(LOST_MARKER)
+        is_relayed = bool(self.order.store_s) and self._mark(RELAY_MARKER)
+        if is_relayed or self.order.signals_main_only:
+            self._signal(self.pid)
+        else:
+            self._signal(-self.pid)
 
     def _mark(self, name: str) -> bool:
-        """Leave a note for the command in its scratch directory. Returns whether it is there."""
+        """Create a marker in the command's scratch directory. Returns whether it exists."""
         if self.order.scratch is None:
             return False
         with suppress(OSError):
@@ -267,6 +293,7 @@ class Run:
         return os.path.lexists(f"{self.order.scratch}/{name}")
 
     def _signal(self, target: int) -> None:
+        """Send the stop signal to a process, or to a process group if `target` is negative."""
         # A stopped process needs SIGCONT to react.
         for number in (self.order.stop_signal or signal.SIGTERM, signal.SIGCONT):
             with suppress(ProcessLookupError, PermissionError):
@@ -275,15 +302,14 @@ class Run:
     def _signal_orphans(self) -> bool:
         """Pass the stop signal on to processes whose parent is gone. Returns whether any process is left."""
         stats = filter(None, map(procfs.read_stat, self.group.pids()))
-        left = {each.pid: each for each in stats if each.state != "Z"}
-        for pid, process in left.items():
-            had_it = pid in self._signalled or (
-                process.group == self.pid and not (self.order.signals_main_only or self.order.store_s)
-            )
-            if process.parent not in left and not had_it:
+        alive = {process.pid: process for process in stats if process.state != "Z"}
+        was_group_signalled = not (self.order.signals_main_only or self.order.store_s)
+        for pid, process in alive.items():
+            was_signalled = pid in self._signalled or (was_group_signalled and process.group == self.pid)
+            if process.parent not in alive and not was_signalled:
                 self._signalled.add(pid)
                 self._signal(pid)
-        return bool(left)
+        return bool(alive)
 
     def cover(self, until_s: float) -> None:
         """Extend the lease to `until_s`. A lease is never shortened."""
@@ -291,42 +317,52 @@ class Run:
             self.until_s = until_s
             left_s = max(0.0, until_s - boot_s())
             self._warn_s = until_s - min(LEASE_GRACE_S, left_s / 4)
-            if self.order.max_pause_s and self._paused_s is None and self._freezer.is_cgroup_frozen():
-                self._paused_s = boot_s()  # The guard froze it.
-            self.may_resume = self._paused_s is not None and left_s >= MIN_LEASE_S
+            if self.order.max_pause_s and self._paused_since_s is None and self._freezer.is_cgroup_frozen():
+                self._paused_since_s = boot_s()  # The guard froze it.
+            self.may_resume = self._paused_since_s is not None and left_s >= MIN_LEASE_S
 
     def deadline(self) -> Deadline | None:
-        """What the guard enforces. It kills a command that is being thawed, which would undo a freeze."""
+        """The deadline that the guard enforces; None if the command has no lease or was killed."""
         if self.until_s is None or self.was_killed:
             return None
-        if self._paused_s is None and self.order.max_pause_s:
+        if self._paused_since_s is None and self.order.max_pause_s:
             return self.until_s, self.order.max_pause_s, self.group.cgroup
-        return self.until_s + (0.0 if self.may_resume else self.order.max_pause_s), 0.0, ""
+        if self.may_resume:
+            # The coming thaw would undo a freeze, so the guard kills it if this lease expires.
+            return self.until_s, 0.0, ""
+        return self.until_s + self.order.max_pause_s, 0.0, ""
 
     def _pause(self, now_s: float, until_s: float) -> bool:
         """Freeze the command, or keep it frozen. Returns False if it must be stopped instead."""
         if not self.order.max_pause_s or self._kill_s < NEVER_S:
             return False
-        self._paused_s = self._paused_s or now_s
+        self._paused_since_s = self._paused_since_s or now_s
         return now_s < until_s + self.order.max_pause_s and self._freezer.freeze()
 
     def _resume(self, now_s: float) -> None:
+        """Thaw a frozen command if its new lease is still valid."""
         # `now_s` may be from before a stall.
-        if self.may_resume and self._paused_s is not None and boot_s() < min(self._warn_s, self._kill_s):
+        if (
+            self.may_resume
+            and self._paused_since_s is not None
+            and boot_s() < min(self._warn_s, self._kill_s)
+        ):
             self._freezer.thaw()
-            self._limit_s += now_s - self._paused_s
-            self.total_paused_s += now_s - self._paused_s
-            self._paused_s = None
+            paused_s = now_s - self._paused_since_s
+            self._time_limit_s += paused_s
+            self.total_paused_s += paused_s
+            self._paused_since_s = None
         self.may_resume = False
 
     def _kill(self) -> None:
-        if self._paused_s is not None:
+        if self._paused_since_s is not None:
             kill_stopped(self.group.pids())
         self.group.kill()
 
     def _kill_all_but_main(self) -> None:
-        """All are stopped first, so that none sees another die and then exits as if it had finished."""
+        """Kill every process of the command except its main process."""
         others = set(self.group.pids()) - {self.pid}
+        # All are stopped first, so that none sees another die and then exits as if it had finished.
         for number in (signal.SIGSTOP, signal.SIGKILL):
             for pid in others:
                 with suppress(ProcessLookupError, PermissionError):
@@ -337,15 +373,16 @@ class Run:
         if self.state != "running":
             return self.closing_s + DRAIN_S
         self._resume(now_s)
-        if self.until_s is not None and (now_s >= self._warn_s or self._paused_s is not None):
+        if self.until_s is not None and (now_s >= self._warn_s or self._paused_since_s is not None):
             if self._pause(now_s, self.until_s):
+                # Repeat the freeze until the lease expires, because a new process can miss it.
                 return now_s + RETRY_S if now_s < self.until_s else self.until_s + self.order.max_pause_s
             self.stop("lease", now_s, self.until_s - now_s)
-        if now_s >= self._limit_s:
+        if now_s >= self._time_limit_s:
             self.stop("time_limit", now_s)
-        if self._waited is not None:
+        if self._rusage is not None:  # The main process has exited, and the others have grace left.
             if now_s >= self._kill_s or not self._signal_orphans():
-                self._close(self._waited, now_s)
+                self._close(self._rusage, now_s)
             return now_s + ORPHANS_S
         if now_s >= self._kill_main_s:
             self._kill()
@@ -354,29 +391,32 @@ class Run:
         if now_s >= self._kill_s:
             self._kill_all_but_main()
             return min(now_s + RETRY_S, self._kill_main_s)
-        return min(due_s for due_s in (self._warn_s, self._limit_s, self._kill_s) if due_s > now_s)
+        return min(due_s for due_s in (self._warn_s, self._time_limit_s, self._kill_s) if due_s > now_s)
 
     def apply_limits(self) -> bool:
         """Set the command's limits, and return whether the kernel enforces all of them."""
+        limits = self.order.limits
         try:
-            return self.order.limits.controllers <= self.group.limit(self.order.limits)
+            enforced = self.group.limit(limits)
         except OSError:
             self.group.limits_memory = False
             return False
+        return limits.controllers <= enforced
 
     def measure(self, now_s: float) -> None:
         """Sample the command's memory usage, and kill it if that exceeds its limit."""
         sizes = {pid: procfs.private_bytes(pid) for pid in self.group.pids()}
-        held = sum(sizes.values())
-        self.usage.measure(held, now_s, self.began_s)
+        used_bytes = sum(sizes.values())
+        self.usage.measure(used_bytes, now_s, self.began_s)
         limit = self.order.limits.memory
         if limit is None or self.state != "running":
             return
-        is_over = held > limit and not self.group.limits_memory
+        is_over = used_bytes > limit and not self.group.limits_memory
         if self.order.survives_oom:
             if is_over:
                 with suppress(ProcessLookupError, PermissionError):
-                    os.kill(max(sizes, key=sizes.__getitem__), signal.SIGKILL)
+                    largest_pid = max(sizes, key=sizes.__getitem__)
+                    os.kill(largest_pid, signal.SIGKILL)
             self._count_memory_kills(now_s, int(is_over))
         # Kill all of the command's processes: with cgroup v1, the kernel's OOM killer kills only one.
         elif is_over or self.group.oom_cause() == "limit":
@@ -390,27 +430,29 @@ class Run:
 
     def _count_memory_kills(self, now_s: float, kills: int = 0) -> None:
         """Add the kernel's new kills to the supervisor's `kills`. A re-enabled controller counts from 0."""
-        before, self._kernel_kills = self._kernel_kills, self.group.oom_kills()
-        if self._kernel_kills > before and self.group.oom_cause() == "limit":
-            kills += self._kernel_kills - before
+        previous_kills = self._kernel_kills
+        self._kernel_kills = self.group.oom_kills()
+        if self._kernel_kills > previous_kills and self.group.oom_cause() == "limit":
+            kills += self._kernel_kills - previous_kills
         if kills:
             self.memory_kills += kills
             self._memory_kill_s = now_s
 
-    def on_main_exit(self, status: int, waited: resource.struct_rusage, now_s: float) -> None:
+    def on_main_exit(self, status: int, rusage: resource.struct_rusage, now_s: float) -> None:
         """Handle the exit of the main process. Other processes are killed, unless they have grace left."""
         self.group.first = None  # The main process has been reaped, so the kernel may reuse its pid.
         self._status = status
-        self._waited = waited
+        self._rusage = rusage
         # What podman leaves behind is its own cleanup, and no part of the container.
         has_grace = now_s < self._kill_s < NEVER_S and self.order.container_env is None
         if not (has_grace and self._signal_orphans()):
-            self._close(waited, now_s)
+            self._close(rusage, now_s)
 
-    def _close(self, waited: resource.struct_rusage, now_s: float) -> None:
+    def _close(self, rusage: resource.struct_rusage, now_s: float) -> None:
+        """Kill the remaining processes, record the usage and any OOM kill, and enter the state `closing`."""
         self._kill()
         self.was_killed = True
-        self.usage.end(waited, self.group.cpu_s(), now_s - self.began_s)
+        self.usage.end(rusage, self.group.cpu_s(), now_s - self.began_s)
         self._oom_cause = self.group.oom_cause()
         if self.order.survives_oom and self._oom_cause != "node":
             self._count_memory_kills(now_s)
@@ -423,11 +465,11 @@ class Run:
 
     # Storing the command's output.
 
-    def take(self, stream: int, data: bytes) -> None:
+    def store_output(self, stream: int, output: bytes) -> None:
         if self.output is not None:
-            self.output.write(stream, data, time.time_ns() // 1_000_000)
+            self.output.write(stream, output, time.time_ns() // 1_000_000)
         if stream == STDERR:
-            self._stderr_tail = (self._stderr_tail + data)[-STDERR_TAIL_BYTES:]
+            self._stderr_tail = (self._stderr_tail + output)[-STDERR_TAIL_BYTES:]
 
     # Reporting how the command ended.
 
@@ -438,7 +480,9 @@ class Run:
         if not has_daemon or self._exit_code() == 128 + signal.SIGTERM:
             return self.closing_s + SETTLE_S
         ran_s = self.closing_s - self.began_s
-        return self.closing_s + min(BRIEF_SETTLE_S, ran_s * BRIEF_SETTLE_SHARE) if ran_s > SETTLE_S else 0.0
+        if ran_s <= SETTLE_S:
+            return 0.0
+        return self.closing_s + min(BRIEF_SETTLE_S, ran_s * BRIEF_SETTLE_SHARE)
 
     def end(self) -> dict[str, Any]:
         """Mark the run as ended, and return the `end` record for the agent."""
@@ -454,7 +498,7 @@ class Run:
             result = self._result()
         except (OSError, ValueError) as error:
             result_error = str(error.strerror if isinstance(error, OSError) else error)
-            self.take(STDERR, f"raftos: its result was dropped: {result_error}\n".encode())
+            self.store_output(STDERR, f"raftos: its result was dropped: {result_error}\n".encode())
         if self.output is not None:
             self.output.close()
         return {
@@ -462,7 +506,7 @@ class Run:
             "exit_code": exit_code,
             "message": message,
             "node_oom": self._oom_cause == "node",
-            "was_paused": self._paused_s is not None,
+            "was_paused": self._paused_since_s is not None,
             "paused_s": round(self.total_paused_s, 1),
             "result": result,
             "result_error": result_error,
@@ -485,18 +529,20 @@ class Run:
         if self.order.scratch is None:
             return None
         try:
-            file = os.open(f"{self.order.scratch}/{RESULT}", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+            descriptor = os.open(
+                f"{self.order.scratch}/{RESULT}", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+            )
         except FileNotFoundError:
             return None
         try:
-            found = os.fstat(file)
-            if not stat.S_ISREG(found.st_mode) or found.st_uid != self.user.uid:
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode) or status.st_uid != self.user.uid:
                 raise ValueError("it is not a regular file owned by the task's user")
-            content = os.read(file, MAX_RESULT_BYTES + 1)
+            content = os.read(descriptor, MAX_RESULT_BYTES + 1)
         finally:
-            os.close(file)
+            os.close(descriptor)
         if len(content) > MAX_RESULT_BYTES:
-            raise ValueError(f"it has {found.st_size} bytes; the limit is {MAX_RESULT_BYTES}")
+            raise ValueError(f"it has {status.st_size} bytes; the limit is {MAX_RESULT_BYTES}")
         try:
             value = json.loads(content) if content.strip() else None
             check_result(value)
@@ -519,8 +565,9 @@ def check_result(value: Any, levels: int = MAX_RESULT_LEVELS) -> None:
     elif isinstance(value, dict | list):
         if not levels:
             raise ValueError("it is nested too deeply")
-        for each in (*value, *value.values()) if isinstance(value, dict) else value:
-            check_result(each, levels - 1)
+        children = (*value, *value.values()) if isinstance(value, dict) else value
+        for child in children:
+            check_result(child, levels - 1)
 
 
 def _last_line(output: bytes) -> str:

@@ -24,7 +24,9 @@ from raftos.agent.supervisor.procfs import read, write
 from raftos.agent.supervisor.weights import lower_session
 
 NOT_FOUND = 127
+"""A shell's exit code for a command that does not exist."""
 NOT_EXECUTABLE = 126
+"""A shell's exit code for a command that exists but cannot be run."""
 UMASK = 0o022
 FILES = 1_024
 """The default open-file limit of commands. The daemon's is higher, but some programs scan every
@@ -85,25 +87,26 @@ def user(name: str | None) -> User:
     """Look up a system user, by default the supervisor's own. Raises OSError."""
     if name is not None:
         try:
-            found = pwd.getpwnam(name)
+            entry = pwd.getpwnam(name)
         except KeyError:
             raise OSError(errno.EINVAL, f"there is no user {name!r} on this machine") from None
-        groups = os.getgrouplist(found.pw_name, found.pw_gid)
-        return User(found.pw_name, found.pw_uid, found.pw_gid, groups, found.pw_dir)
-    uid, gid = os.geteuid(), os.getegid()
+        groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
+        return User(entry.pw_name, entry.pw_uid, entry.pw_gid, groups, entry.pw_dir)
+    uid = os.geteuid()
+    gid = os.getegid()
     try:
-        own = pwd.getpwuid(uid)
+        entry = pwd.getpwuid(uid)
     except KeyError:  # A container may run with a uid that has no passwd entry.
         return User(str(uid), uid, gid, os.getgroups(), "/")
-    return User(own.pw_name, uid, gid, os.getgroups(), own.pw_dir)
+    return User(entry.pw_name, uid, gid, os.getgroups(), entry.pw_dir)
 
 
-def environment(account: User, own: dict[str, str]) -> dict[str, str]:
-    """A command's environment: `own`, plus the user's identity and the daemon's PATH, locale and TZ."""
+def environment(account: User, variables: dict[str, str]) -> dict[str, str]:
+    """A command's environment: `variables`, plus the user's identity and the daemon's PATH, locale and TZ."""
     inherited = {name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL", "TZ") if name in os.environ}
     return {
         "PATH": SHELL_PATH, "LANG": "C.UTF-8", **inherited,
-        "HOME": account.home, "USER": account.name, "LOGNAME": account.name, **own,
+        "HOME": account.home, "USER": account.name, "LOGNAME": account.name, **variables,
     }  # fmt: skip
 
 
@@ -132,14 +135,14 @@ def entered(folder: str, account: User) -> Iterator[None]:
     `subprocess` changes directory before it changes user. As root, it would reach world-readable directories
     beneath ones that the user may not traverse.
     """
-    home = os.open(".", os.O_PATH | os.O_DIRECTORY)
+    previous = os.open(".", os.O_PATH | os.O_DIRECTORY)
     try:
         with acting_as(account):
             os.chdir(folder)
         yield
     finally:
-        os.fchdir(home)
-        os.close(home)
+        os.fchdir(previous)
+        os.close(previous)
 
 
 def launch(
@@ -150,22 +153,23 @@ def launch(
     streams: Sequence[int],
     account: User,
     *,
-    is_ours: bool = False,
+    is_scratch: bool = False,
     open_files: int | None = None,
 ) -> int:
     """Start a command in a session of its own, and return its pid. Raises CannotRun, OSError.
 
-    `is_ours` means that the supervisor created the directory, so the user's access to it needs no check.
+    `is_scratch` means that the supervisor created the directory, so the user's access to it needs no check.
     """
-    files, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     stdin, stdout, stderr = streams
     changes_user = account.uid != os.geteuid()
-    place = entered(folder, account) if changes_user and not is_ours else None
+    checks_access = changes_user and not is_scratch
+    in_directory = entered(folder, account) if checks_access else nullcontext()
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(open_files or FILES, hard_limit), hard_limit))
     try:
-        with place or nullcontext(), group.entered(), _raised_oom_score():
+        with in_directory, group.entered(), _raised_oom_score():
             spawn = partial(
-                subprocess.Popen, argv, env=environment, cwd=None if place else folder,
+                subprocess.Popen, argv, env=environment, cwd=None if checks_access else folder,
                 stdin=stdin, stdout=stdout, stderr=stderr,
                 start_new_session=True, umask=UMASK,
                 close_fds=False,  # The supervisor's other descriptors are close-on-exec.
@@ -181,7 +185,7 @@ def launch(
     except (OSError, ValueError) as error:
         raise _classify_error(error, argv[0], folder, environment["PATH"], account) from error
     finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard_limit))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft_limit, hard_limit))
     # Keep `Popen` from waiting for the child, because the supervisor reaps all its children itself.
     process.returncode = 0
     lower_session(process.pid)
@@ -201,14 +205,16 @@ def launch_within(
     Unlike `launch`, this neither joins the cgroup nor waits for the exec: the cgroup's processes could get
     the supervisor throttled or OOM-killed. The child reports its errors on stderr.
     """
-    gate, release = os.pipe()
+    # The child waits for a byte on this pipe, so that the command cannot run before it is in the cgroup.
+    read_end, write_end = os.pipe()
     # The supervisor's handlers must not run in the child.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
-        if (pid := os.fork()) == 0:
+        pid = os.fork()
+        if pid == 0:
             try:
-                os.close(release)
-                if os.read(gate, 1):
+                os.close(write_end)
+                if os.read(read_end, 1):
                     _become(account, streams)
                     os.chdir(folder)
                     os.execve(argv[0], argv, environment)  # noqa: S606
@@ -219,11 +225,11 @@ def launch_within(
         with suppress(OSError):
             write(f"/proc/{pid}/oom_score_adj", str(oom_score()))
         group.adopt(pid)
-        os.write(release, b"1")
+        os.write(write_end, b"1")
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        os.close(gate)
-        os.close(release)
+        os.close(read_end)
+        os.close(write_end)
     return pid
 
 
@@ -231,8 +237,8 @@ def _become(account: User, streams: Sequence[int]) -> None:
     """Give a forked child the state that `launch` gives a command."""
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
-    files, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    os.closerange(len(streams), files)
+    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    os.closerange(len(streams), soft_limit)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES, hard_limit), hard_limit))
     signal.set_wakeup_fd(-1)
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
@@ -248,33 +254,36 @@ def _become(account: User, streams: Sequence[int]) -> None:
 
 def _first_in_path(command: str, search_path: str) -> str | None:
     """The first match for a command in PATH, found several times faster than by `subprocess`."""
-    for folder in () if "/" in command else search_path.split(":"):
+    if "/" in command:
+        return None
+    for folder in search_path.split(":"):
         # A relative PATH entry depends on the command's working directory, so leave the search to
         # `subprocess`.
         if not folder.startswith("/"):
             break
-        if os.access(file := f"{folder}/{command}", os.F_OK):
+        file = f"{folder}/{command}"
+        if os.access(file, os.F_OK):
             return file
     return None
 
 
 def oom_score() -> int:
     """A command's `oom_score_adj`: above the daemon's if possible; the kubelet may set that to 1000."""
-    own = int(read(OWN_OOM_SCORE) or 0)
-    return min(max(own, 0) + OOM_MARGIN, MAX_OOM_SCORE)
+    daemon_score = int(read(OWN_OOM_SCORE) or 0)
+    return min(max(daemon_score, 0) + OOM_MARGIN, MAX_OOM_SCORE)
 
 
 @contextmanager
 def _raised_oom_score() -> Iterator[None]:
     """Let a child inherit a command's OOM score. Setting it later would miss the child's first children."""
-    own = read(OWN_OOM_SCORE)
+    previous_score = read(OWN_OOM_SCORE)
     with suppress(OSError):
         write(OWN_OOM_SCORE, str(oom_score()))
     try:
         yield
     finally:
         with suppress(OSError):
-            write(OWN_OOM_SCORE, own)
+            write(OWN_OOM_SCORE, previous_score)
 
 
 def _classify_error(

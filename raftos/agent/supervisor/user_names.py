@@ -26,17 +26,21 @@ _GROUP_LINE = re.compile(r"^\w[^:\n]*:[^:\n]*:\d+:[^:\n]*$", re.MULTILINE)
 def library() -> str | None:
     """The path of nss_wrapper, if it is installed."""
     directories = (f"/usr/lib/{os.uname().machine}-linux-gnu", "/usr/lib64", "/usr/lib")
-    return next(filter(os.path.exists, (f"{each}/libnss_wrapper.so" for each in directories)), None)
+    candidates = (f"{directory}/libnss_wrapper.so" for directory in directories)
+    return next(filter(os.path.exists, candidates), None)
 
 
-def variables(account: User, parent: str, own: dict[str, str]) -> dict[str, str]:
-    """The variables that name the account, to add to a command's `own`. Raises OSError.
+def variables(account: User, parent: str, environment: dict[str, str]) -> dict[str, str]:
+    """The variables that name the account, to add to a command's `environment`. Raises OSError.
 
     The files are stored below `parent`, which only the supervisor may write to. The result is empty if the
     uid has a name, the library is missing, or the command sets an empty `LD_PRELOAD` or its own files.
     """
-    preload = own.get("LD_PRELOAD")
-    if preload == "" or "NSS_WRAPPER_PASSWD" in own or _has_name(account.uid) or not (path := library()):
+    preload = environment.get("LD_PRELOAD")
+    if preload == "" or "NSS_WRAPPER_PASSWD" in environment or _has_name(account.uid):
+        return {}
+    library_path = library()
+    if not library_path:
         return {}
     directory = os.path.abspath(f"{parent}/{DIRECTORY}")
     with suppress(FileExistsError):
@@ -46,12 +50,12 @@ def variables(account: User, parent: str, own: dict[str, str]) -> dict[str, str]
     users = _PASSWD_LINE.findall(f"{entry}\n{read('/etc/passwd')}")
     groups = [*_GROUP_LINE.findall(read("/etc/group")), f"{account.name}:x:{account.gid}:"]
     return {
-        "LD_PRELOAD": f"{preload} {path}" if preload else path,
+        "LD_PRELOAD": f"{preload} {library_path}" if preload else library_path,
         "NSS_WRAPPER_PASSWD": _store(f"{directory}/{account.uid}.passwd", users),
         "NSS_WRAPPER_GROUP": _store(f"{directory}/{account.uid}.group", groups),
         # Deep binding breaks replacement allocators, and AddressSanitizer aborts unless it is loaded first.
         "NSS_WRAPPER_DISABLE_DEEPBIND": "1",
-        "ASAN_OPTIONS": ":".join(filter(None, ("verify_asan_link_order=0", own.get("ASAN_OPTIONS")))),
+        "ASAN_OPTIONS": ":".join(filter(None, ("verify_asan_link_order=0", environment.get("ASAN_OPTIONS")))),
     }
 
 
@@ -61,7 +65,7 @@ def shell() -> str:
 
 @cache
 def _has_name(uid: int) -> bool:
-    """Cached, because the lookup may block on a directory server."""
+    """Whether the host's user database has the uid. Cached, as a lookup may block on a directory server."""
     try:
         pwd.getpwuid(uid)
     except KeyError:

@@ -19,8 +19,10 @@ V1_SHARES = 512
 AUTOGROUP_NICE = 5
 """A third of the default weight. It counts only in the root CPU cgroup; see sched(7)."""
 IOPRIO_SET = {"x86_64": 251, "aarch64": 30}.get(os.uname().machine)
+"""The number of the system call ioprio_set(2), for which libc has no wrapper."""
 IOPRIO_WHO_PGRP = 2
 LOWEST_BEST_EFFORT = 2 << 13 | 7
+"""The I/O class 2 (best effort) with its lowest priority, 7."""
 
 _syscall = ctypes.CDLL(None).syscall
 
