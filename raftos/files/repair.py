@@ -3,7 +3,7 @@
 | a group is checked                       | starting from                         |
 |------------------------------------------|---------------------------------------|
 | when chunks were stored in it            | where the last pass ended             |
-| when this member becomes its holder      | the beginning                         |
+| when it is assigned to this member       | the beginning                         |
 | at startup, every hour, and on request   | the beginning                         |
 | when a replica is damaged or missing     | the beginning                         |
 
@@ -14,7 +14,7 @@ too, unless they are proved lost.
 
 Scrubbing reads and verifies every chunk once in two weeks.
 
-Groups with the fewest live holders are repaired first. Re-replication is rate-limited, but fetching new
+Groups with the fewest live replica nodes are repaired first. Re-replication is rate-limited, but fetching new
 chunks is not. A chunk that no member has is retried with exponential backoff, without delaying the new chunks
 of its group.
 """
@@ -43,7 +43,9 @@ from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.state.domains import files, members
 
 PAGE = 400
+"""The most chunks in one query of a placement group's list, or in one search on another member."""
 WORKERS = 2
+"""Placement groups that are checked concurrently."""
 REST_S = 0.1
 """The pause after checking a placement group, so that a stream of small uploads is fetched in batches."""
 PREFILTER_ABOVE = 8
@@ -51,6 +53,7 @@ PREFILTER_ABOVE = 8
 FETCHES = 3
 """Chunks that a worker fetches at the same time."""
 REPAIR_BYTES_PER_S = 120 * 1024 * 1024
+"""The limit on re-replication of large chunks, which shares the disk and the network with clients."""
 RETRY_S = 1.0
 """The initial delay before a placement group with missing chunks is checked again."""
 MAX_RETRY_S = 60.0
@@ -60,9 +63,13 @@ ROOM_RETRY_S = 4.0
 OVERDUE_S = 10.0
 """A new chunk that is still missing after this long counts as a failed replica."""
 COMPARE_S = 3600.0
+"""The interval of the routine recheck, which finds chunks that disappeared unnoticed."""
 SCRUB_S = 14 * 24 * 3600.0
+"""The time in which scrubbing covers the whole disk."""
 SCRUB_REST_S = 0.05
+"""The pause after each scrubbed chunk, which leaves the disk to clients."""
 PARTS = 256
+"""The disk is scrubbed in parts, by the first byte of a chunk's hash."""
 
 _log = structlog.get_logger(__name__)
 
@@ -93,6 +100,8 @@ class _Missing(NamedTuple):
 
 
 class _Search(NamedTuple):
+    """The result of searching the members for missing chunks."""
+
     is_lost: bool = False
     """Every live member responded, and has none of the chunks."""
     is_proved: bool = False
@@ -130,32 +139,36 @@ class RepairWorker:
     @property
     def lacking(self) -> dict[int, int]:
         """The number of chunks missing from this disk, by placement group; 1 for an unchecked group."""
-        return dict.fromkeys(self.unchecked, 1) | {
-            group: each.chunks for group, each in self._missing.items()
-        }
+        counts = {group: missing.chunks for group, missing in self._missing.items()}
+        return dict.fromkeys(self.unchecked, 1) | counts
 
     @property
     def failed(self) -> list[int]:
         """The placement groups with chunks that are overdue or could not be fetched, unless expendable."""
         due_s = time.monotonic() - OVERDUE_S
-        overdue = {group for group, each in self._missing.items() if each.since_s < due_s}
+        overdue = {group for group, missing in self._missing.items() if missing.since_s < due_s}
         expendable = {
-            group for group, each in self._backoffs.items() if self.lost.are_expendable(group, each.names)
+            group
+            for group, backoff in self._backoffs.items()
+            if self.lost.are_expendable(group, backoff.names)
         }
         return sorted(overdue.union(self._backoffs) - expendable)
 
     @property
     def proved_lost(self) -> list[int]:
         """The placement groups that are missing only chunks that no member has."""
-        return [group for group, each in self._backoffs.items() if self.lost.are_proved(group, each.names)]
+        return [
+            group for group, backoff in self._backoffs.items() if self.lost.are_proved(group, backoff.names)
+        ]
 
     def lacking_ms(self) -> int:
         """How long the oldest chunk that was found missing, or a refill, has been waiting."""
         if not self.unchecked:
             self._refilling_since_s = None
         now_s = time.monotonic()
-        since_s = [self._refilling_since_s or now_s, *(each.since_s for each in self._missing.values())]
-        return int((now_s - min(since_s)) * 1000)
+        times_s = [missing.since_s for missing in self._missing.values()]
+        times_s.append(self._refilling_since_s or now_s)
+        return int((now_s - min(times_s)) * 1000)
 
     def start(self) -> None:
         for _ in range(WORKERS):
@@ -197,6 +210,7 @@ class RepairWorker:
         self.check_new(self.held)
 
     def _rewind(self, groups: Collection[int]) -> None:
+        """Make the next check of these placement groups start at the beginning, without a backoff."""
         for group in groups:
             # Use a new cursor object, so that a check in progress notices the reset.
             self._positions[group] = Position()
@@ -224,6 +238,7 @@ class RepairWorker:
             await asyncio.sleep(SCRUB_REST_S)
 
     async def _work(self) -> None:
+        """Check the next placement group that is due, and keep it busy for `REST_S` afterwards."""
         group = await self._next()
         self._busy.add(group)
         try:
@@ -248,16 +263,19 @@ class RepairWorker:
     async def _next(self) -> int:
         """Wait until a placement group needs a check; return the one with the fewest live replica nodes."""
         while True:
-            now = time.monotonic()
-            due = [group for group, from_s in self._due.items() if from_s <= now and group not in self._busy]
+            now_s = time.monotonic()
+            due = [group for group, due_s in self._due.items() if due_s <= now_s and group not in self._busy]
             if len(due) > PREFILTER_ABOVE:
                 due = await self._with_chunks(due)
             if due:
                 group = due[0] if len(due) == 1 else await self._most_endangered(due)
-                if group not in self._busy and self._due.pop(group, None) is not None:
+                # During the queries, another worker may have taken the group.
+                if group not in self._busy and group in self._due:
+                    del self._due[group]
                     return group
                 continue
-            if any(group not in self._busy and from_s <= now for group, from_s in self._due.items()):
+            # A check may have been requested during the query, and clearing the event would lose it.
+            if any(group not in self._busy and due_s <= now_s for group, due_s in self._due.items()):
                 continue
             self._change.clear()
             with suppress(TimeoutError):
@@ -266,10 +284,10 @@ class RepairWorker:
 
     async def _with_chunks(self, due: Sequence[int]) -> list[int]:
         """Return the placement groups in `due` that have chunks, and record the empty ones as checked."""
-        looks = self._check_requests
+        requests_before = self._check_requests
         used = await self._groups.in_use()
         # Trust the query only if no check was requested while it ran: an empty group may have gained a chunk.
-        if looks == self._check_requests:
+        if requests_before == self._check_requests:
             for group in due:
                 if group not in used and group in self._positions:
                     self._forget(group)
@@ -277,55 +295,70 @@ class RepairWorker:
         return [group for group in due if group in used]
 
     async def _most_endangered(self, due: Sequence[int]) -> int:
+        """The placement group with the fewest live replica nodes."""
         table = await self._groups.table()
-        known = await self._groups.ask(members.List())
-        alive = {member.id for member in known.items if member.state == "alive"}
+        membership = await self._groups.ask(members.List())
+        alive = {member.id for member in membership.items if member.state == "alive"}
 
-        def living(group: int) -> int:
-            return sum(holder in alive for holder in table[group].holders) if group in table else 0
+        def live_replicas(group: int) -> int:
+            if group not in table:
+                return 0
+            return sum(member_id in alive for member_id in table[group].holders)
 
-        return min(due, key=living)
+        return min(due, key=live_replicas)
 
     async def _catch_up(self, group: int) -> None:
         """Check a placement group from where its last check ended, and fetch chunks missing locally."""
         request = self.unchecked.get(group)
-        position = begin = self._positions[group]
         backoff = self._backoffs.get(group, _Backoff())
         deferred = backoff.names if time.monotonic() < backoff.retry_s else frozenset()
-        lacking: set[bytes] = set()
-        size_bytes = 0 if begin == BEGINNING else self.sizes.get(group, 0)
-        while True:
-            page = await self._groups.ask(files.Chunks(group, position.revision, position.name, PAGE))
-            size_bytes += sum(chunk.size_bytes for chunk in page.items)
-            missing = await self._fetch(group, page.items, deferred, is_repair=begin == BEGINNING)
-            if page.items:
-                position = Position(page.items[-1].revision, page.items[-1].hash)
-            lacking |= missing
-            # Do not advance the cursor if a full check has reset it meanwhile.
-            if not lacking and self._positions.get(group) is begin:
-                self._positions[group] = begin = position
-            if len(page.items) < PAGE:
-                break
-        is_searched = bool(lacking) and (request is not None or not deferred)
-        is_lost, is_proved = await self._search(list(lacking)) if is_searched else _Search()
-        may_arrive = is_searched and not is_lost and await self._may_fit()
-        max_delay_s = ROOM_RETRY_S if may_arrive and await self._store.is_making_room() else MAX_RETRY_S
+        missing, size_bytes = await self._fetch_from_cursor(group, deferred)
+        # During a backoff, search again only if the group is in doubt.
+        is_searched = bool(missing) and (request is not None or not deferred)
+        search = await self._search(list(missing)) if is_searched else _Search()
+        may_arrive = is_searched and not search.is_lost and await self._may_fit()
+        max_delay_s = MAX_RETRY_S
+        if may_arrive and await self._store.is_making_room():
+            max_delay_s = ROOM_RETRY_S
         is_settled = request is not None and not may_arrive
         if group not in self._positions:
             return
         self.sizes[group] = size_bytes
+        # A request that arrived during this pass needs another pass.
         if is_settled and self.unchecked.get(group) == request:
             self.unchecked.pop(group, None)
-        if is_lost:
-            self.lost.note(group, frozenset(lacking), is_proved=is_proved)
-        elif is_searched or not lacking:
+        if search.is_lost:
+            self.lost.note(group, frozenset(missing), is_proved=search.is_proved)
+        elif is_searched or not missing:
             self.lost.forget(group)
-        if lacking:
-            self._note_missing(group, len(lacking))
-            self._back_off(group, frozenset(lacking), max_delay_s, was_retried=not deferred)
+        if missing:
+            self._note_missing(group, len(missing))
+            self._back_off(group, frozenset(missing), max_delay_s, was_retried=not deferred)
             return
         self._backoffs.pop(group, None)
         self._missing.pop(group, None)
+
+    async def _fetch_from_cursor(self, group: int, deferred: frozenset[bytes]) -> tuple[set[bytes], int]:
+        """Fetch the chunks after a placement group's cursor, and advance it while none is missing.
+
+        Returns the chunks that are still missing, and the group's size in bytes.
+        """
+        cursor = self._positions[group]
+        position = cursor
+        missing: set[bytes] = set()
+        size_bytes = 0 if cursor == BEGINNING else self.sizes.get(group, 0)
+        while True:
+            page = await self._groups.ask(files.Chunks(group, position.revision, position.name, PAGE))
+            size_bytes += sum(chunk.size_bytes for chunk in page.items)
+            missing |= await self._fetch(group, page.items, deferred, is_repair=cursor == BEGINNING)
+            if page.items:
+                position = Position(page.items[-1].revision, page.items[-1].hash)
+            # Do not advance the cursor if a full check has reset it meanwhile.
+            if not missing and self._positions.get(group) is cursor:
+                cursor = position
+                self._positions[group] = cursor
+            if len(page.items) < PAGE:
+                return missing, size_bytes
 
     async def _may_fit(self) -> bool:
         """Whether another chunk fits, now or once the cold tier has taken some."""
@@ -334,41 +367,48 @@ class RepairWorker:
 
     async def _search(self, names: Sequence[bytes]) -> _Search:
         """Ask the live members for these chunks."""
-        known = (await self._groups.ask(members.List())).items
-        alive = [member.id for member in known if member.state == "alive"]
-        is_proved = len(alive) == len(known)
+        all_members = (await self._groups.ask(members.List())).items
+        alive = [member.id for member in all_members if member.state == "alive"]
+        is_proved = len(alive) == len(all_members)
         for member_id in alive:
             for start in range(0, len(names), PAGE):
                 try:
-                    found = await self._peers.search(member_id, names[start : start + PAGE])
+                    response = await self._peers.search(member_id, names[start : start + PAGE])
                 except RaftosError:
                     return _Search()
-                if found.hashes:
+                if response.hashes:
                     return _Search()
-                if found.hides_chunks:
+                if response.hides_chunks:
                     is_proved = False
         return _Search(is_lost=True, is_proved=is_proved)
 
     def _note_missing(self, group: int, chunks: int) -> None:
+        """Record how many chunks a placement group is missing, and keep the time of the first."""
         now_s = time.monotonic()
-        self._missing[group] = _Missing(chunks, self._missing.get(group, (0, now_s))[1])
+        previous = self._missing.get(group)
+        since_s = now_s if previous is None else previous.since_s
+        self._missing[group] = _Missing(chunks, since_s)
         if group in self.unchecked and self._refilling_since_s is None:
             self._refilling_since_s = now_s
 
     def _forget(self, group: int) -> None:
-        for known in (self._due, self._backoffs, self._missing, self.unchecked):
-            known.pop(group, None)
+        """Drop a placement group's pending checks, and what is recorded about its missing chunks."""
+        for by_group in (self._due, self._backoffs, self._missing, self.unchecked):
+            by_group.pop(group, None)
         self.lost.forget(group)
 
     def _back_off(
         self, group: int, names: frozenset[bytes], max_delay_s: float, *, was_retried: bool
     ) -> None:
         """Schedule a retry of the chunks that could not be fetched, and log only the newly missing ones."""
-        known, delay_s, retry_s = self._backoffs.get(group, _Backoff())
-        if new := names - known:
-            _log.warning("chunks could not be fetched", group=group, count=len(new), first=min(new).hex())
-        if new or was_retried:
-            delay_s = min(2 * delay_s, max_delay_s) if names == known else RETRY_S
+        previous_names, delay_s, retry_s = self._backoffs.get(group, _Backoff())
+        new_names = names - previous_names
+        if new_names:
+            _log.warning(
+                "chunks could not be fetched", group=group, count=len(new_names), first=min(new_names).hex()
+            )
+        if new_names or was_retried:
+            delay_s = min(2 * delay_s, max_delay_s) if names == previous_names else RETRY_S
             retry_s = time.monotonic() + delay_s
         self._backoffs[group] = _Backoff(names, delay_s, retry_s)
         # `setdefault`, so that the backoff does not delay a check that was requested meanwhile.
@@ -381,7 +421,8 @@ class RepairWorker:
         stored = await self._store.has([chunk.hash for chunk in chunks])
         missing = [chunk for chunk in chunks if chunk.hash not in stored and chunk.hash not in deferred]
         if missing and group in self._positions:
-            if (missing[0].revision, missing[0].hash) <= self._rechecked.get(group, BEGINNING):
+            first_missing = Position(missing[0].revision, missing[0].hash)
+            if first_missing <= self._rechecked.get(group, BEGINNING):
                 # This disk has lost a chunk, so the groups that await their recheck may have lost some too.
                 self._rechecked.clear()
                 self.doubt([group, *self._due])
@@ -392,24 +433,28 @@ class RepairWorker:
             # The placement group was not known to be empty, so this disk probably had these chunks and lost
             # them.
             self.misses_small_chunks = True
-        lacking = await self._fetch_small(group, small)
-        self.misses_small_chunks |= bool(lacking)
-        lacking |= deferred.intersection(chunk.hash for chunk in chunks) - stored
+        still_missing = await self._fetch_small(group, small)
+        if still_missing:
+            self.misses_small_chunks = True
+        still_missing |= deferred.intersection(chunk.hash for chunk in chunks) - stored
         slots = asyncio.Semaphore(FETCHES)
 
         async def fetch(chunk: files.StoredChunk) -> bool:
             async with slots:
-                began = time.monotonic()
-                found = await self._fetch_large(group, chunk)
-                if is_repair and found:
+                began_s = time.monotonic()
+                is_fetched = await self._fetch_large(group, chunk)
+                if is_repair and is_fetched:
+                    # Each concurrent fetch gets an equal share of the rate limit.
                     min_duration_s = FETCHES * WORKERS * chunk.size_bytes / REPAIR_BYTES_PER_S
-                    await asyncio.sleep(max(0.0, began + min_duration_s - time.monotonic()))
-                return found
+                    await asyncio.sleep(max(0.0, began_s + min_duration_s - time.monotonic()))
+                return is_fetched
 
-        found = await asyncio.gather(*map(fetch, large))
-        return lacking | {chunk.hash for chunk, fetched in zip(large, found, strict=True) if not fetched}
+        results = await asyncio.gather(*map(fetch, large))
+        still_missing.update(chunk.hash for chunk, fetched in zip(large, results, strict=True) if not fetched)
+        return still_missing
 
     async def _fetch_large(self, group: int, chunk: files.StoredChunk) -> bool:
+        """Fetch and store one large chunk, and return whether that succeeded."""
         if not self._store.has_room_for_repair(chunk.size_bytes):
             return False
         async with self._store.from_members.buffer() as buffer:
@@ -428,35 +473,37 @@ class RepairWorker:
         missing = {chunk.hash: chunk.size_bytes for chunk in chunks}
         if not missing:
             return set()
-        holders = await self._groups.of(group)
-        first = self._peers.ranked([*holders.holders, *holders.former], group)
-        for member in dict.fromkeys([*first, *await self._peers.everyone()]):
-            left = missing.copy() if member != self._peers.own_id else {}
-            while left:
+        placement = await self._groups.of(group)
+        preferred = self._peers.ranked([*placement.holders, *placement.former], group)
+        for member in dict.fromkeys([*preferred, *await self._peers.everyone()]):
+            if member == self._peers.own_id:
+                continue
+            unrequested = missing.copy()
+            while unrequested:
                 # Request each chunk once per member: a member that lacks this batch may still have the next.
-                batch = _next_batch(left)
+                batch = _next_batch(unrequested)
                 try:
-                    found = await self._peers.read_small(member, batch)
+                    received = await self._peers.read_small(member, batch)
                 except RaftosError:
                     break
                 try:
-                    await self._store.keep_small(found)
+                    await self._store.keep_small(received)
                 except Full:
                     return set(missing)
-                for name, _ in found:
+                for name, _ in received:
                     del missing[name]
                 for name in batch:
-                    del left[name]
+                    del unrequested[name]
         return set(missing)
 
 
 def _next_batch(missing: dict[bytes, int]) -> list[bytes]:
     """The next batch of chunks that fits in one response."""
-    found: list[bytes] = []
+    batch: list[bytes] = []
     size_bytes = 0
     for name, length in missing.items():
         size_bytes += length
-        if size_bytes > MAX_BATCH_BYTES or len(found) == files.MAX_CHUNKS:
+        if size_bytes > MAX_BATCH_BYTES or len(batch) == files.MAX_CHUNKS:
             break
-        found.append(name)
-    return found
+        batch.append(name)
+    return batch
