@@ -19,6 +19,7 @@ from raftos.agent.heartbeats import Cluster
 from raftos.agent.output import HEADER_BYTES, Piece
 from raftos.agent.output_store import to_api_piece
 from raftos.common.background import Jobs
+from raftos.common.backoff import backoff
 from raftos.errors import RaftosError, Unavailable
 from raftos.rpc.machines import STORE_OUTPUT, StoreOutput
 
@@ -64,20 +65,18 @@ class OutputUploader:
 
     async def _follow(self, run: str, allocation: Allocation, end: asyncio.Future[bool]) -> None:
         position = 0
-        pause_s = FIRST_PAUSE_S
+        pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
         try:
-            while not (await asyncio.wait([end], timeout=pause_s))[0]:
+            while not (await asyncio.wait([end], timeout=next(pauses)))[0]:
                 if _is_wanted(allocation):
                     position, _ = await self._upload(run, position, has_ended=False)
-                pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
             until_s = time.monotonic() + RETRY_FOR_S
-            pause_s = FIRST_PAUSE_S
+            pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
             while end.result() and time.monotonic() < until_s:
                 position, may_retry = await self._upload(run, position, has_ended=True)
                 if not may_retry:
                     break
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+                await asyncio.sleep(next(pauses))
         finally:
             self._ends.pop(run, None)
             self._release(run)

@@ -16,6 +16,7 @@ from raftos.backup.leases import LOCK, Markers, holding, locked_error, new_label
 from raftos.backup.results import TargetError, TargetFull
 from raftos.common.durable import DRAFT, make_folder, sync_folder, write_file
 from raftos.common.portable import lock_file
+from raftos.common.system import read_boot_id
 from raftos.common.textinput import WARNINGS
 from raftos.errors import NotFound
 
@@ -222,7 +223,7 @@ def _stamp(marker: Path) -> int:
 def _lock_scope(locked: Path) -> str:
     """An id of the processes that the held lock is known to exclude: those of this kernel and this mount."""
     with suppress(OSError), locked.open("r+b") as file:
-        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text()
+        boot_id = read_boot_id()
         try:
             lock_file(file.fileno())
         except BlockingIOError:

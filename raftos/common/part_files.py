@@ -14,6 +14,8 @@ from contextlib import suppress
 from functools import cache, lru_cache
 from pathlib import Path
 
+from raftos.common.system import read_boot_id
+
 ABANDONED_S = 86_400
 PART_NAME = re.compile(r"\.raftos-([0-9a-f]{8})-([0-9]{1,10})-[0-9a-f]{16}\.part")
 _UNKNOWN_SCOPE = "00000000"
@@ -29,7 +31,7 @@ def new_part(target: Path) -> Path:
 def _scope() -> str:
     with suppress(OSError):
         if Path("/proc/self").readlink().name == str(os.getpid()):
-            boot = Path("/proc/sys/kernel/random/boot_id").read_bytes()
+            boot = read_boot_id().encode()
             namespace = bytes(Path("/proc/self/ns/pid").readlink())
             return f"{zlib.crc32(boot + namespace):08x}"
     return _UNKNOWN_SCOPE

@@ -45,6 +45,12 @@ def has_trust_store() -> bool:
         return False
 
 
+def read_boot_id() -> str:
+    """Return the kernel's id of this boot, with its newline. Raises OSError if the host has none."""
+    with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:  # noqa: PTH123 - spares an import
+        return file.read()
+
+
 def limit_malloc_arenas() -> None:
     """Stop glibc from keeping freed memory for each thread. Programs that this one starts are unaffected."""
     _tune_malloc(M_ARENA_MAX, 1, "MALLOC_ARENA_MAX", "arena_max")

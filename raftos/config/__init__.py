@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftos.common.durable import write_json
+from raftos.common.mounts import MOUNT_TABLE
 from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput, StartupError
 
@@ -318,7 +319,7 @@ def task_directories(config: Config | AgentConfig) -> TaskDirectories:
 
 def _has_lasting_dir() -> bool:
     """A container with a volume at /var/tmp keeps that, and loses /var/lib."""
-    is_volume = f" {TEMPORARY_DIR} ".encode() in Path("/proc/self/mountinfo").read_bytes()
+    is_volume = f" {TEMPORARY_DIR} ".encode() in MOUNT_TABLE.read_bytes()
     return os.access(LASTING_DIR, os.W_OK) and (SYSTEMD_DIR.is_dir() or not is_volume)
 
 

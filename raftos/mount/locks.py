@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from raftos.common.backoff import backoff
 from raftos.errors import Denied, RaftosError
 from raftos.mount.kernel import Call, failure
 from raftos.mount.open_file import ATTEMPTS, Mount, OpenFile
@@ -266,16 +267,15 @@ class Locks:
     async def acquire(self, file: OpenFile, lock: Held, waiter: Call | None) -> None:
         """Take a lock. Without `waiter`, fail with EAGAIN if it is held."""
         await self._store_new(file)
-        pause_s = MIN_POLL_S
+        pauses = backoff(MIN_POLL_S, MAX_POLL_S)
         while blocker := await self._try(file, lock):
             if lock.span.start == FLOCK:  # A conversion releases the old lock, as in Linux.
                 await self.release(file, lambda locks: without(locks, lock))
             if waiter is None:
                 raise failure(errno.EAGAIN)
-            await self._wait(lock, blocker.owner, random.uniform(0, pause_s))  # noqa: S311 - jitter
+            await self._wait(lock, blocker.owner, random.uniform(0, next(pauses)))  # noqa: S311 - jitter
             if waiter.is_interrupted:
                 raise failure(errno.EINTR)
-            pause_s = min(2 * pause_s, MAX_POLL_S)
 
     async def _wait(self, lock: Held, blocker: int, pause_s: float) -> None:
         if lock.span.start != FLOCK:

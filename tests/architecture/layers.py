@@ -8,6 +8,8 @@ FOUNDATION = {
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
     "common.mounts", "common.part_files", "common.local_cluster", "common.disconnects",
 }  # fmt: skip
+SHARED = {"common.limits", "common.progress", "common.background", "common.backoff", "common.wording"}
+"""Every part may import these."""
 VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"}
 MAY_IMPORT = {
     "cli": {
@@ -141,7 +143,7 @@ MAY_IMPORT = {
     "chunks": {"common.cold_record", "common.durable", "errors"},
     "common.cold_record": {"errors"},
     "config.env": {"config", "errors"},
-    "config": {"common.durable", "common.textinput", "errors"},
+    "config": {"common.durable", "common.mounts", "common.textinput", "errors"},
     "common.portable": {"errors"},
     "common.sqlite_features": {"errors"},
     "common.cron": {"errors"},
@@ -153,7 +155,7 @@ MAY_IMPORT = {
     "aliases": set(),
     "levels": set(),
     "common.durable": set(),
-    "common.part_files": set(),
+    "common.part_files": {"common.system"},
     "errors": set(),
     "common.histogram": set(),
     "common.fair_queue": {"common.histogram", "errors"},
@@ -161,9 +163,11 @@ MAY_IMPORT = {
     "common.local_cluster": set(),
     "common.mounts": set(),
     "common.timers": set(),
-    "common.limits": set(),  # Every part may import it.
-    "common.progress": set(),  # Every part may import it.
-    "common.background": {"common.timers", "errors"},  # Every part may import it.
+    "common.limits": set(),
+    "common.progress": set(),
+    "common.background": {"common.timers", "errors"},
+    "common.backoff": set(),
+    "common.wording": set(),
     "common.lookup": set(),
     "common.system": set(),
     "common.body_reader": set(),

@@ -26,6 +26,7 @@ from tests.architecture.layers import (
     MAY_IMPORT,
     OWN_LOOPS,
     READ_BY_TEXT,
+    SHARED,
     WIRING,
 )
 from tests.features import FEATURES, feature_of
@@ -172,10 +173,7 @@ def part_of_file(file: Path) -> str:
 
 def is_allowed(importer: str, module: str) -> bool:
     part = part_of(module)
-    if (
-        part in {None, importer, "common.limits", "common.progress", "common.background"}
-        or part.partition(".")[0] in MAY_IMPORT[importer]
-    ):
+    if part in {None, importer, *SHARED} or part.partition(".")[0] in MAY_IMPORT[importer]:
         return True
     inner = ".".join(module.split(".")[1 : 4 if module.startswith("raftos.member.") else 3])
     return part in MAY_IMPORT[importer] or any(

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
+from raftos.common.wording import first_names
 from raftos_cli.common.base import Parsed, parsers
 
 Progress = Callable[[int, int], None]
@@ -43,8 +44,7 @@ def natural_order(name: str) -> str:
 
 def listed(names: Iterable[str], limit: int = 7) -> str:
     """Format the first names, such as `x1, x2 and 98 more`."""
-    ordered = sorted(names, key=natural_order)
-    return ", ".join(ordered[:limit]) + (f" and {len(ordered) - limit} more" if ordered[limit:] else "")
+    return first_names(sorted(names, key=natural_order), limit)
 
 
 class Size(Parsed):

@@ -23,6 +23,7 @@ from raftos.client.files.salvage import has_contents, resend
 from raftos.client.files.tree_copy import BATCH, TreeDownload, TreeUpload
 from raftos.client.files.trees import batches, is_within
 from raftos.common.textinput import WARNINGS
+from raftos.common.wording import first_messages
 from raftos.errors import Denied, error_for
 
 HASHED_AT_ONCE = 64
@@ -221,8 +222,7 @@ class _Plan:
             sent_bytes += await self._transfer(sorted(blocked))
         await copy.finish([name for name in self._outdated if name in self._same])
         if errors := copy.errors:
-            more = f"; and {len(errors) - SHOWN_ERRORS} more" if len(errors) > SHOWN_ERRORS else ""
-            message = "; ".join(each.message for each in errors[:SHOWN_ERRORS]) + more
+            message = first_messages([error.message for error in errors], SHOWN_ERRORS)
             raise error_for(errors[0].code, message, errors[0].leader)
         return msgspec.structs.replace(
             result,

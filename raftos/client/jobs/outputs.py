@@ -13,6 +13,7 @@ from raftos.client.files import AsyncFiles
 from raftos.client.files.local_names import LocalNames
 from raftos.client.tasks.output import WINDOW, gather
 from raftos.common.textinput import warn
+from raftos.common.wording import first_messages
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError
 from raftos.launcher.layout import (
     CHECKPOINT_FOLDER,
@@ -137,8 +138,8 @@ async def download_outputs(
             destinations.make_directory(name)
     await _warn_of_discarded(files, attempts)
     if problems:
-        more = f"; and {len(problems) - SHOWN_PROBLEMS} more" if len(problems) > SHOWN_PROBLEMS else ""
-        raise type(problems[0])("; ".join(each.message for each in problems[:SHOWN_PROBLEMS]) + more)
+        message = first_messages([problem.message for problem in problems], SHOWN_PROBLEMS)
+        raise type(problems[0])(message)
     return fetched
 
 

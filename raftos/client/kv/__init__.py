@@ -38,6 +38,7 @@ from raftos.client.kv.mirror import AsyncMirror, CallbackThread, Copy, Mirror, O
 from raftos.client.kv.types import Item as Item
 from raftos.client.kv.types import KeyChange as KeyChange
 from raftos.client.kv.types import KeyPage as KeyPage
+from raftos.common.backoff import backoff
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.kv import (
@@ -393,11 +394,10 @@ def _pauses(key: str, function: object, timeout_s: Duration) -> Iterator[float]:
     if not callable(function):
         raise WrongType("`function` must be callable; `put` writes a fixed value")
     deadline = time.monotonic() + seconds("timeout_s", timeout_s)
-    limit_s = MIN_BACKOFF_S
+    limits = backoff(MIN_BACKOFF_S, MAX_BACKOFF_S)
     yield 0
     while (left_s := deadline - time.monotonic()) > 0:
-        yield random.uniform(0, min(limit_s, left_s))  # noqa: S311 - jitter
-        limit_s = min(2 * limit_s, MAX_BACKOFF_S)
+        yield random.uniform(0, min(next(limits), left_s))  # noqa: S311 - jitter
     raise Conflict(f"key {key!r} kept changing, and was not updated; raise `timeout_s`, or use a lock")
 
 

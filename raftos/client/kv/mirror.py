@@ -27,8 +27,10 @@ from raftos.client.core import Core
 from raftos.client.following import AsyncFollowing, News
 from raftos.client.kv.consistent import KeySource, UnknownKeys, changes_in, read_all
 from raftos.client.kv.types import KeyChange
+from raftos.common.backoff import backoff
 from raftos.errors import Compacted, InvalidInput, RaftosError
 
+FIRST_PAUSE_S = 0.2
 LONGEST_PAUSE_S = 5.0
 
 OnChange = Callable[[str, bytes | None], object]
@@ -123,19 +125,18 @@ class Copy:
         self.gate = threading.Lock()
 
     async def _run_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
-        failures = 0
+        pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
         while True:
             try:
                 following = following or await self._load()
                 while updates := await following.news():
                     self._apply_updates(updates, following)
-                    failures = 0
+                    pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
             except Compacted:
                 pass  # The missed events are no longer retained, so reload.
             except RaftosError as error:
-                failures += 1
                 _log.warning("the mirror of %r cannot be renewed: %s", self._prefix, error.message)
-                await asyncio.sleep(min(LONGEST_PAUSE_S, 0.1 * 2**failures))
+                await asyncio.sleep(next(pauses))
             else:
                 return  # The watch ends without an error only when the client is closed.
             finally:

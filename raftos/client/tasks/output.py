@@ -17,6 +17,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.client.outages import current_wait
+from raftos.common.backoff import backoff
 from raftos.errors import NodeDown, NotFound, Unavailable
 from raftos.launcher.layout import PROGRAM
 from raftos.rpc.machines import LOGS, MAX_WAIT_MS, PAGE_BYTES, Logs, Piece, ReadLogs
@@ -94,14 +95,14 @@ class OutputReader:
     async def follow(self, name: str) -> AsyncIterator[Sequence[OutputEvent]]:
         """Read one task live, over all its attempts."""
         read = 0
-        pause_s = SHORTEST_PAUSE_S
+        pauses = backoff(SHORTEST_PAUSE_S, LONGEST_PAUSE_S)
         before = None
         while True:
             task = await self._show(name)
             if (now := (task.state, task.attempt, task.node, task.waits_for)) != before:
                 yield [task]
                 before = now
-                pause_s = SHORTEST_PAUSE_S
+                pauses = backoff(SHORTEST_PAUSE_S, LONGEST_PAUSE_S)
             if task.attempt > read and task.node and task.state != "assigned":
                 read = task.attempt
                 async for events in self._live(task):
@@ -109,8 +110,7 @@ class OutputReader:
             elif task.state in ENDED:
                 return
             else:
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+                await asyncio.sleep(next(pauses))
 
     async def _live(self, task: TaskDetail) -> AsyncIterator[Sequence[OutputEvent]]:
         after = None

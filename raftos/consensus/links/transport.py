@@ -39,6 +39,7 @@ from typing import Protocol
 import msgspec
 import structlog
 
+from raftos.common.backoff import backoff
 from raftos.common.lookup import wait_until_resolved
 from raftos.common.timers import coalesced
 from raftos.config import EVERYWHERE, split_address
@@ -308,16 +309,15 @@ class Transport:
 
         With `replacing`, dial once even if it is connected, to replace a connection to its old address.
         """
-        backoff_s = self._settings.redial_first_s
+        pauses = backoff(self._settings.redial_first_s, self._settings.redial_longest_s)
         while True:
             was_linked = not replacing and await self._links.wait_unlinked(peer)
             replacing = False
             if was_linked or await self._dial_once(peer):
-                backoff_s = self._settings.redial_first_s
+                pauses = backoff(self._settings.redial_first_s, self._settings.redial_longest_s)
             # Jitter, so that members that lost the same peer do not all redial together. It needs no secure
             # randomness.
-            await asyncio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311
-            backoff_s = min(2 * backoff_s, self._settings.redial_longest_s)
+            await asyncio.sleep(next(pauses) * random.uniform(0.5, 1))  # noqa: S311
 
     async def _keep_linked_in_reverse(self, peer: str) -> None:
         """Dial `peer` as a fallback, whenever it has not dialled this member within `reverse_after_s`."""

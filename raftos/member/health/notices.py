@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
+from raftos.common.wording import first_names
 from raftos.levels import NOTICES_SINCE, OWN_PURGE_SINCE, SERVICES_SINCE, TOKEN_ROTATION_SINCE
 from raftos.member.health.alarms import BACKUP_DAMAGED, LOW_PERCENT, QUOTA_LOW, TOKEN_EXPIRING
 from raftos.rpc.base import Identity
@@ -127,8 +128,7 @@ def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> I
     for token_id, name, role, expires_ms, number, lives_long in rows:
         may_see = not who.grants.restricted or who.principal == f"token:{token_id}"
         if work := owned.get(number):
-            more = f" and {len(work) - MAX_NAMED} more" if len(work) > MAX_NAMED else ""
-            effect = f"suspends {', '.join(work[:MAX_NAMED])}{more}"
+            effect = f"suspends {first_names(work, MAX_NAMED)}"
             remedy = "run `raftos service chown` for a service, and add a trigger again as another owner"
         elif not (lives_long and may_see):
             continue

@@ -25,6 +25,7 @@ from raftos.backup.results import REVOCATIONS, periodically
 from raftos.client.backup import AsyncBackup
 from raftos.client.contexts import Target
 from raftos.client.core import Core
+from raftos.common.backoff import backoff
 from raftos.config import Config, Restore
 from raftos.errors import InvalidInput, NotReady, RaftosError, StartupError
 from raftos.node import offline
@@ -67,7 +68,7 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
             send_until_done()
 
     def send_until_done() -> None:
-        pause_s = FIRST_RETRY_S
+        pauses = backoff(FIRST_RETRY_S, MAX_RETRY_S)
         while True:
             try:
                 asyncio.run(_send(restore, folder, access, seeds))
@@ -75,8 +76,7 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
             except (RaftosError, OSError, sqlite3.Error) as error:
                 folder.restore_problem = str(error)
                 _log.warning("the restore is not finished, and is retried", reason=str(error))
-                time.sleep(pause_s)
-                pause_s = min(2 * pause_s, MAX_RETRY_S)
+                time.sleep(next(pauses))
             except RuntimeError:  # No new thread can be started while the process exits.
                 if threading.main_thread().is_alive():
                     raise
