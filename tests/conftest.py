@@ -29,6 +29,28 @@ from tests import daemon_logs, virtual_time
 from tests.selection import NIGHTLY, ROOT, is_wholly_nightly
 
 virtual_time.install()
+# A failed assertion in these helpers shows its values, as one in a test file does.
+pytest.register_assert_rewrite(
+    "tests.cluster.compute.agent_nodes",
+    "tests.cluster.data.cli_processes",
+    "tests.cluster.security.flooding",
+    "tests.compat.upgraded_clusters",
+    "tests.deploy.helm_scenarios",
+    "tests.deploy.systemd_hosts",
+    "tests.network.sites",
+    "tests.unit.api.monitoring",
+    "tests.unit.cli.command_tree",
+    "tests.unit.client.mirror_faults",
+    "tests.unit.consensus.data_folders",
+    "tests.unit.gateways.s3_harness",
+    "tests.unit.node.single_daemon",
+    "tests.unit.state.chat_messages",
+    "tests.unit.state.clock_skew",
+    "tests.unit.state.file_history",
+    "tests.unit.state.files_model",
+    "tests.unit.state.task_steps",
+    "tests.web.pages",
+)
 
 CLONE_NEWNET = 0x4000_0000
 SIOCSIFFLAGS = 0x8914

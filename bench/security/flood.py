@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.harness.figures import HEAD, Rounds, Row, line, parse_when_idle, percentile
 from tests.cluster.harness.daemons import running_cluster
-from tests.cluster.security.test_flood import CONNECTIONS, KINDS, flood, write_latencies_ms
+from tests.cluster.security.flooding import CONNECTIONS, KINDS, flood, write_latencies_ms
 
 ROUNDS = 3
 MAX_SLOWDOWN = 3

@@ -1,22 +1,12 @@
 """Crashes and partitions of real daemons, through `raftos.testing`."""
 
-import psutil
 import pytest
 
 from raftos.dev.cluster import DevCluster
 from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos.testing import Cluster
+from tests.cluster.harness.dev_nodes import client_of, processes_in
 from tests.waiting import wait_until
-
-
-def client_of(cluster, name, **options):
-    return cluster.client(endpoints=[cluster.endpoints[cluster.members.index(name)]], **options)
-
-
-def processes_in(folder):
-    """A node's daemon, supervisor, guards and lease renewer all work in its directory."""
-    found = psutil.process_iter(["cwd"], ad_value="")
-    return [each for each in found if f"{each.info['cwd']}/".startswith(f"{folder}/")]
 
 
 @pytest.mark.parametrize("tls", ["1", pytest.param("", marks=pytest.mark.nightly)])

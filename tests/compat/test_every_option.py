@@ -11,7 +11,7 @@ from raftos.client.options.table import options_of, to_arguments
 from raftos.errors import InvalidInput
 from raftos.state.domains.tasks import Spec
 from tests.compat.releases import CURRENT, FIRST, RELEASED, VARIABLES, build
-from tests.compat.test_released_programs import upgraded
+from tests.compat.upgraded_clusters import upgraded
 from tools import console
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]

@@ -17,7 +17,7 @@ from raftos.state.machine import Machine
 from tests.cluster.harness import disks
 from tests.compat import stored_data
 from tests.compat.releases import CURRENT, FIRST, RECORDS, SECOND, build
-from tests.compat.test_records import assert_contents, started
+from tests.compat.upgraded_clusters import assert_contents, started
 
 DIE_AT_STATEMENT = """
 import itertools, os, pathlib, sqlite3, sys

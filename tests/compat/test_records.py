@@ -3,7 +3,7 @@
 import json
 import shutil
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import msgspec
 import pytest
@@ -17,6 +17,7 @@ from raftos.state.tally import enabled_level
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat import logs, stored_data, surface
 from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, RELEASED, SECOND
+from tests.compat.upgraded_clusters import assert_contents, started
 from tests.waiting import wait_until
 
 each_release = pytest.mark.parametrize("commit", RECORDED)
@@ -31,39 +32,6 @@ def each_release_nightly_except(*quick):
 def home(commit, tmp_path):
     stored_data.unpack(RECORDS / commit / "home.tar.xz", tmp_path / "home")
     return tmp_path / "home"
-
-
-@contextmanager
-def started(home, *command):
-    def is_settled():
-        status = json.loads(stored_data.Api(home).get("/v1/status"))
-        stamps = [node["state_hash"] for node in status["nodes"]]
-        assert "CORRUPT" not in str(status["alarms"])
-        return status["level"] == LEVEL and all(stamp == stamps[0] for stamp in stamps)
-
-    try:
-        CURRENT.cli(*command, "--detach", home=home)
-        wait_until("all members have the new level and one state hash", is_settled)
-        yield
-    finally:
-        CURRENT.cli("dev", "stop", home=home, check=False)
-
-
-def like(expected, found):
-    """`found` without the fields that were added since."""
-    if isinstance(expected, dict) and isinstance(found, dict):
-        return {name: like(expected[name], field) for name, field in found.items() if name in expected}
-    if isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
-        return list(map(like, expected, found))
-    return found
-
-
-def assert_contents(commit, api, *, with_files=True):
-    for query, expected in json.loads((RECORDS / commit / "expected.json").read_text()).items():
-        if query.startswith("files/policy"):
-            expected["level"] = LEVEL  # It reports the enabled level, which the upgrade has raised.
-        if with_files or "files/content" not in query:
-            assert like(expected, api.query(query)) == expected, query
 
 
 @each_release_nightly_except(FIRST, RELEASED[-1])

@@ -12,9 +12,9 @@ from msgspec import structs
 from raftos import Client
 from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
-from raftos.levels import LEVEL
 from tests.compat.releases import CURRENT, FIRST, RELEASED, SECOND, build
 from tests.compat.stored_data import Api
+from tests.compat.upgraded_clusters import running, upgraded
 from tests.waiting import wait_until
 from tools import console
 from tools.markdown import blocks
@@ -33,25 +33,6 @@ def home(monkeypatch):
     with console.temporary_home() as folder:
         monkeypatch.setenv("RAFTOS_HOME", str(folder))
         yield folder
-
-
-@contextmanager
-def running(version, home, *options):
-    try:
-        version.cli("dev", "start", "--detach", "--timeout", "60", *options, home=home)
-        yield
-    finally:
-        version.cli("dev", "stop", home=home, check=False)
-
-
-@contextmanager
-def upgraded(release, home, *options):
-    """A cluster and context created by a release, now run by this version."""
-    with running(release, home, *options):
-        pass
-    with running(CURRENT, home), Client() as client:
-        wait_until("the level is enabled", lambda: client.status().level == LEVEL)
-        yield client
 
 
 @contextmanager

@@ -4,7 +4,7 @@ import pytest
 
 from raftos.chunks import small
 from tests.compat.releases import build
-from tests.unit.chunks.test_small import CONTENTS, everything, opened
+from tests.unit.chunks.disks import CONTENTS, everything, opened
 
 COUNT = """
 import pathlib, sys

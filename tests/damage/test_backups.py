@@ -28,7 +28,7 @@ from raftos.state.command import encode_entry, encode_request, is_ok, new_reques
 from raftos.state.domains import kv
 from tests.cluster.harness.daemons import running_cluster
 from tests.damage.mutations import CASES, damage
-from tests.unit.node.test_main import configured
+from tests.unit.node.single_daemon import configured
 
 FILES = {"a": b"small", "empty": b"", "deep/big": random.Random(1).randbytes(100_000)}
 KEYS = {f"key-{number}": b"%d" % number * 20 for number in range(300)}

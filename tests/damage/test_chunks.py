@@ -13,8 +13,7 @@ from raftos.errors import RaftosError, Unavailable
 from tests.cluster.harness.contents import folder_of, wait_clean
 from tests.cluster.harness.daemons import running_cluster
 from tests.damage.mutations import CASES, damage
-from tests.unit.chunks.test_disk import keep, make_released_layout, random_bytes, read
-from tests.unit.chunks.test_small import maintain, opened
+from tests.unit.chunks.disks import keep, maintain, make_released_layout, opened, random_bytes, read
 from tests.waiting import wait_until
 
 SMALL = [random_bytes(40 + 13 * seed**2, seed) for seed in range(60)] + [

@@ -5,11 +5,11 @@ import os
 import pytest
 
 from raftos import Client
-from tests.cluster.backup.test_backup import other_home
+from tests.cluster.backup.places import other_home
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT
 from tests.deploy.manifests import chart, named, parsed
-from tests.unit.backup.test_damage import flip, place_of
+from tests.unit.backup.stored_backups import flip, place_of
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 

@@ -8,10 +8,12 @@ import json
 import pytest
 import yaml
 
+from tests.deploy.helm_scenarios import bucket
 from tests.deploy.kubernetes import VOLUMES
 from tests.deploy.manual import (
     DIAGNOSIS,
     MEMBERS,
+    PRIVATE_CA,
     READY,
     REGISTRY,
     background,
@@ -21,7 +23,8 @@ from tests.deploy.manual import (
     on_workstation,
 )
 from tests.deploy.recipe import on_terminal, recipe_blocks
-from tests.deploy.test_helm import PRIVATE_CA, bucket  # noqa: F401 - a fixture
+
+__all__ = ["bucket"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1500)]
 INSTALL = f"helm install raftos deploy/helm/raftos --timeout 10m --set image.repository={REGISTRY}"
@@ -69,7 +72,7 @@ def test_copied_release_is_rejected(cluster):
     assert all(f"kept/{each}" in keys for each in ("before", 0, 1, 2))
 
 
-def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_image(cluster, bucket):  # noqa: F811
+def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_image(cluster, bucket):
     def run(script):
         command = cluster.inside("bash", "-ec", on_workstation(cluster, f"cd {cluster.folder}\n{script}"))
         return on_terminal(command, env=cluster.environment)

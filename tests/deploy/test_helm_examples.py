@@ -3,7 +3,7 @@
 import pytest
 
 from tests.deploy.containers import ROOT
-from tests.deploy.test_helm import EXAMPLES, HOWTOS, NOT_RUN, script_of
+from tests.deploy.helm_scenarios import EXAMPLES, HOWTOS, NOT_RUN, script_of
 
 
 def test_every_howto_is_run_or_listed() -> None:

@@ -4,8 +4,10 @@ import pytest
 
 from tests.deploy import vm
 from tests.deploy.systemd_guest import PASSED, SETUPS
-from tests.deploy.test_systemd import TIMEOUT_S, same_python  # noqa: F401 - a fixture
 from tests.deploy.tools import output, program
+from tests.deploy.vm_setup import TIMEOUT_S, same_python
+
+__all__ = ["same_python"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(2 * TIMEOUT_S + 300)]
 

@@ -18,7 +18,7 @@ from tests.deploy.containers import CERTIFICATES, IMAGE, REGISTRY, ROOT, Engine
 from tests.deploy.kubernetes import kubernetes
 from tests.deploy.manual import DIAGNOSIS, SMALL, background, listens
 from tests.deploy.recipe import on_terminal, recipe_blocks
-from tests.deploy.test_three_hosts import BLOCKS, follow_to_result, three_hosts
+from tests.deploy.systemd_hosts import BLOCKS, follow_to_result, three_hosts
 from tests.deploy.tools import output, program
 from tests.ports import free_port
 

@@ -3,25 +3,16 @@
 The steps and their assertions are in `systemd_guest.py` and `reboot_guest.py`.
 """
 
-import sys
-
 import pytest
 
 from tests.deploy import vm
 from tests.deploy.systemd_guest import PASSED, SETUPS
 from tests.deploy.tools import output, program
+from tests.deploy.vm_setup import TIMEOUT_S, same_python
 
-TIMEOUT_S = 1_500
-"""A guest needs about five minutes of CPU time, and has deadlines of its own. This allows for load."""
+__all__ = ["same_python"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(TIMEOUT_S + 300)]
-
-
-@pytest.fixture(autouse=True)
-def same_python():
-    if output(vm.PYTHON, "-c", "import sys; print(sys.version_info.minor)").strip() != str(
-        sys.version_info.minor
-    ):
-        pytest.skip(f"needs the Python version of {vm.PYTHON}, which loads these packages in the guest")
 
 
 def test_tasks_and_containers_under_each_unit(tmp_path):

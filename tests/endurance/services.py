@@ -1,6 +1,6 @@
 """Load: checked service instances that are started, updated and removed."""
 
-from tests.cluster.services.test_services import WEB, settle
+from tests.cluster.services.instances import WEB, settle
 
 
 def run(cluster, count):

@@ -9,8 +9,8 @@ import pytest
 
 from tests.cluster.harness.daemons import running_cluster
 from tests.deploy.tools import output, program
+from tests.etcd.etcdctl import Etcdctl, lines
 from tests.etcd.sides import Side, text
-from tests.etcd.test_etcdctl import Etcdctl, lines
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]

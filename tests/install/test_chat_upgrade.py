@@ -8,7 +8,7 @@ from raftos import Client
 from raftos.levels import LEVEL
 from tests.compat import releases
 from tests.compat.releases import CURRENT, Installation, build
-from tests.unit.state.test_chat_scripts import CASES
+from tests.unit.state.chat_search_cases import CASES
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]

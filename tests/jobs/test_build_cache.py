@@ -9,7 +9,7 @@ import pytest
 from raftos.client.jobs.resolver import find_uv
 from raftos.launcher import eviction
 from raftos.launcher.environment import install_packages, virtual_environment
-from tests.unit.jobs.test_eviction import names
+from tests.unit.jobs.cache_files import names
 
 BACKEND = """import zipfile
 def build_wheel(directory, *_, **__):

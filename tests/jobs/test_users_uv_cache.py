@@ -11,7 +11,7 @@ import pytest
 from raftos.client.jobs.resolver import find_uv
 from raftos.launcher.api import JobError
 from raftos.launcher.environment import virtual_environment
-from tests.unit.jobs.test_environment_cache import marker
+from tests.unit.jobs.cache_files import marker
 
 CODE = "answer = 42\n"
 FILES = {

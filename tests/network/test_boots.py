@@ -11,10 +11,11 @@ import pytest
 
 from tests.cluster.harness.daemons import lasting_problems
 from tests.network.namespaces import Switch, inside
-from tests.network.test_addresses import MEMBERS, site
+from tests.network.sites import MEMBERS, site
 from tests.waiting import wait_until
 
-__all__ = ["site"]
+__all__ = ["site"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(500)]
 
 HOSTS = (*MEMBERS, "a1")

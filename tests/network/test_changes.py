@@ -15,7 +15,7 @@ from tests.cluster.harness.changes import Guest, outgrow_journals
 from tests.cluster.harness.daemons import EXPELLED
 from tests.cluster.harness.faults import inject_all
 from tests.network.namespaces import NetworkCluster, network_cluster
-from tests.network.test_partitions import PARTITIONS, NetworkArena
+from tests.network.partitions import PARTITIONS, NetworkArena
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root, pytest.mark.timeout(300)]
 

@@ -8,10 +8,11 @@ import pytest
 
 from tests.cluster.harness.lines import Exchange, listening
 from tests.network.namespaces import made_in
-from tests.network.test_addresses import site
+from tests.network.sites import site
 from tests.waiting import wait_until
 
-__all__ = ["site"]
+__all__ = ["site"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 
 

@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftos.config import Config
 from raftos.member.health import alarms
-from raftos.member.health.alarms import NAMES, RULES, AlarmInputs, LagTracker, raised
+from raftos.member.health.alarms import NAMES, RULES, LagTracker, raised
 from raftos.member.health.elections import ElectionCounter
 from raftos.member.health.reports import Judgement, Machines, Reading, Verdict
 from raftos.rpc.chunks import StoreReport
@@ -17,39 +16,9 @@ from raftos.rpc.cluster import Alarm, Tiers
 from raftos.state.domains.files import CHUNK_BYTES
 from raftos.state.space import DiskSpace
 from raftos.state.tally import STATE_BYTES
-from tests.unit.test_reports import A, report
+from tests.unit.health_reports import CONFIG, READINGS, VOTERS, A, alarm_inputs, report
 
 GIB = 2**30
-CONFIG = Config(
-    cluster="test",
-    cluster_id="c",
-    member_id="m1",
-    name="n1",
-    data_dir="",
-    secret_file="",
-    voters=(),
-    peer_address="127.0.0.1:1",
-    api_address="127.0.0.1:1",
-    lagging_entries=100,
-    lagging_after_ms=5_000,
-    clock_skew_ms=1_000,
-)
-VOTERS = ("m1", "m2", "m3")
-READINGS = {voter: Reading(report({9: A})) for voter in VOTERS}
-
-
-def alarm_inputs(**overrides: Any) -> AlarmInputs:
-    """Return the alarm inputs of a healthy three-member cluster, with the given fields overridden."""
-    usual: dict[str, Any] = {
-        "config": CONFIG,
-        "tallies": {STATE_BYTES: 0},
-        "limits": {STATE_BYTES: 1000},
-        "names": {"m1": "n1", "m2": "n2", "m3": "n3"},
-        "voters": VOTERS,
-        "readings": READINGS,
-        "clock": "m1",
-    }
-    return AlarmInputs(**usual | overrides)
 
 
 def m3_reports(**fields: Any) -> dict[str, Reading]:

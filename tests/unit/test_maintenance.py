@@ -10,8 +10,7 @@ from raftos.member.health.reports import Reading
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Tiers
 from raftos.state.domains.files import GroupHolders, Keeper
-from tests.unit.test_alarms import VOTERS, alarm_inputs
-from tests.unit.test_reports import A, report
+from tests.unit.health_reports import VOTERS, A, alarm_inputs, report
 
 FOUR = (*VOTERS, "m4")
 SILENT = None

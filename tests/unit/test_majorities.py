@@ -14,7 +14,7 @@ from raftos.rpc.cluster import RequestRepair
 from raftos.state.domains.files import GroupHolders
 from tests.unit.api.harness import run
 from tests.unit.consensus.wire import Wire, request
-from tests.unit.test_reports import A, B, report
+from tests.unit.health_reports import A, B, report
 
 MAJORITY = {1: 1, 2: 2, 3: 2, 4: 3, 5: 3}
 pytestmark = pytest.mark.parametrize("voters", range(2, 6))

@@ -2,41 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
-from raftos.consensus.base import Role
-from raftos.levels import LEVEL
-from raftos.member.health.reports import Report, Verdict, encode_report, judge
-from raftos.rpc.cluster import StateHash
+from raftos.member.health.reports import Verdict, encode_report, judge
+from tests.unit.health_reports import A, B, C, Stamps, report
 
-A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 VOTERS = ("m1", "m2", "m3")
-Stamps = dict[int, bytes]
-
-
-def report(stamps: Stamps, *, lost: str | None = None, **fields: object) -> Report:
-    """Build a member's report with these hashes by index; the highest index is its applied index."""
-    index = max(stamps)
-    values: dict[str, object] = {
-        "role": Role.FOLLOWER,
-        "leader_id": "m1",
-        "term": 1,
-        "commit_index": index,
-        "applied_index": index,
-        "synced_index": index,
-        "version": "1",
-        "load": {},
-        "trouble": None,
-        "state_hash": StateHash(index, stamps[index].hex()),
-        "stamps": list(stamps.items())[:-1],
-        "lost": lost,
-        "level": LEVEL,
-        "wall_ms": 5,
-        "lagging": {},
-        **fields,
-    }
-    return msgspec.convert(values, Report)
 
 
 @pytest.mark.parametrize(

@@ -6,13 +6,12 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
-from tests.web import test_pages
 from tests.web.conftest import printed
-from tests.web.test_dashboard import OVERFLOWS
-from tests.web.test_pages import call, visit
+from tests.web.pages import OVERFLOWS, call, page, visit
+
+__all__ = ["page"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
-page = test_pages.page
 
 
 @pytest.fixture(params=[1280, 390])

@@ -11,10 +11,11 @@ from playwright.sync_api import expect
 from tests.cluster.harness.disks import mounted
 from tests.waiting import wait_until
 from tests.web.conftest import printed
-from tests.web.test_pages import page, visit
+from tests.web.pages import page, visit
 from tools import console
 
-__all__ = ["page"]
+__all__ = ["page"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 
 FLOW = """

@@ -14,6 +14,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 
 from tests.web.conftest import printed
+from tests.web.pages import OVERFLOWS, number_of, set_visibility
 from tools import browser
 
 if TYPE_CHECKING:
@@ -55,8 +56,6 @@ PLACES = (
     "secrets",
     "nodes/n1",
 )
-OVERFLOWS = """[document.documentElement, ...document.querySelectorAll(".table, nav")]
-    .some(each => each.scrollWidth > each.clientWidth)"""
 HOSTILE = "<img src=x onerror=alert(1)>/../a?b#c% 😀"
 
 
@@ -102,12 +101,6 @@ def page(used: Path) -> Iterator[Page]:
 def at(page: Page, place: str) -> None:
     page.evaluate("place => { location.hash = `#/${place}`; }", place)
     page.wait_for_timeout(700)
-
-
-def number_of(home: Path, endpoint: str) -> int:
-    """Return the `raftos dev` number of the member at `endpoint`."""
-    nodes = json.loads(printed("raftos dev status -o json", home))["nodes"]
-    return 1 + next(place for place, node in enumerate(nodes) if endpoint.startswith(node["endpoint"]))
 
 
 @pytest.mark.timeout(400)
@@ -212,17 +205,6 @@ def test_concurrent_edit_is_reported(page: Page, used: Path) -> None:
     assert page.get_by_label("Value").input_value() == "mine"
     page.get_by_role("button", name="Take theirs").click()
     assert page.get_by_label("Value").input_value() == "theirs"
-
-
-def set_visibility(tab: Page, *, hidden: bool) -> None:
-    """Fake a tab's visibility, since a headless browser treats every tab as visible."""
-    tab.evaluate(
-        """hidden => {
-            Object.defineProperty(document, "hidden", { configurable: true, get: () => hidden });
-            document.dispatchEvent(new Event("visibilitychange"));
-        }""",
-        hidden,
-    )
 
 
 def test_ten_tabs_stay_usable(page: Page) -> None:

@@ -4,22 +4,11 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.conftest import printed
-from tests.web.test_pages import call, page, submit, visit
+from tests.web.pages import answer, call, page, submit, visit
 
-__all__ = ["page"]
+__all__ = ["page"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
-
-
-def answer(page, action, *, accept, meanwhile=lambda: None):
-    """Run an action that must open a confirmation, and accept or dismiss that."""
-
-    def respond(dialog):
-        meanwhile()
-        dialog.accept() if accept else dialog.dismiss()
-
-    page.once("dialog", respond)
-    with page.expect_event("dialog"):
-        action()
 
 
 def test_replacing_and_deleting_a_file_are_confirmed_and_conditional(page, home):

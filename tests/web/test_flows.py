@@ -8,7 +8,7 @@ from tests.cluster.harness.team import team_cluster
 from tests.trees import write
 from tests.waiting import wait_until
 from tests.web.conftest import printed
-from tests.web.test_pages import visit
+from tests.web.pages import visit
 from tools import browser
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]

@@ -11,38 +11,11 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.conftest import printed
-from tools import browser
+from tests.web.pages import call, fact, page, submit, visit
+
+__all__ = ["page"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
-expect.set_options(timeout=browser.TIMEOUT_MS)
-
-
-@pytest.fixture
-def page(home):
-    errors = []
-    with browser.page() as opened:
-        opened.on("pageerror", lambda error: errors.append(str(error)))
-        opened.goto(printed("raftos dashboard --print", home))
-        opened.get_by_role("heading", name="Nodes").wait_for()
-        yield opened
-    assert not errors
-
-
-def visit(page, place):
-    page.evaluate("place => { location.hash = `#/${place}`; }", place)
-
-
-def call(page, kind, name, /, **fields):
-    script = "async ([kind, ...rest]) => (await import('/page/live.js'))[kind](...rest)"
-    return page.evaluate(script, [kind, name, fields])
-
-
-def submit(page, *argv, spec=None, **options):
-    return call(page, "command", "tasks/submit", spec={"argv": list(argv), **(spec or {})}, **options)["id"]
-
-
-def fact(page, label):
-    return page.locator(f".facts dt:text-is('{label}') + dd")
 
 
 def test_overview_counts_tasks_and_links_to_failures(page):

@@ -9,12 +9,11 @@ from playwright.sync_api import expect
 
 from tests.waiting import wait_until
 from tests.web.conftest import printed
-from tests.web.test_dashboard import number_of, set_visibility
-from tests.web.test_data_loss import answer
-from tests.web.test_pages import call, fact, page, submit, visit
+from tests.web.pages import answer, call, fact, number_of, page, set_visibility, submit, visit
 from tools import console
 
-__all__ = ["page"]
+__all__ = ["page"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 
 JOB = """

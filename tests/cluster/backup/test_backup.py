@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import boto3
@@ -22,9 +22,9 @@ from raftos.client import Client
 from raftos.client.backup import chunk_reader
 from raftos.dev.cluster import DevCluster
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
+from tests.cluster.backup.places import other_home, use_s3
 from tests.cluster.harness import disks
 from tests.cluster.harness.daemons import running_cluster
-from tests.cluster.harness.growing import Growing
 from tests.cluster.harness.hosts import Hosts
 from tests.waiting import wait_until
 
@@ -65,29 +65,6 @@ def objects(target):
 
 def largest_pack(target):
     return max((target / "packs").iterdir(), key=lambda file: file.stat().st_size)
-
-
-@contextmanager
-def other_home(cluster, home, monkeypatch):
-    """A function that runs command lines in a home whose dev cluster is purged afterwards."""
-    growing = Growing(cluster)
-    monkeypatch.setenv("RAFTOS_HOME", str(home))
-    try:
-        yield lambda *arguments: growing.run(*arguments, home=home)
-    finally:
-        growing.run("dev", "stop", "--purge", home=home)
-
-
-def use_s3(client, monkeypatch, tmp_path):
-    keys = client.access.s3_keys()
-    monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
-    if authority := client.access.authority():
-        (tmp_path / "ca.pem").write_text(authority)
-        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", keys.access_key)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", keys.secret_key)
-    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
-    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", keys.endpoint)
 
 
 @pytest.mark.nightly

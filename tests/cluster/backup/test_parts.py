@@ -6,7 +6,7 @@ import os
 import pytest
 
 from raftos.errors import Conflict
-from tests.cluster.backup.test_backup import use_s3
+from tests.cluster.backup.places import use_s3
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT, RELEASED, build
 

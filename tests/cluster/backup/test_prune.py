@@ -18,7 +18,7 @@ from raftos.backup.results import DamagedBackup, TargetError, no_progress
 from raftos.backup.retention import Retention
 from raftos.backup.target import DirectoryTarget
 from raftos.chunks.content import name_of
-from tests.cluster.backup.test_backup import use_s3
+from tests.cluster.backup.places import use_s3
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import RELEASED, build
 from tests.waiting import wait_until

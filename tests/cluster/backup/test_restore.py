@@ -10,9 +10,9 @@ import pytest
 from raftos.backup.results import DamagedBackup
 from raftos.client import Client
 from raftos.errors import Compacted, InvalidInput
-from tests.cluster.backup.test_backup import other_home
+from tests.cluster.backup.places import other_home
 from tests.cluster.harness.growing import Growing
-from tests.cluster.services.test_services import QUICK, WEB, settle
+from tests.cluster.services.instances import QUICK, WEB, settle
 from tests.compat.releases import build
 from tests.waiting import wait_until
 

@@ -14,7 +14,7 @@ import pytest
 
 from raftos.errors import NotFound
 from raftos.testing import Cluster
-from tests.cluster.test_dev_faults import client_of, processes_in
+from tests.cluster.harness.dev_nodes import client_of, processes_in
 from tests.compat.releases import CURRENT, build
 from tests.waiting import wait_until
 

@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -14,7 +13,7 @@ import psutil
 import pytest
 
 from raftos.agent.teardown import stop_tasks
-from raftos.config import load_agent, task_directories
+from tests.cluster.compute.agent_nodes import AS_ROOT, Node, kill
 from tests.cluster.harness.agents import needs_root, new_token
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT, build
@@ -23,7 +22,6 @@ from tests.waiting import wait_until
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
 
 CONTAINER = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
-AS_ROOT = {"RAFTOS_TASK_USER": "root", "RAFTOS_TASK_UID_BASE": "0"}
 UNTIL_GO = "until [ -e go ]; do sleep 0.05; done"
 
 
@@ -33,60 +31,6 @@ def cluster(tmp_path_factory):
         made.start()
         made.wait_registered()
         yield made
-
-
-class Node:
-    """A prepared agent directory, `original`, and its copies."""
-
-    def __init__(self, cluster, folder, stack):
-        self.folder, self.name, self._stack = folder, f"a{os.urandom(3).hex()}", stack
-        self.client = stack.enter_context(cluster.client(timeout_s=30))
-        where = ("--endpoint", cluster.members[0].endpoint, "--data-dir", str(folder / "original"))
-        assert cluster.cli("start", "--agent", "--prepare", "--name", self.name, *where).exit_code == 0
-        for each in task_directories(load_agent(folder / "original/member.json")):
-            stack.callback(shutil.rmtree, each, ignore_errors=True)
-
-    def copy(self):
-        subprocess.run(["cp", "-a", "original", "copy"], cwd=self.folder, check=True)
-        file = self.folder / "copy/member.json"
-        file.write_text(file.read_text().replace("/original/", "/copy/"))
-
-    def start(self, which="original", wrapper=(), variables=AS_ROOT, release=CURRENT, **more):
-        with (self.folder / f"{which}.log").open("ab") as log:
-            command = [
-                *wrapper,
-                release.bin / "python",
-                "-m",
-                "raftos",
-                "--config",
-                self.folder / which / "member.json",
-            ]
-            process = subprocess.Popen(
-                command, cwd=self.folder, env=os.environ | variables | more, stdout=log, stderr=log
-            )
-        self._stack.callback(stop_tasks, self.folder / which / "data")
-        self._stack.callback(kill, process)
-        return process
-
-    def submit(self, script, **options):
-        script = f"cd {self.folder}; echo $RAFTOS_TASK_ID >>runs; {script}"
-        return self.client.tasks.submit(["sh", "-c", script], where={"node": self.name}, **options).id
-
-    def wait_for(self, name, text=""):
-        file = self.folder / name
-        wait_until(f"{name} has {text!r}", lambda: file.exists() and text in file.read_text(), 60)
-
-    def check_ran_once(self, *tasks):
-        (self.folder / "go").touch()
-        assert {(each.state, each.attempt) for each in map(self.client.tasks.wait, tasks)} == {
-            ("succeeded", 1)
-        }
-        assert sorted((self.folder / "runs").read_text().split()) == sorted(tasks)
-
-
-def kill(process):
-    process.kill()
-    process.wait()
 
 
 @pytest.fixture

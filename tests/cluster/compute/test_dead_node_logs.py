@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftos.errors import OutcomeUnknown
-from tests.cluster.compute.test_kept_logs import Spot
+from tests.cluster.compute.agent_nodes import Spot
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.daemons import running_cluster
 from tests.waiting import wait_until

@@ -2,57 +2,20 @@
 
 import json
 import random
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import pytest
 
-from raftos.agent.teardown import stop_tasks
 from raftos.errors import Denied, NotFound
 from raftos.security import keys
-from tests.cluster.compute.test_agent_restarts import Node, kill
+from tests.cluster.compute.agent_nodes import Spot, cluster, kill
 from tests.cluster.harness.agents import client_of_token, needs_root, new_token
-from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import build
 from tests.waiting import wait_until
 
+__all__ = ["cluster"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("cluster"), 3) as made:
-        made.start()
-        made.wait_registered()
-        yield made
-
-
-class Spot(Node):
-    def __init__(self, cluster, folder, stack, **options):
-        super().__init__(cluster, folder, stack)
-        self.cluster, self.daemon = cluster, self.start(variables={}, **options)
-        wait_until("it has joined", lambda: self.name in [each.name for each in self.client.machines.list()])
-
-    def run(self, script, client=None, **options):
-        return (
-            (client or self.client)
-            .tasks.submit(["sh", "-c", script], where={"node": self.name}, **options)
-            .id
-        )
-
-    def kill(self):
-        kill(self.daemon)
-        stop_tasks(self.folder / "original/data")
-
-    def remove(self):
-        self.kill()
-        wait_until(
-            "it is removed", lambda: self.cluster.cli("node", "remove", self.name, "--yes").exit_code == 0
-        )
-
-    def stored(self, task, owner="admin"):
-        with suppress(NotFound):
-            return list(self.client.files.ls(f"/.jobs/{owner}/logs/{task}/{task}-1"))
-        return []
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from raftos.host.home import Home
 from raftos.launcher.api import RETRY_S
 from tests.cluster.harness.agents import isolated_agent, needs_root
-from tests.cluster.services.test_services import one_member
+from tests.cluster.services.instances import one_member
 from tests.trees import read, write
 from tests.waiting import wait_until
 

@@ -5,13 +5,14 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cluster.compute import test_kept_logs
+from tests.cluster.compute.agent_nodes import Spot, cluster
 from tests.cluster.harness.agents import needs_root
 from tests.waiting import wait_until
 
+__all__ = ["cluster"]  # Imported fixtures.
+
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), needs_root]
 
-cluster = test_kept_logs.cluster
 STOP_TIMEOUT_S = 4
 TRAIN = """
 saved=$RAFTOS_CHECKPOINT/epoch
@@ -31,7 +32,7 @@ def test_training_resumes_and_its_output_outlives_the_agent(cluster, tmp_path, i
         return json.loads(ran.stdout)["id"]
 
     with ExitStack() as stack:
-        spot = test_kept_logs.Spot(cluster, tmp_path, stack)
+        spot = Spot(cluster, tmp_path, stack)
         tasks, no = spot.client.tasks, "" if is_default else "no-"
         cores = str(
             next(each for each in spot.client.machines.list() if each.name == spot.name).capacity["cpu"]

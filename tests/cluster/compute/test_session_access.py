@@ -13,12 +13,13 @@ import psutil
 import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
-from tests.cluster.compute.test_sessions import admin, expect, owner, token  # noqa: F401 - fixtures
+from tests.cluster.compute.session_users import admin, expect, owner, token
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
 from tests.deploy.tools import program
 from tests.waiting import wait_until
 
-# ruff: noqa: F811 - the imported fixtures are parameters
+__all__ = ["admin", "owner", "token"]  # Imported fixtures.
+
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), needs_root]
 SHARE = {"cpu": 1000, "memory": 128 << 20}

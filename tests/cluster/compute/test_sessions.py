@@ -1,7 +1,6 @@
 """Sessions on an isolated agent, with real tmux and cgroups."""
 
 import os
-import re
 import select
 import signal
 import socket
@@ -15,46 +14,14 @@ import psutil
 import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
-from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.deploy.tools import program
+from tests.cluster.compute.session_users import admin, expect, owner, token
+from tests.cluster.harness.agents import client_of_token, needs_root, new_token
 from tests.waiting import wait_until
+
+__all__ = ["admin", "owner", "token"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), needs_root]
 SHARE = {"cpu": 500, "memory": 64 << 20}
-
-
-@pytest.fixture(scope="module")
-def admin(shared, tmp_path_factory):
-    program("tmux", "tmux")
-    with (
-        isolated_agent(shared, tmp_path_factory.mktemp("agent"), RAFTOS_TASK_MAX_PROCESSES="40"),
-        shared.client(timeout_s=30) as client,
-    ):
-        if client.machines.show("agent").labels["enforces"] != "cpu,memory,pids":
-            pytest.skip("needs writable cgroup controllers")
-        yield client
-
-
-@pytest.fixture
-def token(shared):
-    return new_token(shared, "owner")
-
-
-@pytest.fixture
-def owner(shared, admin, token):
-    with client_of_token(shared, token) as client:
-        yield client
-    for session in admin.sessions.list():
-        admin.sessions.close(session.id)
-
-
-def expect(terminal, pattern):
-    screen = b""
-    while not (found := re.search(pattern, screen)):
-        data = terminal.read(timeout_s=30)
-        assert data, screen
-        screen += data
-    return found
 
 
 def closing_reason(client, session):

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from raftos.client import Client
-from tests.cluster.backup.test_backup import other_home
+from tests.cluster.backup.places import other_home
 from tests.cluster.harness.growing import Growing
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]

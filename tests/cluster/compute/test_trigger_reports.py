@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.team import public_installation
-from tests.cluster.security.test_team import INIT, SET_UP, Person
+from tests.cluster.security.team_howto import INIT, SET_UP, Person
 from tests.ports import free_port
 from tests.waiting import wait_until
 

@@ -18,7 +18,7 @@ from raftos.client import AsyncClient
 from raftos.dev.cluster import Member
 from raftos.errors import Conflict, NotFound, OutcomeUnknown, Unavailable
 from raftos.state.domains.chat import Message
-from tests.cluster.data.test_events import interrupted, lines_of, running
+from tests.cluster.data.cli_processes import interrupted, lines_of, running
 from tests.cluster.harness.daemons import Cluster
 from tests.waiting import wait_until
 

@@ -8,13 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import pytest
 
@@ -22,6 +16,7 @@ from raftos.client import AsyncClient
 from raftos.client.events import SILENCE_S, Event
 from raftos.client.following import Bookmark
 from raftos.dev.cluster import Member
+from tests.cluster.data.cli_processes import interrupted, lines_of, running
 from tests.cluster.harness.cutter import cutters
 from tests.cluster.harness.daemons import Cluster
 from tests.cluster.harness.writers import Writers
@@ -129,33 +124,6 @@ def test_watcher_receives_each_event_once_across_disconnects(cluster: Cluster, s
 
 
 # The command line.
-
-
-@contextmanager
-def running(cluster: Cluster, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """Run a CLI command as a subprocess with piped output, and kill it on exit."""
-    command = [sys.executable, "-c", "from raftos_cli.main import main; main()", *arguments]
-    environment = {**os.environ, "RAFTOS_HOME": str(cluster.directory / "home")}
-    process = subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment
-    )
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.communicate()
-
-
-def lines_of(process: subprocess.Popen[str], count: int) -> list[str]:
-    assert process.stdout
-    return [process.stdout.readline().rstrip("\n") for _ in range(count)]
-
-
-def interrupted(process: subprocess.Popen[str]) -> tuple[int, str, str]:
-    """Send Ctrl-C, and return the exit code and remaining stdout and stderr, without the newline after ^C."""
-    process.send_signal(signal.SIGINT)
-    output, messages = process.communicate(timeout=10)
-    return process.returncode, output, messages.removeprefix("\n")
 
 
 def test_kv_watch_shows_each_change_with_its_value(shared: Cluster) -> None:

@@ -22,6 +22,7 @@ from raftos.host.home import Home
 from raftos.host.ports import LOOPBACK
 from raftos.state.domains import etcd
 from raftos_cli.main import root
+from tests.cluster.disks.encryption_commands import cli, key_file
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.disks import Image, fill
 from tests.ports import free_port
@@ -46,19 +47,6 @@ def image(monkeypatch):
         monkeypatch.setenv("RAFTOS_TASK_DIR", str(made.folder))
         monkeypatch.setenv("RAFTOS_HOME", str(made.folder / "home"))
         yield made
-
-
-def key_file(folder, digit="1"):
-    file = folder / f"key-{digit}"
-    file.touch(0o600)
-    file.write_text(digit * 64)
-    return file
-
-
-def cli(*arguments, code=0):
-    result = CliRunner().invoke(root, list(map(str, arguments)))
-    assert result.exit_code == code, result.output
-    return result.output.strip()
 
 
 def init(code=0):

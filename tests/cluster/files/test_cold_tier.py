@@ -12,8 +12,8 @@ import pytest
 
 from raftos.client import Client
 from raftos.errors import NotFound, Unavailable
-from tests.cluster.backup.test_backup import other_home
-from tests.cluster.disks.test_encryption import cli, key_file
+from tests.cluster.backup.places import other_home
+from tests.cluster.disks.encryption_commands import cli, key_file
 from tests.cluster.harness import disks
 from tests.cluster.harness.contents import folder_of, wait_clean
 from tests.cluster.harness.daemons import running_cluster

@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.gateway import RAFTOS, fetch, needs, server
-from tests.cluster.security.test_team import Team, first_line
+from tests.cluster.security.team_howto import Team, first_line
 from tests.ports import free_port
 from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks, first_block

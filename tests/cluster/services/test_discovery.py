@@ -10,7 +10,7 @@ import pytest
 from raftos.errors import RaftosError
 from tests.cluster.harness.agents import new_token
 from tests.cluster.harness.gateway import fetch, gateway, needs, no_failed_request, run_example, server
-from tests.cluster.services.test_services import QUICK, WEB, answers, one_member, settle
+from tests.cluster.services.instances import QUICK, WEB, answers, one_member, settle
 from tests.ports import free_port
 from tests.waiting import wait_until
 

@@ -22,7 +22,7 @@ from tests.cluster.harness.gateway import (
     server,
     worker_pid,
 )
-from tests.cluster.services.test_services import one_member
+from tests.cluster.services.instances import one_member
 from tests.ports import free_port
 from tests.waiting import wait_until
 from tools.markdown import ROOT, blocks

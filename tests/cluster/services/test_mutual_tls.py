@@ -18,7 +18,7 @@ from raftos.errors import Denied
 from raftos.rpc.services import SIGN_INSTANCE, SignInstance
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
 from tests.cluster.harness.gateway import RAFTOS, fetch, gateway, needs, no_failed_request
-from tests.cluster.services.test_services import QUICK, one_member, settle
+from tests.cluster.services.instances import QUICK, one_member, settle
 from tests.waiting import wait_until
 from tools.markdown import ROOT
 

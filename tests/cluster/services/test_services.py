@@ -3,24 +3,20 @@
 import os
 import signal
 import socket
-import sys
 import threading
 import time
 from contextlib import contextmanager
-from urllib.request import urlopen
 
 import pytest
 
 from raftos.errors import Denied, RaftosError
 from tests.cluster.harness import web_app
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
+from tests.cluster.services.instances import QUICK, WEB, answers, get, one_member, settle
 from tests.unit.agent.supervisor_harness import is_alive
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(240)
-one_member = pytest.mark.parametrize("idle", [1], indirect=True)
-WEB = [sys.executable, "-S", web_app.__file__]
-QUICK = {"ports": ["http"], "check": "http:/health", "drain_s": 1, "min_healthy_s": 0.5}
 
 
 @pytest.fixture
@@ -28,20 +24,6 @@ def cluster(cluster):
     """A cluster whose nodes can all take instances."""
     cluster.wait_registered()
     return cluster
-
-
-def get(instance, path="/"):
-    with urlopen(f"http://{instance.endpoint}{path}", timeout=10) as response:
-        version, pid = response.read().decode().split()
-    return version, int(pid)
-
-
-def answers(client):
-    return sorted(map(get, client.services.instances("web")))
-
-
-def settle(client, change):
-    return client.services.wait(change.name, version=change.version, timeout_s=90)
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from raftos.errors import Conflict
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.gateway import needs
 from tests.cluster.harness.team_hosts import TeamHosts
+from tests.cluster.services.instances import healthy
 from tests.waiting import wait_until
 from tools.markdown import ROOT
 
@@ -33,10 +34,6 @@ def team(tmp_path):
     with closing(TeamHosts(tmp_path)) as hosts:
         hosts.set_up("a", "b", "c")
         yield hosts
-
-
-def healthy(ann):
-    return [each for each in ann.services.show("ann--db").instances if each.state == "healthy"]
 
 
 def postgres(ann, *argv):

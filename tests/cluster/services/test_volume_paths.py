@@ -14,7 +14,7 @@ from tests.cluster.harness import team_hosts
 from tests.cluster.harness.agents import needs_root
 from tests.cluster.harness.gateway import needs
 from tests.cluster.harness.team_hosts import TeamHosts
-from tests.cluster.services.test_transfers import healthy
+from tests.cluster.services.instances import healthy
 from tests.compat.releases import build
 from tests.deploy.containers import SETTINGS, STORE
 from tests.deploy.tools import output, program

@@ -7,7 +7,7 @@ import pytest
 from dns import message, query
 
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root, new_token
-from tests.cluster.services.test_services import one_member
+from tests.cluster.services.instances import one_member
 from tests.ports import free_port
 from tests.trees import write
 from tests.waiting import wait_until

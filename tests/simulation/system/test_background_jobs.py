@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 from raftos.common import background
 from tests.simulation.system.cluster import simulate
-from tests.simulation.system.test_tasks import start_task
+from tests.simulation.system.steps import start_task
 
 
 def test_every_job_is_reported_and_runs_again_after_an_exception(monkeypatch):

@@ -9,15 +9,8 @@ from raftos.files.replication import PreCommitRepair
 from raftos.files.store import Store
 from tests.simulation.system import faults
 from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
+from tests.simulation.system.steps import store
 from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
-
-
-async def store(cluster, client, path):
-    """Store a new file, wait for its three replicas, and return its content."""
-    content = cluster.random.randbytes(LARGE_BYTES)
-    await client.files.put(path, content)
-    await cluster.until("three replicas", lambda: len(durable_replicas(cluster, content)) == 3)
-    return content
 
 
 async def purge(client, path):

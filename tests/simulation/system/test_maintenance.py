@@ -16,21 +16,10 @@ from raftos.member.health.monitor import ClusterMonitor
 from raftos.rpc.cluster import REPAIR, RequestRepair
 from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
 from tests.simulation.system.operator.storage import COLD, directories
-from tests.simulation.system.test_files import store
+from tests.simulation.system.steps import blockers, store, until_clear
 from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
 
 slow = pytest.mark.slow
-
-
-async def blockers(client):
-    return {(each.kind, each.node) for each in (await client.status()).blockers}
-
-
-async def until_clear(cluster, client):
-    async def is_clear():
-        return not await blockers(client)
-
-    await cluster.until("another member may stop", is_clear, limit_s=90, poll_s=0.5)
 
 
 async def is_ready(cluster, host):

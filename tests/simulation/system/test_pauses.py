@@ -7,7 +7,7 @@ import pytest
 from raftos.errors import InvalidInput
 from tests.simulation.system import faults
 from tests.simulation.system.cluster import SINGLETON, simulate
-from tests.simulation.system.test_tasks import second_attempt, start_task
+from tests.simulation.system.steps import second_attempt, start_task
 from tests.simulation.system.workloads import FOREVER
 
 

@@ -6,8 +6,7 @@ import pytest
 
 from raftos.errors import Conflict, Unavailable
 from tests.simulation.system.cluster import API_PORT, simulate
-from tests.simulation.system.test_files import store
-from tests.simulation.system.test_maintenance import blockers, until_clear
+from tests.simulation.system.steps import blockers, store, until_clear
 from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
 
 pytestmark = pytest.mark.slow

@@ -6,7 +6,7 @@ import pytest
 
 from raftos.rpc.agents import SYNC, Attempt, Ended, Stop, Sync
 from tests.simulation.system.cluster import simulate
-from tests.simulation.system.test_tasks import start_task
+from tests.simulation.system.steps import start_task
 
 
 def slow_down(hosts, sync_s):

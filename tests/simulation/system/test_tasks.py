@@ -9,20 +9,8 @@ from raftos.state.domains.tasks import Lose, task_of
 from tests.simulation.system import faults
 from tests.simulation.system.cluster import PEER_PORT, SINGLETON, simulate
 from tests.simulation.system.replacements import NODE_CPU
+from tests.simulation.system.steps import second_attempt, start_task
 from tests.simulation.system.workloads import FOREVER
-
-
-async def start_task(cluster, **options):
-    """Start an endless task, and return its host."""
-    async with cluster.client() as client:
-        await client.tasks.submit(FOREVER, **options)
-    [host] = (await cluster.until("the first attempt", cluster.commands)).values()
-    await asyncio.sleep(1)
-    return host
-
-
-async def second_attempt(cluster):
-    await cluster.until("the second attempt", lambda: len(cluster.started) == 2)
 
 
 def test_partitioned_node_with_a_slow_clock_kills_its_attempt_in_time():

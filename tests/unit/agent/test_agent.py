@@ -6,47 +6,22 @@ import asyncio
 import os
 import signal
 import threading
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import msgspec
 import pytest
 
-from raftos.agent.agent import Agent
-from raftos.agent.settings import Settings
 from raftos.agent.supervisor.run import boot_s
 from raftos.levels import LEVEL
-from raftos.rpc.agents import About, Load
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
 from raftos.state.features import required_level
 from tests import daemon_logs
+from tests.unit.agent.agent_harness import agent, pid_in
 from tests.unit.agent.fake_cluster import FakeCluster
 from tests.unit.agent.supervisor_harness import is_alive
 from tests.waiting import until
 
 pytestmark = pytest.mark.timeout(60)
-
-CORES = {"cpu": 2_000, "memory": 10**9}
-
-
-@asynccontextmanager
-async def agent(folder: Path, cluster: FakeCluster, **options) -> AsyncIterator[Agent]:
-    """Run an agent during the block. Its supervisor keeps running afterwards, as if the daemon had died."""
-    settings = Settings(id="a", about=About("n1", capacity=CORES), **{"work": folder / "work", **options})
-    instance = Agent(settings, cluster, folder, Load)
-    running = asyncio.create_task(instance.run())
-    try:
-        yield instance
-    finally:
-        running.cancel()
-        await asyncio.wait([running])
-
-
-def pid_in(folder: Path) -> int:
-    """The pid that a task wrote to the file `pid`; 0 if it has not yet."""
-    file = folder / "pid"
-    return int(file.read_bytes() or 0) if file.exists() else 0
 
 
 async def test_task_gets_its_environment_and_its_end_is_reported(tmp_path: Path) -> None:

@@ -7,25 +7,7 @@ from collections.abc import Sequence
 from raftos.agent.attempts import MAX_RESULT_CHARACTERS, Allocation, Attempts
 from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
-
-
-class RecordingExecutor:
-    """An `Executor` that records its calls."""
-
-    def __init__(self) -> None:
-        self.done: list[tuple[object, ...]] = []
-
-    def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
-        self.done.append(("start", run, taken.gpus, until_s))
-
-    def cover(self, leases: dict[str, float]) -> None:
-        self.done.append(("cover", leases))
-
-    def stop(self, run: str, grace_s: float) -> None:
-        self.done.append(("stop", run, grace_s))
-
-    def forget(self, run: str) -> None:
-        self.done.append(("forget", run))
+from tests.unit.agent.recording_executor import RecordingExecutor
 
 
 def assigned(task: str, *, granted: bool = True, lost_after_ms: int | None = None, **needs: int) -> Assigned:

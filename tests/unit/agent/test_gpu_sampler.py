@@ -7,9 +7,9 @@ import pytest
 from raftos.agent import gpu_sampler, gpus
 from raftos.agent.containers import ContainerEngine
 from raftos.rpc.agents import GpuLoad
+from tests.unit.agent.agent_harness import pid_in
 from tests.unit.agent.nvidia_smi import install_nvidia_smi
 from tests.unit.agent.supervisor_harness import is_alive
-from tests.unit.agent.test_agent import pid_in
 from tests.waiting import until
 
 

@@ -12,9 +12,9 @@ import pytest
 from raftos.agent.accounts import Accounts
 from raftos.agent.supervisor import procfs
 from raftos.agent.teardown import stop_tasks
+from tests.unit.agent.agent_harness import agent, pid_in
 from tests.unit.agent.fake_cluster import FakeCluster
 from tests.unit.agent.supervisor_harness import is_alive
-from tests.unit.agent.test_agent import agent, pid_in
 from tests.waiting import until
 
 HANDLER = "trap 'exit 0' TERM"

@@ -9,8 +9,8 @@ from raftos.agent.attempts import Attempts
 from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
 from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions, VolumeMount
+from tests.unit.agent.recording_executor import RecordingExecutor
 from tests.unit.agent.supervisor_harness import supervised
-from tests.unit.agent.test_attempts import RecordingExecutor
 
 PROGRAM = """
 import os, signal, subprocess, time

@@ -8,8 +8,9 @@ import pytest
 from raftos.chunks.content import name_of
 from raftos.errors import Conflict, Denied, NotFound, Unavailable
 from raftos.state.domains import files
+from tests.unit.api.credentials import personal
+from tests.unit.api.monitoring import requests_served
 from tests.unit.api.restricted import client_of, run
-from tests.unit.api.test_personal_files import personal, requests_served
 
 URL = "/v1/files/content/a"
 

@@ -6,9 +6,8 @@ import asyncio
 import errno
 import hashlib
 import os
-import random
 from base64 import b64encode
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from pathlib import Path
 
 import pytest
@@ -19,22 +18,10 @@ from raftos.files.repair import BEGINNING
 from raftos.files.upload import UploadRequest
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
+from tests.unit.api.file_server import LONG, URL, run
 from tests.unit.api.harness import Api
 
-URL = "/v1/files/content"
-LONG = random.Random(5).randbytes(2 * CHUNK_BYTES + 12_345)
 SHORT = b"<script>alert(1)</script>"
-
-
-def run(directory: Path, scenario: Callable[[Api], Awaitable[None]]) -> None:
-    """Run a scenario against a member that is the only replica of every placement group."""
-
-    async def main() -> None:
-        async with Api(directory, keeps_files=True) as api:
-            await api.hold_files()
-            await scenario(api)
-
-    asyncio.run(main())
 
 
 def test_file_can_be_downloaded_whole_and_by_range(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from raftos.api.http.connection import Request
 from raftos.rpc.access import LoggedIn, LogIn
 from raftos.security import keys, passwords
 from raftos.state.domains.access import PutUser, RevokeToken
+from tests.unit.api.credentials import agreed, token_of
 from tests.unit.api.harness import Api, Response, run
-from tests.unit.api.test_roles import agreed, token_of
 
 ANN = {"user": "ann", "password": "correct", "cookie": True}
 

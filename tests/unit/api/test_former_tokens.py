@@ -8,11 +8,9 @@ from raftos.member.policy.roles import LAUNCHER
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import owners
+from tests.unit.api.credentials import agreed, expire, user, works
 from tests.unit.api.harness import advancing
 from tests.unit.api.restricted import client_of, run
-from tests.unit.api.test_roles import agreed
-from tests.unit.api.test_token_rotation import expire, works
-from tests.unit.api.test_users import user
 
 JOB = tasks.Spec(("launch", f"/.jobs/ci/staged/{'a' * 64}"), access="user")
 

@@ -11,8 +11,8 @@ import pytest
 from raftos.chunks.content import name_of
 from raftos.errors import NotReady
 from raftos.files.store import Store
+from tests.unit.api.file_server import URL, run
 from tests.unit.api.harness import Api
-from tests.unit.api.test_content import URL, run
 
 WRONG = f"sha-256=:{'A' * 43}=:"
 """A digest that makes an upload fail once its chunks are stored, so that they are released."""

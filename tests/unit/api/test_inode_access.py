@@ -11,8 +11,8 @@ from raftos.mount.store import Store
 from raftos.rpc.inodes import WRITE, WriteInode
 from raftos.state.domains.files import Begin, Begun, Claim, Fence
 from raftos.state.domains.inodes import SaveInode
+from tests.unit.api.credentials import personal
 from tests.unit.api.restricted import client_of, run
-from tests.unit.api.test_personal_files import personal
 
 OWN = "/home/ann/f"
 

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from raftos.security import keys
 from raftos.security.jwt import Claims, Signer
+from tests.unit.api.credentials import status_of, token_of
 from tests.unit.api.harness import SECRET, Api, run
-from tests.unit.api.test_roles import status_of, token_of
 
 CLAIMS = Claims(aud="test", sub="admin", role="admin", sid=keys.ADMINISTRATOR, iat=0, exp=1 << 40)
 

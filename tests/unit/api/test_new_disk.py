@@ -14,8 +14,8 @@ from raftos.client.contexts import Target
 from raftos.files.manager import Files
 from raftos.levels import LEVEL
 from raftos.state.domains import files, members
+from tests.unit.api.file_server import URL
 from tests.unit.api.harness import TOKEN, Api
-from tests.unit.api.test_content import URL
 
 
 async def place(api: Api, *holders: str) -> None:

@@ -11,8 +11,9 @@ from raftos.rpc.base import HOLDER, MEMBER
 from raftos.security import keys, passwords
 from raftos.state.domains import access, agents, files, members, quota, services, tasks, triggers
 from raftos.state.domains.agents import departed
+from tests.unit.api.credentials import agreed
 from tests.unit.api.harness import TOKEN, Api, advancing, run
-from tests.unit.api.test_roles import agreed
+from tests.unit.api.monitoring import warned
 from tests.unit.state.feeder import Feeder
 
 DAY_MS = departed.DAY_MS
@@ -24,15 +25,6 @@ async def token(api, name, role="user", days=None, **more):
     ttl_ms = days and int(days * DAY_MS)
     await agreed(api, access.CreateToken(made.id, keys.hashed(made), name, role, ttl_ms=ttl_ms, **more))
     return made
-
-
-async def warned(api, name, who=TOKEN):
-    status = (await api.get("/v1/status", authorization=f"Bearer {who}")).json
-    assert status["alarms"] == []
-    found = [each["message"] for each in status["warnings"] if each["alarm"] == name]
-    if who == TOKEN:
-        assert (f'warning="{name}"'.encode() in (await api.get("/metrics")).body) == bool(found)
-    return found
 
 
 def origin(made):

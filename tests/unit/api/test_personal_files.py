@@ -10,19 +10,10 @@ from msgspec.structs import replace
 from raftos.errors import Conflict, Denied, NotEnabled, NotReady, OutcomeUnknown
 from raftos.member.auth.authorizer import Authorizer
 from raftos.state.domains import files
+from tests.unit.api.credentials import personal
+from tests.unit.api.monitoring import requests_served
+from tests.unit.api.policy_checks import send
 from tests.unit.api.restricted import client_of, run, s3_request
-from tests.unit.api.test_required_grants import send
-
-
-async def personal(admin, name="ann", policies=("personal",)):
-    return (await admin.access.create_token("user", name=name, policies=list(policies))).token
-
-
-async def requests_served(api):
-    lines = (await api.get("/metrics")).body.decode().splitlines()
-    return sum(
-        float(each.split()[-1]) for each in lines if each.startswith("raftos_http_request_seconds_count")
-    )
 
 
 @pytest.mark.slow

@@ -17,7 +17,6 @@ from raftos.rpc.base import Identity
 from raftos.rpc.beacons import Announce, ListTopic
 from raftos.scheduler.secrets import read_secrets
 from raftos.state import db_files, storage
-from raftos.state.command import tag_of
 from raftos.state.domains import (
     agents,
     chat,
@@ -40,6 +39,7 @@ from raftos.state.domains.access import USER_ROLES, Origin, PutUser
 from raftos.state.domains.access.grants import KINDS, Grants, compile_grants
 from raftos.state.domains.tasks import Spec, Submit
 from raftos.state.domains.tasks.summaries import Summarize
+from tests.unit.api.policy_checks import send, sent
 from tests.unit.api.restricted import restricted_token, run
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import START_MS, Feeder
@@ -98,19 +98,6 @@ def db(tmp_path_factory):
         feeder.ok(txn(etcd.Put(b"a", lease=1), etcd.Put(b"b", lease=1), etcd.Put(b"c", lease=2)))
         with closing(storage.connect_reader(db_files.current_file(feeder.folder))) as connection:
             yield connection
-
-
-sent = set()
-
-
-def send(db, who, request, name=None):
-    sent.add(name := name or tag_of(type(request)))
-    rule = rule_for(who, name)
-    if rule.check:
-        rule.check(who, request)
-    if rule.lookup:
-        rule.lookup(db, who, request)
-    return rule.answer and rule.answer(db, who, request)
 
 
 def passes(check, *arguments):

@@ -8,7 +8,6 @@ import pwd
 import time
 from collections import Counter
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -22,27 +21,14 @@ from raftos.member.policy import roles, table
 from raftos.rpc.base import MEMBER
 from raftos.rpc.registry import SERVICES
 from raftos.security import keys, passwords
-from raftos.state.command import Command
 from raftos.state.domains import agents
-from raftos.state.domains.access import CreateToken, PutUser, RevokeToken, Role
+from raftos.state.domains.access import PutUser, RevokeToken, Role
 from raftos.state.domains.table import OFFERED, QUERIES
+from tests.unit.api.credentials import ROLES, agreed, status_of, token_of
 from tests.unit.api.harness import SECRET, Api, Response, run
 from tests.unit.api.watcher import Watcher
 
 VERBS = {verb.name: verb for verbs in SERVICES.values() for verb in verbs if not verb.is_open}
-ROLES: list[Role] = ["viewer", "user", "operator", "admin", "member", "agent"]
-
-
-async def agreed(api: Api, command: Command) -> None:
-    [outcome] = await api.member.submit(MEMBER, [(None, command)], time.monotonic() + 5)
-    assert isinstance(outcome, bytes), outcome
-
-
-async def token_of(api: Api, role: Role, **more: Any) -> str:
-    """Create a token with this role, and return it as an Authorization header value."""
-    token = keys.mint(keys.PLAIN)
-    await agreed(api, CreateToken(token.id, keys.hashed(token), "somebody", role, **more))
-    return f"Bearer {token}"
 
 
 def test_every_request_type_has_exactly_one_role() -> None:
@@ -81,12 +67,6 @@ def test_each_route_allows_exactly_the_permitted_roles(tmp_path: Path, role: Rol
         assert not names
 
     run(tmp_path, scenario)
-
-
-async def status_of(api: Api, header: str, path: str = "/v1/kv/list", body: Any = None) -> int:
-    if body is None:
-        return (await api.get(path, authorization=header)).status
-    return (await api.post(path, body, authorization=header)).status
 
 
 @pytest.mark.parametrize("kind", ["application/json", "application/msgpack"])

@@ -13,20 +13,10 @@ from raftos.rpc.agents import Told
 from raftos.security import keys
 from raftos.state.domains import agents
 from raftos.state.domains.access import MAX_DERIVED, MAX_REPLACED, TOKENS
-from raftos.state.domains.access.domain import due
+from tests.unit.api.credentials import agreed, expire, user, works
 from tests.unit.api.harness import advancing
+from tests.unit.api.monitoring import warned
 from tests.unit.api.restricted import client_of, run, s3_request
-from tests.unit.api.test_notices import warned
-from tests.unit.api.test_roles import agreed
-from tests.unit.api.test_users import user
-
-
-async def works(api, token):
-    return (await api.get("/v1/status", authorization=f"Bearer {token}")).status == 200
-
-
-async def expire(api):
-    await agreed(api, *api.member.read_now(lambda db: due(db, api.consensus.cluster_time_ms())))
 
 
 async def session_of(api, client):

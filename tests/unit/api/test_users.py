@@ -1,6 +1,5 @@
 """Reused names, passwords, personal tokens, the policy `personal`, and scoped secrets."""
 
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -10,9 +9,9 @@ from raftos.agent.accounts import Accounts
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
 from raftos.levels import LEVEL
 from raftos.rpc.users import PASSWORD, ChangePassword
-from raftos.security import keys
 from raftos.state.domains import agents, etcd
-from raftos.state.domains.access import MAX_PERSONAL_TOKENS, CreateToken, Origin
+from raftos.state.domains.access import MAX_PERSONAL_TOKENS, Origin
+from tests.unit.api.credentials import login_token, user
 from tests.unit.api.restricted import client_of, run
 
 CALLER = """
@@ -22,20 +21,6 @@ def init(ctx):
 def visit(ctx):
     return {"state": {"caller": ctx["caller"]}}
 """
-
-
-async def login_token(api, name):
-    """A login without the cost of a password check."""
-    token = keys.mint(keys.PLAIN)
-    await api.member.submit_own(CreateToken(token.id, keys.hashed(token), name, user=name), float("inf"))
-    return str(token)
-
-
-@asynccontextmanager
-async def user(api, admin, name, role="user", policies=("personal",)):
-    await admin.access.put_user(name, role, policies=policies)
-    async with client_of(api, await login_token(api, name)) as client:
-        yield client
 
 
 async def fill(client, name):

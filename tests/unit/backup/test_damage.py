@@ -2,29 +2,17 @@
 
 import errno
 import os
-import random
 
 import pytest
 
 from raftos.backup.results import DamagedBackup, TargetError
 from raftos.backup.target import DirectoryTarget
-from raftos.client.backup.chunk_reader import ChunkReader
 from raftos.errors import NotFound
-from tests.unit.backup.test_retention import backdate
+from tests.unit.backup.stored_backups import FILES, backdate, first, flip, forget, place_of
+
+__all__ = ["first"]  # Imported fixtures.
 
 pytestmark = pytest.mark.slow
-FILES = {f"/d/{number}": random.Random(number).randbytes(20_000) for number in range(4)}
-
-
-def place_of(target, content):
-    [pack] = [each for each in target.glob("packs/*") if content in each.read_bytes()]
-    return pack, pack.read_bytes().index(content)
-
-
-def flip(file, offset):
-    data = bytearray(file.read_bytes())
-    data[offset] ^= 1
-    file.write_bytes(data)
 
 
 def fail_reads(monkeypatch, pack, offset):
@@ -37,24 +25,6 @@ def fail_reads(monkeypatch, pack, offset):
         return read(own, name, start, length)
 
     monkeypatch.setattr(DirectoryTarget, "read", failing)
-
-
-def forget(client, monkeypatch, path):
-    """The cluster has neither the file nor, as after a garbage collection, its contents."""
-
-    async def without(*arguments):
-        return {name: data for name, data in (await read(*arguments)).items() if data != FILES[path]}
-
-    read = ChunkReader.read
-    client.files.rm(path)
-    client.files.purge(path)
-    monkeypatch.setattr(ChunkReader, "read", without)
-
-
-@pytest.fixture
-def first(client, target):
-    client.files.put_many(FILES.items())
-    return client.backup.create(target)
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,10 @@ from raftos.backup.repository import Repository, open_for_backup
 from raftos.backup.results import MAX_PATHS, DamagedBackup, TargetError
 from raftos.backup.retention import Retention
 from raftos.backup.target import BACKUPS, CONFIG, DirectoryTarget
-from tests.unit.backup.test_damage import FILES, flip, forget, place_of
-from tests.unit.backup.test_damage import first as first
+from tests.unit.backup.stored_backups import FILES, flip, forget, place_of
+from tests.unit.backup.stored_backups import first as first
+
+__all__ = ["first"]  # Imported fixtures.
 
 pytestmark = pytest.mark.slow
 

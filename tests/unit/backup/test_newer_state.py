@@ -11,7 +11,7 @@ from raftos.client import Client
 from raftos.errors import InvalidInput
 from raftos.state import snapshot
 from tests.unit.api.harness import TOKEN
-from tests.unit.gateways.test_s3 import Served
+from tests.unit.gateways.s3_harness import Served
 
 TABLES = "file_chunks file_entries file_folders file_segments file_versions secret_keys secrets tallies"
 

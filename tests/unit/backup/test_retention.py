@@ -4,28 +4,12 @@ import json
 import random
 from datetime import UTC, datetime, timedelta
 
-import msgspec
 import pytest
 
 from raftos.backup.repository import Repository, open_target
 from raftos.errors import InvalidInput, NotFound
 from tests.deploy.tools import output, program
-
-
-def backdate(client, target, times, changes=None):
-    """Store a backup for each UTC time, and return the times by backup id."""
-    client.backup.create(target)
-    repository = Repository(open_target(target), None)
-    [model] = repository.manifests()
-    repository.target.delete(model.name)
-    ids = {}
-    for sequence, text in enumerate(times):
-        at = datetime.fromisoformat(text).replace(tzinfo=UTC)
-        fields = {"id": f"{at:%Y%m%d-%H%M%S}-0000", "created_ms": int(at.timestamp() * 1000)}
-        backup = msgspec.structs.replace(model.backup, **fields, **(changes or {}).get(text, {}))
-        repository.write_manifest(msgspec.structs.replace(model, backup=backup, sequence=sequence))
-        ids[backup.id] = text
-    return ids
+from tests.unit.backup.stored_backups import backdate
 
 
 @pytest.mark.slow

@@ -15,13 +15,20 @@ from pathlib import Path
 
 import pytest
 
-from raftos.chunks.buffers import Buffers
-from raftos.chunks.content import CHUNK_BYTES, Damaged, Full, HashMismatch, Missing, name_of
+from raftos.chunks.content import Damaged, Full, HashMismatch, Missing, name_of
 from raftos.chunks.disk import SMALL_BYTES, Disk
+from tests.unit.chunks.disks import (
+    BUFFERS,
+    LONG,
+    ODD,
+    SHORT,
+    flip,
+    keep,
+    make_released_layout,
+    random_bytes,
+    read,
+)
 from tests.unit.filling import full_disk
-
-BUFFERS = Buffers(4)
-LONG, ODD, SHORT = CHUNK_BYTES, 100_001, 1_000
 
 
 @pytest.fixture
@@ -29,38 +36,6 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     disk = Disk(tmp_path, BUFFERS, floor_bytes=0)
     yield disk
     disk.close()
-
-
-def random_bytes(size_bytes: int, seed: int = 1) -> bytes:
-    return random.Random(seed).randbytes(size_bytes)
-
-
-def keep(disk: Disk, content: bytes, name: bytes | None = None) -> bytes:
-    buffer = BUFFERS.take()
-    buffer[: len(content)] = content
-    name = name or name_of(content)
-    try:
-        disk.keep(name, buffer, len(content))
-    finally:
-        BUFFERS.give(buffer)
-    return name
-
-
-def read(disk: Disk, name: bytes) -> bytes:
-    buffer = BUFFERS.take()
-    try:
-        return bytes(disk.read(name, buffer))
-    finally:
-        BUFFERS.give(buffer)
-
-
-def flip(file: Path, at: int) -> None:
-    """Flip one bit of a file; a negative `at` counts from the end."""
-    with file.open("r+b") as opened:
-        opened.seek(at, os.SEEK_END if at < 0 else os.SEEK_SET)
-        [byte] = opened.read(1)
-        opened.seek(-1, os.SEEK_CUR)
-        opened.write(bytes([byte ^ 4]))
 
 
 @pytest.mark.parametrize("size_bytes", [1, SHORT, SMALL_BYTES - 1, SMALL_BYTES, ODD, LONG - 1, LONG])
@@ -142,15 +117,6 @@ def test_flipped_bits_lose_only_the_affected_small_chunks(tmp_path: Path) -> Non
         assert {name: read(disk, name) for name in contents} == contents
         assert not disk.damaged()
         disk.close()
-
-
-def make_released_layout(folder):
-    (folder / "small" / "1").mkdir(parents=True)
-    with closing(sqlite3.connect(folder / "small" / "1" / "chunks.sqlite3")) as db:
-        db.executescript(
-            "PRAGMA page_size = 8192; PRAGMA auto_vacuum = INCREMENTAL; CREATE TABLE chunks "
-            "(name BLOB PRIMARY KEY, is_packed INTEGER NOT NULL, body BLOB NOT NULL) STRICT, WITHOUT ROWID"
-        )
 
 
 def test_broken_index_of_small_chunks_loses_nothing(tmp_path):

@@ -15,16 +15,16 @@ from raftos.chunks.content import Damaged, Missing, name_of
 from raftos.chunks.disk import Disk
 from raftos.chunks.salvage import PAGE_BYTES
 from raftos.chunks.small_file import SmallFile, create, row_of
-from tests.unit.chunks.test_disk import BUFFERS, make_released_layout, random_bytes, read
-
-CONTENTS = {
-    name_of(each): each
-    for each in (random_bytes(50 + 9 * seed + 20_000 * (seed % 50 == 0), seed) for seed in range(300))
-}
-
-
-def opened(folder):
-    return closing(Disk(folder, BUFFERS, floor_bytes=0))
+from tests.unit.chunks.disks import (
+    BUFFERS,
+    CONTENTS,
+    everything,
+    maintain,
+    make_released_layout,
+    opened,
+    random_bytes,
+    read,
+)
 
 
 def fill(folder):
@@ -33,21 +33,12 @@ def fill(folder):
     return folder / "small" / "1" / "chunks.sqlite3"
 
 
-def maintain(disk):
-    while disk.small.maintain(disk.free_bytes()):
-        pass
-
-
 def used_bytes(folder):
     return sum(file.stat().st_size for file in folder.glob("small/*/*"))
 
 
 def open_files(folder):
     return [each for each in Path("/proc/self/fd").iterdir() if each.resolve().is_relative_to(folder)]
-
-
-def everything(disk):
-    return {name: read(disk, name) for name in disk.has(CONTENTS)}
 
 
 HEADER_DAMAGE = {

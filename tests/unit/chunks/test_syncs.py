@@ -11,7 +11,7 @@ from raftos.chunks.content import name_of
 from raftos.chunks.disk import Disk
 from raftos.chunks.small_file import DATABASE, SmallFile, create
 from raftos.common.durable import make_folder, write_file
-from tests.unit.chunks.test_disk import BUFFERS, ODD, SHORT, keep, random_bytes
+from tests.unit.chunks.disks import BUFFERS, ODD, SHORT, keep, random_bytes
 
 SYNCHRONOUS_FULL = 2
 

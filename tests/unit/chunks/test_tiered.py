@@ -1,47 +1,20 @@
 """Moves between the hot and the cold tier, on real directories."""
 
 import os
-import random
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from itertools import count
 
 import pytest
 
-from raftos.chunks.buffers import Buffers
 from raftos.chunks.cold import ColdTier
 from raftos.chunks.cold_owner import ColdOwner
 from raftos.chunks.content import Damaged, Missing, name_of
-from raftos.chunks.tiered import TieredDisk
 from raftos.common.cold_record import RECORD_FILE
 from raftos.errors import NoSpace, StartupError
+from tests.unit.chunks.tiers import ALWAYS, BUFFERS, CONTENT, NAME, OWNER, keep, opened, tiers_of
 from tests.unit.filling import full_disk
-
-BUFFERS = Buffers(2)
-CONTENT = random.Random(1).randbytes(70_001)
-NAME = name_of(CONTENT)
-OWNER = ColdOwner("cluster", "a", "id")
-ALWAYS = float("inf")
-
-
-def opened(folder, owner=OWNER):
-    for name in ("hot", "cold"):
-        (folder / name).mkdir(parents=True, exist_ok=True)
-    return closing(
-        TieredDisk(folder / "hot", BUFFERS, 0, ColdTier(folder / "hot", str(folder / "cold"), owner))
-    )
-
-
-def keep(disk, content=CONTENT):
-    buffer = BUFFERS.take()
-    buffer[: len(content)] = content
-    disk.keep(name_of(content), buffer, len(content))
-
-
-def tiers_of(folder, name=NAME):
-    return [tier for tier in ("hot", "cold") if any((folder / tier).rglob(f"{name.hex()}*"))]
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ import pytest
 
 from raftos import Client
 from raftos.chunks.content import name_of
-from tests.unit.chunks.test_disk import random_bytes
+from tests.unit.chunks.disks import random_bytes
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow

@@ -2,13 +2,14 @@
 
 import signal
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import psutil
 import pytest
 
 from raftos.client import Client
 from raftos.client.process_tree import ProcessTree, run_command
+from tests.unit.cli.processes import is_alive
 from tests.unit.cli.terminal import CTRL_C, RAFTOS, Terminal
 from tests.waiting import wait_until
 
@@ -17,12 +18,6 @@ pytestmark = pytest.mark.usefixtures("cluster")
 LOCK = ("lock", "acquire", "x", "--ttl", "5")
 CHILD = "sh -c 'echo $$; exec sleep 100'; true"
 DAEMON = "(setsid env -i sleep 100 & echo $!)"
-
-
-def is_alive(process):
-    with suppress(psutil.NoSuchProcess):
-        return process.status() != psutil.STATUS_ZOMBIE
-    return False
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import expand_options
 from raftos_cli.common.env_file import read_env_files
-from tests.unit.cli.test_usage import ALL
+from tests.unit.cli.command_tree import ALL
 
 
 def test_every_command_with_env_has_env_file():

@@ -6,7 +6,6 @@ import errno
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
@@ -15,23 +14,10 @@ import pytest
 
 from raftos.errors import BY_CODE, error_for
 from raftos_cli.common.base import Command, Duration, Group
-from raftos_cli.main import Root, root, wants_json
+from raftos_cli.main import Root, wants_json
+from tests.unit.cli.command_tree import ALL
 from tests.unit.cli.conftest import Raftos
 
-
-def commands(
-    group: click.Group, path: tuple[str, ...] = ()
-) -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    context = click.Context(group)
-    for name in group.list_commands(context):
-        command = group.get_command(context, name)
-        assert command is not None
-        yield (*path, name), command
-        if isinstance(command, click.Group):
-            yield from commands(command, (*path, name))
-
-
-ALL = dict(commands(root))
 VERBS = [path for path, command in ALL.items() if not isinstance(command, click.Group)]
 
 

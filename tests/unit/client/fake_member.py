@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from raftos.client import AsyncClient
 from raftos.errors import ErrorBody, NoQuorum, NotReady, OutcomeUnknown, RaftosError
 from raftos.rpc.secrets import SET as SET_SECRET
 from raftos.state.command import parse_request_id
@@ -159,3 +160,16 @@ async def members(count: int = 1) -> AsyncIterator[list[Member]]:
         yield started
     finally:
         await asyncio.gather(*(member.stop() for member in started))
+
+
+@asynccontextmanager
+async def client_of(
+    listed: list[Member], *, timeout_s: float = 5.0, attempt_timeout_s: float = 0.5
+) -> AsyncIterator[AsyncClient]:
+    endpoints = [member.endpoint for member in listed]
+    async with AsyncClient(endpoints, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s) as client:
+        yield client
+
+
+def applied_once(member: Member) -> bool:
+    return all(version == 1 for _, version in member.cluster.values.values())

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
-from raftos.client import AsyncClient
 from raftos.client.http.pool import Request
 from raftos.errors import (
     Conflict,
@@ -23,22 +20,19 @@ from raftos.errors import (
     Unreachable,
     error_for,
 )
-from tests.unit.client.fake_member import GARBAGE, HANG, NO_QUORUM, RESET, UNKNOWN, Fault, Member, members
+from tests.unit.client.fake_member import (
+    GARBAGE,
+    HANG,
+    NO_QUORUM,
+    RESET,
+    UNKNOWN,
+    Fault,
+    applied_once,
+    client_of,
+    members,
+)
 
 pytestmark = pytest.mark.timeout(30)
-
-
-@asynccontextmanager
-async def client_of(
-    listed: list[Member], *, timeout_s: float = 5.0, attempt_timeout_s: float = 0.5
-) -> AsyncIterator[AsyncClient]:
-    endpoints = [member.endpoint for member in listed]
-    async with AsyncClient(endpoints, timeout_s=timeout_s, attempt_timeout_s=attempt_timeout_s) as client:
-        yield client
-
-
-def applied_once(member: Member) -> bool:
-    return all(version == 1 for _, version in member.cluster.values.values())
 
 
 @pytest.mark.parametrize("applies_first", [False, True])

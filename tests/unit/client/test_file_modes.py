@@ -18,7 +18,7 @@ from raftos.client.blocking import Background
 from raftos.client.files import handles
 from raftos.errors import Conflict, InvalidInput, NotFound, Unreachable
 from raftos.state.domains.files import CHUNK_BYTES
-from tests.unit.client.test_sync import run
+from tests.unit.client.programs import run
 
 WRITING = ("wb", "w", "wt", "bw", "w+b", "wb+", "ab", "a", "a+b", "r+b", "r+")
 

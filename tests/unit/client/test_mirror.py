@@ -15,26 +15,16 @@ import pytest
 
 from raftos import Client
 from raftos.client import AsyncClient
-from raftos.client.events import EventSource
-from raftos.client.kv.mirror import AsyncMirror
 from raftos.errors import InvalidInput
 from raftos.state import events
 from raftos.state.domains.kv import Put, TxnDelete, TxnPut
-from tests.unit.client.test_sync import run
+from tests.unit.client.mirror_faults import lose_member
+from tests.unit.client.programs import run
 from tests.waiting import until
 
 pytestmark = [pytest.mark.timeout(60), pytest.mark.usefixtures("cluster")]
 
 WAIT_S = 5.0
-
-
-def lose_member(mirror: AsyncMirror) -> None:
-    """Abort the connection of the mirror's event stream."""
-    following = mirror.source._following
-    assert following is not None
-    assert isinstance(following.source, EventSource)
-    if following.source._stream is not None:
-        following.source._stream.abort()
 
 
 async def test_mirror_tracks_its_prefix_and_reports_changes() -> None:

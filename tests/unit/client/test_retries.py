@@ -6,8 +6,17 @@ from itertools import product
 import pytest
 
 from raftos.errors import Expired, NoSpace, NotReady, OutcomeUnknown, Overloaded, RaftosError, RateLimited
-from tests.unit.client.fake_member import GARBAGE, HANG, NO_QUORUM, PROXY_ERROR, RESET, UNKNOWN, members
-from tests.unit.client.test_failover import applied_once, client_of
+from tests.unit.client.fake_member import (
+    GARBAGE,
+    HANG,
+    NO_QUORUM,
+    PROXY_ERROR,
+    RESET,
+    UNKNOWN,
+    applied_once,
+    client_of,
+    members,
+)
 
 LOST = list(product([HANG, RESET, PROXY_ERROR, UNKNOWN], [True, False]))
 """A fault, and whether the write is applied before it."""

@@ -6,8 +6,7 @@ from raftos.client.outages import Wait
 from raftos.client.tasks.output import SLOW_NODE_RETRIES, MissingOutput, OutputReader
 from raftos.errors import NodeDown, Unavailable
 from raftos.state.domains.tasks.types import TaskDetail
-from tests.unit.client.fake_member import members
-from tests.unit.client.test_failover import client_of
+from tests.unit.client.fake_member import client_of, members
 
 ENDED = TaskDetail(
     id="7", state="failed", attempt=1, node="n4", argv=("x",), needs={}, priority=50, created_ms=0, since_ms=0

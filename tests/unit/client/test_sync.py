@@ -6,8 +6,6 @@ import asyncio
 import gc
 import inspect
 import signal
-import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +17,7 @@ from raftos import Client
 from raftos.client.aio import AsyncClient
 from raftos.client.namespaces import AsyncNouns
 from raftos.errors import Conflict, InvalidInput, NotFound, OutcomeUnknown, Unreachable
+from tests.unit.client.programs import run
 
 pytestmark = pytest.mark.timeout(30)
 
@@ -169,17 +168,6 @@ def test_garbage_collected_client_stops_its_thread() -> None:
         time.sleep(0.05)
         gc.collect()
     assert threads() == 0
-
-
-def run(code: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        # Since 3.12, Python warns about forking a multithreaded process.
-        [sys.executable, "-W", "error", "-W", "ignore:This process:DeprecationWarning", "-c", code],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-    )
 
 
 def test_the_interpreter_exits_cleanly_with_a_client_open(cluster: list[str]) -> None:

@@ -12,7 +12,7 @@ from raftos.client.kv import AsyncKv
 from raftos.state.domains.kv import Put, TxnDelete, TxnPut
 from raftos_cli.kv import watch
 from tests.unit.cli.conftest import raftos as raftos
-from tests.unit.client.test_mirror import lose_member
+from tests.unit.client.mirror_faults import lose_member
 from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("cluster")

@@ -17,7 +17,6 @@ import pytest
 import structlog
 import uvloop
 
-from raftos.config import Config, Voter
 from raftos.consensus import disk
 from raftos.consensus.base import Role
 from raftos.consensus.calls import merge_results
@@ -30,12 +29,13 @@ from raftos.consensus.raft.guard import NO_OP
 from raftos.consensus.raft.messages import Acknowledged, Answered, Append
 from raftos.consensus.raft.proposals import MAX_BATCH_REQUESTS
 from raftos.consensus.snapshots import Header, SnapshotStore, Stored, pieces_of
-from raftos.consensus.startup import Opened, open_member
+from raftos.consensus.startup import open_member
 from raftos.errors import NoQuorum, NotReady, OutcomeUnknown
 from raftos.state.command import encode_entry, encode_request, is_ok, new_request_id
 from raftos.state.domains.kv import Put
 from raftos.state.machine import Machine
-from tests.unit.consensus.test_messages import NESTED
+from tests.unit.consensus.driver_harness import config, leading, opened, puts
+from tests.unit.consensus.wire import DEEPLY_NESTED_FRAME
 
 APPLY_S = 0.02
 
@@ -84,46 +84,6 @@ class NotingDriver(Driver):
                 self.notes.put_nowait(f"acknowledged {message.next_index - 1}")
 
 
-def config(folder: Path, *, others: Sequence[str] = (), heartbeat_ms: int = 20) -> Config:
-    return Config(
-        cluster="test",
-        cluster_id="test",
-        member_id="m1",
-        name="n1",
-        data_dir=str(folder),
-        secret_file="unused",
-        voters=tuple(Voter(name, name, "127.0.0.1:0", "http://127.0.0.1:0") for name in ("m1", *others)),
-        peer_address="127.0.0.1:0",
-        api_address="127.0.0.1:0",
-        heartbeat_ms=heartbeat_ms,
-        election_timeout_ms=5 * heartbeat_ms,
-    )
-
-
-def opened(folder: Path, kind: type[Machine] = Machine) -> Opened:
-    """Open the journal, snapshots and state of member m1, with `kind` as the state machine class."""
-    journal = Journal.open(FileStorage(folder / "journal"), Identity("test", "m1"))
-    snapshots = SnapshotStore(FileStorage(folder / "snapshots"), "test")
-    return open_member(journal, snapshots, folder / "state", lambda state: kind(state, cluster_id="test"))
-
-
-@asynccontextmanager
-async def leading(folder: Path, kind: type[Driver] = Driver) -> AsyncIterator[tuple[Driver, Machine]]:
-    """Start a single-member cluster, and yield its driver and state machine once it leads."""
-    parts = opened(folder)
-    machine = parts.machine
-    driver = kind(config(folder), (bytes(32),), parts)
-    elected = asyncio.Event()
-    driver.on_role(lambda role, _: elected.set() if role == Role.LEADER else None)
-    await driver.start()
-    try:
-        await asyncio.wait_for(elected.wait(), 5)
-        yield driver, machine
-    finally:
-        await driver.stop()
-        machine.close()
-
-
 @asynccontextmanager
 async def following(folder: Path) -> AsyncIterator[tuple[Callable[[Append], None], Notes]]:
     """Start a follower with long timeouts. Yields a function that delivers an append, and the notes."""
@@ -143,14 +103,6 @@ async def following(folder: Path) -> AsyncIterator[tuple[Callable[[Append], None
 
 def entry(index: int, commit_index: int) -> Append:
     return Append(1, commit_index, index - 1, 1 if index > 2 else 0, [(bytes([NO_OP]), index, 1)])
-
-
-def puts(driver: Driver, count: int, value: bytes = b"v") -> list[bytes]:
-    time_ms = driver.cluster_time_ms()
-    return [
-        encode_request(new_request_id(time_ms), Put(key=f"key{number}", value=value))
-        for number in range(count)
-    ]
 
 
 async def longest_pause_s(until: Callable[[], bool]) -> float:
@@ -471,7 +423,7 @@ BAD_TEXT = b"\x92\xa1\xff\xa1x"
 
 @pytest.mark.parametrize(
     "frame",
-    [b"\xc1", NESTED, messages.encode(Answered(1, error=True, body=BAD_TEXT))],
+    [b"\xc1", DEEPLY_NESTED_FRAME, messages.encode(Answered(1, error=True, body=BAD_TEXT))],
     ids=["none", "nested", "answer"],
 )
 def test_malformed_frame_closes_the_link_without_stopping_the_member(

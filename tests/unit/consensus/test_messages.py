@@ -33,6 +33,7 @@ from raftos.consensus.raft.messages import (
     VoteGranted,
     VoteRequest,
 )
+from tests.unit.consensus.wire import DEEPLY_NESTED_FRAME
 
 ALL: list[Message] = [
     Append(3, 7, 8, 2, [(b"\x00payload", 9, 3), (b"\x01", 10, 3)]),
@@ -59,8 +60,6 @@ ALL: list[Message] = [
     Gossip((7, 901), {"b": "b:1"}, frozenset({("c", "c:1")}), ["a:2"]),
 ]
 
-NESTED = b"\x93\x07\x01" + b"\x91" * 1_000_000 + b"\x90"
-"""Deep enough also for Python 3.14 and later, which limit recursion by the size of the stack."""
 """A StaleTerm with an extra field, as a later version might send, that holds deeply nested lists."""
 
 
@@ -89,7 +88,7 @@ def test_every_message_type_is_covered() -> None:
         msgspec.msgpack.encode([7, -1]),
         msgspec.msgpack.encode([18, 1, 1, 2**63]),
         msgspec.msgpack.encode([18, 1, 1, -1]),
-        NESTED,
+        DEEPLY_NESTED_FRAME,
         messages.encode(StaleTerm(1)) + b"\x00",
     ],
 )

@@ -3,8 +3,8 @@
 import asyncio
 
 from raftos.consensus import replay
-from tests.unit.consensus.test_snapshot_manager import trimming
-from tests.unit.consensus.test_startup import fill
+from tests.unit.consensus.data_folders import fill
+from tests.unit.consensus.snapshot_harness import trimming
 
 
 def test_replay_ends_without_a_digest_if_the_log_is_compacted(tmp_path, monkeypatch):

@@ -5,68 +5,36 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
-from random import Random
-from typing import Any, Self
+from typing import Any
 
 import msgspec
 import pytest
 
-from raftos.config import Config
 from raftos.consensus.configuration import Configuration, encode
 from raftos.consensus.driver import Driver
-from raftos.consensus.journal import Journal
 from raftos.consensus.raft.guard import NO_OP
-from raftos.consensus.raft.messages import Message, SnapshotWanted
-from raftos.consensus.raft.replica import Replica
-from raftos.consensus.snapshots import CorruptSnapshot, Header, SnapshotStore, Stored, read_header
+from raftos.consensus.raft.messages import SnapshotWanted
+from raftos.consensus.snapshots import CorruptSnapshot, Header, Stored, read_header
 from raftos.consensus.snapshots.manager import RETRY_S, Policy, SnapshotManager
 from raftos.consensus.snapshots.worker import Worker
 from raftos.consensus.startup import Opened
 from raftos.errors import NotReady, RaftosError, StartupError
-from raftos.state.machine import CannotApply, Machine
-from tests.unit.consensus import test_startup
-from tests.unit.consensus.test_driver import config, opened, puts
+from raftos.state.machine import CannotApply
+from tests.unit.consensus import data_folders
+from tests.unit.consensus.driver_harness import config, opened
+from tests.unit.consensus.snapshot_harness import (
+    KIB,
+    Running,
+    SynchronousIo,
+    following,
+    replica_of,
+    run,
+    trimming,
+)
 from tests.waiting import until
-
-KIB = 1024
-
-
-class Running:
-    """A running single-member cluster that creates a snapshot after every 64 KiB of log."""
-
-    def __init__(self, folder: Path, **settings: int) -> None:
-        self.config: Config = msgspec.structs.replace(
-            config(folder), **({"snapshot_log_bytes": 64 * KIB, "snapshot_keep": 2} | settings)
-        )
-        self.folder = folder
-
-    async def __aenter__(self) -> Self:
-        self.folder.mkdir(exist_ok=True)
-        self.parts = opened(self.folder)
-        # Small segments, so that compaction has something to delete.
-        self.parts.journal._segment_bytes = 16 * KIB
-        self.driver = Driver(self.config, (bytes(32),), self.parts)
-        await self.driver.start()
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.driver.stop()
-        self.parts.machine.close()
-
-    @property
-    def snapshots(self) -> SnapshotStore:
-        return self.parts.snapshots
-
-    async def write(self, count: int, size_bytes: int = KIB) -> None:
-        for request in puts(self.driver, count, bytes(size_bytes)):
-            await self.driver.propose([request], time.monotonic() + 5)
-
-
-def run(scenario: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(scenario)
 
 
 @pytest.mark.slow
@@ -227,48 +195,6 @@ def test_member_with_corrupt_state_rejects_snapshot_requests(tmp_path: Path) -> 
     run(scenario())
 
 
-def replica_of(journal: Journal, applied_index: int = 0) -> Replica:
-    """Return the replica of member a in a cluster of three."""
-    return Replica(
-        member_id="a",
-        configuration=Configuration.of("abc"),
-        journal=journal,
-        applied_index=applied_index,
-        time_ms=0,
-        wall_ms=0,
-        now=0.0,
-        random=Random(0),
-    )
-
-
-class SynchronousIo:
-    """A `SnapshotIo` that runs every job synchronously."""
-
-    def __init__(self, machine: Machine, replica: Replica) -> None:
-        self._machine, self._replica = machine, replica
-        self.removed: list[str] = []
-
-    def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        try:
-            value = job()
-        except RaftosError as error:
-            value = error
-        done(value)
-
-    def restore_state(self, path: Path, stored: Stored) -> None:
-        self._machine.replace(path)
-        header = stored.header
-        self._replica.install(0.0, header.index, header.term, header.configuration, self._machine.time_ms)
-
-    def send(self, peer: str, generation: int, message: Message) -> None: ...
-
-    def remove_segments(self, names: list[str]) -> None:
-        self.removed += names
-
-    def now(self) -> float:
-        return 0.0
-
-
 def test_snapshot_is_discarded_if_corruption_is_found_during_the_copy(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with Running(tmp_path) as member:
@@ -312,22 +238,9 @@ def test_snapshot_is_discarded_if_corruption_is_found_during_the_write(tmp_path:
     run(scenario())
 
 
-@contextmanager
-def following(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, SynchronousIo]]:
-    """Yield a follower's data, its snapshot manager and its synchronous `SnapshotIo`."""
-    with test_startup.opened(folder) as parts:
-        replica = replica_of(parts.journal, parts.machine.applied_index)
-        world, policy = SynchronousIo(parts.machine, replica), Policy(keep=2)
-        yield (
-            parts,
-            SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, policy),
-            world,
-        )
-
-
 def received(parts: Opened, folder: Path, count: int) -> Stored:
     """Store a snapshot of `count` writes as if it had been downloaded from another member."""
-    [file] = test_startup.giver(folder, count).iterdir()
+    [file] = data_folders.giver(folder, count).iterdir()
     incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
     incoming.write(0, file.read_bytes())
     return incoming.complete()
@@ -342,16 +255,16 @@ def test_repeated_installs_respect_the_retention_count(tmp_path: Path) -> None:
         assert [stored.header.index for stored in parts.snapshots.all()] == [41, 31]
 
 
-@pytest.mark.parametrize("changes", test_startup.OTHER_VERSIONS)
+@pytest.mark.parametrize("changes", data_folders.OTHER_VERSIONS)
 def test_snapshot_of_an_incompatible_version_is_not_installed(
     tmp_path: Path, changes: dict[str, Any]
 ) -> None:
     """The state and the log are unchanged, and the leader's next offer can be downloaded."""
-    with test_startup.opened(tmp_path / "a") as parts:
+    with data_folders.opened(tmp_path / "a") as parts:
         replica = replica_of(parts.journal)
         world = SynchronousIo(parts.machine, replica)
         manager = SnapshotManager(world, parts.snapshots, parts.journal, parts.machine, replica, Policy())
-        [file] = test_startup.giver(tmp_path / "b", **changes).iterdir()
+        [file] = data_folders.giver(tmp_path / "b", **changes).iterdir()
         incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
         incoming.write(0, file.read_bytes())
         manager._on_downloaded(incoming.complete())
@@ -362,10 +275,10 @@ def test_snapshot_of_an_incompatible_version_is_not_installed(
 
 def test_old_log_is_deleted_once_the_install_is_durable(tmp_path: Path) -> None:
     """Otherwise the old log would be replayed at every start until the next local snapshot."""
-    with test_startup.opened(tmp_path / "a") as parts:
+    with data_folders.opened(tmp_path / "a") as parts:
         parts.journal._segment_bytes = KIB
         for _ in range(4):
-            test_startup.fill(parts, 8)
+            data_folders.fill(parts, 8)
     with following(tmp_path / "a") as (parts, manager, world):
         manager._on_downloaded(received(parts, tmp_path / "b", 50))
         manager.tick()
@@ -377,7 +290,7 @@ def test_old_log_is_deleted_once_the_install_is_durable(tmp_path: Path) -> None:
         manager.tick()
         assert len(world.removed) >= 3
         parts.journal.writer.remove(world.removed)
-    with test_startup.opened(tmp_path / "a") as parts:
+    with data_folders.opened(tmp_path / "a") as parts:
         assert (parts.journal.first_index, parts.machine.applied_index) == (52, 51)
 
 
@@ -494,24 +407,13 @@ def test_damaged_snapshot_is_replaced_immediately(tmp_path: Path) -> None:
     run(scenario())
 
 
-@contextmanager
-def trimming(folder: Path) -> Iterator[tuple[Opened, SnapshotManager, SynchronousIo]]:
-    """Like `following`, but with small segments and no log tail retained after compaction."""
-    with test_startup.opened(folder) as parts:
-        test_startup.fill(parts, 1)
-    with following(folder) as (parts, manager, world):
-        parts.journal._segment_bytes = KIB
-        manager._policy = Policy(log_bytes=0)
-        yield parts, manager, world
-
-
 def test_log_is_not_compacted_before_the_state_is_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a power cut could lose state that the log no longer covers."""
     with trimming(tmp_path / "a") as (parts, manager, world):
         for _ in range(4):
-            test_startup.fill(parts, 8)
+            data_folders.fill(parts, 8)
         with monkeypatch.context() as patched:
             patched.setattr(parts.machine, "sync", lambda: 1)
             manager._create()
@@ -523,12 +425,12 @@ def test_log_is_not_compacted_before_the_state_is_durable(
 def test_log_is_not_compacted_beyond_the_newest_snapshot(tmp_path: Path) -> None:
     """Even if the state is durable further, followers need the log to continue from the snapshot."""
     with trimming(tmp_path / "a") as (parts, manager, _):
-        test_startup.fill(parts, 8)
+        data_folders.fill(parts, 8)
         manager._create()
         made = parts.snapshots.newest
         assert made is not None
         for _ in range(4):
-            test_startup.fill(parts, 8)
+            data_folders.fill(parts, 8)
         manager._compact()
         assert parts.journal.first_index <= made.header.index + 1
 
@@ -536,13 +438,13 @@ def test_log_is_not_compacted_beyond_the_newest_snapshot(tmp_path: Path) -> None
 def test_log_after_a_snapshot_being_served_is_retained(tmp_path: Path) -> None:
     """Otherwise the follower would need another snapshot right after installing this one."""
     with trimming(tmp_path / "a") as (parts, manager, _):
-        test_startup.fill(parts, 8)
+        data_folders.fill(parts, 8)
         manager._create()
         fetched = parts.snapshots.newest
         assert fetched is not None
         manager.received("b", 1, SnapshotWanted(fetched.header.index, fetched.header.term, 0))
         for _ in range(4):
-            test_startup.fill(parts, 8)
+            data_folders.fill(parts, 8)
         manager._create()
         assert parts.snapshots.newest != fetched
         assert parts.journal.first_index <= fetched.header.index + 1
@@ -550,8 +452,8 @@ def test_log_after_a_snapshot_being_served_is_retained(tmp_path: Path) -> None:
 
 def test_snapshot_records_term_and_configuration_at_its_index(tmp_path: Path) -> None:
     """The log continues with an uncommitted configuration in a later term."""
-    with test_startup.opened(tmp_path / "a") as parts:
-        test_startup.fill(parts, 5, term=1)
+    with data_folders.opened(tmp_path / "a") as parts:
+        data_folders.fill(parts, 5, term=1)
     with following(tmp_path / "a") as (parts, manager, _):
         parts.journal.append(encode(Configuration.of("abcd")), 7, 2)
         manager._create()
@@ -596,7 +498,7 @@ def test_request_during_a_copy_gets_the_writes_since(tmp_path: Path) -> None:
         copies, results, indexes = [], [], []
         manager._copier = lambda path, done: copies.append((parts.machine.copy_to(path), done))
         for _ in range(2):
-            test_startup.fill(parts, 3)
+            data_folders.fill(parts, 3)
             indexes.append(parts.machine.applied_index)
             manager.request(indexes[-1], results.append)
         while copies:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftos.state.space import DiskSpace
-from tests.unit.consensus.test_snapshot_manager import KIB, Running
+from tests.unit.consensus.snapshot_harness import KIB, Running
 from tests.waiting import until
 
 

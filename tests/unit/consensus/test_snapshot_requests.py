@@ -8,8 +8,8 @@ import pytest
 
 from raftos.errors import NotReady
 from raftos.state.machine import CannotApply
-from tests.unit.chunks.test_disk import flip
-from tests.unit.consensus.test_snapshot_manager import Running, run
+from tests.unit.chunks.disks import flip
+from tests.unit.consensus.snapshot_harness import Running, run
 from tests.waiting import until
 
 

@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 from structlog.testing import capture_logs
 
@@ -20,76 +19,18 @@ from raftos.config import Config, Voter
 from raftos.consensus.configuration import Configuration, decode, encode
 from raftos.consensus.journal import Identity, Journal, Writer
 from raftos.consensus.quorum_recovery import TERMS_AHEAD, make_sole_voter
-from raftos.consensus.raft.guard import NO_OP, REGULAR
-from raftos.consensus.snapshots import Header, SnapshotStore, Stored, pieces_of
+from raftos.consensus.raft.guard import NO_OP
+from raftos.consensus.snapshots import SnapshotStore
 from raftos.consensus.startup import Opened, open_data, open_member, write_now
 from raftos.errors import StartupError
-from raftos.levels import FORMAT, LEVEL, OLDEST_FORMAT
+from raftos.levels import LEVEL
 from raftos.state import db_files, migrations
-from raftos.state.command import encode_entry, encode_request, new_request_id
-from raftos.state.domains.kv import Get, Put
+from raftos.state.domains.kv import Get
 from raftos.state.machine import Machine
+from tests.unit.consensus.data_folders import OTHER_VERSIONS, fill, giver, opened, snapshot
 from tests.unit.consensus.forgetful import ForgetfulStorage, PowerCut
 from tests.unit.damaging import overwrite
 from tests.unit.enabling import enabled
-
-EPOCH_MS = 1_700_000_000_000
-CONFIGURATION = encode(Configuration.of("abc"))
-
-
-@contextmanager
-def opened(folder: Path) -> Iterator[Opened]:
-    folder.mkdir(exist_ok=True)
-    parts = open_data(folder, "cluster", "a")
-    try:
-        yield parts
-    finally:
-        parts.machine.close()
-        parts.snapshots.close()
-        parts.journal.close()
-
-
-def put(number: int) -> bytes:
-    request = encode_request(new_request_id(EPOCH_MS), Put(key="key", value=b"%d" % number))
-    return encode_entry(EPOCH_MS + number, [request])
-
-
-def fill(parts: Opened, count: int, *, term: int = 1) -> None:
-    """Append and apply some entries, durably."""
-    journal = parts.journal
-    if journal.last_index == 0:
-        journal.append(bytes((NO_OP,)), 1, 0)
-        parts.machine.apply([(1, b"")])
-    journal.set_hard_state(term, "a")
-    for _ in range(count):
-        index = journal.last_index + 1
-        journal.append(bytes((REGULAR,)) + put(index), index, term)
-        parts.machine.apply([(index, put(index))])
-    write = journal.take()
-    assert write is not None
-    journal.writer.write(write)
-    journal.finish(write)
-    parts.machine.sync()
-
-
-def snapshot(parts: Opened, folder: Path, *, term: int = 1, **changes: Any) -> Stored:
-    """Write a snapshot of the current state, with the header fields in `changes` overridden."""
-    copied = parts.machine.copy_to(folder / "copy.sqlite3")
-    header = Header(
-        "cluster",
-        copied.applied_index,
-        term,
-        CONFIGURATION,
-        copied.time_ms,
-        copied.revision,
-        copied.state_hash,
-        copied.format,
-        copied.size_bytes,
-        "1.0",
-        0,
-    )
-    header = msgspec.structs.replace(header, **changes)
-    return parts.snapshots.write(header, pieces_of(folder / "copy.sqlite3"))
 
 
 def value(machine: Machine) -> bytes:
@@ -99,14 +40,6 @@ def value(machine: Machine) -> bytes:
     finally:
         reader.close()
     return found
-
-
-def giver(folder: Path, count: int = 30, *, term: int = 1, **changes: Any) -> Path:
-    """Create another member with a snapshot of `count` writes, and return its snapshot directory."""
-    with opened(folder) as parts:
-        fill(parts, count, term=term)
-        snapshot(parts, folder, term=term, **changes)
-    return folder / "snapshots"
 
 
 def test_empty_directory_starts_a_new_member(tmp_path: Path) -> None:
@@ -404,15 +337,6 @@ def test_log_is_not_reset_to_a_damaged_snapshot(tmp_path: Path) -> None:
     file.unlink()
     with opened(tmp_path / "a") as parts:
         assert parts.journal.last_index == parts.machine.applied_index == 6
-
-
-OTHER_VERSIONS: list[dict[str, Any]] = [
-    {"state_format": FORMAT + 1},
-    {"state_format": OLDEST_FORMAT - 1},
-    {"configuration": encode(Configuration.of("abc")).replace(b"voter", b"ghost")},
-    {"configuration": b"\x10\x92\x91\x93\xa1\xff"},
-]
-"""Overrides of header fields that make a snapshot look like one from an incompatible version."""
 
 
 @pytest.mark.parametrize("changes", OTHER_VERSIONS)

@@ -23,6 +23,9 @@ from raftos.consensus.raft.messages import Message
 from raftos.consensus.raft.replica import Replica
 from tests.simulation.storage import SimulatedStorage
 
+DEEPLY_NESTED_FRAME = b"\x93\x07\x01" + b"\x91" * 1_000_000 + b"\x90"
+"""Deep enough also for Python 3.14 and later, which limit recursion by the size of the stack."""
+
 TICK_S = 0.025
 EPOCH_MS = 1_700_000_000_000
 

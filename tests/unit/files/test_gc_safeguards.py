@@ -8,7 +8,7 @@ from raftos.chunks.content import name_of
 from raftos.errors import NotReady
 from raftos.files.gc import GarbageCollector, spared_until
 from raftos.files.store import Store
-from tests.unit.files.test_foreign_chunks import NAME, Others
+from tests.unit.files.other_members import NAME, Others
 
 WITH_THIS_MEMBER = ("a", "b", Others.own_id)
 

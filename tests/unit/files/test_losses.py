@@ -7,7 +7,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftos.chunks.content import name_of
-from raftos.client import AsyncClient
 from raftos.client.files.chunker import Chunker
 from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos.files import repair as keeping
@@ -15,9 +14,8 @@ from raftos.files.pools import BUFFERS
 from raftos.levels import LEVEL
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
-from tests.unit.api import test_content
-from tests.unit.api.harness import TOKEN
-from tests.unit.api.test_content import LONG
+from tests.unit.api.file_server import LONG
+from tests.unit.files.harness import lost, run
 from tests.waiting import until
 
 UPLOAD, WHOLE, SHA256 = b"u" * 16, b"w" * 16, "0" * 64
@@ -34,22 +32,8 @@ COMMITS = {
 }
 
 
-def run(directory, scenario):
-    async def connected(api):
-        endpoint = f"http://127.0.0.1:{api.port}"
-        await api.member.register()
-        async with AsyncClient([endpoint], token=TOKEN) as client:
-            await scenario(api, client.files)
-
-    test_content.run(directory, connected)
-
-
 def lose(api, *contents):
     api.files.store.disk.remove([name_of(each) for each in contents])
-
-
-async def lost(fs):
-    return [(each.path, each.version, each.state) for each in (await fs.fsck()).lost]
 
 
 @pytest.mark.parametrize("kind", COMMITS)

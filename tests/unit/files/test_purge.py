@@ -10,8 +10,8 @@ from raftos.files import verify
 from raftos.levels import LEVEL
 from raftos.rpc.chunks import VERIFY, VerifyFiles
 from raftos.state.domains import files
-from tests.unit.chunks.test_disk import flip, random_bytes
-from tests.unit.files.test_losses import run
+from tests.unit.chunks.disks import flip, random_bytes
+from tests.unit.files.harness import run
 from tests.waiting import until
 
 

@@ -5,9 +5,9 @@ import sqlite3
 from raftos.chunks.content import name_of
 from raftos.files import salvage
 from raftos.state.domains import files
-from tests.unit.api.test_content import URL
-from tests.unit.chunks.test_disk import random_bytes
-from tests.unit.files.test_losses import lost, run
+from tests.unit.api.file_server import URL
+from tests.unit.chunks.disks import random_bytes
+from tests.unit.files.harness import lost, run
 from tests.waiting import until
 
 

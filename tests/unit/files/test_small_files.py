@@ -11,8 +11,8 @@ from raftos.files import repair
 from raftos.rpc.base import MEMBER
 from raftos.rpc.chunks import ReadStore
 from raftos.state.domains import files
-from tests.unit.api.test_content import URL
-from tests.unit.files.test_losses import run
+from tests.unit.api.file_server import URL
+from tests.unit.files.harness import run
 from tests.waiting import until
 
 

@@ -12,7 +12,7 @@ from raftos.chunks.space import Space
 from raftos.chunks.tiered import TieredDisk
 from raftos.errors import NoSpace, RaftosError
 from raftos.files import tiering
-from tests.unit.chunks.test_tiered import ALWAYS, BUFFERS, CONTENT, NAME, OWNER, keep, opened, tiers_of
+from tests.unit.chunks.tiers import ALWAYS, BUFFERS, CONTENT, NAME, OWNER, keep, opened, tiers_of
 from tests.waiting import until
 
 

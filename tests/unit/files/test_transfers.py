@@ -15,8 +15,9 @@ from raftos.errors import InvalidInput
 from raftos.files import pools, spool, store, upload
 from raftos.files.pools import BUFFERS, BufferPool
 from raftos.rpc.base import MEMBER
+from tests.unit.api.file_server import LONG, URL, run
 from tests.unit.api.harness import TOKEN, Peer
-from tests.unit.api.test_content import LONG, URL, run
+from tests.unit.files.harness import held
 from tests.waiting import until
 
 CHUNK = LONG[:CHUNK_BYTES]
@@ -34,11 +35,6 @@ ROUTES = {
 @pytest.fixture(autouse=True)
 def short_hold(monkeypatch):
     monkeypatch.setattr(spool, "HOLD_S", 0.01)
-
-
-def held(api):
-    """Buffers in use, and open spool files."""
-    return sum(pool.in_use for pool in api.files.store.pools.values()), api.files.store.open_spools
 
 
 async def stall(api, stack, method, target, content):

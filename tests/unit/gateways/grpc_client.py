@@ -15,7 +15,7 @@ from raftos.gateways.etcd.grpc.gateway import GrpcGateway
 from raftos.gateways.etcd.grpc.listener import DualConnection
 from raftos.gateways.etcd.grpc.messages import MESSAGES
 from tests.unit.api.harness import TOKEN
-from tests.unit.gateways.test_etcd import gateway_of
+from tests.unit.gateways.etcd_harness import gateway_of
 
 WATCH = "Watch/Watch"
 

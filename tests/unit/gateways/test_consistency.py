@@ -8,8 +8,8 @@ import pytest
 
 from raftos.gateways.s3.call import Call
 from tests.unit.api.harness import TOKEN, Api
-from tests.unit.gateways.test_etcd import call_ok, gateway_of, make_request, text, watch_during
-from tests.unit.gateways.test_s3 import Served, code_of
+from tests.unit.gateways.etcd_harness import call_ok, gateway_of, make_request, text, watch_during
+from tests.unit.gateways.s3_harness import Served, code_of
 
 KEY = {"key": text(b"a")}
 

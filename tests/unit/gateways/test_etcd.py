@@ -4,39 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
-from typing import Any, cast
 
 import msgspec
 import pytest
 
-from raftos.api.http.connection import Request
-from raftos.api.http.responses import Outlet, StreamResponse
+from raftos.api.http.responses import StreamResponse
 from raftos.common.background import failures
 from raftos.gateways.etcd import watch as watching
-from raftos.gateways.etcd.gateway import Gateway
-from raftos.member.auth.access import AccessService
 from raftos.member.handlers.beacons import MAX_BEACONS
 from raftos.node import etcd
 from raftos.rpc.cluster import Alarm
 from raftos.security import keys
-from raftos.security.throttle import AuthThrottle
 from raftos.state.dedup import REJECT_AFTER_MS
 from raftos.state.domains.access import RevokeToken
+from tests.unit.api.credentials import agreed, token_of
 from tests.unit.api.harness import TOKEN, Api, run
-from tests.unit.api.test_roles import agreed, token_of
-
-
-def gateway_of(api: Api, name: str = "n1", *, is_open: bool = False) -> Gateway:
-    member = api.members[name]
-    access = AccessService(member, keys.PLAIN)
-    return Gateway(member, access, AuthThrottle(), "http://127.0.0.1:1", is_open=is_open)
-
-
-def make_request(path: str, body: Any, bearer: str = "") -> Request:
-    headers = {b"authorization": bearer.encode()} if bearer else {}
-    return Request("POST", path, headers=headers, body=msgspec.json.encode(body), remote="10.0.0.9")
+from tests.unit.gateways.etcd_harness import (
+    RecordingOutlet,
+    call_ok,
+    gateway_of,
+    make_request,
+    text,
+    watch_during,
+)
 
 
 def test_wrong_password_is_counted(tmp_path: Path) -> None:
@@ -75,17 +66,6 @@ def test_login_at_an_open_listener_gets_etcds_error(tmp_path: Path) -> None:
         assert (refused.status, msgspec.json.decode(refused.body)["code"]) == (412, 9)
 
     run(tmp_path, scenario)
-
-
-def text(value: bytes) -> str:
-    return base64.b64encode(value).decode()
-
-
-async def call_ok(gateway: Gateway, path: str, body: Any) -> Any:
-    """Send a request as the administrator, assert that it succeeds, and return the decoded response."""
-    answer = await gateway.answer(make_request(path, body, f"Bearer {TOKEN}"))
-    assert answer.status == 200, answer.body
-    return msgspec.json.decode(answer.body)
 
 
 def test_camel_case_and_null_fields_are_accepted(tmp_path: Path) -> None:
@@ -158,21 +138,6 @@ def test_lease_ttl_decreases_without_writes(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-class RecordingOutlet(Outlet):
-    """An outlet that records everything written to it."""
-
-    backlog_bytes = 0
-
-    def __init__(self) -> None:
-        self.data = b""
-
-    def write(self, block: Any) -> None:
-        self.data += block
-
-    async def drained(self) -> None:
-        """Return immediately."""
-
-
 def test_watch_ends_when_its_login_is_revoked(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
@@ -190,20 +155,6 @@ def test_watch_ends_when_its_login_is_revoked(tmp_path: Path) -> None:
         assert b"events" not in outlet.data
 
     run(tmp_path, scenario)
-
-
-async def watch_during(
-    gateway: Gateway, wanted: Any, meanwhile: Callable[[], Awaitable[object]]
-) -> list[Any]:
-    """Watch as the administrator while `meanwhile` runs, and return the messages received."""
-    answer = await gateway.answer(make_request("/v3/watch", {"create_request": wanted}, f"Bearer {TOKEN}"))
-    assert isinstance(answer, StreamResponse), answer.body
-    outlet = RecordingOutlet()
-    watch = asyncio.create_task(cast("Coroutine[Any, Any, None]", answer.run(outlet)))
-    await meanwhile()
-    watch.cancel()
-    await asyncio.wait([watch])
-    return [msgspec.json.decode(line)["result"] for line in outlet.data.split(b"\r\n")[1::2]]
 
 
 def test_watch_gets_progress_notifications_while_other_keys_change(

@@ -15,8 +15,8 @@ from raftos.gateways.etcd.grpc import call, connection, gateway
 from raftos.gateways.etcd.range_index import RangeIndex
 from raftos.gateways.etcd.service import EtcdService
 from raftos.state.domains import etcd
+from tests.unit.api.credentials import token_of
 from tests.unit.api.harness import TOKEN, run
-from tests.unit.api.test_roles import token_of
 from tests.unit.gateways.grpc_client import WATCH, framed, listening
 
 

@@ -10,8 +10,8 @@ from raftos.gateways.etcd import responses, watch
 from raftos.gateways.etcd.range_index import RangeIndex
 from raftos.state.domains import etcd
 from tests.unit.api.harness import run
+from tests.unit.gateways.etcd_harness import call_ok, gateway_of, text, watch_during
 from tests.unit.gateways.grpc_client import listening
-from tests.unit.gateways.test_etcd import call_ok, gateway_of, text, watch_during
 
 KEYS = [b"k%02d" % number for number in range(20)]
 PUTS = [{"request_put": {"key": key, "value": key}} for key in KEYS]

@@ -10,10 +10,10 @@ from raftos.gateways.etcd import errors, watch
 from raftos.gateways.etcd.grpc import gateway
 from raftos.state.domains import etcd
 from raftos.state.domains.access import RevokeToken
+from tests.unit.api.credentials import agreed, token_of
 from tests.unit.api.harness import TOKEN, run
-from tests.unit.api.test_roles import agreed, token_of
+from tests.unit.gateways.etcd_harness import call_ok, make_request, text
 from tests.unit.gateways.grpc_client import framed, listening
-from tests.unit.gateways.test_etcd import call_ok, make_request, text
 
 LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
 

@@ -10,8 +10,8 @@ from raftos.config import Config, validate
 from raftos.errors import StartupError
 from raftos.node.hostnames import certificate_names
 from tests.unit.api.harness import run
+from tests.unit.gateways.etcd_harness import call_ok, gateway_of
 from tests.unit.gateways.grpc_client import framed, listening
-from tests.unit.gateways.test_etcd import call_ok, gateway_of
 
 
 def config_with(**settings):

@@ -5,10 +5,9 @@ from base64 import b64encode
 
 from raftos.state.domains.files import Mkdir, Move
 from raftos.state.features import required_level
-from tests.unit.gateways import test_s3
-from tests.unit.gateways.test_s3 import MIB, code_of
+from tests.unit.gateways.s3_harness import MIB, code_of, s3, served
 
-s3, served = test_s3.s3, test_s3.served
+__all__ = ["s3", "served"]  # Imported fixtures.
 
 
 def test_folder_keys_act_as_empty_objects(s3):

@@ -10,11 +10,11 @@ from botocore import UNSIGNED
 from raftos.gateways.s3.form_body import BLOCK_BYTES, MAX_FIELDS_BYTES
 from raftos.gateways.s3.gateway import BUCKET, OBJECT, PARTS
 from raftos.gateways.s3.xml import Document
-from tests.unit.gateways import test_s3_rules
-from tests.unit.gateways.test_s3 import MIB, code_of
-from tests.unit.gateways.test_s3_rules import keys_in, send, tags_of
+from tests.unit.gateways.s3_buckets import bucket, keys_in, personal_client, s3, send, served, tags_of
+from tests.unit.gateways.s3_harness import MIB, code_of
 
-served, s3, bucket = test_s3_rules.served, test_s3_rules.s3, test_s3_rules.bucket
+__all__ = ["bucket", "s3", "served"]  # Imported fixtures.
+
 BOUNDARY = "boundary"
 
 
@@ -158,7 +158,7 @@ def test_form_outside_its_policy_stores_nothing(s3, bucket):
 
 def test_form_has_the_grants_of_its_signer(served, s3):
     s3.create_bucket(Bucket="home")
-    ann = test_s3_rules.personal_client(served, "ann")
+    ann = personal_client(served, "ann")
     for key, status in (("ann/a", 204), ("bob/a", 403)):
         form = ann.generate_presigned_post("home", key)
         assert post(form["url"], encode(form["fields"], b"x")).status == status

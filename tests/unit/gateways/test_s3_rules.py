@@ -1,54 +1,25 @@
 """Object tags, CORS rules and lifecycle rules, through boto3."""
 
-import time
 from email.utils import parsedate_to_datetime
 from functools import partial
 
 import pytest
-import urllib3
 from botocore import UNSIGNED
 
 from raftos.client import Client
 from tests.unit.api.harness import TOKEN
-from tests.unit.gateways.test_s3 import Served, code_of
+from tests.unit.gateways.s3_buckets import bucket, personal_client, s3, send, served, tags_of
+from tests.unit.gateways.s3_harness import code_of
+
+__all__ = ["bucket", "s3", "served"]  # Imported fixtures.
 
 APP = "https://app.example.com"
 CORS = {"AllowedOrigins": ["https://*.example.com"], "AllowedMethods": ["GET", "PUT"]}
 EXPIRY = {"ID": "old logs", "Filter": {"Prefix": "logs/"}, "Status": "Enabled", "Expiration": {"Days": 2}}
 
 
-@pytest.fixture(scope="module")
-def served(tmp_path_factory):
-    found = Served(tmp_path_factory.mktemp("member"))
-    found.run(found.api.member.register())
-    yield found
-    found.api.machine.check()
-    found.close()
-
-
-@pytest.fixture(scope="module")
-def s3(served):
-    return served.client()
-
-
-@pytest.fixture
-def bucket(s3):
-    name = f"b{time.monotonic_ns()}"
-    s3.create_bucket(Bucket=name)
-    return name
-
-
-def send(method, url, body=None, **headers):
-    with urllib3.PoolManager(retries=False) as pool:
-        return pool.request(method, url, body, headers={k.replace("_", "-"): v for k, v in headers.items()})
-
-
 def tag_set(*pairs):
     return {"TagSet": [{"Key": key, "Value": value} for key, value in pairs]}
-
-
-def tags_of(s3, bucket, key):
-    return {each["Key"]: each["Value"] for each in s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"]}
 
 
 def set_cors(s3, bucket, *rules):
@@ -57,17 +28,6 @@ def set_cors(s3, bucket, *rules):
 
 def set_lifecycle(s3, bucket, *rules):
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": list(rules)})
-
-
-def personal_client(served, name):
-    with Client([served.endpoint], token=TOKEN) as admin:
-        made = admin.access.create_token("user", name=name)
-        admin.access.attach_policy("personal", f"token:{made.id}")
-    return served.client(made.token)
-
-
-def keys_in(s3, bucket):
-    return {each["Key"] for each in s3.list_objects_v2(Bucket=bucket).get("Contents", [])}
 
 
 def test_tags_change_without_a_new_version(served, s3, bucket):

@@ -10,6 +10,7 @@ from raftos.agent.supervisor.procfs import boot_id
 from raftos.client.jobs.resolver import resolve_once
 from raftos.launcher import environment
 from raftos.launcher.environment import virtual_environment
+from tests.unit.jobs.cache_files import marker
 
 UV = """#!/bin/sh
 case "$*" in
@@ -45,11 +46,6 @@ def use(tmp_path, monkeypatch):
             return venv, (tmp_path / "calls").read_text().splitlines()
 
     return run
-
-
-def marker(venv, boot):
-    (file := venv.parents[2] / "unsynced" / f"{venv.parent.name}.{boot}.1").touch()
-    return file
 
 
 def replace_python(venv):

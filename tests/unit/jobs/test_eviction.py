@@ -19,6 +19,7 @@ from raftos.launcher import eviction
 from raftos.launcher.api import JobError
 from raftos.launcher.environment import _uv
 from raftos.launcher.layout import UV_VARIABLE
+from tests.unit.jobs.cache_files import names
 
 OLD, BUSY, NEW = (each * 32 for each in "abc")
 
@@ -28,10 +29,6 @@ def write(root, *names, old=True):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).touch()
         os.utime(root / name, (0, 0) if old else None)
-
-
-def names(root):
-    return {each.name for each in root.iterdir()}
 
 
 def test_only_what_is_old_and_not_in_use_is_evicted(tmp_path):

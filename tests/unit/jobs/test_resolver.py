@@ -7,7 +7,7 @@ import psutil
 import pytest
 
 from raftos.client.jobs.resolver import run_uv
-from tests.unit.cli.test_descendants import is_alive
+from tests.unit.cli.processes import is_alive
 
 
 def test_interruption_stops_the_children_of_uv(tmp_path, monkeypatch):

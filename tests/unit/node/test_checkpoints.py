@@ -10,7 +10,8 @@ from raftos.node import checkpoints
 from raftos.state import storage
 from raftos.state.command import encode_request, is_ok, new_request_id
 from raftos.state.domains import kv
-from tests.unit.consensus.test_driver import leading
+from tests.unit.consensus.driver_harness import leading
+from tests.unit.node.write_ahead_log import wal_header
 
 pytestmark = pytest.mark.real_time
 
@@ -19,11 +20,6 @@ async def put(driver):
     request = encode_request(new_request_id(driver.cluster_time_ms()), kv.Put("a", bytes(100_000)))
     [result] = await driver.propose([request], time.monotonic() + 10)
     assert is_ok(result)
-
-
-def wal_header(machine):
-    """Each restart writes a new header, and syncs it."""
-    return (machine.folder / f"{storage.FILE_NAME}-wal").read_bytes()[:32]
 
 
 @pytest.mark.parametrize("is_due", [False, True])

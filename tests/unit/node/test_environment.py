@@ -19,8 +19,8 @@ from raftos.node.hostnames import dns_forms
 from raftos.security.acceptor import bind
 from raftos.security.certificates import Authority
 from tests.ports import free_port
-from tests.unit.node.test_main import SECRET, configured, daemon, request
-from tests.unit.node.test_seeds import member
+from tests.unit.node.member_folders import member
+from tests.unit.node.single_daemon import SECRET, configured, daemon, request
 
 RAFTOS = Path(sys.executable).with_name("raftos")
 needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")

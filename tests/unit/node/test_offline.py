@@ -24,7 +24,7 @@ from raftos.node.directory import DataDirectory
 from raftos.state.command import encode_entry, encode_request, new_request_id
 from raftos.state.domains import kv, members
 from raftos.state.machine import Machine
-from tests.unit.node.test_main import configured
+from tests.unit.node.single_daemon import configured
 
 OLD = Configuration((Peer("old-1", "127.0.0.1:1"), Peer("old-2", "127.0.0.1:2")), ("old-0",))
 

@@ -9,14 +9,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftos.config import Start, Voter
 from raftos.errors import Denied, RaftosError, StartupError, Unreachable
 from raftos.host.retained import MEMBERSHIP
 from raftos.node.bootstrap.decision import Begin, End, Follow, Join, Step, Wait, decide
 from raftos.node.bootstrap.folder import Folder
 from raftos.rpc.cluster import Founder, Seed
+from tests.unit.node.member_folders import HOSTS, member, start
 
-HOSTS = ("a:4001", "b:4001", "c:4001")
 UNREACHABLE = Unreachable("its name is unknown")
 OTHER_SECRET = Denied("it is not a member of this cluster, by its certificate")
 
@@ -128,31 +127,6 @@ def test_no_bootstrap_while_a_disk_has_another_clusters_data() -> None:
 
 
 # The member's directory.
-
-
-def start(folder: Path, **changes: object) -> Start:
-    usual = Start(
-        folder=str(folder),
-        name="a",
-        advertise="a:4001",
-        listen="0.0.0.0:4001",
-        seeds=HOSTS,
-        secret_file=str(folder / "secret"),
-        incarnation="pod-1",
-    )
-    return msgspec.structs.replace(usual, **changes)
-
-
-def member(folder: Path) -> Folder:
-    """Create the directory of a member that has run."""
-    made = Folder(start(folder))
-    own = Voter(made.own_id(), "a", "a:4002", "https://a:4001")
-    made.save_membership("main", "c1", (own,), joined=False)
-    for name in MEMBERSHIP:
-        part = folder / "data" / name
-        part.parent.mkdir(exist_ok=True)
-        part.write_text("") if "." in name else part.mkdir()
-    return made
 
 
 def test_restart_updates_addresses_and_keeps_the_identity(tmp_path: Path) -> None:

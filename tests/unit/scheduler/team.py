@@ -6,18 +6,11 @@ from itertools import chain
 from raftos.levels import LEVEL
 from raftos.scheduler import preemption, stealing, waiting
 from raftos.state.domains import agents, tasks
-from raftos.state.domains.access import (
-    AttachPolicy,
-    Origin,
-    PolicyLimits,
-    PutUser,
-    SetLimits,
-    SetPolicy,
-)
+from raftos.state.domains.access import AttachPolicy, Origin, PolicyLimits, PutUser, SetLimits, SetPolicy
 from raftos.state.domains.tasks import NUMBER_BITS, RUNNING, Spec, name_of, task_of
 from tests.unit.scheduler.planned import TRUE, explain
 from tests.unit.scheduler.task_mix import MINUTE_MS
-from tests.unit.state.test_tasks import settle
+from tests.unit.state.task_steps import settle
 
 USERS = ("ann", "bob", "cy")
 ANN = Origin("user:ann")

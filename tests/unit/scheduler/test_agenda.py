@@ -8,7 +8,7 @@ import pytest
 from raftos.scheduler.services import agenda, planner
 from raftos.state.domains import agents, services, tasks
 from tests.unit.api.harness import run
-from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted
+from tests.unit.scheduler.loop_harness import fake_agents, keep_running, submitted
 from tests.unit.scheduler.world import ZONES
 from tests.waiting import until
 

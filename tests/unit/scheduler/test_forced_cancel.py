@@ -7,7 +7,7 @@ from raftos.agent.attempts import Attempts
 from raftos.levels import FORCED_CANCEL_SINCE
 from raftos.rpc.agents import About, Ended, Sync
 from raftos.state.domains.tasks import KILLED, Cancel, Retry, Show, Spec
-from tests.unit.agent.test_attempts import RecordingExecutor
+from tests.unit.agent.recording_executor import RecordingExecutor
 from tests.unit.scheduler.planned import loaded_cache
 
 DAY_S = 86_400

@@ -13,15 +13,17 @@ from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.triggers.planner import TriggerPlanner
 from raftos.state import events
 from raftos.state.domains import access, agents, audit, kv, sessions, tasks, triggers
+from raftos.state.domains.access import Origin
 from raftos.state.domains.agents import domain as agent_domain
 from raftos.state.domains.sessions import queries as session_queries
 from raftos.state.domains.table import DOMAINS
 from raftos.state.domains.tasks import expiry
 from tests.unit.api.harness import run
+from tests.unit.scheduler.loop_harness import fake_agents, submitted
 from tests.unit.scheduler.planned import TRUE
-from tests.unit.scheduler.test_loop import fake_agents, submitted
-from tests.unit.scheduler.test_triggers import ADMIN
 from tests.waiting import until
+
+ADMIN = Origin("cluster")
 
 
 def sqlite_steps(cluster, read):

@@ -11,7 +11,7 @@ from raftos.state.domains import services, tasks
 from raftos.state.domains.agents.domain import everyone
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from tests.unit.api.harness import run
-from tests.unit.scheduler.test_loop import fake_agents, keep_running, state_of, submitted
+from tests.unit.scheduler.loop_harness import fake_agents, keep_running, state_of, submitted
 from tests.waiting import until
 
 

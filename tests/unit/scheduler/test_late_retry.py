@@ -8,7 +8,7 @@ from raftos.errors import InvalidInput
 from raftos.state.domains.tasks import ARCHIVE_MS, KEEP_MS, List, ListSubmissions, Retry, Show, Spec, expiry
 from raftos_cli.logs.resolve import resolve_all, resolve_task
 from tests.unit.scheduler.team import end, firm, started
-from tests.unit.state.test_tasks import rejection_code, run, settle
+from tests.unit.state.task_steps import rejection_code, run, settle
 
 
 def ended(cluster, exit_code, *spec, **options):

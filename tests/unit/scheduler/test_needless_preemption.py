@@ -9,9 +9,9 @@ from raftos.state.domains import ledger, usage
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import Show, Submit
 from tests.unit.api.harness import run
+from tests.unit.scheduler.loop_harness import fake_agents, keep_running, submitted
 from tests.unit.scheduler.task_mix import MINUTE_MS
 from tests.unit.scheduler.team import end, firm, soft, start, started, stopped
-from tests.unit.scheduler.test_loop import fake_agents, keep_running, submitted
 from tests.waiting import until
 
 

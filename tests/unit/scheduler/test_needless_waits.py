@@ -8,9 +8,9 @@ from raftos.scheduler.queues import AGEING_MS
 from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.tasks import Spec
 from tests.unit.scheduler.planned import explain
+from tests.unit.scheduler.reservations import DAY, blocked_group, reasons, spec, started
 from tests.unit.scheduler.team import ANN, Team, needing
-from tests.unit.scheduler.test_backfill import DAY, blocked_group, reasons, spec, started
-from tests.unit.scheduler.test_update_room import serving
+from tests.unit.scheduler.world import serving
 
 
 @pytest.mark.parametrize("together", [1, 2])

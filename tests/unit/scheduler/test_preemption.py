@@ -16,8 +16,8 @@ from raftos.state.domains.tasks import Cancel, SetDefaults, Show, Spec, name_of,
 from raftos.state.domains.tasks.preemption import Preempt
 from tests.unit.scheduler.task_mix import MINUTE_MS
 from tests.unit.scheduler.team import USERS, end, firm, soft, start, started, stopped
-from tests.unit.scheduler.test_update_room import put, serving
-from tests.unit.state.test_tasks import settle
+from tests.unit.scheduler.world import put, serving
+from tests.unit.state.task_steps import settle
 
 
 @pytest.mark.parametrize("exit_code", [None, 1, 143])

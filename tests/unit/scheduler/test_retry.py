@@ -7,7 +7,7 @@ import pytest
 from raftos.state.domains.tasks import Cancel, Extend, Retry, Show, Spec, Submit
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
-from tests.unit.state.test_tasks import run, settle
+from tests.unit.state.task_steps import run, settle
 
 
 @pytest.fixture(autouse=True)

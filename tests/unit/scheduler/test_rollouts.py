@@ -13,7 +13,7 @@ from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale, PutService, Route
 from raftos.state.domains.tasks.instance import ImageDigests
 from tests.unit.scheduler.planned import loaded_cache
-from tests.unit.state.test_tasks import rejection_code
+from tests.unit.state.task_steps import rejection_code
 
 
 def digests(digit):

@@ -10,7 +10,7 @@ from raftos.scheduler.services.autoscaler import Autoscaler
 from raftos.state.domains import services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale, PutService, Route, ServiceSettings
-from tests.unit.state.test_tasks import rejection_code
+from tests.unit.state.task_steps import rejection_code
 
 
 @pytest.mark.parametrize("program", ["good", "crashes", "sick"])

@@ -18,7 +18,7 @@ from raftos.state.domains.transfers import AdvanceTransfer, ListTransfers, Start
 from raftos.state.domains.transfers.records import unfinished
 from raftos.state.domains.volumes import ListVolumes, RemoveVolume
 from tests.unit.scheduler.world import ZONES
-from tests.unit.state.test_tasks import rejection_code
+from tests.unit.state.task_steps import rejection_code
 
 OPTIONS = {"extra": {"volumes": {"data": "", "wal": ""}}, "spec": {"needs": {"cpu": 600}}}
 MOVE = StartTransfer("move", "data", "", "n2", owner="admin")

@@ -3,12 +3,9 @@
 import pytest
 
 from raftos.state.domains import access, tasks
+from tests.unit.scheduler.world import put, serving
 
 ONE_WRITER = [{"mode": "singleton"}, {"extra": {"volumes": {"data": ""}}}]
-
-
-def put(world, program, cpu, **options):
-    world.put(program, spec={"needs": {"cpu": cpu}, "where": {"node": "n1"}}, **options)
 
 
 def fill(world, cpu, count=1):
@@ -17,10 +14,6 @@ def fill(world, cpu, count=1):
     name = world.state.ok(tasks.Submit(spec, count=count, together=1))["id"]
     world.run(2)
     return name
-
-
-def serving(service):
-    return [each.version for each in service.instances if each.state == "healthy"]
 
 
 @pytest.fixture(autouse=True)

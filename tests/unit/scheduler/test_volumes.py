@@ -8,7 +8,7 @@ from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale
 from raftos.state.domains.volumes import ForgetVolume, ListVolumes, RemoveVolume
-from tests.unit.state.test_tasks import rejection_code
+from tests.unit.state.task_steps import rejection_code
 
 DATA = {"volumes": {"data": ""}}
 

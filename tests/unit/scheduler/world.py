@@ -122,3 +122,11 @@ class World:
     def close(self):
         self.state.machine.check()
         self.state.close()
+
+
+def put(world, program, cpu, **options):
+    world.put(program, spec={"needs": {"cpu": cpu}, "where": {"node": "n1"}}, **options)
+
+
+def serving(service):
+    return [each.version for each in service.instances if each.state == "healthy"]

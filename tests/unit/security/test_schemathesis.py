@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from raftos.state.domains.access import Role
-from tests.unit.api.test_roles import ROLES, token_of
+from tests.unit.api.credentials import ROLES, token_of
 from tests.unit.security.conftest import Served
 
 PROGRAM = shutil.which("schemathesis")

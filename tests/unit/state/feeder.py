@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Sequence
 from contextlib import closing, nullcontext
 from pathlib import Path
@@ -116,3 +117,9 @@ class Feeder:
             self._reader.close()
         self.machine.check()
         self.machine.close()
+
+
+def refuse_commits(action, verb, *_):
+    return (
+        sqlite3.SQLITE_DENY if (action, verb) == (sqlite3.SQLITE_TRANSACTION, "COMMIT") else sqlite3.SQLITE_OK
+    )

@@ -18,7 +18,7 @@ from raftos.state import db_files, migrations
 from raftos.state.digest import digest_of
 from raftos.state.domains import cluster, etcd, kv, members, tasks
 from raftos.state.machine import Applying, CannotApply
-from tests.unit.consensus.test_driver import config, leading
+from tests.unit.consensus.driver_harness import config, leading
 
 UPGRADE = [members.Register("m1", "n1", "", "", "", level) for level in (4, LEVEL)]
 ENABLE = cluster.Enable(LEVEL, ("m1",))

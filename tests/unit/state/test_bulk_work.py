@@ -27,9 +27,9 @@ from raftos.state.domains.tasks import queries
 from raftos.state.machine import Applying
 from raftos.state.storage import Checkpointing
 from raftos.state.writer import MAX_UNSAVED_ROWS
-from tests.unit.consensus.test_driver import config, leading
+from tests.unit.consensus.driver_harness import config, leading
 from tests.unit.enabling import enabled
-from tests.unit.node.test_checkpoints import wal_header
+from tests.unit.node.write_ahead_log import wal_header
 
 KEYS = MAX_LOOP_ROWS + 200
 ARRAY = tasks.Submit(tasks.Spec(("true",)), count=1_000)

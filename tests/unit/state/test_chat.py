@@ -19,41 +19,21 @@ from raftos.state.domains.chat import (
     History,
     Mark,
     Markers,
-    Post,
     Redact,
     Search,
     Trim,
     queries,
 )
 from raftos.state.domains.chat.apply import FULL_TEXT
+from tests.unit.state.chat_messages import LARGEST_TEXT, code_of, post, sequences, settle
 from tests.unit.state.feeder import START_MS, Feeder
 
 LONGEST_NAME = "r" * 128
-LARGEST_TEXT = "x" * 64 * 1024
 START_AT = "2023-11-14T22:13:20.000Z"
-
-
-def post(text: str = "hello", room: str = "r", sender: str = "ann", reply_to: int | None = None) -> Post:
-    return Post(room, sender, text, reply_to)
-
-
-def code_of(result: object) -> str:
-    assert isinstance(result, Rejected), result
-    return result.code
 
 
 def texts(feeder: Feeder, **conditions: Any) -> list[str]:
     return [message.text for message in feeder.ask(History("r", **conditions)).items]
-
-
-def sequences(feeder: Feeder, **conditions: Any) -> list[int]:
-    return [message.sequence for message in feeder.ask(History("r", **conditions)).items]
-
-
-def settle(feeder: Feeder) -> None:
-    """Apply due commands until none remain, as the leader does."""
-    while commands := feeder.due():
-        assert not [result for result in feeder.do(*commands) if isinstance(result, Failed)]
 
 
 # Posting

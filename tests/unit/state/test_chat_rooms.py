@@ -19,8 +19,7 @@ from raftos.state.domains.chat import (
     SetRetention,
 )
 from tests.unit.enabling import enabled
-from tests.unit.state.test_chat import code_of, post, sequences, settle
-from tests.unit.state.test_chat_search import found
+from tests.unit.state.chat_messages import code_of, found, post, sequences, settle
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """Chat search in every script, before, during and after the move to the level 5 index."""
 
-# ruff: noqa: RUF001
 import hashlib
 import random
 import sys
@@ -12,39 +11,8 @@ from raftos.state import fulltext, unicode14
 from raftos.state.domains.chat import Create, Edit, Redact, Search
 from raftos.state.search_terms import index_text
 from tests.unit.enabling import enabled
-from tests.unit.state.test_chat import post, settle
-from tests.unit.state.test_chat_search import found
-
-CASES = [
-    # A message, queries that find it, and queries that do not.
-    ("thanks🙂", ["thanks"], ["thank"]),
-    ("deploy failed🤔", ["failed", '"deploy failed"'], []),
-    ("done🫩now 1️⃣ Acme™", ["done", "now", "1", "acme"], ["donenow", "acmetm"]),
-    ("Καλημέρα φίλος", ["ΚΑΛΗΜΕΡΑ", "ΦΙΛΟΣ", "καλη*"], []),
-    ("ёлка мой", ["елка", "МОЙ", unicodedata.normalize("NFD", "мой")], ["мои"]),
-    ("Łodzi Straße İzmir", ["lodzi", "STRASSE", "izmir"], []),
-    ("مَرْحَبًا", ["مرحبا"], []),
-    ("שָׁלוֹם", ["שלום"], []),
-    (unicodedata.normalize("NFD", "회의 시작"), ["회의", "회의*"], ["회"]),
-    ("दिन", ["दिन"], ["दान"]),
-    (
-        "我们明天在车站开会。",
-        ["车站", "会", "我", "站", "车站开会", "明天 开会"],
-        ["站车", "车会", "明天 -车站"],
-    ),
-    ("请重启nginx服务", ["nginx", "重启", "重启nginx", "nginx服", "启nginx服务"], ["重nginx"]),
-    ("駅で会議します ｶﾞｲﾄﾞ", ["会議", "ガイド", "駅で*"], ["カイト"]),
-    ("พรุ่งนี้ประชุมที่สถานี", ["ประชุม", "สถานี"], ["ประตู"]),
-    ("ＦＵＬＬ ﬁle", ["full", "file"], []),
-    ("کلید", ["كليد", "كلي*", "کلىد"], ["گلید"]),
-    ("كليد ١٢ خان\u06c0", ["کلید", "۱۲", "خان\u0647\u0654"], []),
-    ("می\u200cخواهم", ["میخواهم", "مي\u200cخواهم", "خواهم", '"می خواهم"', "میخو*"], ['"خواهم میخواهم"']),
-    ("میخواهم key", ["می\u200cخواهم"], ["key -می\u200cخواهم"]),
-    ("می خواهم", ["می\u200cخواهم"], []),
-    ("ประชุม\u200bที่\u200bสถานี", ["ประชุมที่สถานี", "สถานี"], []),
-    ("ประชุมที่สถานี", ["ประชุม\u200bที่"], []),
-    ("Data\u200bBase", ["database", "base"], []),
-]
+from tests.unit.state.chat_messages import found, post, settle
+from tests.unit.state.chat_search_cases import CASES
 
 
 @pytest.fixture

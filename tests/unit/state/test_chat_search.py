@@ -13,12 +13,8 @@ from raftos.state.command import Command, Ok
 from raftos.state.domains import chat
 from raftos.state.domains.chat import Create, Edit, Redact, Search
 from raftos.state.domains.chat.apply import FULL_TEXT
+from tests.unit.state.chat_messages import LARGEST_TEXT, code_of, found, post, settle
 from tests.unit.state.feeder import Feeder
-from tests.unit.state.test_chat import LARGEST_TEXT, code_of, post, settle
-
-
-def found(feeder: Feeder, text: str, room: str | None = None) -> list[tuple[str, int]]:
-    return [(each.room, each.sequence) for each in feeder.ask(Search(text, room, limit=100)).items]
 
 
 @pytest.mark.slow

@@ -9,21 +9,12 @@ from datetime import datetime
 import pytest
 
 from raftos.state.clock import DIFFERENCE_MS, MAX_OFFSETS
-from raftos.state.command import Command, decode_result, encode_entry, encode_request
+from raftos.state.command import encode_entry
 from raftos.state.domains import agents, audit, chat, cluster, kv, members, tasks
 from raftos.state.domains.usage.apply import MeterTasks
 from tests.unit.enabling import enabled
+from tests.unit.state.clock_skew import OFF_MS, YEAR_MS, at
 from tests.unit.state.feeder import START_MS, Feeder
-
-OFF_MS, YEAR_MS = 78_000, 365 * 86_400_000
-
-
-def at(feeder: Feeder, time_ms: int, wall_ms: int, *commands: Command) -> None:
-    """Apply the commands as one entry with the given cluster time and wall-clock time."""
-    feeder.now_ms = time_ms
-    requests = [encode_request(feeder.new_id(), command) for command in commands]
-    [results] = feeder.apply(encode_entry(time_ms, requests, wall_ms))
-    assert all(hasattr(decode_result(result), "value") for result in results)
 
 
 def ms_of(message: chat.Message) -> int:

@@ -6,12 +6,10 @@ from raftos.levels import VERSION_RETENTION_SINCE
 from raftos.state.domains import files
 from raftos.state.domains.files import retention
 from tests.unit.enabling import enabled
-from tests.unit.state import test_files_history
+from tests.unit.state.file_history import cluster, purge, retain, team
 from tests.unit.state.files import HOUR_MS, chunks_known, put, settle
-from tests.unit.state.test_files_purge import purge
-from tests.unit.state.test_files_subfolders import retain, team
 
-cluster = test_files_history.cluster
+__all__ = ["cluster"]  # Imported fixtures.
 
 
 @pytest.fixture(autouse=True)

@@ -6,27 +6,11 @@ from raftos.levels import FOLDER_CONDITION_SINCE
 from raftos.state.domains import files
 from raftos.state.domains.files.losses import versions_with
 from tests.unit.enabling import enabled
+from tests.unit.state.file_history import cluster, versions
 from tests.unit.state.files import chunks_known, claim, hash_of, put, put_many, settle
-from tests.unit.state.test_files_parts import read
+from tests.unit.state.multipart import read
 
-
-@pytest.fixture
-def cluster(feeders):
-    """Afterwards everything is deleted, and no row may stay."""
-    feeder = feeders()
-    enabled(feeder.machine)
-    yield feeder
-    feeder.machine.check()
-    for entry in feeder.ask(files.List()).items:
-        feeder.ok(files.Remove(f"/{entry.name}", recursive=True))
-    for _ in range(2):
-        feeder.now_ms += files.KEEP_MS
-        settle(feeder)
-    assert {name for name, rows in feeder.rows().items() if name[:5] == "file_" and rows} == {"file_folders"}
-
-
-def versions(cluster, path, **page):
-    return [each.version for each in cluster.ask(files.Log(path, **page)).items]
+__all__ = ["cluster"]  # Imported fixtures.
 
 
 def drop_of(cluster, letter):

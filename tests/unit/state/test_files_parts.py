@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from hashlib import sha256
 from random import Random
 
 import pytest
@@ -13,7 +12,8 @@ from raftos.state.command import Ok, Rejected
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
-from tests.unit.state.files import HOUR_MS, chunks_known, claim, hash_of, put, settle, size_of
+from tests.unit.state.files import HOUR_MS, chunks_known, claim, put, settle, size_of
+from tests.unit.state.multipart import add, begin, read
 
 DAY_MS = 24 * HOUR_MS
 
@@ -24,25 +24,6 @@ def cluster(feeders: Callable[..., Feeder]) -> Feeder:
     feeder = feeders()
     enabled(feeder.machine)
     return feeder
-
-
-def begin(cluster: Feeder, path: str) -> bytes:
-    cluster.ok(files.Begin(upload := cluster.new_id(), path, {"color": "red"}))
-    return upload
-
-
-def add(cluster: Feeder, whole: bytes, number: int, text: str) -> int:
-    """Upload a part, and return its content id."""
-    claim(cluster, upload := cluster.new_id(), text)
-    digest = sha256(text.encode()).hexdigest()
-    return int(cluster.ok(files.Part(whole, number, upload, size_of(text), digest))["content"])
-
-
-def read(cluster: Feeder, path: str) -> str:
-    opened = cluster.ask(files.Open(path))
-    found = [cluster.ask(files.Segment(each.content, each.number)).hashes for each in opened.segments]
-    letters = {hash_of(letter): letter for letter in "abcdefgh"}
-    return "".join(letters[each] for hashes in found for each in hashes)
 
 
 def test_join_uses_the_latest_upload_of_each_part(cluster: Feeder) -> None:

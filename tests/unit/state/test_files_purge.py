@@ -5,22 +5,10 @@ import pytest
 from raftos.errors import NotFound
 from raftos.state.domains import files
 from raftos.state.domains.files import purge as purging
-from tests.unit.state import test_files_history
+from tests.unit.state.file_history import cluster, purge, versions
 from tests.unit.state.files import chunks_known, put, settle, size_of
-from tests.unit.state.test_files_history import versions
 
-cluster = test_files_history.cluster
-
-
-def purge(cluster, path):
-    """Returns the number of steps, and checks the state after each."""
-    steps, after = 0, ""
-    while after is not None:
-        after = cluster.ok(files.Purge(path, after))["next"]
-        cluster.machine.check()
-        steps += 1
-    settle(cluster)
-    return steps
+__all__ = ["cluster"]  # Imported fixtures.
 
 
 @pytest.fixture

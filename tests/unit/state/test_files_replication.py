@@ -9,7 +9,7 @@ from raftos.state.domains import files
 from raftos.state.domains.files.replication import pending_chunks
 from tests.unit.enabling import enabled
 from tests.unit.state.files import claim, commit, put, put_many, settle
-from tests.unit.state.test_files_parts import add, begin
+from tests.unit.state.multipart import add, begin
 
 LETTERS = "".join(map(chr, range(1000, 2200)))
 

@@ -8,22 +8,12 @@ from raftos.errors import InvalidInput, NotFound, Unavailable
 from raftos.levels import RESTORE_AT_SINCE
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
-from tests.unit.state import test_files_history
+from tests.unit.state.file_history import DELETIONS, cluster, purge, retain, wait, write_and_remove
 from tests.unit.state.files import HOUR_MS, chunks_known, put, put_many, settle
+from tests.unit.state.multipart import read
 from tests.unit.state.restoring import deleted, restore, tick
-from tests.unit.state.test_files_parts import read
-from tests.unit.state.test_files_purge import purge
-from tests.unit.state.test_files_subfolders import retain, wait
 
-cluster = test_files_history.cluster
-DELETIONS = pytest.mark.parametrize("removed", ["/d/e/f", "/d/e", "/d"])
-
-
-def write_and_remove(cluster, removed):
-    put(cluster, "/d/e/f", "a")
-    at_ms = tick(cluster)
-    cluster.ok(files.Remove(removed, recursive=True))
-    return at_ms
+__all__ = ["cluster"]  # Imported fixtures.
 
 
 @DELETIONS

@@ -5,14 +5,12 @@ import pytest
 from raftos.levels import RESTORE_AT_SINCE
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
-from tests.unit.state import test_files_history
+from tests.unit.state.file_history import DELETIONS, cluster, purge, retain, wait, write_and_remove
 from tests.unit.state.files import HOUR_MS, put, settle
 from tests.unit.state.restoring import deleted, restore, tick
-from tests.unit.state.test_files_purge import purge
-from tests.unit.state.test_files_restore import DELETIONS, write_and_remove
-from tests.unit.state.test_files_subfolders import retain, wait
 
-cluster = test_files_history.cluster
+__all__ = ["cluster"]  # Imported fixtures.
+
 MODES = {"/d": 0o750, "/d/e": 0o700}
 
 

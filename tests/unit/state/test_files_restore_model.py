@@ -14,11 +14,12 @@ import pytest
 from raftos.errors import NotFound
 from raftos.state.command import Ok
 from raftos.state.domains import files, inodes
-from tests.unit.state import test_files_history
+from tests.unit.state.file_history import cluster
 from tests.unit.state.files import put
 from tests.unit.state.restoring import deleted, restore, tick
 
-cluster = test_files_history.cluster
+__all__ = ["cluster"]  # Imported fixtures.
+
 NAMES = ("a", "a.b", "a0", "é")
 """`.` and `0` are the neighbours of `/` in the order of paths."""
 

@@ -7,9 +7,9 @@ import pytest
 from raftos.state.command import Ok
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
+from tests.unit.state.file_history import purge
 from tests.unit.state.files import GROUP, claim, hash_of, put, put_many, settle, size_of
-from tests.unit.state.test_files_model import Tree, some_path, step
-from tests.unit.state.test_files_purge import purge
+from tests.unit.state.files_model import Tree, some_path, step
 
 
 def limit(cluster, path, size_bytes):

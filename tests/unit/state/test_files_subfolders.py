@@ -8,35 +8,15 @@ from raftos.levels import SUBFOLDER_RETENTION_SINCE
 from raftos.state.command import Ok
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
-from tests.unit.state import test_files_history
+from tests.unit.state.file_history import cluster, purge, retain, team, wait
 from tests.unit.state.files import HOUR_MS, chunks_known, put, size_of
-from tests.unit.state.test_files_purge import purge
 
-cluster = test_files_history.cluster
-
-
-def retain(cluster, path, hours):
-    cluster.ok(files.Mkdir(path))
-    cluster.ok(files.Set(path, keep_ms=hours * HOUR_MS))
-
-
-def wait(cluster, time_ms):
-    cluster.now_ms += time_ms
-    while due := cluster.due():
-        cluster.do(*due)
-        cluster.machine.check()
+__all__ = ["cluster"]  # Imported fixtures.
 
 
 def can_restore(cluster, path):
     [result] = cluster.do(files.Restore(path, to=f"/{cluster.new_id().hex()}"))
     return isinstance(result, Ok)
-
-
-def team(cluster):
-    retain(cluster, "/team", 0)
-    retain(cluster, "/team/in/keep", 9)
-    put(cluster, "/team/in/keep/f", "k")
-    put(cluster, "/team/other/f", "a")
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -12,7 +12,7 @@ from raftos.state.domains.kv import contents, queries
 from raftos.state.machine import CannotApply
 from raftos.state.tally import CLUSTER_LEVEL
 from tests.unit.enabling import enabled
-from tests.unit.state.test_write_behind import refuse_commits
+from tests.unit.state.feeder import refuse_commits
 
 KEYS = [*"abcdé", "lock/a", "k" * 1_000]
 VALUES = [b"", b"7", b"7".rjust(900), b"x" * 800, b"y" * 801, b"z" * 70_000]

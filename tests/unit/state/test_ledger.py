@@ -25,7 +25,7 @@ from raftos.state.domains.ledger import (
 from raftos.state.domains.usage.apply import MeterTasks
 from raftos.state.limits import MAX_INTEGER
 from tests.unit.enabling import enabled
-from tests.unit.state.test_tasks import assigned, rejection_code, settle
+from tests.unit.state.task_steps import assigned, rejection_code, settle
 
 ADMIN, USER = Origin("cluster"), Origin("user:dev")
 FLOORS = {"mint": -MAX_INTEGER, "a": 0, "b": -50, "c": 10}

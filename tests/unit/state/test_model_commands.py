@@ -12,8 +12,8 @@ import pytest
 from raftos.state.domains.table import DOMAINS
 from tests.unit.state import (
     files,
+    files_model,
     test_chat_model,
-    test_files_model,
     test_inodes,
     test_ledger,
     test_model,
@@ -50,7 +50,7 @@ MODELS = [
     ),
     (
         "files",
-        [test_files_model, files],
+        [files_model, files],
         {
             "Expire Replicate": DUE,
             "Enroll Withdraw Place ClaimStored Drop": "they concern replicas, and the model has no members",

@@ -22,9 +22,9 @@ from raftos.state.domain import Domain
 from raftos.state.domains import chat, kv
 from raftos.state.domains.table import DOMAINS
 from raftos.state.machine import Copied, Machine, StateIncomplete
+from tests.unit.state.chat_messages import found as search
 from tests.unit.state.feeder import Feeder
-from tests.unit.state.test_chat_search import found as search
-from tests.unit.state.test_snapshot import extracted, stands
+from tests.unit.state.state_copies import incoming, stands
 
 WAIT_S = 20
 """The timeout for waiting on another thread."""
@@ -46,12 +46,6 @@ def behind(feeders: Callable[..., Feeder]) -> Feeder:
     feeder.now_ms += 1  # avoid reusing the other machine's request ids
     feeder.do(kv.Put("a", b"old"), kv.Put("gone", b""))
     return feeder
-
-
-def incoming(source: Feeder, target: Feeder) -> Path:
-    """Copy the state of `source`, and extract it into the directory of `target`."""
-    copy = source.folder.parent / "for-another"
-    return extracted(copy, source.machine.copy_to(copy), target.folder)
 
 
 def names(folder: Path) -> set[str]:

@@ -10,7 +10,7 @@ from raftos.state.domains.sessions import ExpireSession, ExtendSession, ListSess
 from raftos.state.domains.tasks import Assign, Assignment, Show, task_of
 from raftos.state.features import required_level
 from tests.unit.enabling import enabled
-from tests.unit.state.test_tasks import rejection_code
+from tests.unit.state.task_steps import rejection_code
 
 USER = Origin("user:dev")
 

@@ -25,11 +25,8 @@ from tests.state_rows import all_rows
 from tests.unit.enabling import enabled
 from tests.unit.filling import full_disk
 from tests.unit.state.feeder import START_MS, Feeder, request_id
-from tests.unit.state.test_determinism import some_log
-
-
-def stands(machine: Machine) -> tuple[int, int, int, bytes]:
-    return machine.applied_index, machine.time_ms, machine.revision, machine.state_hash
+from tests.unit.state.random_logs import some_log
+from tests.unit.state.state_copies import extracted, stands
 
 
 def tables(path: Path) -> dict[str, list[tuple[object, ...]]]:
@@ -39,15 +36,6 @@ def tables(path: Path) -> dict[str, list[tuple[object, ...]]]:
         return all_rows(db, segments=False)
     finally:
         db.close()
-
-
-def pieces(path: Path) -> Iterator[bytes]:
-    content = path.read_bytes()
-    return (content[at : at + 50_000] for at in range(0, len(content), 50_000))
-
-
-def extracted(path: Path, found: Copied, folder: Path) -> Path:
-    return restore_file(pieces(path), folder, index=found.applied_index, state_hash=found.state_hash)
 
 
 @pytest.mark.slow

@@ -21,10 +21,9 @@ from raftos.state.domains.tasks import (
 from raftos.state.domains.tasks.lifecycle import Kept
 from raftos.state.domains.tasks.naming import identity_of
 from tests.unit.enabling import enabled
+from tests.unit.state.clock_skew import OFF_MS, at
 from tests.unit.state.feeder import START_MS
-from tests.unit.state.test_clock import OFF_MS, at
-from tests.unit.state.test_task_owners import finish
-from tests.unit.state.test_tasks import settle
+from tests.unit.state.task_steps import finish, settle
 
 JOB = ("raftos-job", f"/.jobs/ann/staged/{'0' * 64}")
 

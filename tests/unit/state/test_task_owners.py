@@ -6,21 +6,10 @@ from raftos.client.flows.drivers import _COMMAND as DRIVER_COMMAND
 from raftos.client.flows.drivers import EMPTY_JOB_SHA256
 from raftos.levels import TOKEN_NAMES_SINCE
 from raftos.state.domains.access import CreateToken, Expire, Origin, PutUser, RemoveUser, RevokeToken
-from raftos.state.domains.tasks import (
-    Assign,
-    Assignment,
-    Cancel,
-    Ending,
-    Finish,
-    Retry,
-    Show,
-    Spec,
-    Submit,
-    task_of,
-)
+from raftos.state.domains.tasks import Assign, Assignment, Cancel, Retry, Show, Spec, Submit, task_of
 from raftos.state.domains.tasks.queries import work_of
 from tests.unit.enabling import enabled
-from tests.unit.state.test_tasks import TRUE, assigned, rejection_code, settle
+from tests.unit.state.task_steps import TRUE, assigned, finish, rejection_code, settle
 
 USER = Origin("user:dev")
 
@@ -32,11 +21,6 @@ def cluster(feeders):
     feeder.ok(PutUser("dev", "admin"))
     yield feeder
     feeder.machine.check()
-
-
-def finish(cluster, task, attempt, code):
-    cluster.ok(Finish((Ending("n1", task_of(task), attempt, code, result=b"1"),)))
-    settle(cluster)
 
 
 @pytest.mark.parametrize(

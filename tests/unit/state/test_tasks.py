@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftos.errors import InvalidInput, NotFound
-from raftos.state.command import Command, Rejected
+from raftos.state.command import Command
 from raftos.state.domains import agents
 from raftos.state.domains.tasks import (
     KEEP_MS,
@@ -32,8 +32,7 @@ from raftos.state.domains.tasks import (
 )
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
-
-TRUE = Spec(("true",))
+from tests.unit.state.task_steps import TRUE, assigned, rejection_code, run, settle
 
 
 @pytest.fixture
@@ -42,29 +41,6 @@ def cluster(feeders: Callable[..., Feeder]) -> Feeder:
     feeder = feeders()
     enabled(feeder.machine)
     return feeder
-
-
-def settle(cluster: Feeder) -> None:
-    """Apply due commands until none remain."""
-    while due := cluster.due():
-        cluster.do(*due)
-
-
-def assigned(cluster: Feeder, name: str, node: str = "n1", *, start: bool = False) -> None:
-    done = cluster.ok(Assign(1, (Assignment(node, (task_of(name),), start),)))
-    assert done == {"tasks": [task_of(name)]}
-
-
-def run(cluster: Feeder, name: str, attempt: int = 1, node: str = "n1", **ending: Any) -> None:
-    """Assign and start a task on a node, and finish the attempt with the fields in `ending`."""
-    assigned(cluster, name, node, start=True)
-    cluster.ok(Finish((Ending(node, task_of(name), attempt, **ending),)))
-
-
-def rejection_code(cluster: Feeder, command: Command) -> str:
-    [result] = cluster.do(command)
-    assert isinstance(result, Rejected), result
-    return result.code
 
 
 def test_single_task_reports_each_state_and_its_result(cluster: Feeder) -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import sqlite3
 import time
 from contextlib import closing
 
@@ -17,13 +16,8 @@ from raftos.state.machine import CannotApply
 from tests.unit.api.harness import run
 from tests.unit.enabling import enabled
 from tests.unit.filling import full_disk
-from tests.unit.state.test_replacing import incoming
-
-
-def refuse_commits(action, verb, *_):
-    return (
-        sqlite3.SQLITE_DENY if (action, verb) == (sqlite3.SQLITE_TRANSACTION, "COMMIT") else sqlite3.SQLITE_OK
-    )
+from tests.unit.state.feeder import refuse_commits
+from tests.unit.state.state_copies import incoming
 
 
 def any_chat_command(rng, text):
