@@ -3,6 +3,7 @@
 The cache is loaded from the tables when a member becomes leader, and then follows committed events. Planning
 assigns nothing in it, so a plan that is rejected or lost leaves no trace.
 
+`queues` has the unfinished submissions, and `places` the location of each task that is on a node.
 The submissions that can be placed are in the index `ready`. Nodes are in `ranking`, a heap with the least
 used first, whose outdated entries are skipped.
 """
@@ -55,12 +56,13 @@ from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
 
 FAILED_STARTS = 3
+"""After this many failed starts in a row, the node is taken to be at fault."""
 NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
 """Node load is rounded down to tenths, so that the order of nodes does not change with every heartbeat."""
 AHEAD_MS = 300
-"""How much work is queued on a node in advance. A task is short if two fit into this time."""
+"""How much work a node may prefetch. A task is short if two fit into this time."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
@@ -108,17 +110,17 @@ class SchedulerCache:
         self.holds: dict[str, dict[int, Hold]] = {}
         """By node, and by the instance to replace. The service planner releases those that are not needed."""
         self.preemption = PreemptionState()
-        self.avoid: dict[int, str] = {}
+        self.previous_node: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.failures = Failures()
-        self.resting: list[tuple[int, int]] = []
+        self.delays: list[tuple[int, int]] = []
         """A heap of (earliest start time, task id) for delayed tasks. An entry is ignored if its task is no
         longer delayed, that is, not in the set `asleep`.
         """
         self.asleep: set[int] = set()
         """Pending tasks that are delayed, for example by a retry backoff, and may not be placed yet."""
         self.ranking: list[Ranked] = []
-        self._used: dict[str, None] = {}
+        self._usage_changed: dict[str, None] = {}
         self.changes = 0
         """Grows with every change of the tasks or nodes, so that the scheduler knows when to plan."""
         self._updates: dict[str, list[tuple[int, int]]] = {}
@@ -150,12 +152,13 @@ class SchedulerCache:
     ) -> None:
         """Add a part of the stored state. A submission must be added before its tasks."""
         self._now_ms = max(self._now_ms, now_ms)
-        for each in submissions:
-            queue = self._queue(each.id, each.demand, each.created_ms, waits=each.waits)
-            if queue.since_ms != each.created_ms:  # An event added it, so the index has the wrong age.
-                self.ready.remove(each.id)
-            queue.since_ms = each.created_ms
-            queue.explained = each.explained
+        for submission in submissions:
+            created_ms = submission.created_ms
+            queue = self._queue(submission.id, submission.demand, created_ms, waits=submission.waits)
+            if queue.since_ms != created_ms:  # An event added it, so the index has the wrong age.
+                self.ready.remove(submission.id)
+            queue.since_ms = created_ms
+            queue.explained = submission.explained
         for task in tasks:
             if task.state == PENDING:
                 self._wait(task.id, task.not_before_ms, now_ms)
@@ -167,12 +170,13 @@ class SchedulerCache:
             self._note_preempted(task.id, task.reason or "")
         for agent in agents:
             self.update_agent(agent)
-        self._rank_used()
+        self._rank_changed_nodes()
 
     def note_loaded(self, ids: list[int], before: int) -> None:
+        """Record that all submissions below `before` are loaded, and update the readiness of `ids`."""
         self.unloaded = range(before, self.unloaded.stop)
         for queue in filter(None, map(self.queues.get, ids)):
-            self._sync(queue)
+            self._update_readiness(queue)
 
     def update_agent(self, agent: Agent) -> None:
         """Add or update a node from its agent's record."""
@@ -198,7 +202,8 @@ class SchedulerCache:
     def note_explained(self, explained: Iterable[tuple[int, str]]) -> None:
         """Record the committed explanations, as (submission, reason), of why tasks are still pending."""
         for number, reason in explained:
-            if (queue := self.queues.get(number)) is not None:
+            queue = self.queues.get(number)
+            if queue is not None:
                 queue.explained = reason
                 self._track_reason(queue)
                 self._note_service(queue)
@@ -209,7 +214,8 @@ class SchedulerCache:
         if node is not None:
             if node.agent is not None:
                 self.names.pop(node.agent.id, None)
-            node.is_known = node.alive = False
+            node.is_known = False
+            node.alive = False
             self.fleet = Fleet(self.nodes)
             self.rank(node)
 
@@ -217,6 +223,7 @@ class SchedulerCache:
 
     def follow(self, batch: EventBatch) -> list[str]:
         """Apply the events of one log entry; return the names of the agents whose records changed."""
+        # Searching the bytes saves decoding the many entries that do not concern the scheduler.
         if b"services.changed" in batch.body:
             events = (event for _, event in _decode(batch.body) if event["type"] == "services.changed")
             self.changed_services |= {event["name"]: None for event in events}
@@ -230,25 +237,27 @@ class SchedulerCache:
             if kind.startswith("agents."):
                 agents.append(event["name"])
             elif kind.startswith("tasks."):
-                getattr(self, "_" + kind.removeprefix("tasks."))(event, batch.time_ms)
-        self._rank_used()
+                # Each event has a method of its name: `_submitted` for `tasks.submitted`, and so on.
+                handler = getattr(self, "_" + kind.removeprefix("tasks."))
+                handler(event, batch.time_ms)
+        self._rank_changed_nodes()
         self.changes += 1
         return agents
 
     def _submitted(self, event: dict[str, Any], now_ms: int) -> None:
         number = int(event["id"])
-        first = event["first"]
         queue = self._queue(number, _demand(event["demand"]), now_ms, waits=event["waits"])
-        at = number << NUMBER_BITS | first
+        first_task = (number << NUMBER_BITS) | event["first"]
         if number not in self.unloaded:  # Otherwise they are loaded later, after the array's earlier tasks.
-            queue.waiting.update(dict.fromkeys(range(at, at + event["count"])))
-        self._sync(queue)
+            queue.waiting.update(dict.fromkeys(range(first_task, first_task + event["count"])))
+        self._update_readiness(queue)
 
     def _released(self, event: dict[str, Any], _now_ms: int) -> None:
+        """Let a submission be placed, now that it no longer waits for its dependencies."""
         queue = self.queues.get(int(event["id"]))
         if queue is not None:
             queue.waits = False
-            self._sync(queue)
+            self._update_readiness(queue)
 
     def _assigned(self, event: dict[str, Any], now_ms: int) -> None:
         state = RUNNING if event["started"] else ASSIGNED
@@ -263,23 +272,26 @@ class SchedulerCache:
     def _started(self, event: dict[str, Any], now_ms: int) -> None:
         started = self._updates.setdefault(event["node"], [])
         for task in map(task_of, event["tasks"]):
-            self.places[task].state = RUNNING
-            self._set_end(task, self.places[task], now_ms + self.queues[task >> NUMBER_BITS].limit_ms)
+            location = self.places[task]
+            queue = self.queues[task >> NUMBER_BITS]
+            location.state = RUNNING
+            self._set_end(task, location, now_ms + queue.limit_ms)
             self.ahead.pop(task, None)
-            self._note_service(self.queues[task >> NUMBER_BITS])
-            started.append((task, self.places[task].attempt))
+            self._note_service(queue)
+            started.append((task, location.attempt))
             self._observe_wait(task, now_ms)
-            together = self.queues[task >> NUMBER_BITS].demand.together or 1
+            together = queue.demand.together or 1
             # When tasks run as a group, every task needs the ports of the group's first task. Once that
             # task starts, notify the nodes of the remaining tasks.
             if rank_of(task, together) == 0:
-                for place in filter(None, map(self.places.get, range(task + 1, task + together))):
-                    self._updates.setdefault(place.node, [])
+                for peer in filter(None, map(self.places.get, range(task + 1, task + together))):
+                    self._updates.setdefault(peer.node, [])
 
     def _observe_wait(self, task: int, now_ms: int) -> None:
         self.stats.waits.observe((now_ms - self.queues[task >> NUMBER_BITS].since_ms) / 1000)
 
     def _stopping(self, event: dict[str, Any], _now_ms: int) -> None:
+        """Record that tasks must stop. They are preempted if the event has a reason, or else cancelled."""
         for task in map(task_of, event["tasks"]):
             if "reason" in event:
                 self._note_preempted(task, event["reason"])
@@ -292,30 +304,34 @@ class SchedulerCache:
         self._updates.setdefault(event["node"], [])
 
     def _note_preempted(self, task: int, reason: str) -> None:
+        """If the reason is a preemption, record the victim and the submission that displaced it."""
         if reason.startswith(PREEMPTED) and task in self.places:
             self.preemption.victims[task] = reason
-        if (number := reason.removeprefix(f"{PREEMPTED}task ")) != reason and number.isdecimal():
-            self.preemption.displacers.add(int(number))
+        displacer = reason.removeprefix(f"{PREEMPTED}task ")
+        if displacer != reason and displacer.isdecimal():
+            self.preemption.displacers.add(int(displacer))
 
     def _returned(self, event: dict[str, Any], now_ms: int) -> None:
+        """Take tasks off their nodes and queue them again, as after a failure, a loss or a preemption."""
         number = int(event["id"])
         why = event["why"]
         if event["demand"] is not None:
             retried = self._queue(number, _demand(event["demand"]), now_ms, waits=False)
             retried.waits = event.get("waits", False)
-            self._sync(retried)
+            self._update_readiness(retried)
             self._ended_now.clear()
         for task in map(task_of, event["tasks"]):
-            place = self._unplace(task)
-            if place is not None:
-                if why not in {"recalled", "preempted"} or place.node_fault:
-                    self.avoid[task] = place.node
+            location = self._unplace(task)
+            if location is not None:
+                if why not in {"recalled", "preempted"} or location.node_fault:
+                    self.previous_node[task] = location.node
                 if why == "failed":
-                    self.failures.note_failure(self.queues[number], task, place, now_ms)
-                self._note_start(place.node, now_ms, failed=why == "not_started" or place.node_fault)
+                    self.failures.note_failure(self.queues[number], task, location, now_ms)
+                self._note_start(location.node, now_ms, failed=why == "not_started" or location.node_fault)
             # One log entry can requeue a task and then cancel it, because a task that must run together with
             # it failed. The `ended` event is delivered first, so do not queue such a task again.
-            if task not in self._ended_now and (queue := self.queues.get(number)):
+            queue = self.queues.get(number)
+            if queue and task not in self._ended_now:
                 if queue.demand.together or why == "preempted":
                     queue.requeued[task] = None
                 self._wait(task, event["not_before_ms"], now_ms)
@@ -324,45 +340,50 @@ class SchedulerCache:
                 self.failures.note_queued(task, max(now_ms, event["not_before_ms"]))
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
+        """Remove tasks that have ended, and their submission if they were its last."""
         self.stats.ended[event["state"]] += len(event["tasks"])
-        first = int(event["id"]) << NUMBER_BITS  # `task_of` validates each name, which is slow.
-        ended = [first | int(name.partition(".")[2] or 0) for name in event["tasks"]]
+        number = int(event["id"])
+        first_task = number << NUMBER_BITS  # `task_of` validates each name, which is slow.
+        ended = [first_task | int(name.partition(".")[2] or 0) for name in event["tasks"]]
         for task in ended:
-            place = self._unplace(task)
-            if place is None:
+            location = self._unplace(task)
+            if location is None:
                 self._leave_queue(task)
                 continue
-            self._note_outcome(task, place, event["state"], now_ms)
-        if queue := self.queues.get(first >> NUMBER_BITS):
-            self._sync(queue)
+            self._note_outcome(task, location, event["state"], now_ms)
+        queue = self.queues.get(number)
+        if queue:
+            self._update_readiness(queue)
         if event["state"] != "succeeded":
             self._ended_now.update(ended)
         if event["state"] == "cancelled" and event["open"]:
-            self.cancelled.add(int(event["id"]))
+            self.cancelled.add(number)
         if not event["open"]:
             self.has_ended = True
-            self._drop(int(event["id"]))
+            self._drop(number)
 
-    def _note_outcome(self, task: int, place: TaskLocation, state: str, now_ms: int) -> None:
+    def _note_outcome(self, task: int, location: TaskLocation, state: str, now_ms: int) -> None:
+        """Record a task's final state in the history of failures that placement avoids nodes by."""
         queue = self.queues[task >> NUMBER_BITS]
         if state != "succeeded":
             if state == "failed":
-                self.failures.note_failure(queue, task, place, now_ms)
+                self.failures.note_failure(queue, task, location, now_ms)
             self.failures.forget(queue, task)
             return
-        self._note_start(place.node, now_ms, failed=False)
-        queue.succeeded_on[place.node] = None
-        if queue.number in self.failures or place.node in self.failures.evidence:
+        self._note_start(location.node, now_ms, failed=False)
+        queue.succeeded_on[location.node] = None
+        if queue.number in self.failures or location.node in self.failures.evidence:
             ranks = queue.ranks_of(task)
             is_last_rank = self.places.keys().isdisjoint(ranks) and self.asleep.isdisjoint(ranks)
-            self.failures.note_success(queue, task, place.node, now_ms, is_last_rank=is_last_rank)
+            self.failures.note_success(queue, task, location.node, now_ms, is_last_rank=is_last_rank)
 
     def hold(self, number: int) -> None:
         """Stop placing a submission's tasks during its cancellation, which can span many log entries."""
         self.has_ended = True
-        if (queue := self.queues.get(number)) is not None:
+        queue = self.queues.get(number)
+        if queue is not None:
             queue.waits = True
-            self._sync(queue)
+            self._update_readiness(queue)
 
     def block(self, number: int, reason: str) -> None:
         """Block the placement of a submission's tasks; an empty reason unblocks it."""
@@ -371,11 +392,12 @@ class SchedulerCache:
             queue.blocked = reason
             self.has_blocked = True
             self.changes += 1
-            self._sync(queue)
+            self._update_readiness(queue)
 
     # Tracking pending and assigned tasks
 
     def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
+        """Return a submission's queue, creating it if necessary."""
         queue = self.queues.get(number)
         if queue is None:
             principal, is_sensitive, limit_ms, service, name, retries = self._owner_of(number)
@@ -389,12 +411,13 @@ class SchedulerCache:
                 self.unchecked.add(number)
         return queue
 
-    def _sync(self, queue: Queue) -> None:
+    def _update_readiness(self, queue: Queue) -> None:
         """Add a submission to the index if it has tasks ready to place; otherwise remove it."""
         self.stats.waiting_tasks += len(queue.waiting) - queue.counted
         queue.counted = len(queue.waiting)
         if queue.number in self.failures:
             self.failures.outdated[queue.number] = None
+        # A group starts only as a whole, and a new leader may have loaded only a part of it.
         may_lack_ranks = queue.demand.together and queue.number in self.unloaded
         if queue.placeable() > 0 and not may_lack_ranks:
             self.ready.changed[queue.number] = queue
@@ -405,84 +428,98 @@ class SchedulerCache:
         self._note_service(queue)
 
     def _track_reason(self, queue: Queue) -> None:
+        """Record whether the stored reason for a submission's wait needs a review by `waiting.py`."""
         self.explained.discard(queue.number)
         self.unexplained.discard(queue.number)
-        if queue.explained != queue.unready_reason and not queue.waits:
-            (self.explained if queue.placeable() > 0 else self.unexplained).add(queue.number)
+        if queue.explained == queue.unready_reason or queue.waits:
+            return
+        if queue.placeable() > 0:
+            self.explained.add(queue.number)
+        else:
+            self.unexplained.add(queue.number)
 
     def _note_service(self, queue: Queue) -> None:
         if queue.service:
             self.changed_services[queue.service] = None
 
     def _wait(self, task: int, not_before_ms: int, now_ms: int) -> None:
+        """Queue a pending task, or delay it until `not_before_ms`."""
         queue = self.queues[task >> NUMBER_BITS]
         if not_before_ms > now_ms:
-            if not_before_ms != PARKED_MS:
-                heapq.heappush(self.resting, (not_before_ms, task))
+            if not_before_ms != PARKED_MS:  # A parked task waits for an event, not for a time.
+                heapq.heappush(self.delays, (not_before_ms, task))
             self.asleep.add(task)
             queue.waiting.pop(task, None)
         else:
             self.asleep.discard(task)
             queue.waiting[task] = None
-        self._sync(queue)
+        self._update_readiness(queue)
 
     def release_due(self, now_ms: int) -> None:
         """Requeue the delayed tasks whose earliest start time has passed, and review avoided nodes."""
-        while self.resting and self.resting[0][0] <= now_ms:
-            _, task = heapq.heappop(self.resting)
+        while self.delays and self.delays[0][0] <= now_ms:
+            _, task = heapq.heappop(self.delays)
             if task in self.asleep:
                 self.changes += 1
                 self._wait(task, 0, now_ms)
         for queue in self.failures.review(self.fleet, self.places, now_ms):
             self.changes += 1
             self.ready.remove(queue.number)
-            self._sync(queue)
+            self._update_readiness(queue)
 
     def _leave_queue(self, task: int) -> None:
-        self.avoid.pop(task, None)
+        self.previous_node.pop(task, None)
         self.asleep.discard(task)
         queue = self.queues.get(task >> NUMBER_BITS)
         if queue is not None:
             queue.waiting.pop(task, None)
             queue.requeued.pop(task, None)
 
-    def _place(self, task: int, place: TaskLocation, since_ms: int) -> None:
+    def _place(self, task: int, location: TaskLocation, since_ms: int) -> None:
+        """Record that a task is on a node, and charge its resources to the node and to its owner."""
         queue = self.queues[task >> NUMBER_BITS]
         queue.under_way += 1
         self.shares[queue.principal].hold(queue.demand, 1, self._now_ms)
         self.reserving.pop(queue.number, None)
-        self._sync(queue)
-        self.places[task] = place
-        if place.state == ASSIGNED:
+        self._update_readiness(queue)
+        self.places[task] = location
+        if location.state == ASSIGNED:
             self.ahead[task] = None
-        node = self._node(place.node)
+        node = self._node(location.node)
         node.tasks.add(task)
         if queue.demand.preemptible:
             self.preemption.candidates[task] = since_ms
         self._occupy(node, queue, 1)
-        if place.state == RUNNING or queue.demand.ports:  # Otherwise it is queued behind other tasks.
-            self._set_end(task, place, since_ms + queue.limit_ms)
-        if self.holds and (ended := self.hold_for(task, place.node)) is not None:
-            self.release_hold(place.node, ended)
+        if location.state == RUNNING or queue.demand.ports:  # Otherwise it is queued behind other tasks.
+            self._set_end(task, location, since_ms + queue.limit_ms)
+        if self.holds:
+            predecessor = self.hold_for(task, location.node)
+            if predecessor is not None:
+                self.release_hold(location.node, predecessor)
 
-    def _set_end(self, task: int, place: TaskLocation, end_ms: float) -> None:
+    def _set_end(self, task: int, location: TaskLocation, end_ms: float) -> None:
+        """Record by when a task will have ended, which reservations plan with. Infinity means unknown."""
         if task in self.preemption.borrowers:  # The reservation can end it at any time.
             end_ms = 0
-        if end_ms == place.end_ms:
+        if end_ms == location.end_ms:
             return
-        ends = self.nodes[place.node].ends
+        ends = self.nodes[location.node].ends
         number = task >> NUMBER_BITS
-        for time_ms, change in ((place.end_ms, -1), (end_ms, 1)):
-            if time_ms < math.inf and (count := ends.pop((time_ms, number), 0) + change):
-                ends[time_ms, number] = count
-        place.end_ms = end_ms
+        # Move the task from the count of its old end to that of the new one.
+        for time_ms, change in ((location.end_ms, -1), (end_ms, 1)):
+            if time_ms < math.inf:
+                count = ends.pop((time_ms, number), 0) + change
+                if count:
+                    ends[time_ms, number] = count
+        location.end_ms = end_ms
 
     def hold_for(self, task: int, node: str) -> int | None:
-        """The ended instance whose resources this task may take over on a node."""
+        """Return the ended instance whose resources this task may take over on a node, if any."""
         service = self.instances.get(task)
-        return next(
-            (ended for ended, hold in self.holds.get(node, {}).items() if hold.service == service), None
-        )
+        for ended, hold in self.holds.get(node, {}).items():
+            if hold.service == service:
+                return ended
+        return None
 
     def release_hold(self, node: str, ended: int) -> None:
         del self.holds[node][ended]
@@ -491,41 +528,43 @@ class SchedulerCache:
 
     def _unplace(self, task: int) -> TaskLocation | None:
         """Remove a task from its node, and return its former location, if any."""
-        place = self.places.pop(task, None)
+        location = self.places.pop(task, None)
         self.preemption.borrowers.discard(task)
-        if place is not None:
+        if location is not None:
             for tasks in (self.ahead, self.preemption.candidates, self.preemption.victims):
                 tasks.pop(task, None)
             queue = self.queues[task >> NUMBER_BITS]
-            node = self._node(place.node)
+            node = self._node(location.node)
             queue.under_way -= 1
             self.shares[queue.principal].hold(queue.demand, -1, self._now_ms)
             node.tasks.discard(task)
-            self._set_end(task, place, math.inf)
+            self._set_end(task, location, math.inf)
             self._occupy(node, queue, -1)
-            self._sync(queue)
-            self._updates.setdefault(place.node, [])
-            if task in self.instances and place.state != ASSIGNED:
-                self._hold(task, place.node, queue.demand)
-        return place
+            self._update_readiness(queue)
+            self._updates.setdefault(location.node, [])
+            if task in self.instances and location.state != ASSIGNED:
+                self._hold_for_successor(task, location.node, queue.demand)
+        return location
 
-    def _hold(self, task: int, node: str, demand: Demand) -> None:
+    def _hold_for_successor(self, task: int, node: str, demand: Demand) -> None:
         """Add an ended instance's resources to those secured for its successor, unless that moves."""
-        if (secured := self.holds.get(node, {}).get(task)) is not None:
+        secured = self.holds.get(node, {}).get(task)
+        if secured is not None:
             demand = Demand(needs=Counter(demand.needs) + Counter(secured.demand.needs))
         elif any(task in held for held in self.holds.values()):
             return
-        self.holds.setdefault(node, {})[task] = Hold(
-            self.instances[task], demand, self.queues[task >> NUMBER_BITS].principal
-        )
+        principal = self.queues[task >> NUMBER_BITS].principal
+        self.holds.setdefault(node, {})[task] = Hold(self.instances[task], demand, principal)
 
     def _drop(self, number: int) -> None:
+        """Remove a submission that has ended."""
         for numbers in (self.unchecked, self.unexplained, self.explained, self.short):
             numbers.discard(number)
         self.ready.remove(number)
         self.reserving.pop(number, None)
         self.failures.pop(number, None)
-        if (queue := self.queues.pop(number, None)) is not None:
+        queue = self.queues.pop(number, None)
+        if queue is not None:
             self.shares[queue.principal].submissions -= 1
             self.stats.sessions -= queue.demand.session
             self.stats.waiting_tasks -= queue.counted
@@ -533,17 +572,20 @@ class SchedulerCache:
     # Tracking the usage and ranking of nodes
 
     def _node(self, name: str) -> Node:
+        """Return a node, creating it if necessary, and mark it as active."""
         node = self.nodes.get(name)
         if node is None:
-            node = self.nodes[name] = Node(name)
+            node = Node(name)
+            self.nodes[name] = node
         self.active[name] = node
         return node
 
     def _occupy(self, node: Node, queue: Queue, times: int) -> None:
+        """Charge `times` tasks of a submission to a node. A negative number frees their resources."""
         self._use(node, queue.demand, times)
         if (queue.service or queue.demand.session) and queue.limit_ms == math.inf:
-            add_needs(node.lasting, queue.demand, times)
-            add_needs(self.shares[queue.principal].lasting, queue.demand, times)
+            add_needs(node.long_lived, queue.demand, times)
+            add_needs(self.shares[queue.principal].long_lived, queue.demand, times)
             node.update_emptied()
 
     def _use(self, node: Node, demand: Demand, times: int) -> None:
@@ -551,15 +593,16 @@ class SchedulerCache:
         for name, amount in demand.needs.items():
             if name in free:
                 free[name] -= amount * times
-        self._used[node.name] = None
+        self._usage_changed[node.name] = None
 
-    def _rank_used(self) -> None:
+    def _rank_changed_nodes(self) -> None:
         """Re-rank the nodes whose free resources changed, once per log entry instead of once per task."""
-        for name in self._used:
+        for name in self._usage_changed:
             self.rank(self.nodes[name])
-        self._used.clear()
+        self._usage_changed.clear()
 
     def _note_start(self, name: str, now_ms: int, *, failed: bool) -> None:
+        """Count a node's consecutive failed starts, and put it in backoff after too many."""
         node = self._node(name)
         node.failed_starts = node.failed_starts + 1 if failed else 0
         if node.failed_starts >= FAILED_STARTS:
@@ -590,23 +633,26 @@ class SchedulerCache:
     def record_duration(self, task: int, wall_ms: float) -> None:
         """Update a submission's duration estimate. It rises immediately and falls gradually."""
         queue = self.queues.get(task >> NUMBER_BITS)
-        place = self.places.get(task)
-        if queue is not None and not (place and place.state == STOPPING):  # It would have taken longer.
-            before = wall_ms if queue.usual_ms is None else queue.usual_ms
-            queue.usual_ms = max(wall_ms, before + (wall_ms - before) / 8)
-            if 2 * queue.usual_ms <= AHEAD_MS and not (queue.demand.ports or queue.demand.together):
+        location = self.places.get(task)
+        if queue is not None and not (location and location.state == STOPPING):  # It would have taken longer.
+            previous_ms = wall_ms if queue.estimated_ms is None else queue.estimated_ms
+            queue.estimated_ms = max(wall_ms, previous_ms + (wall_ms - previous_ms) / 8)
+            if 2 * queue.estimated_ms <= AHEAD_MS and not (queue.demand.ports or queue.demand.together):
                 self.short.add(queue.number)
             else:
                 self.short.discard(queue.number)
 
     def rank(self, node: Node) -> None:
         """Update a node's position in the heap of least used nodes, after its usage or state changed."""
-        node.rank += 1
+        node.version += 1
         node.room = node.room_with(node.free.copy(), MAX_TASKS_PER_NODE - len(node.tasks))
         if node.alive and not node.draining:
-            heapq.heappush(self.ranking, Ranked(node.used(node.free), node.load, node.name, node.rank))
+            heapq.heappush(self.ranking, Ranked(node.used(node.free), node.load, node.name, node.version))
+        # Drop the stale entries once they make up most of the heap.
         if len(self.ranking) > 4 * len(self.nodes) + 16:
-            self.ranking = [entry for entry in self.ranking if self.nodes[entry.name].rank == entry.rank]
+            self.ranking = [
+                entry for entry in self.ranking if self.nodes[entry.name].version == entry.version
+            ]
             heapq.heapify(self.ranking)
 
 

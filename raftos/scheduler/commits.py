@@ -40,15 +40,18 @@ class HeartbeatCommits:
 
     async def receive(self, syncs: Sequence[Sync], via: str) -> Callable[[Sync], Told]:
         """Record heartbeats, confirm leadership, and return the function that builds their responses."""
-        commands = self._tracker.receive(
-            [self._without_repeats(sync) for sync in syncs], via, time.monotonic()
-        )
-        registering = {each.id: repr(each) for each in commands if isinstance(each, agents.Register)}
-        keys = {_key(sync, each) for sync in syncs for each in _reports(sync)} | {*registering.values()}
+        fresh_syncs = [self._without_repeats(sync) for sync in syncs]
+        commands = self._tracker.receive(fresh_syncs, via, time.monotonic())
+        # A registration's key is its whole content, so that a changed one is not taken for a repeat.
+        registering = {
+            command.id: repr(command) for command in commands if isinstance(command, agents.Register)
+        }
+        keys = {_key(sync, report) for sync in syncs for report in _reports(sync)}
+        keys.update(registering.values())
         commands = [
-            each
-            for each in commands
-            if not (isinstance(each, agents.Register) and repr(each) in self._in_flight)
+            command
+            for command in commands
+            if not (isinstance(command, agents.Register) and repr(command) in self._in_flight)
         ]
         commits = {self._in_flight[key] for key in keys if key in self._in_flight}
         if commands:
@@ -59,7 +62,7 @@ class HeartbeatCommits:
         await self._confirm()
         if commits:
             await asyncio.wait(commits, timeout=COMMIT_WAIT_S)
-        if all(each.done() and not each.cancelled() and each.result() for each in commits):
+        if all(commit.done() and not commit.cancelled() and commit.result() for commit in commits):
             return self._tracker.answer
         return partial(self._respond_early, set(registering))
 
@@ -68,14 +71,15 @@ class HeartbeatCommits:
             commit.cancel()
 
     def _without_repeats(self, sync: Sync) -> Sync:
-        if not any(_key(sync, each) in self._in_flight for each in _reports(sync)):
+        """Return the heartbeat without the starts and ends whose commit is in flight."""
+        if not any(_key(sync, report) in self._in_flight for report in _reports(sync)):
             return sync
-        starts = tuple(each for each in sync.starts if _key(sync, each) not in self._in_flight)
-        ends = tuple(each for each in sync.ends if _key(sync, each) not in self._in_flight)
+        starts = tuple(report for report in sync.starts if _key(sync, report) not in self._in_flight)
+        ends = tuple(report for report in sync.ends if _key(sync, report) not in self._in_flight)
         return msgspec.structs.replace(sync, starts=starts, ends=ends)
 
     async def _commit(self, commands: Sequence[Command], keys: Sequence[Hashable]) -> bool:
-        """Return whether the commands were applied. Otherwise the agents' next heartbeats repeat them."""
+        """Commit the commands, and return whether they were applied. If not, the agents repeat them."""
         try:
             errors = await self._submit(commands)
         except RaftosError:
@@ -95,11 +99,11 @@ class HeartbeatCommits:
         places = self._tracker.cache.places
         if sync.agent in registering and not response.refused:
             return self._tracker.renew(sync)
-        closed = (
-            each
-            for each in response.noted
-            if (place := places.get(task_of(each.task))) is None or place.attempt != each.attempt
-        )
+        closed = []
+        for ended in response.noted:
+            location = places.get(task_of(ended.task))
+            if location is None or location.attempt != ended.attempt:
+                closed.append(ended)
         return msgspec.structs.replace(response, noted=tuple(closed))
 
 

@@ -39,5 +39,5 @@ def _is_flat(value: Any, depth: int) -> bool:
     """Whether a value is nested at most `depth` levels; deeper nesting could break its readers."""
     if not isinstance(value, dict | list):
         return True
-    inner = value.values() if isinstance(value, dict) else value
-    return depth > 0 and all(_is_flat(each, depth - 1) for each in inner)
+    children = value.values() if isinstance(value, dict) else value
+    return depth > 0 and all(_is_flat(child, depth - 1) for child in children)

@@ -21,7 +21,10 @@ from raftos.state.domains.tasks.queries import Work
 
 
 def with_environment(member: Member, task: int, work: Work) -> Work | None:
-    """None if its secrets became unavailable after it was assigned; `SecretGate` then reports why."""
+    """Return the work with its secrets, credentials and group variables added.
+
+    Return None if its secrets became unavailable after it was assigned; `SecretGate` then reports why.
+    """
     spec = work.spec
     (variables, files) = TaskSecrets({}, {})
     if spec.secrets or spec.secret_files:
@@ -29,18 +32,23 @@ def with_environment(member: Member, task: int, work: Work) -> Work | None:
             variables, files = member.read_now(partial(read_secrets, member, spec, work.origin))
         except RaftosError:
             return None
-    if tokens := member.credentials.task_tokens(task, work.token, spec, work.origin):
+    tokens = member.credentials.task_tokens(task, work.token, spec, work.origin)
+    if tokens:
         variables["RAFTOS_ENDPOINTS"] = ",".join(member.roster.endpoints())
         variables |= tokens
-    if work.service and (step := work.service.transfer) and step.is_encrypted:
-        transfer_keys = [key.hex() for key in member.credentials.transfer_keys(step.path)]
+    transfer = work.service.transfer if work.service else None
+    if transfer and transfer.is_encrypted:
+        transfer_keys = [key.hex() for key in member.credentials.transfer_keys(transfer.path)]
         variables.update(zip((TRANSFER_KEY, SECOND_TRANSFER_KEY), transfer_keys, strict=False))
     if work.together > 1:
         variables |= member.read_now(lambda db: _head_variables(db, work))
-    return msgspec.structs.replace(work, environment=variables, files=files) if variables or files else work
+    if not variables and not files:
+        return work
+    return msgspec.structs.replace(work, environment=variables, files=files)
 
 
 def _head_variables(db: sqlite3.Connection, work: Work) -> dict[str, str]:
+    """Return the variables with the address and the ports of the group's first task."""
     if work.head is None:
         return {}
     variables = {port_variable(name, "HEAD_PORT"): str(port) for name, port in work.head.ports.items()}

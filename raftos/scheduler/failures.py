@@ -30,8 +30,11 @@ from raftos.state.domains.tasks.lifecycle import PARKED_MS
 from raftos.state.domains.tasks.queries import OpenTask
 
 SUSPECT_FAILURES = 3
+"""How many tasks of an array must fail on a node in a row to make it suspect."""
 SUSPECT_FAILURES_AFTER_SUCCESS = 10
+"""Higher, because the node has shown that it can run the array."""
 FIRST_BACKOFF_MS = 2 * 60_000
+"""How long an avoided node gets no first attempts. It doubles each time that they fail again."""
 MAX_BACKOFF_MS = 60 * 60_000
 HEALTHY_MS = 5 * 60_000
 """How long an array counts as healthy after it last ran on a node that is not suspect."""
@@ -43,7 +46,8 @@ MAX_SKIPPED = 32
 MAX_COMPARED = 8
 """With more waiting tasks than this, only placement keeps each retry off its nodes."""
 WARNING_MS = 60 * 60_000
-_NONE: frozenset[str] = frozenset()
+"""How long a warning names a node after a task that failed there has succeeded elsewhere."""
+_NO_NODES: frozenset[str] = frozenset()
 
 
 class _Streak(msgspec.Struct):
@@ -73,8 +77,8 @@ class _History:
         self.retries: dict[int, Retry] = {}
         """By unfinished task, or by the first task of a group."""
         self.streaks: dict[str, _Streak] = {}
-        self.avoided = _NONE
-        self.resting = _NONE
+        self.avoided = _NO_NODES
+        self.in_backoff = _NO_NODES
         """The avoided nodes that are in backoff."""
         self.healthy_ms = now_ms
 
@@ -89,21 +93,25 @@ class _History:
         """Decide which nodes to avoid, given its running tasks by node."""
         queue = self.queue
         suspects = frozenset(filter(self.is_suspect, self.streaks))
-        working = queue.succeeded_on.keys() | {
-            name for name in running if running[name] > self.failures_on(name)
-        }
+        mostly_running = {name for name in running if running[name] > self.failures_on(name)}
+        working = queue.succeeded_on.keys() | mostly_running
         healthy = (working - suspects) & fleet.names
         if not healthy.isdisjoint(running):
             self.healthy_ms = now_ms
-        self.avoided = suspects if healthy and now_ms < self.healthy_ms + HEALTHY_MS else _NONE
-        self.resting = frozenset(name for name in self.avoided if now_ms < self.streaks[name].until_ms)
+        if healthy and now_ms < self.healthy_ms + HEALTHY_MS:
+            self.avoided = suspects
+        else:  # The array works nowhere else, so the nodes are probably not at fault.
+            self.avoided = _NO_NODES
+        self.in_backoff = frozenset(name for name in self.avoided if now_ms < self.streaks[name].until_ms)
 
     def closed_to(self, task: int, fleet: Fleet, now_ms: int) -> frozenset[str]:
+        """Return the nodes that a retry must not use now, even if no other is free."""
         ranks = self.queue.ranks_of(task)
         retry = self.retries.get(ranks.start)
         if retry is None:
-            return _NONE
+            return _NO_NODES
         if now_ms < retry.waits_until_ms(self.queue.retries):
+            # The retry waits only if the other nodes would have room for it once their tasks have ended.
             closed = retry.failed_on | self.avoided
             slots = 0
             for node in fleet.nodes:
@@ -129,7 +137,7 @@ class _History:
         A waiting retry then takes no turns for those nodes, and reserves only others.
         """
         queue = self.queue
-        excluded = self.resting
+        excluded = self.in_backoff
         next_tasks = queue.next_group()[:1] if queue.has_groups else queue.waiting  # Groups start in order.
         if 0 < len(next_tasks) <= MAX_COMPARED:
             excluded |= frozenset.intersection(*(self.closed_to(task, fleet, now_ms) for task in next_tasks))
@@ -139,12 +147,14 @@ class _History:
             demand, exclude_nodes=(*demand.exclude_nodes, *sorted(excluded))
         )
         names = sorted(self.avoided)
-        queue.avoidance = f"; it avoids {_listed(names)}, where its tasks only fail" if names else ""
+        queue.avoidance = ""
+        if names:
+            queue.avoidance = f"; it avoids {_listed(names)}, where its tasks only fail"
         return (queue.demand, queue.avoidance) != before
 
 
 class Failures(dict[int, _History]):
-    """By submission. One without a failure has no entry."""
+    """The history of failures, by submission. One without a failure has no entry."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -156,6 +166,7 @@ class Failures(dict[int, _History]):
         self._review_ms = 0
 
     def _open_retry(self, queue: Queue, task: int, now_ms: int) -> Retry:
+        """Return the record of a task's or group's failures, creating it if necessary."""
         if queue.number not in self:
             self[queue.number] = _History(queue, now_ms)
         self.outdated[queue.number] = None
@@ -163,28 +174,31 @@ class Failures(dict[int, _History]):
 
     def retry_of(self, task: int) -> Retry | None:
         history = self.get(task >> NUMBER_BITS)
-        return history.retries.get(history.queue.ranks_of(task).start) if history else None
+        if history is None:
+            return None
+        return history.retries.get(history.queue.ranks_of(task).start)
 
     def load(self, queue: Queue, task: OpenTask, now_ms: int) -> None:
         """Add the stored attempts of a task that has failed before."""
         retry = self._open_retry(queue, task.id, now_ms)
         # A lost attempt uses up a retry only in a group.
-        attempts = [each for each in task.attempts if queue.has_groups or not each.is_lost]
-        for each in attempts[: task.failures]:
-            retry.add(each.attempt, each.ended_ms, each.node)
+        attempts = [stored for stored in task.attempts if queue.has_groups or not stored.is_lost]
+        for stored in attempts[: task.failures]:
+            retry.add(stored.attempt, stored.ended_ms, stored.node)
         retry.failures = max(retry.failures, task.failures)
         self.note_queued(task.id, max(task.since_ms, task.not_before_ms))
         if task.state == PENDING and task.node and task.not_before_ms:  # Only a failure causes a backoff.
-            self._extend_streak(queue, task.id, task.node, _NONE, now_ms)
+            self._extend_streak(queue, task.id, task.node, _NO_NODES, now_ms)
 
-    def note_failure(self, queue: Queue, task: int, place: TaskLocation, now_ms: int) -> None:
+    def note_failure(self, queue: Queue, task: int, location: TaskLocation, now_ms: int) -> None:
         retry = self._open_retry(queue, task, now_ms)
-        self._extend_streak(queue, task, place.node, retry.failed_on, now_ms)
-        is_first = retry.add(place.attempt, now_ms, place.node)
-        if is_first and place.has_crashed:
-            retry.crashed_on[place.node] = task
+        self._extend_streak(queue, task, location.node, retry.failed_on, now_ms)
+        is_first = retry.add(location.attempt, now_ms, location.node)
+        if is_first and location.has_crashed:
+            retry.crashed_on[location.node] = task
 
     def note_queued(self, task: int, ready_ms: int) -> None:
+        """Record from when a retry may start. Its wait for other nodes counts from then."""
         retry = self.retry_of(task)
         if retry and ready_ms != PARKED_MS:
             retry.ready_ms = ready_ms
@@ -197,6 +211,7 @@ class Failures(dict[int, _History]):
     def _extend_streak(
         self, queue: Queue, task: int, node: str, earlier: frozenset[str], now_ms: int
     ) -> None:
+        """Count a failure against a node. `earlier` has the nodes on which the task failed before."""
         if queue.has_groups:
             return
         history = self[queue.number]
@@ -211,9 +226,10 @@ class Failures(dict[int, _History]):
             if now_ms >= streak.until_ms:
                 streak.backoff_ms = min(2 * streak.backoff_ms or FIRST_BACKOFF_MS, MAX_BACKOFF_MS)
                 streak.until_ms = now_ms + streak.backoff_ms
-                self._review_ms = 0
+                self._review_ms = 0  # Review in the next round.
 
     def note_success(self, queue: Queue, task: int, node: str, now_ms: int, *, is_last_rank: bool) -> None:
+        """Clear the node on which a task succeeded, and record evidence against those where it crashed."""
         evidence = self.evidence.get(node)
         if evidence and (evidence.principal, evidence.name) == (queue.principal, queue.name):
             del self.evidence[node]
@@ -224,9 +240,11 @@ class Failures(dict[int, _History]):
                     continue  # The array has its own warning, which ends with it.
                 self.evidence[name] = _Evidence(retry.crashed_on[name], queue.principal, queue.name, now_ms)
             self.forget(queue, task)
-        if history := self.get(queue.number):
+        history = self.get(queue.number)
+        if history:
             history.healthy_ms = now_ms
-            if history.streaks.pop(node, None) and node in history.avoided:
+            streak = history.streaks.pop(node, None)
+            if streak and node in history.avoided:
                 self._review_ms = 0
 
     def review(self, fleet: Fleet, places: Mapping[int, TaskLocation], now_ms: int) -> list[Queue]:
@@ -234,9 +252,9 @@ class Failures(dict[int, _History]):
         if (self or self.evidence) and now_ms >= self._review_ms:
             self._review_ms = now_ms + REVIEW_MS
             self.evidence = {
-                name: each
-                for name, each in self.evidence.items()
-                if name in fleet.names and now_ms < each.time_ms + WARNING_MS
+                name: evidence
+                for name, evidence in self.evidence.items()
+                if name in fleet.names and now_ms < evidence.time_ms + WARNING_MS
             }
             if self._with_suspects:
                 self._review_suspects(fleet, places, now_ms)
@@ -254,11 +272,11 @@ class Failures(dict[int, _History]):
 
     def _review_suspects(self, fleet: Fleet, places: Mapping[int, TaskLocation], now_ms: int) -> None:
         running = {number: Counter[str]() for number in sorted(self._with_suspects) if number in self}
-        for task, place in places.items():
+        for task, location in places.items():
             if task >> NUMBER_BITS in running:
-                running[task >> NUMBER_BITS][place.node] += 1
+                running[task >> NUMBER_BITS][location.node] += 1
         self._with_suspects = {
-            each for each in running if any(map(self[each].is_suspect, self[each].streaks))
+            number for number in running if any(map(self[number].is_suspect, self[number].streaks))
         }
         for number, counts in running.items():
             self[number].review(fleet, counts, now_ms)
@@ -267,17 +285,20 @@ class Failures(dict[int, _History]):
     def closed_to(self, task: int, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """The nodes that a retry must not use now, even if no other is free."""
         history = self.get(task >> NUMBER_BITS)
-        return history.closed_to(task, fleet, now_ms) if history else _NONE
+        return history.closed_to(task, fleet, now_ms) if history else _NO_NODES
 
     def closed_to_next(self, queue: Queue, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """The nodes that a submission or its next task avoids."""
-        if (history := self.get(queue.number)) is None:
-            return _NONE
-        return history.avoided | self.closed_to(next(iter(queue.waiting), 0), fleet, now_ms)
+        history = self.get(queue.number)
+        if history is None:
+            return _NO_NODES
+        next_task = next(iter(queue.waiting), 0)
+        return history.avoided | self.closed_to(next_task, fleet, now_ms)
 
     def is_in_doubt(self, queue: Queue, node: str) -> bool:
         """Whether a node may be broken, so that its quick failures must not earn it more tasks."""
-        if (history := self.get(queue.number)) is None:
+        history = self.get(queue.number)
+        if history is None:
             return False
         is_undecided = node not in queue.succeeded_on and 0 < history.failures_on(node) < SUSPECT_FAILURES
         return is_undecided or node in history.avoided

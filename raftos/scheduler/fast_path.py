@@ -23,7 +23,9 @@ from raftos.state.domains.tasks.assign_new import AssignNew, NewTask, new_task
 from raftos.state.domains.tasks.lifecycle import Kept
 
 MAX_TASKS = 64
+"""An entry with more submissions is left to a planning round, which has a budget."""
 MAX_ENTRY_BYTES = 256 * 1024
+"""So is a larger entry, because decoding it here would delay its commit."""
 
 _submits = tag_filter("tasks.submit")
 _queueing = tag_filter(
@@ -44,38 +46,43 @@ class FastPath:
         """Until this entry is applied, its tasks wait without being in the cache."""
 
     def extend(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
-        """The requests to add to the entry at `index`. Raises NotReady."""
-        if not (submits := _queueing(requests)):
+        """Return the requests to add to the entry at `index`: one `AssignNew`, or none. Raises NotReady."""
+        submits = _queueing(requests)
+        if not submits:
             return []
         member = self._member
         cache = self._cache
-        before, self._unplaced_index = self._unplaced_index, index
-        if before > member.machine.applied_index or _submits(submits) != submits:
+        previous_index = self._unplaced_index
+        self._unplaced_index = index  # Undone below, if all of this entry's tasks are placed.
+        # Do not overtake the tasks of an earlier entry, or those that another kind of command queues.
+        if previous_index > member.machine.applied_index or _submits(submits) != submits:
             return []
         is_large = len(submits) > MAX_TASKS or sum(map(len, requests)) > MAX_ENTRY_BYTES
         if is_large or member.machine.level < AssignNew.since or member.machine.is_applying:
             return []
         now_ms = member.consensus.cluster_time_ms()
-        is_retry_due = cache.resting and cache.resting[0][0] <= now_ms
+        is_retry_due = cache.delays and cache.delays[0][0] <= now_ms
         if is_retry_due or cache.ready or cache.placing or cache.ahead or cache.holds:
             return []
         self.applied(member.machine.applied_index)  # An entry can be built before the listeners are called.
-        if not (tasks := member.read_now(lambda db: self._read(db, submits))):
+        tasks = member.read_now(lambda db: self._read(db, submits))
+        if not tasks:
             return []
         in_flight = chain.from_iterable(cache.placing_new.values())
-        if not (placed := placement.plan_new(cache, now_ms, tasks, in_flight)):
+        placed = placement.plan_new(cache, now_ms, tasks, in_flight)
+        if not placed:
             return []
-        self._unplaced_index = before
+        self._unplaced_index = previous_index
         cache.placing_new[index] = placed
         command = AssignNew(self._term, member.machine.tallies[CHANGES], tuple(placed))
         return [encode_request(self._ids.mint(now_ms), command)]
 
     def applied(self, index: int) -> bool:
         """Forget the plans up to `index`, whose outcome is in the cache; return whether there were any."""
-        done = [each for each in self._cache.placing_new if each <= index]
-        for each in done:
-            del self._cache.placing_new[each]
-        return bool(done)
+        applied_indexes = [plan_index for plan_index in self._cache.placing_new if plan_index <= index]
+        for plan_index in applied_indexes:
+            del self._cache.placing_new[plan_index]
+        return bool(applied_indexes)
 
     def _read(self, db: sqlite3.Connection, submits: Sequence[bytes]) -> list[NewTask]:
         """Describe the tasks, and update their owners' limits. Empty unless all can take this path."""
@@ -84,7 +91,8 @@ class FastPath:
             origin = submit.origin or None
             is_array = bool(submit.count or submit.items)
             spec = with_isolation(db, submit.spec, origin)
-            if (task := new_task(Kept(spec, after=submit.after, array=is_array, origin=origin))) is None:
+            task = new_task(Kept(spec, after=submit.after, array=is_array, origin=origin))
+            if task is None:
                 return []
             tasks.append(task)
         for principal in {task.principal for task in tasks}:

@@ -18,15 +18,17 @@ lists them all (`MAX_HELD`).
 
 
 class Room(msgspec.Struct, frozen=True, gc=False):
-    """What a node offers to more tasks. Its dictionaries never change."""
+    """A node's free capacity, and what else decides which tasks fit. Its dictionaries never change."""
 
     free: dict[str, int] = {}
     labels: dict[str, str] = {}
     level: int = 0
     slots: int = 0
+    """How many more tasks the node may have, however small they are."""
     limit_ms: float = math.inf
     """On a reserved node, a task that can run for longer must fit into `spare` too, or be preemptible."""
     spare: dict[str, int] | None = None
+    """On a reserved node, the resources that the reservation does not need."""
 
     def count(self, queue: Queue) -> int:
         """How many tasks of a submission may start here."""
@@ -38,7 +40,9 @@ class Room(msgspec.Struct, frozen=True, gc=False):
             return 0
         if queue.limit_ms <= self.limit_ms or (demand.preemptible and self.level >= PREEMPTION_SINCE):
             return count
-        return 0 if self.spare is None else min(count, count_fitting(self.spare, demand))
+        if self.spare is None:
+            return 0
+        return min(count, count_fitting(self.spare, demand))
 
     def covers(self, other: Room) -> bool:
         """Whether everything that fits into `other` fits here."""
@@ -60,9 +64,13 @@ def fits(amounts: Mapping[str, int], demand: Demand) -> bool:
 
 
 def count_fitting(amounts: Mapping[str, int], demand: Demand) -> int:
+    """Return how many tasks with this demand fit into these amounts of resources."""
     count = MAX_TASKS_PER_NODE
     for name, amount in demand.needs.items():
-        if amount and (times := amounts.get(name, 0) // amount) < count:
+        if not amount:
+            continue
+        times = amounts.get(name, 0) // amount
+        if times < count:
             if times <= 0:
                 return 0
             count = times

@@ -12,6 +12,7 @@ from raftos.scheduler.search import Search
 from raftos.state.domains.tasks import Demand, amount_of
 
 MAX_NAMED = 5
+"""How many names a message lists before "and N more"."""
 
 
 class Fleet:
@@ -22,7 +23,7 @@ class Fleet:
 
     @cached_property
     def nodes(self) -> list[Node]:
-        """Those that accept tasks."""
+        """The nodes that accept tasks."""
         return [node for node in self._all.values() if node.alive and not node.draining]
 
     @cached_property
@@ -31,25 +32,27 @@ class Fleet:
 
     @cached_property
     def departed(self) -> list[Node]:
-        """Those that are down, and belong to a member."""
+        """The nodes that are down, and belong to a member."""
         down = (node for node in self._all.values() if node.is_known and not node.alive)
         return [node for node in down if node.agent and node.agent.endpoint]
 
     @cached_property
     def capacity(self) -> Counter[str]:
+        """The total resources of the nodes that are up."""
         total: Counter[str] = Counter()
         for node in self._all.values():
-            total.update(node.capacity if node.alive else {})
+            if node.alive:
+                total.update(node.capacity)
         return total
 
     def share(self, amounts: Mapping[str, int]) -> float:
-        """The largest fraction of any resource of the cluster."""
+        """Return the largest fraction that these amounts are of any one resource of the cluster."""
         total = self.capacity
         return max((amount / total[name] for name, amount in amounts.items() if total[name]), default=0)
 
     @cached_property
     def possible(self) -> Search:
-        """Rules out the submissions that cannot start, however many tasks end."""
+        """The search that rules out the submissions that cannot start, however many tasks end."""
         return Search().update({node.name: node.room_with(node.capacity) for node in self.nodes})
 
     @cached_property
@@ -62,23 +65,31 @@ class Fleet:
 
     @property
     def obstacle_steps(self) -> int:
+        """About how many steps of a `Budget` one call of `obstacle` costs."""
         return len(self._sizes) // 2 + len(self.nodes) // 16
 
     def obstacle(self, demand: Demand) -> str:
         """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
         if not self.nodes:
             return "a node that accepts tasks; none is available"
-        labelled = ([node for node in size if has_labels(node, demand)] for size in self._sizes)
-        if not (matching := list(filter(None, labelled))):
+        # Each `alike` is a list of nodes of one size, so its first node stands for all of them.
+        labelled = ([node for node in alike if has_labels(node, demand)] for alike in self._sizes)
+        matching = list(filter(None, labelled))
+        if not matching:
             labels = ", ".join(f"{label}={value}" for label, value in sorted(demand.where.items()))
             excluded = ", ".join(demand.exclude_nodes)
             wanted = filter(None, (labels and f"with {labels}", excluded and f"other than {excluded}"))
             return f"a node {' '.join(wanted)}; no schedulable node matches"
         together = demand.together or 1
-        fitting = [(size, count) for size in matching if (count := count_fitting(size[0].capacity, demand))]
-        outdated = [node.name for size, _ in fitting if size[0].level < demand.level for node in size]
-        room = sum(count * len(size) for size, count in fitting if size[0].level >= demand.level)
-        if room >= together:
+        outdated: list[str] = []
+        slots = 0
+        for alike in matching:
+            count = count_fitting(alike[0].capacity, demand)
+            if alike[0].level >= demand.level:
+                slots += count * len(alike)
+            elif count:
+                outdated += [node.name for node in alike]
+        if slots >= together:
             return ""
         if outdated:
             more = f" and {len(outdated) - MAX_NAMED} more" if len(outdated) > MAX_NAMED else ""
@@ -86,9 +97,11 @@ class Fleet:
                 f"a node with feature level {demand.level}; upgrade {', '.join(sorted(outdated)[:MAX_NAMED])}"
                 f"{more} (an upgraded node gains the level once it is idle)"
             )
-        if room:
-            return f"capacity for {together} tasks together; there is capacity for {room}"
-        nearest = min((size[0] for size in matching), key=lambda node: (_excess(node, demand)[0], node.name))
+        if slots:
+            return f"capacity for {together} tasks together; there is capacity for {slots}"
+        nearest = min(
+            (alike[0] for alike in matching), key=lambda node: (_excess(node, demand)[0], node.name)
+        )
         _, name = _excess(nearest, demand)
         needed = demand.needs[name]
         available = nearest.capacity.get(name, 0)
@@ -97,4 +110,5 @@ class Fleet:
 
 def _excess(node: Node, demand: Demand) -> tuple[float, str]:
     """The highest ratio of a demanded resource to the node's capacity, and that resource's name."""
+    # A missing resource counts as half a unit, which is further away than any real amount.
     return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())

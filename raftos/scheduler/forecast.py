@@ -14,16 +14,19 @@ from raftos.rpc.cluster import LoadForecast
 
 STEP_S = 10
 HORIZON = 18
-"""How far ahead the load is predicted. This and the following constants count steps of `STEP_S`."""
+"""How many steps of `STEP_S` ahead the load is predicted."""
 MEANS = (6, 60)
+"""The windows of the moving means, in steps: 1 and 10 minutes."""
 PERIODS = (30, 60, 90, 180, 360)
 """The periods of common schedules, in steps: 5, 10, 15, 30 and 60 minutes."""
 ERROR_MEMORY = 90
+"""Over about how many steps an error is averaged: 15 minutes."""
 MIN_SCORED = 12
+"""How many predictions must be scored before placement may use the forecast."""
 
 
 class Forecaster:
-    """Loads are shares from 0 to 1."""
+    """Forecasts the load of one node. Loads are shares from 0 to 1."""
 
     def __init__(self) -> None:
         self.forecast: LoadForecast | None = None
@@ -33,6 +36,7 @@ class Forecaster:
         self._pending: deque[list[float]] = deque(maxlen=HORIZON)
         """The predictions of each recent step: the published one, "no change", then those of the models."""
         self._errors: list[float] = []
+        """The mean error of each of those predictions, in the same order."""
         self._scored = 0
 
     def observe(self, load: float, now_s: float) -> float:
@@ -49,21 +53,29 @@ class Forecaster:
             self._step = step
             self._samples = []
         self._samples.append(min(1.0, max(0.0, load)))
-        return self.forecast.cpu_percent / 100 if self.forecast and self.forecast.used else load
+        if self.forecast and self.forecast.used:
+            return self.forecast.cpu_percent / 100
+        return load
 
     def _advance(self, load: float) -> None:
+        """End a step with this mean load: score the predictions made for it, and publish a new one."""
         self._history.append(load)
         models = _predictions(list(self._history))
-        errors = self._errors = self._errors or [0.0] * (2 + len(models))
+        if not self._errors:
+            self._errors = [0.0] * (2 + len(models))
+        errors = self._errors
         if len(self._pending) == HORIZON:
             self._scored += 1
             for index, predicted in enumerate(self._pending[0]):
                 errors[index] += (abs(predicted - load) - errors[index]) / min(self._scored, ERROR_MEMORY)
-        best = models[errors.index(min(errors[2:]), 2) - 2]
+        model_errors = errors[2:]
+        best = models[model_errors.index(min(model_errors))]
         self._pending.append([best, load, *models])
-        own, unchanged = (round(100 * error, 1) for error in errors[:2])
-        scores: tuple[float | None, float | None] = (own, unchanged) if self._scored else (None, None)
-        is_better = self._scored >= MIN_SCORED and own < unchanged
+        forecast_error, unchanged_error = (round(100 * error, 1) for error in errors[:2])
+        scores: tuple[float | None, float | None] = (None, None)
+        if self._scored:
+            scores = (forecast_error, unchanged_error)
+        is_better = self._scored >= MIN_SCORED and forecast_error < unchanged_error
         self.forecast = LoadForecast(round(100 * best, 1), HORIZON * STEP_S, *scores, is_better)
 
 

@@ -62,11 +62,10 @@ stalled. After an outage, the first members form a quorum before the other hosts
 """
 REPLACED_AFTER_MS = 30_000
 """How long an unresponsive node keeps its sessions from a new node of the same name. It may be restarting."""
-LONG_MS = 10_000
+UNSTARTED_ESTIMATE_MS = 10_000
 """The run time assumed for a task that a node handed back unstarted.
 
-The scheduler queues tasks on busy nodes in advance only in proportion to how short they are, so this high
-estimate makes it queue fewer tasks of that submission.
+Nodes prefetch only short tasks, so this high estimate stops the prefetching of that submission.
 """
 TIME_LIMIT_EXIT_CODE = 124
 MAX_PART_BYTES = 1024 * 1024
@@ -94,13 +93,14 @@ Keys = set[tuple[int, int]]
 class LastHeartbeat(msgspec.Struct):
     """The latest heartbeat from an agent."""
 
-    at_s: float
+    received_s: float
     """When the heartbeat arrived, in seconds since this member became leader, excluding its stalls."""
     via: str
     """The id of the member that relayed the heartbeat."""
     held: Keys
+    """The attempts that the agent reported as being on its node."""
     sync: Sync
-    waits: bool = False
+    is_polling: bool = False
     """Whether the agent is long-polling, so that new assignments can be pushed to it. Otherwise it gets them
     in the response to its next heartbeat.
     """
@@ -123,7 +123,7 @@ class HeartbeatTracker:
         self._last_s = leading_s
         self._clock_s = 0.0
         """Seconds since this member became leader, excluding its own stalls."""
-        self._returned_s = 0.0
+        self._stall_ended_s = 0.0
         """When its last stall that may have cost leases ended, on the same clock."""
         self._down_after_ms = down_after_ms
         self._work_of = work_of
@@ -131,16 +131,17 @@ class HeartbeatTracker:
         self.on_health_change: Callable[[], None] = lambda: None
         self.volumes_to_delete: dict[str, tuple[str, ...]] = {}
         """The directories of removed volumes, by node. The service controller sets them."""
-        self._given_up: set[Key] = set()
-        self._withheld: dict[Key, float] = {}
+        self._declared_lost: set[Key] = set()
+        """The attempts that this leader has declared lost, until `tasks.Lose` commits (rule 4)."""
+        self._undeliverable: dict[Key, float] = {}
         """Since when each assigned attempt could not be sent to its agent, and so has had no lease.
 
         Either the agent's feature level is too low, or the task's secrets cannot be delivered.
         """
-        self._refused: dict[str, str] = {}
+        self._rejections: dict[str, str] = {}
         """Why each agent's registration was rejected, by id, until the response is sent."""
         self.holders = Holders()
-        self._inherited = {(task, place.attempt) for task, place in cache.places.items()}
+        self._inherited = {(task, location.attempt) for task, location in cache.places.items()}
         """The attempts that earlier leaders assigned."""
 
     # Receiving heartbeats
@@ -150,7 +151,7 @@ class HeartbeatTracker:
         commands: list[Command] = []
         endings: list[Ending] = []
         starts: list[Starting] = []
-        listened_s = self._advance_clock(now_s)
+        clock_s = self._advance_clock(now_s)
         for sync in filter(self._admit, heartbeats):
             if sync.about is not None:
                 commands += self._register(sync.agent, sync.about)
@@ -159,9 +160,9 @@ class HeartbeatTracker:
             last = self._last_heartbeats.get(sync.agent)
             if last is not None and _health(sync) != _health(last.sync):
                 self.on_health_change()
-            self._last_heartbeats[sync.agent] = LastHeartbeat(listened_s, via, held, sync)
-            for key in self._withheld.keys() & held:
-                del self._withheld[key]
+            self._last_heartbeats[sync.agent] = LastHeartbeat(clock_s, via, held, sync)
+            for key in self._undeliverable.keys() & held:
+                del self._undeliverable[key]
             name = self.cache.names.get(sync.agent)
             if name is None:
                 continue
@@ -169,38 +170,42 @@ class HeartbeatTracker:
             self.cache.report(name, max(cpu, sync.load.memory))
             endings += [self._excuse_node_fault(ending_of(name, ended)) for ended in sync.ends]
             for ended in sync.ends:
-                self.cache.record_duration(
-                    task_of(ended.task), ended.usage.wall_ms if ended.started else LONG_MS
-                )
+                duration_ms = ended.usage.wall_ms if ended.started else UNSTARTED_ESTIMATE_MS
+                self.cache.record_duration(task_of(ended.task), duration_ms)
                 if not ended.started and ended.reason:
                     self.cache.nodes[name].obstacle = ended.reason
                 self._note_crash(ended)
             starts += [
-                Starting(name, task_of(wanted.task), wanted.attempt, wanted.ports)
-                for wanted in sync.starts
-                if (task_of(wanted.task), wanted.attempt) not in self._given_up
+                Starting(name, task_of(start.task), start.attempt, start.ports)
+                for start in sync.starts
+                if (task_of(start.task), start.attempt) not in self._declared_lost
             ]
-        for part in _batches(endings, lambda item: len(item.result)):
-            commands.append(tasks.Finish(tuple(part), groups=any(map(self._is_unstarted_of_group, part))))
-        commands += [tasks.Start(self._term, tuple(part)) for part in _batches(starts)]
+        for batch in _batches(endings, lambda ending: len(ending.result)):
+            commands.append(tasks.Finish(tuple(batch), groups=any(map(self._is_unstarted_of_group, batch))))
+        commands += [tasks.Start(self._term, tuple(batch)) for batch in _batches(starts)]
         return commands
 
     def _note_crash(self, ended: Ended) -> None:
+        """Record that an attempt's command failed, unless it only ran out of time."""
         if ended.exit_code and ended.exit_code != TIME_LIMIT_EXIT_CODE:
             key = Key(task_of(ended.task), ended.attempt)
             if self._is_open(key):
                 self.cache.places[key.task].has_crashed = True
 
     def node_of(self, agent_id: str) -> Node:
+        """Return an agent's node, or an empty one if the agent is not registered."""
         name = self.cache.names.get(agent_id)
         return Node("") if name is None else self.cache.nodes[name]
 
     def _admit(self, sync: Sync) -> bool:
         """Let the sender take over its id if that is safe, and return whether it is the holder."""
         node = self.node_of(sync.agent)
-        if sync.holder != (holder := self.holders.current(sync.agent, node.agent)):
-            wait_ms = self._down_after_ms + (COPY_WAIT_MS if sync.is_copy else 0)
-            is_silent = (self._clock_s - self._heard_s(sync.agent)) * 1000 >= wait_ms
+        holder = self.holders.current(sync.agent, node.agent)
+        if sync.holder != holder:
+            wait_ms = self._down_after_ms
+            if sync.is_copy:
+                wait_ms += COPY_WAIT_MS
+            is_silent = (self._clock_s - self._last_heartbeat_s(sync.agent)) * 1000 >= wait_ms
             is_vacant = (
                 (is_silent and not self._delivered(node))
                 or not (holder or sync.is_copy)  # A new or upgraded agent.
@@ -210,14 +215,19 @@ class HeartbeatTracker:
         return self._is_holder(sync, node)
 
     def _is_holder(self, sync: Sync, node: Node) -> bool:
+        """Return whether the sender is the one process that may use its agent id (`holders.py`)."""
         holder = self.holders.current(sync.agent, node.agent)
-        if sync.holder == holder or (sync.holder and holder):
-            return sync.holder == holder
+        if sync.holder == holder:
+            return True
+        if sync.holder and holder:
+            return False
         # One of the two predates holders. A copy of a disk has no running attempts.
-        return not self._own(node).isdisjoint(_keys(sync.held))
+        return not self._attempts_on(node).isdisjoint(_keys(sync.held))
 
-    def _heard_s(self, agent_id: str) -> float:
-        return last.at_s if (last := self._last_heartbeats.get(agent_id)) else 0.0
+    def _last_heartbeat_s(self, agent_id: str) -> float:
+        """Return when an agent's last heartbeat arrived, or the start of the term if it has sent none."""
+        last = self._last_heartbeats.get(agent_id)
+        return last.received_s if last else 0.0
 
     def _delivered(self, node: Node) -> set[Key]:
         """The open attempts that the node's holder may have received."""
@@ -225,24 +235,27 @@ class HeartbeatTracker:
         has_reported = node.agent is not None and node.agent.id in self._last_heartbeats
         return {key for key in keys if has_reported or key in self._inherited}
 
-    def _excuse_node_fault(self, item: Ending) -> Ending:
+    def _excuse_node_fault(self, ending: Ending) -> Ending:
         """Requeue a task that its node could not start, without counting against the task's `losses` limit.
 
         This clears the reason, because the state machine does not count an unstarted attempt that has none. A
         task that runs in a group (`together`) keeps its reason and is counted, because the rest of the group
         is already running and waiting for it.
         """
-        if item.started or not item.reason or self._is_unstarted_of_group(item):
-            return item
-        if self._is_open(Key(item.task, item.attempt)):
-            self.cache.places[item.task].node_fault = True
-        return msgspec.structs.replace(item, reason="")
+        if ending.started or not ending.reason or self._is_unstarted_of_group(ending):
+            return ending
+        if self._is_open(Key(ending.task, ending.attempt)):
+            self.cache.places[ending.task].node_fault = True
+        return msgspec.structs.replace(ending, reason="")
 
-    def _is_unstarted_of_group(self, item: Ending) -> bool:
-        queue = self.cache.queues.get(item.task >> NUMBER_BITS)
-        return not item.started and bool(item.reason) and queue is not None and bool(queue.demand.together)
+    def _is_unstarted_of_group(self, ending: Ending) -> bool:
+        queue = self.cache.queues.get(ending.task >> NUMBER_BITS)
+        return (
+            not ending.started and bool(ending.reason) and queue is not None and bool(queue.demand.together)
+        )
 
     def _register(self, agent_id: str, about: About) -> list[Command]:
+        """Return the command that registers an agent, or none if it is up to date or must be rejected."""
         known = self.node_of(agent_id).agent
         holder = self.holders.current(agent_id, known) or msgspec.UNSET
         if known is not None:
@@ -251,26 +264,26 @@ class HeartbeatTracker:
             fields_kept = ("level", "address") if known.version == about.version else ("address",)
             omitted = [field for field in fields_kept if getattr(about, field) is msgspec.UNSET]
             about = msgspec.structs.replace(about, **{field: getattr(known, field) for field in omitted})
-        if known is not None and known.state == "alive" and known.holder == holder and about == About(
-            known.name, known.endpoint, known.version, known.capacity, known.labels, known.level,
-            known.address,
-        ):  # fmt: skip
-            return []
+            if known.state == "alive" and known.holder == holder and about == About(
+                known.name, known.endpoint, known.version, known.capacity, known.labels, known.level,
+                known.address,
+            ):  # fmt: skip
+                return []
         namesake = self.cache.nodes.get(about.name)
         is_same = namesake is not None and namesake.agent is not None and namesake.agent.id == agent_id
         if namesake is not None and namesake.tasks and not is_same:
             # Reject the registration: the previous agent with this node name may still be running its tasks,
             # and the new agent would run them a second time.
-            self._refused[agent_id] = (
+            self._rejections[agent_id] = (
                 f"the previous node named {about.name!r} may still be running its tasks; this node is "
                 "admitted once they are marked lost"
             )
-            self._give_up_sessions(namesake)
+            self._lose_sessions(namesake)
             return []
         fields = msgspec.structs.asdict(about)
         return [agents.Register(term=self._term, id=agent_id, holder=holder, **fields)]
 
-    def _give_up_sessions(self, node: Node) -> None:
+    def _lose_sessions(self, node: Node) -> None:
         """End the sessions of a node whose successor is waiting for its name, as after a restore.
 
         A session is never run again, so this cannot cause two concurrent attempts.
@@ -279,11 +292,11 @@ class HeartbeatTracker:
             return
         for task in node.tasks:
             if self.cache.queues[task >> NUMBER_BITS].demand.session:
-                self._given_up.add(Key(task, self.cache.places[task].attempt))
+                self._declared_lost.add(Key(task, self.cache.places[task].attempt))
 
     def refuse(self, agent_id: str, reason: str) -> None:
         """Record why an agent's registration was rejected, for its next response."""
-        self._refused[agent_id] = reason
+        self._rejections[agent_id] = reason
         self.holders.chosen.pop(agent_id, None)
 
     # Responding, after the commands have committed and a read barrier has confirmed leadership
@@ -295,41 +308,43 @@ class HeartbeatTracker:
 
     def answer(self, sync: Sync) -> Told:
         """Build the response to a heartbeat that was passed to `receive`."""
-        if sync.agent in self._refused:
-            return Told(refused=self._refused.pop(sync.agent), is_copy=sync.is_copy)
+        if sync.agent in self._rejections:
+            return Told(refused=self._rejections.pop(sync.agent), is_copy=sync.is_copy)
         node = self.node_of(sync.agent)
         if not self._is_holder(sync, node):
             # A heartbeat from before a reboot can arrive late, but not by this much.
-            alive_s = self._heard_s(sync.agent) - self._down_after_ms / 1000
+            alive_s = self._last_heartbeat_s(sync.agent) - self._down_after_ms / 1000
             return self.holders.rejection(sync, node.agent, alive_s)
         if node.agent is None or sync.holder != (node.agent.holder or ""):
+            # The sender gets no work until its registration as the holder is committed.
             return msgspec.structs.replace(self.renew(sync), introduce=True)
         name = node.name
         last = self._last_heartbeats.get(sync.agent)
         is_latest = last is not None and last.sync is sync
         held = last.held if last and is_latest else _keys(sync.held)
-        starting = {Key(task_of(each.task), each.attempt) for each in sync.starts}
+        starting = {Key(task_of(report.task), report.attempt) for report in sync.starts}
         response = self._updates_for(node, held | starting, _keys(sync.ends))
         response = msgspec.structs.replace(
             response,
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
             granted=tuple(_attempt(key) for key in sorted(starting) if self._may_run(name, key)),
-            noted=tuple(Attempt(each.task, each.attempt) for each in sync.ends),
+            noted=tuple(Attempt(report.task, report.attempt) for report in sync.ends),
             delete_volumes=self.volumes_to_delete.get(name, ()),
         )
         if last and is_latest:
-            last.waits = sync.wait_ms > 0 and not response.brings_news()
+            last.is_polling = sync.wait_ms > 0 and not response.brings_news()
         return response
 
     def renew(self, sync: Sync) -> Told:
         """Respond to a heartbeat whose commands cannot be applied yet: extend its leases, and nothing else.
 
         The agent repeats its starts, ends and registration. The lease is safe although the cache lags the
-        log, because only this leader can take an attempt away, and `_given_up` has its decisions.
+        log, because only this leader can take an attempt away, and `_declared_lost` has its decisions.
         """
-        if (name := self.cache.names.get(sync.agent)) is None:
+        name = self.cache.names.get(sync.agent)
+        if name is None:
             return Told(introduce=True)
-        lost = sorted(_keys(sync.held) - self._own(self.cache.nodes[name]))
+        lost = sorted(_keys(sync.held) - self._attempts_on(self.cache.nodes[name]))
         return Told(
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
             introduce=sync.about is not None,
@@ -338,20 +353,20 @@ class HeartbeatTracker:
 
     def loads(self) -> dict[str, dict[str, int | float]]:
         """The load of each live agent that is not a member, by id, in the format of a member's status."""
-        found = {}
+        loads = {}
         for node in self.cache.active.values():
-            last = (
-                self._last_heartbeats.get(node.agent.id) if node.agent and not node.agent.endpoint else None
-            )
-            if node.agent is not None and last is not None and node.alive:
+            if node.agent is None or node.agent.endpoint:  # Only a member has an endpoint.
+                continue
+            last = self._last_heartbeats.get(node.agent.id)
+            if last is not None and node.alive:
                 load = last.sync.load
                 running = sum(task not in self.cache.ahead for task in node.tasks)
-                found[node.agent.id] = {
+                loads[node.agent.id] = {
                     "tasks_running": running,
                     "cpu_percent": round(load.cpu * 100, 1),
                     "memory_percent": round(load.memory * 100, 1),
                 }
-        return found
+        return loads
 
     def reported_loads(self, *, with_members: bool) -> dict[str, Load]:
         """The load in the last heartbeat of each live node, by name."""
@@ -368,9 +383,12 @@ class HeartbeatTracker:
         """The latest health report of each service instance, by task, taken only from the node running it."""
         reports: dict[int, InstanceReport] = {}
         for node in self.cache.active.values():
-            if node.agent and (last := self._last_heartbeats.get(node.agent.id)) and last.sync.instances:
-                own = {name_of(task): task for task in node.tasks}
-                reports |= {own[each.task]: each for each in last.sync.instances if each.task in own}
+            last = self._last_heartbeats.get(node.agent.id) if node.agent else None
+            if last and last.sync.instances:
+                task_ids = {name_of(task): task for task in node.tasks}
+                for report in last.sync.instances:
+                    if report.task in task_ids:
+                        reports[task_ids[report.task]] = report
         return reports
 
     def deleted_volumes(self, name: str) -> tuple[str, ...]:
@@ -382,7 +400,8 @@ class HeartbeatTracker:
     def silent_ms(self, name: str) -> float:
         """Milliseconds since a node's last heartbeat, or since this term began if it has sent none."""
         node = self.cache.nodes.get(name)
-        return (self._clock_s - (self._heard_s(node.agent.id) if node and node.agent else 0.0)) * 1000
+        last_s = self._last_heartbeat_s(node.agent.id) if node and node.agent else 0.0
+        return (self._clock_s - last_s) * 1000
 
     def take_updates(self) -> dict[str, list[tuple[str, Told]]]:
         """Take the updates for long-polling agents, as (agent id, response) lists by relaying member."""
@@ -390,7 +409,7 @@ class HeartbeatTracker:
         for name, started in self.cache.take_updates():
             node = self.cache.nodes[name]
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
-            if node.agent is None or last is None or not last.waits:
+            if node.agent is None or last is None or not last.is_polling:
                 continue
             held = (Key(*key) for key in started if key in last.held)
             granted = tuple(_attempt(key) for key in held if self._may_run(name, key))
@@ -399,20 +418,20 @@ class HeartbeatTracker:
                 by_member.setdefault(last.via, []).append((node.agent.id, response))
                 # End the long poll. The agent sends a new heartbeat on receiving this response, or when its
                 # poll times out if the response is lost.
-                last.waits = False
+                last.is_polling = False
         return by_member
 
     def _may_run(self, name: str, key: Key) -> bool:
-        place = self.cache.places.get(key.task)
-        return (
-            place is not None and (place.node, place.attempt, place.state) == (name, key.attempt, RUNNING)
-            and key not in self._given_up
-        )  # fmt: skip
+        """Return whether an attempt is committed as running on this node, and not declared lost."""
+        location = self.cache.places.get(key.task)
+        if location is None or key in self._declared_lost:
+            return False
+        return location.node == name and location.attempt == key.attempt and location.state == RUNNING
 
-    def _own(self, node: Node) -> Keys:
+    def _attempts_on(self, node: Node) -> Keys:
         """The attempts assigned to a node, except those declared lost."""
         places = self.cache.places
-        return {(task, places[task].attempt) for task in node.tasks} - self._given_up
+        return {(task, places[task].attempt) for task in node.tasks} - self._declared_lost
 
     def _updates_for(self, node: Node, held: Keys, ended: Keys) -> Told:
         """Build the heartbeat response that tells an agent which task attempts to run and which to stop.
@@ -421,12 +440,14 @@ class HeartbeatTracker:
         """
         places = self.cache.places
         preempted = self.cache.preemption.victims
-        own = self._own(node)
-        stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - own - ended)]
+        assigned = self._attempts_on(node)
+        # The agent must stop what is no longer assigned to it, such as a lost attempt.
+        stop = [Stop(name_of(task), attempt) for task, attempt in sorted(held - assigned - ended)]
         new: list[Key] = []
+        # Most attempts just keep running, so only the others are sorted and converted.
         changed = [
             key
-            for key in own - ended
+            for key in assigned - ended
             if key not in held or places[key[0]].state == STOPPING or key[0] in preempted
         ]
         for key in map(Key._make, sorted(changed)):
@@ -437,21 +458,26 @@ class HeartbeatTracker:
             elif places[key.task].state == STOPPING or key.task in preempted:
                 stop.append(Stop(name_of(key.task), key.attempt, True, preempted.get(key.task, "")))
             elif key not in held and self._can_send(node, key.task):
-                self._withheld.pop(key, None)
+                self._undeliverable.pop(key, None)
                 new.append(key)
         return Told(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
 
     def _can_send(self, node: Node, task: int) -> bool:
+        """Return whether the node has the task's feature level, and its secrets can be delivered."""
         queue = self.cache.queues[task >> NUMBER_BITS]
         return node.level >= queue.demand.level and not queue.blocked
 
     def _assigned(self, new: list[Key], level: int) -> Iterable[Assigned]:
-        found = self._work_of(task for task, _ in new) if new else {}
+        """Yield the definitions of new attempts, in the form that an agent of this feature level reads."""
+        works = self._work_of(task for task, _ in new) if new else {}
         left_bytes = MAX_PART_BYTES  # Assignments beyond this size limit go in the next heartbeat response.
         for task, attempt in new:
-            if (work := found.get(task)) is None or left_bytes <= 0:
+            work = works.get(task)
+            if work is None or left_bytes <= 0:
                 continue
-            rank = rank_of(task, work.together) if work.together > 1 and level >= GROUPS_SINCE else None
+            rank = None
+            if work.together > 1 and level >= GROUPS_SINCE:
+                rank = rank_of(task, work.together)
             if rank and work.spec.ports and work.head is None:
                 # This task needs the ports of the first task in its group, which are not picked yet.
                 continue
@@ -482,17 +508,17 @@ class HeartbeatTracker:
         """The node of the first task in `task`'s co-scheduled group; None if ungrouped or unassigned."""
         if together == 1:
             return None
-        place = self.cache.places.get(task - rank_of(task, together))
-        return place.node if place else None
+        location = self.cache.places.get(task - rank_of(task, together))
+        return location.node if location else None
 
     # Failure detection
 
     def tick(self, now_s: float) -> list[Command]:
         """Return the commands that mark nodes down or alive, and declare silent nodes' attempts lost."""
         commands: list[Command] = []
-        self._given_up = {key for key in self._given_up if self._is_open(key)}
-        listened_s = self._advance_clock(now_s)
-        self.holders.expire(listened_s)
+        self._declared_lost = {key for key in self._declared_lost if self._is_open(key)}
+        clock_s = self._advance_clock(now_s)
+        self.holders.expire(clock_s)
         for name, node in list(self.cache.active.items()):
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
             silent_ms = self.silent_ms(name)
@@ -501,60 +527,71 @@ class HeartbeatTracker:
                     commands.append(agents.Mark(self._term, name, "alive"))
                 continue
             if node.agent and self.holders.has_rebooted(node.agent):
-                self._given_up |= self._delivered(node)
+                # The reboot ended these attempts, so their own, longer timeouts need not pass.
+                self._declared_lost |= self._delivered(node)
                 if last is None:  # What this leader has assigned was never sent, and goes to the successor.
                     continue
             if node.alive:
                 commands.append(agents.Mark(self._term, name, "down"))
             elif not node.tasks:
                 del self.cache.active[name]
-            self._give_up(node, silent_ms)
-        self._give_up_withheld(listened_s)
+            self._lose_overdue_attempts(node, silent_ms)
+        self._lose_undeliverable(clock_s)
         return commands + self._lose_commands()
 
-    def _give_up_withheld(self, listened_s: float) -> None:
+    def _lose_undeliverable(self, clock_s: float) -> None:
         """Mark as lost the attempts that cannot be sent to their agent, once any lease has expired."""
-        self._withheld = {
-            key: self._withheld.get(key, listened_s)
-            for node in self.cache.active.values()
-            if (node.level < LEVEL or self.cache.has_blocked)
-            and node.agent
-            and (last := self._last_heartbeats.get(node.agent.id))
-            for key in map(Key._make, self._own(node) - last.held)
-            if not self._can_send(node, key.task)
-        }
-        for key, since_s in self._withheld.items():
-            if (listened_s - since_s) * 1000 >= self._lost_after_ms(key.task, self.cache.places[key.task]):
-                self._given_up.add(key)
+        undeliverable: dict[Key, float] = {}
+        for node in self.cache.active.values():
+            can_receive_all = node.level >= LEVEL and not self.cache.has_blocked
+            if can_receive_all or node.agent is None:
+                continue
+            last = self._last_heartbeats.get(node.agent.id)
+            if last is None:
+                continue
+            for key in map(Key._make, self._attempts_on(node) - last.held):
+                if not self._can_send(node, key.task):
+                    undeliverable[key] = self._undeliverable.get(key, clock_s)
+        self._undeliverable = undeliverable
+        for key, since_s in self._undeliverable.items():
+            if (clock_s - since_s) * 1000 >= self._lost_after_ms(key.task, self.cache.places[key.task]):
+                self._declared_lost.add(key)
 
     def _advance_clock(self, now_s: float) -> float:
         """Advance and return the clock that measures agent silence, skipping the leader's own stalls."""
-        self._clock_s += min(now_s - self._last_s, MAX_TICK_GAP_S)
-        if (now_s - self._last_s) * 1000 >= self._down_after_ms / 2:
-            self._returned_s = self._clock_s
+        gap_s = now_s - self._last_s
+        self._clock_s += min(gap_s, MAX_TICK_GAP_S)
+        if gap_s * 1000 >= self._down_after_ms / 2:
+            self._stall_ended_s = self._clock_s
         self._last_s = now_s
         return self._clock_s
 
     def _is_open(self, key: Key) -> bool:
-        place = self.cache.places.get(key.task)
-        return place is not None and place.attempt == key.attempt
+        """Return whether this is its task's current attempt, and its end is not committed yet."""
+        location = self.cache.places.get(key.task)
+        return location is not None and location.attempt == key.attempt
 
-    def _give_up(self, node: Node, silent_ms: float) -> None:
+    def _lose_overdue_attempts(self, node: Node, silent_ms: float) -> None:
+        """Declare lost the attempts of an unresponsive node whose timeouts have passed (rule 3)."""
         last = self._last_heartbeats.get(node.agent.id) if node.agent else None
-        is_awaited = node.level >= PAUSE_SINCE and (last is None or last.at_s < self._returned_s)
+        # A node without a heartbeat since the election, or the leader's stall, may still be coming back.
+        is_awaited = node.level >= PAUSE_SINCE and (last is None or last.received_s < self._stall_ended_s)
         for task in node.tasks:
-            place = self.cache.places[task]
-            extra_ms = RETURN_MS if is_awaited and place.state == RUNNING and self._pauses(task) else 0
-            if silent_ms >= self._lost_after_ms(task, place) + extra_ms:
-                self._given_up.add(Key(task, place.attempt))
+            location = self.cache.places[task]
+            extra_ms = 0
+            if is_awaited and location.state == RUNNING and self._pauses(task):
+                extra_ms = RETURN_MS
+            if silent_ms >= self._lost_after_ms(task, location) + extra_ms:
+                self._declared_lost.add(Key(task, location.attempt))
 
     def _pauses(self, task: int) -> bool:
+        """Return whether a task is paused instead of killed when its lease expires."""
         return self.cache.queues[task >> NUMBER_BITS].demand.pauses
 
     def _lose_commands(self) -> list[Command]:
         """Build `tasks.Lose` for the attempts declared lost; repeated each tick until it commits."""
         lost: defaultdict[str, list[Key]] = defaultdict(list)
-        for key in sorted(self._given_up):
+        for key in sorted(self._declared_lost):
             lost[self.cache.places[key.task].node].append(key)
         return [
             tasks.Lose(self._term, name, tuple(part))
@@ -562,20 +599,20 @@ class HeartbeatTracker:
             for part in _batches(keys)
         ]
 
-    def _lost_after_ms(self, task: int, place: TaskLocation) -> int:
+    def _lost_after_ms(self, task: int, location: TaskLocation) -> int:
         """How long without heartbeats until an attempt is lost. A task's own timeout applies once started."""
-        own_ms = self.cache.queues[task >> NUMBER_BITS].demand.lost_after_ms
-        if own_ms is None or place.state == ASSIGNED:
+        task_timeout_ms = self.cache.queues[task >> NUMBER_BITS].demand.lost_after_ms
+        if task_timeout_ms is None or location.state == ASSIGNED:
             return self._down_after_ms
-        return max(own_ms, self._down_after_ms)
+        return max(task_timeout_ms, self._down_after_ms)
 
 
 def _health(sync: Sync) -> list[tuple[str, bool]]:
-    return [(each.task, each.healthy) for each in sync.instances]
+    return [(report.task, report.healthy) for report in sync.instances]
 
 
 def _keys(attempts: Iterable[Attempt | Ended]) -> Keys:
-    return {(_held_task_of(each.task), each.attempt) for each in attempts}
+    return {(_held_task_of(report.task), report.attempt) for report in attempts}
 
 
 def _attempt(key: Key) -> Attempt:
@@ -583,22 +620,22 @@ def _attempt(key: Key) -> Attempt:
 
 
 def _size_of(work: Work) -> int:
+    """Estimate the bytes that an attempt adds to a heartbeat response."""
     spec = work.spec
-    return sum(map(len, work.files.values())) + sum(
-        map(len, (*spec.argv, *spec.env, *spec.env.values(), *work.environment.values(), work.item or ""))
-    )
+    texts = (*spec.argv, *spec.env, *spec.env.values(), *work.environment.values(), work.item or "")
+    return sum(map(len, work.files.values())) + sum(map(len, texts))
 
 
 def _batches(items: Iterable[Item], size_of: Callable[[Item], int] = lambda _: 0) -> Iterable[list[Item]]:
     """Split items into batches that each fit in one command."""
-    part: list[Item] = []
+    batch: list[Item] = []
     size_bytes = 0
     for item in items:
         size_bytes += size_of(item)
-        if part and (len(part) == tasks.MAX_BULK or size_bytes > MAX_PART_BYTES):
-            yield part
-            part = []
+        if batch and (len(batch) == tasks.MAX_BULK or size_bytes > MAX_PART_BYTES):
+            yield batch
+            batch = []
             size_bytes = size_of(item)
-        part.append(item)
-    if part:
-        yield part
+        batch.append(item)
+    if batch:
+        yield batch

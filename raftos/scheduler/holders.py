@@ -41,53 +41,67 @@ class Holders:
         self._contenders: dict[str, dict[str, Contender]] = {}
 
     def current(self, agent_id: str, agent: Agent | None) -> str:
-        return self.chosen.get(agent_id, (agent and agent.holder) or "")
+        """Return the holder of an agent id, or an empty string if it has none."""
+        committed = agent.holder if agent else ""
+        return self.chosen.get(agent_id, committed or "")
 
     def contend(self, sync: Sync, agent: Agent | None, now_s: float, *, is_vacant: bool) -> None:
         """Make the sender the holder of a vacant id, or else remember it."""
         # An agent omits its holder until it knows the cluster's level, and does not long-poll until then.
         if sync.about is None or not (sync.holder or sync.wait_ms):
             return
-        others = self._contenders.setdefault(sync.agent, {})
-        before = others.pop(sync.holder, None)
+        contenders = self._contenders.setdefault(sync.agent, {})
+        previous = contenders.pop(sync.holder, None)
         if is_vacant and (agent is None or sync.about.name == agent.name):
             self.chosen[sync.agent] = sync.holder
         else:
-            has_restarted = before is not None and before.is_copy and not sync.is_copy
-            first_s = before.first_s if before and not has_restarted else now_s
-            others[sync.holder] = Contender(first_s, now_s, sync.about, sync.is_copy)
+            has_restarted = previous is not None and previous.is_copy and not sync.is_copy
+            first_s = previous.first_s if previous and not has_restarted else now_s
+            contenders[sync.holder] = Contender(first_s, now_s, sync.about, sync.is_copy)
 
     def has_rebooted(self, agent: Agent) -> bool:
         """Whether a process waits for this id that is not known to be a copy."""
-        return any(each.may_be_reboot_of(agent) for each in self._contenders.get(agent.id, {}).values())
+        contenders = self._contenders.get(agent.id, {}).values()
+        return any(contender.may_be_reboot_of(agent) for contender in contenders)
 
     def expire(self, now_s: float) -> None:
-        self._contenders = {
-            agent_id: recent
-            for agent_id, others in self._contenders.items()
-            if (recent := {key: each for key, each in others.items() if now_s < each.last_s + CONTENDER_S})
-        }
+        """Drop the contenders that have stopped sending heartbeats."""
+        remaining = {}
+        for agent_id, contenders in self._contenders.items():
+            recent = {
+                key: contender
+                for key, contender in contenders.items()
+                if now_s < contender.last_s + CONTENDER_S
+            }
+            if recent:
+                remaining[agent_id] = recent
+        self._contenders = remaining
 
     def rejection(self, sync: Sync, agent: Agent | None, alive_s: float) -> Told:
-        """The response to a contender. The holder is known to have run after `alive_s`."""
-        own = self._contenders.get(sync.agent, {}).get(sync.holder)
+        """Build the response to a contender. The holder is known to have run after `alive_s`."""
+        contender = self._contenders.get(sync.agent, {}).get(sync.holder)
         return Told(
             refused=f"this node's id belongs to {_described(agent)}. If one data directory is a copy of the "
             f"other, {REMEDY}. To replace that node, stop it and restart this daemon",
             introduce=True,
-            stop=tuple(Stop(each.task, each.attempt) for each in sync.held),
-            is_copy=sync.is_copy or (own is not None and own.first_s < alive_s),
+            stop=tuple(Stop(held.task, held.attempt) for held in sync.held),
+            # If both have run at the same time, this is not the holder's host after a reboot.
+            is_copy=sync.is_copy or (contender is not None and contender.first_s < alive_s),
         )
 
     def contested(self) -> list[str]:
         return list(self._contenders)
 
     def warnings(self, agent: Agent) -> Iterator[Alarm]:
-        for each in self._contenders.get(agent.id, {}).values():
-            if each.is_copy:
-                problem = f"{_described(each.about)} has the id of {_described(agent)}, and gets no tasks"
+        for contender in self._contenders.get(agent.id, {}).values():
+            if contender.is_copy:
+                problem = (
+                    f"{_described(contender.about)} has the id of {_described(agent)}, and gets no tasks"
+                )
                 yield Alarm("DUPLICATE_AGENT", f"{problem}; {REMEDY}", agent.name)
 
 
 def _described(node: Agent | About | None) -> str:
-    return f"{node.name!r} at {node.address or 'an unknown address'}" if node else "another process"
+    if node is None:
+        return "another process"
+    return f"{node.name!r} at {node.address or 'an unknown address'}"

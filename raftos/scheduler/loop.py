@@ -65,7 +65,9 @@ AWAITING_RESTORE = (
     "`raftos quota set tasks.scheduling 1`"
 )
 TICK_S = 0.2
+"""The longest wait between rounds while there are unfinished tasks."""
 IDLE_TICK_S = 0.25
+"""The same without any, when rounds only watch the nodes."""
 LIVENESS_S = 0.05
 """The minimum interval between checks for unresponsive nodes, because each check visits every node."""
 PERIOD_S = 1.0
@@ -75,16 +77,17 @@ EXPLAIN_STEPS_PER_S = 4_000
 REASONS_PER_ENTRY = 100
 YIELD_S = 0.002
 """The pause between two parts of a long job. A request needs several iterations of the event loop."""
-
-# With many different requests, rounds cost more, so changes are collected for this long.
 MANY_SHAPES = 1_000
+"""With more different demands than this in the queue, a round costs too much to run for every change."""
 BATCH_S = 0.02
-
+"""How long changes are then collected between two rounds."""
 LOAD_S = 3.0
 """A new leader waits this long for its whole queue, and then plans with the part that it has."""
 MAX_ROUNDS_IN_FLIGHT = 3
+"""How many rounds of placement may wait for their commit concurrently."""
 RETRY_S = 0.1
 EXPIRE_S = 60.0
+"""How often the leader looks for departed agents to delete."""
 NOTIFY_TIMEOUT_S = 1.0
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -102,7 +105,7 @@ class SchedulerTerm:
         self._buffered: list[events.EventBatch] | None = []
         """Events buffered while the cache is loading; None once it is loaded."""
         self._cache = SchedulerCache()
-        self._agents: HeartbeatTracker | None = None
+        self._tracker: HeartbeatTracker | None = None
         self._commits: HeartbeatCommits | None = None
         self._fast_path: FastPath | None = None
         self._gates = [gate(member) for gate in add_ons.GATES]
@@ -110,10 +113,15 @@ class SchedulerTerm:
         self._error: BaseException | None = None
         """Why an assignment in flight failed."""
         self._steps = [self._begin, self._start_planning]
+        """What remains to be done before the first round. A step that fails is repeated."""
         self._jobs = Jobs()
         self._wakeup = asyncio.Event()
         self._notifying: set[asyncio.Task[None]] = set()
-        self._periodic_s = self._ticked_s = self._explain_at_s = self._expire_at_s = self._preempted_s = 0.0
+        self._periodic_s = 0.0
+        self._ticked_s = 0.0
+        self._preempted_s = 0.0
+        self._explain_at_s = 0.0
+        self._expire_at_s = 0.0
         self._is_placement_due = True
         self._explained: object = None
         """What the last explanation depended on, if it was final."""
@@ -128,7 +136,8 @@ class SchedulerTerm:
         else:
             await self._round()
             await self._wait_for_change()
-        if error := self._error:
+        error = self._error
+        if error:
             self._error = None
             raise error
         return 0
@@ -143,16 +152,18 @@ class SchedulerTerm:
 
     @property
     def may_place(self) -> bool:
-        return self._fast_path is not None and all(each.has_planned for each in self._controllers)
+        return self._fast_path is not None and all(controller.has_planned for controller in self._controllers)
 
     async def _wait_for_change(self) -> None:
+        timeout_s = TICK_S if self._cache.queues else coalesced(IDLE_TICK_S)
         with suppress(TimeoutError):
-            async with asyncio.timeout(TICK_S if self._cache.queues else coalesced(IDLE_TICK_S)):
+            async with asyncio.timeout(timeout_s):
                 await self._wakeup.wait()
         self._is_placement_due |= self._wakeup.is_set()
         self._wakeup.clear()
 
     async def _begin(self) -> None:
+        """Fence off earlier leaders, load the nodes and their tasks, and start serving heartbeats."""
         member = self._member
         if member.machine.level < tasks.Submit.since:
             raise NotReady("tasks need feature level 2; upgrade all members")
@@ -165,21 +176,21 @@ class SchedulerTerm:
         _, usage = await member.read_at_once(lambda db: shares.recent_usage(db, now_ms, wall_ms))
         revision, placed = await member.read_at_once(loading.read_placed)
         cache = SchedulerCache(self._owner_of)
-        early = self._buffered
+        buffered = self._buffered
         cache.shares.load_usage(usage, now_ms)
         for _ in loading.load_placed(cache, placed, now_ms):
             await asyncio.sleep(0)
         self._cache = cache
         self._buffered = None
-        self._agents = HeartbeatTracker(
+        self._tracker = HeartbeatTracker(
             cache,
             self._term,
             leading_s=self._leading_s,
             down_after_ms=member.config.down_after_ms,
             work_of=self._work_of,
         )
-        self._commits = HeartbeatCommits(self._agents, self._submit, self._confirm_leadership)
-        for batch in early:
+        self._commits = HeartbeatCommits(self._tracker, self._submit, self._confirm_leadership)
+        for batch in buffered:
             if batch.last_revision > revision:
                 self._follow_one(batch)
 
@@ -193,14 +204,16 @@ class SchedulerTerm:
             await asyncio.sleep(YIELD_S)
 
     async def _start_planning(self) -> None:
-        assert self._agents is not None
+        """Load the queue for up to `LOAD_S`, leave the rest to a background job, and start the add-ons."""
+        assert self._tracker is not None
         member = self._member
         cache = self._cache
         await self._load_queue(time.monotonic() + LOAD_S)
         self._jobs.start("queue loading", self._load_queue, retry_s=RETRY_S)
         self._fast_path = FastPath(member, cache, self._term)
         self._controllers = [
-            each(member, self._agents, self._term, self._submit) for each in add_ons.CONTROLLERS
+            create_controller(member, self._tracker, self._term, self._submit)
+            for create_controller in add_ons.CONTROLLERS
         ]
         _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
 
@@ -209,8 +222,8 @@ class SchedulerTerm:
         if self._buffered is not None:
             self._buffered += batches
             return
-        for each in batches:
-            self._follow_one(each)
+        for batch in batches:
+            self._follow_one(batch)
         if self._cache.queues and self._cache.shares.is_outdated(self._access_changes()):
             self._wakeup.set()
         if self._cache.has_ended:
@@ -220,13 +233,17 @@ class SchedulerTerm:
             self._notify_soon()
 
     def _follow_one(self, batch: events.EventBatch) -> None:
+        """Apply the events of one log entry, and read from the tables what they do not carry."""
         for controller in self._controllers:
             controller.follow(batch)
         changes = self._cache.changes
         names = self._cache.follow(batch)
         for name in dict.fromkeys(names):
             agent = self._member.read_now(lambda db, name=name: found(db, name))  # type: ignore[misc]
-            self._cache.forget(name) if agent is None else self._cache.update_agent(agent)
+            if agent is None:
+                self._cache.forget(name)
+            else:
+                self._cache.update_agent(agent)
         while self._cache.cancelled:
             number = self._cache.cancelled.pop()
             if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
@@ -235,6 +252,7 @@ class SchedulerTerm:
             self._wakeup.set()
 
     def _access_changes(self) -> int:
+        """Return a number that grows whenever grants or limits may have changed."""
         return self._member.machine.tallies[access.CHANGES] + self._member.machine.level
 
     def _owner_of(self, submission: int) -> shares.Owner:
@@ -244,6 +262,7 @@ class SchedulerTerm:
         return self._member.read_now(partial(may_launch, submission=submission))
 
     def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
+        """Read what agents need to run these tasks, leaving out those whose secrets are unavailable."""
         works = self._member.read_now(lambda db: work_of(db, numbers))
         filled = {task: with_environment(self._member, task, work) for task, work in works.items()}
         return {task: work for task, work in filled.items() if work is not None}
@@ -251,33 +270,34 @@ class SchedulerTerm:
     # Planning rounds: failure detection, placement and work stealing
 
     async def _round(self) -> None:
-        assert self._agents is not None
+        """Detect lost attempts, preempt, place, recall and explain, as far as each is due."""
+        assert self._tracker is not None
         cache = self._cache
         now_s = time.monotonic()
         now_ms = self._member.consensus.cluster_time_ms()
         cache.release_due(now_ms)
-        if cache.shares.is_outdated(access_changes := self._access_changes()):
+        access_changes = self._access_changes()
+        if cache.shares.is_outdated(access_changes):
             self._member.read_now(partial(cache.shares.read_policies, changes=access_changes))
         commands: list[Command] = []
         if now_s - self._ticked_s >= LIVENESS_S:
             self._ticked_s = now_s
-            commands = self._agents.tick(now_s)
+            commands = self._tracker.tick(now_s)
         if now_s - self._periodic_s >= PERIOD_S:
             self._periodic_s = now_s
             self._is_placement_due = True
             commands += self._forget_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
-        is_done = all(gate.update(cache) for gate in self._gates)
-        preempt_at_s = self._preempted_s + preemption.interval_s(
-            cache, is_placement_due=self._is_placement_due
-        )
-        if is_done and not is_paused and self.may_place and now_s >= preempt_at_s:
-            self._preempted_s = now_s
-            commands += preemption.plan(
-                cache, self._term, now_ms, chain.from_iterable(cache.placing.values()), self._may_launch
-            )
-        is_done = is_done and (cache.ready.refresh() if is_paused else self._place(now_ms))
-        if recalled := stealing.plan(cache, now_ms):
+        is_checked = all(gate.update(cache) for gate in self._gates)
+        if not is_checked:
+            is_done = False
+        elif is_paused:
+            is_done = cache.ready.refresh()
+        else:
+            commands += self._preempt_commands(now_s, now_ms)
+            is_done = self._place(now_ms)
+        recalled = stealing.plan(cache, now_ms)
+        if recalled:
             commands.append(tasks.Recall(self._term, tuple(recalled)))
         if commands:
             await self._submit(commands)
@@ -285,8 +305,19 @@ class SchedulerTerm:
             await self._explain(now_ms, AWAITING_RESTORE if is_paused else "")
         if not is_done:
             self._wakeup.set()
-        if not is_done or len(cache.ready.shapes) > MANY_SHAPES:
-            await asyncio.sleep(BATCH_S if is_done else YIELD_S)
+            await asyncio.sleep(YIELD_S)
+        elif len(cache.ready.shapes) > MANY_SHAPES:
+            await asyncio.sleep(BATCH_S)
+
+    def _preempt_commands(self, now_s: float, now_ms: int) -> Sequence[Command]:
+        """Run a pass of preemption if one is due, and return the commands that stop its victims."""
+        cache = self._cache
+        interval_s = preemption.interval_s(cache, is_placement_due=self._is_placement_due)
+        if not self.may_place or now_s < self._preempted_s + interval_s:
+            return ()
+        self._preempted_s = now_s
+        in_flight = chain.from_iterable(cache.placing.values())
+        return preemption.plan(cache, self._term, now_ms, in_flight, self._may_launch)
 
     def _place(self, now_ms: int) -> bool:
         """Submit new assignments without waiting for earlier rounds to commit. False if work is left."""
@@ -297,7 +328,8 @@ class SchedulerTerm:
         if not (can_place and is_due and self.may_place):
             return True
         in_flight = chain.from_iterable(cache.placing.values())
-        if assignments := placement.plan(cache, now_ms, under_way=in_flight, budget=budget):
+        assignments = placement.plan(cache, now_ms, under_way=in_flight, budget=budget)
+        if assignments:
             assign = tasks.Assign(self._term, tuple(assignments))
             task = asyncio.create_task(self._submit([assign]), name="assign")
             cache.placing[task] = assignments
@@ -305,26 +337,30 @@ class SchedulerTerm:
         self._is_placement_due = bool(cache.holds)  # They are released without an event.
         return not (budget.is_spent or cache.ready.changed)
 
-    async def _explain(self, now_ms: int, common: str) -> None:
+    async def _explain(self, now_ms: int, common_reason: str) -> None:
+        """Commit the changed reasons why submissions wait. A `common_reason` applies to all of them."""
         cache = self._cache
         steps = 0
         self._explain_at_s = time.monotonic() + PERIOD_S
-        kept = list(cache.reserving), cache.withheld
-        inputs = cache.changes, self._access_changes(), kept, common, now_ms // AGEING_MS
+        reserved = list(cache.reserving), cache.withheld
+        inputs = cache.changes, self._access_changes(), reserved, common_reason, now_ms // AGEING_MS
         if inputs == self._explained:
             return
-        explanation = waiting.Explanation(cache, now_ms, common, self._member.machine.tallies[CLOCK_AHEAD])
-        for done in explanation.slices():
-            steps += done
-            await asyncio.sleep(YIELD_S if done >= waiting.SLICE_STEPS else 0)
+        explanation = waiting.Explanation(
+            cache, now_ms, common_reason, self._member.machine.tallies[CLOCK_AHEAD]
+        )
+        for slice_steps in explanation.slices():
+            steps += slice_steps
+            await asyncio.sleep(YIELD_S if slice_steps >= waiting.SLICE_STEPS else 0)
         self._explain_at_s = time.monotonic() + max(PERIOD_S, steps / EXPLAIN_STEPS_PER_S)
-        left = iter(explanation.changes.items())
-        while changes := tuple(islice(left, REASONS_PER_ENTRY)):
+        uncommitted = iter(explanation.changes.items())
+        while changes := tuple(islice(uncommitted, REASONS_PER_ENTRY)):
             await self._submit([tasks.Explain(self._term, changes)])
             cache.note_explained(changes)
         self._explained = inputs if explanation.is_final else None
 
     def extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
+        """Return the requests with which the fast path assigns the tasks that a new log entry submits."""
         try:
             if self._fast_path and self.may_place and not self._cache.unloaded:
                 return self._fast_path.extend(index, requests)
@@ -333,6 +369,7 @@ class SchedulerTerm:
         return []
 
     def applied(self, index: int) -> None:
+        """Resume placement, which pauses while an assignment of the fast path is in flight."""
         if self._fast_path and self._fast_path.applied(index) and self._cache.ready:
             self._wakeup.set()
 
@@ -340,8 +377,10 @@ class SchedulerTerm:
         del self._cache.placing[task]
         if task.cancelled():
             return
-        if (error := task.exception()) or self._cache.ready:
-            self._error = error or self._error
+        error = task.exception()
+        if error:
+            self._error = error
+        if error or self._cache.ready:
             self._wakeup.set()
 
     def _forget_commands(self, now_s: float, now_ms: int) -> list[Command]:
@@ -383,18 +422,18 @@ class SchedulerTerm:
         too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
         respond = await self._commits.receive([sync for sync in syncs if sync.agent not in too_new], via)
         self._require_leadership()
-        answers = (Told(introduce=True) if sync.agent in too_new else respond(sync) for sync in syncs)
-        return [msgspec.structs.replace(response, level=level) for response in answers]
+        responses = (Told(introduce=True) if sync.agent in too_new else respond(sync) for sync in syncs)
+        return [msgspec.structs.replace(response, level=level) for response in responses]
 
     def machines(self) -> Machines:
         """The node status that only the leader has: loads, start failures, alarms and forecasts."""
-        tracker = self._agents
+        tracker = self._tracker
         if tracker is None:
             return Machines()
         failing = self._cache.failing(self._member.consensus.cluster_time_ms())
         alive = (node for node in self._cache.active.values() if node.alive)
         forecasts = {node.name: node.forecaster.forecast for node in alive if node.forecaster.forecast}
-        alarms = tuple(alarm for each in self._controllers for alarm in each.alarms())
+        alarms = tuple(alarm for controller in self._controllers for alarm in controller.alarms())
         contested = map(tracker.node_of, tracker.holders.contested())
         copies = (tracker.holders.warnings(node.agent) for node in contested if node.agent)
         loads = tracker.reported_loads(with_members=False).items()
@@ -402,12 +441,12 @@ class SchedulerTerm:
         warnings = tuple(chain(*copies, *jobs, self._cache.failures.warnings()))
         return Machines(tracker.loads(), failing, alarms, forecasts, warnings)
 
-    def metrics(self, own_load: dict[str, Load]) -> Iterator[Metric]:
-        if self._agents is None or self._fast_path is None:
-            yield from metrics.load_metrics(own_load)
+    def metrics(self, local_load: dict[str, Load]) -> Iterator[Metric]:
+        if self._tracker is None or self._fast_path is None:
+            yield from metrics.load_metrics(local_load)
             return
-        yield from metrics.load_metrics(own_load | self._agents.reported_loads(with_members=False))
-        yield from metrics.gpu_metrics(self._agents.reported_loads(with_members=True))
+        yield from metrics.load_metrics(local_load | self._tracker.reported_loads(with_members=False))
+        yield from metrics.gpu_metrics(self._tracker.reported_loads(with_members=True))
         for controller in self._controllers:
             yield from controller.metrics()
         with suppress(RaftosError):  # The state is unreadable, which an alarm reports.
@@ -417,7 +456,7 @@ class SchedulerTerm:
 
     async def pass_on(self, agent_id: str, call: Errand) -> None:
         """Send a call to an agent. Raises Unavailable if it has sent this leader no heartbeat."""
-        via = self._agents.via(agent_id) if self._agents else None
+        via = self._tracker.via(agent_id) if self._tracker else None
         if via is None:
             raise Unavailable("the node has not contacted the current leader yet")
         updates = [(agent_id, Told(errands=(call,)))]
@@ -449,13 +488,14 @@ class SchedulerTerm:
             self._notify_soon()
 
     async def _notify(self) -> None:
-        if self._agents is None:
+        """Push changed assignments to the long-polling agents, through the members that relay for them."""
+        if self._tracker is None:
             return
-        own_id = self._member.config.member_id
-        updates = self._agents.take_updates()
-        self._member.agent_relay.notify(updates.pop(own_id, []))
-        sent = [self._send(member_id, items) for member_id, items in updates.items()]
-        await asyncio.gather(*sent)
+        local_id = self._member.config.member_id
+        updates = self._tracker.take_updates()
+        self._member.agent_relay.notify(updates.pop(local_id, []))
+        sends = [self._send(member_id, items) for member_id, items in updates.items()]
+        await asyncio.gather(*sends)
 
     async def _send(self, member_id: str, updates: list[tuple[str, Told]]) -> None:
         body = b"%b %b" % (agent_relay.UPDATES_PREFIX, _encode(updates))
@@ -534,12 +574,12 @@ class Scheduler:
         heartbeats.
         """
         load = self._member.load()
-        own = {
-            self._member.config.name: Load(
-                load.get("cpu_percent", 0) / 100, load.get("memory_percent", 0) / 100
-            )
-        }
-        return metrics.load_metrics(own) if self._current is None else self._current.metrics(own)
+        cpu = load.get("cpu_percent", 0) / 100
+        memory = load.get("memory_percent", 0) / 100
+        local_load = {self._member.config.name: Load(cpu, memory)}
+        if self._current is None:
+            return metrics.load_metrics(local_load)
+        return self._current.metrics(local_load)
 
     def _machines(self) -> Machines:
         return Machines() if self._current is None else self._current.machines()

@@ -40,7 +40,7 @@ def _amount(resource: str, amount: int) -> float:
 
 
 def load_metrics(loads: Mapping[str, Load]) -> Iterator[Metric]:
-    """CPU and memory, by the name of the node."""
+    """Yield the CPU and memory metrics, given the loads by node name."""
     for field, text in (
         ("cpu", "The share of the host's CPU in use."),
         ("memory", "The share of its memory in use."),
@@ -52,34 +52,33 @@ def load_metrics(loads: Mapping[str, Load]) -> Iterator[Metric]:
 def gpu_metrics(loads: Mapping[str, Load]) -> Iterator[Metric]:
     gpus = {(node, gpu.uuid): gpu for node, load in loads.items() for gpu in load.gpus}
     for field, text in _GPU_METRICS.items():
-        yield _gauge(
-            f"gpu_{field}", text, "node gpu", ((key, getattr(gpu, field)) for key, gpu in gpus.items())
-        )
+        samples = ((key, getattr(gpu, field)) for key, gpu in gpus.items())
+        yield _gauge(f"gpu_{field}", text, "node gpu", samples)
 
 
 def node_metrics(cache: SchedulerCache, left: Container[str] = ()) -> Iterator[Metric]:
+    """Yield the state and the resources of each node, except those that have `left` the cluster."""
     known = [node for node in cache.nodes.values() if node.is_known and node.name not in left]
     agents = [node for node in known if node.agent and not node.agent.endpoint]
-    yield _gauge(
-        "agent_up", "1 while an agent sends heartbeats.", "node", (((n.name,), n.alive) for n in agents)
-    )
+    alive = (((node.name,), node.alive) for node in agents)
+    yield _gauge("agent_up", "1 while an agent sends heartbeats.", "node", alive)
     yield _gauge("agents_down", "Agents that are down.", "", [((), sum(not node.alive for node in agents))])
-    yield _gauge(
-        "node_draining", "1 while a node is drained.", "node", (((n.name,), n.draining) for n in known)
-    )
-    prefetched: Counter[tuple[str, str]] = Counter()
+    draining = (((node.name,), node.draining) for node in known)
+    yield _gauge("node_draining", "1 while a node is drained.", "node", draining)
+    unstarted: Counter[tuple[str, str]] = Counter()
     for task in cache.ahead:
         for resource, amount in cache.queues[task >> NUMBER_BITS].demand.needs.items():
-            prefetched[cache.places[task].node, resource] += amount
+            unstarted[cache.places[task].node, resource] += amount
     capacity = []
     reserved = []
-    for node in (each for each in known if each.alive):
+    for node in known:
+        if not node.alive:
+            continue
         for resource, total in node.capacity.items():
             key = (node.name, resource)
             capacity.append((key, _amount(resource, total)))
-            reserved.append(
-                (key, _amount(resource, min(total, total - node.free[resource] - prefetched[key])))
-            )
+            in_use = total - node.free[resource] - unstarted[key]  # Prefetching can take it above the total.
+            reserved.append((key, _amount(resource, min(total, in_use))))
     yield _gauge(
         "node_capacity", "Resources offered to tasks: cores, bytes or units.", "node resource", capacity
     )
@@ -122,21 +121,27 @@ def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
 
 
 def _waiting_for_capacity(cache: SchedulerCache) -> Iterator[tuple[dict[str, int], int]]:
-    """What the tasks need that more capacity would start, in parts, each with its oldest submission's time.
+    """Yield, for each page, the needs of the tasks that more capacity would start, and the oldest's time.
 
     A new node would not start a task that is pinned to another, so that counts only with its time.
     """
     held = Holdings(cache.shares)
     for page in cache.ready.pages():
         share = cache.shares[page.principal]
-        own = held[page.principal]
-        if not (share.has_grant and (rows := page.allowed(page.rows, share.left(own)))):
+        owner_held = held[page.principal]
+        if not share.has_grant:
+            continue
+        rows = page.allowed(page.rows, share.left(owner_held))
+        if not rows:
             continue
         needs: dict[str, int] = {}
         for totals in page.unpinned.values():  # A limit admits only a part of the tasks that it applies to.
-            parts = (max(0, left) / totals[name] for name, left in share.left(own).items() if name in totals)
-            part = min((1, *parts))
-            admitted = Demand(needs={name: round(total * part) for name, total in totals.items()})
-            add_needs(own, admitted, 1)
+            fractions = (
+                max(0, left) / totals[name] for name, left in share.left(owner_held).items() if name in totals
+            )
+            fraction = min((1, *fractions))
+            admitted = Demand(needs={name: round(total * fraction) for name, total in totals.items()})
+            add_needs(owner_held, admitted, 1)
             add_needs(needs, admitted, 1)
-        yield needs, page.entries[page.since_ms.lowest(rows)].queue.since_ms
+        oldest = page.entries[page.since_ms.lowest(rows)]
+        yield needs, oldest.queue.since_ms

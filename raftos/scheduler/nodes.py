@@ -13,17 +13,17 @@ from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import Demand
 
-SHORT_MS = 11 * 60_000
-"""A time limit of ten minutes, and a stop timeout of up to one."""
+SHORT_BACKFILL_MS = 11 * 60_000
+"""How long backfill may run if a reservation can start at any moment: ten minutes, and one to stop."""
 
 
 class Ranked(NamedTuple):
-    """An entry in the heap of nodes, least used first. Stale if its version, `rank`, is not the node's."""
+    """An entry in the heap of nodes, least used first. It is stale if its version is not the node's."""
 
     used: float
     load: int
     name: str
-    rank: int
+    version: int
 
 
 class TaskLocation(msgspec.Struct, gc=False):
@@ -53,7 +53,7 @@ class Reservation(NamedTuple):
 
     def backfill_ms(self, now_ms: int) -> float:
         """How long another task may use the reserved resources."""
-        return SHORT_MS if self.may_start_early else self.start_ms - now_ms
+        return SHORT_BACKFILL_MS if self.may_start_early else self.start_ms - now_ms
 
 
 class Claim(NamedTuple):
@@ -82,6 +82,7 @@ class Slot(NamedTuple):
     """The room for a node's `number`-th task of a group."""
 
     free_ms: float
+    """When time limits will have freed it; infinite if a task without one is in the way."""
     shortfall: float
     """What it lacks once the short tasks have ended, as a multiple of the demand."""
     node: str
@@ -107,6 +108,7 @@ class Node(msgspec.Struct):
     agent: Agent | None = None
     """The record of the agent that has, or last had, this name."""
     is_known: bool = False
+    """Whether that record still exists."""
     alive: bool = False
     draining: bool = False
     capacity: dict[str, int] = {}
@@ -116,18 +118,19 @@ class Node(msgspec.Struct):
     tasks: set[int] = set()
     ends: dict[tuple[float, int], int] = {}
     """How many of its tasks have a time limit, by their latest end and their submission."""
-    lasting: dict[str, int] = {}
+    long_lived: dict[str, int] = {}
     """What its sessions and service instances hold, which are not expected to end."""
     room: Room = Room()
     emptied: Room = Room()
-    """Its room once all other tasks have ended."""
+    """Its room once everything but its sessions and service instances has ended."""
     load: int = 0
     forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
     failed_starts: int = 0
     rests_until_ms: int = 0
+    """When its backoff after failed starts ends. It gets no tasks until then."""
     obstacle: str = ""
     """The agent's reason for the last failed start."""
-    rank: int = 0
+    version: int = 0
     """The version number of the node's current entry in the heap of nodes; older entries are stale."""
 
     @property
@@ -143,9 +146,8 @@ class Node(msgspec.Struct):
         return Room(free, self.labels, self.level, slots)
 
     def update_emptied(self) -> None:
-        self.emptied = self.room_with(
-            {name: total - self.lasting.get(name, 0) for name, total in self.capacity.items()}
-        )
+        free = {name: total - self.long_lived.get(name, 0) for name, total in self.capacity.items()}
+        self.emptied = self.room_with(free)
 
 
 def has_labels(node: Node, demand: Demand) -> bool:

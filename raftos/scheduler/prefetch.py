@@ -21,41 +21,52 @@ from raftos.scheduler.search import Budget
 from raftos.scheduler.turns import Turns
 from raftos.state.domains.tasks import NUMBER_BITS
 
-MAX_AHEAD = 64
-"""The limit on tasks queued in advance, as a multiple of the node's capacity."""
+MAX_PREFETCH_FACTOR = 64
+"""The limit on prefetched tasks, as a multiple of the node's capacity."""
 MAX_SUBMISSIONS = 32
+"""How many submissions one round prefetches from."""
 
 
-def prefetch(draft: Draft, most: int, budget: Budget) -> None:
-    """Add tasks to a draft in which nothing else fits, until it has `most`."""
+def prefetch(draft: Draft, max_tasks: int, budget: Budget) -> None:
+    """Add short tasks to a draft in which nothing else fits, until it has `max_tasks`."""
     cache = draft.cache
-    short: defaultdict[Page, int] = defaultdict(int)
+    short_rows: defaultdict[Page, int] = defaultdict(int)
     for entry in filter(None, map(cache.ready.entries.get, cache.short)):
-        short[entry.page] |= 1 << entry.row
+        short_rows[entry.page] |= 1 << entry.row
 
     def head_of(page: Page) -> Entry | None:
-        return page.first(draft.allowed(page, short[page] & draft.open_rows(page)))
+        return page.first(draft.allowed(page, short_rows[page] & draft.open_rows(page)))
 
-    nodes = _open_nodes(draft) if short else []
-    turns = Turns(cache, draft.now_ms, draft.held, map(head_of, short), head_of)
+    nodes = _open_nodes(draft) if short_rows else []
+    turns = Turns(cache, draft.now_ms, draft.held, map(head_of, short_rows), head_of)
     for entry in islice(iter(turns.next, None), MAX_SUBMISSIONS):
         queue = entry.queue
         slots = _slots(draft, entry.queue, nodes)
-        for page in cache.ready.pages() if slots else ():
-            rivals = draft.allowed(page, draft.open_rows(page) & ~short[page])
-            if page.principal == queue.principal:
-                higher = (
-                    page.priority_gap.at_most(rivals, queue.priority_gap - 1)
-                    if queue.demand.preemptible
-                    else 0
-                )
-                rivals = page.order.at_most(rivals, queue.order) | higher
-            for name in list(slots) if rivals else ():
-                if cache.fleet.possible.fits_any(page, rivals, name, budget):
-                    del slots[name]
-        _spread(draft, queue, slots, min(draft.placeable(queue), most - draft.count))
-        short[entry.page] ^= 1 << entry.row
-        turns.charged(queue.principal)
+        if slots:
+            _drop_contested_nodes(draft, queue, slots, short_rows, budget)
+        _spread(draft, queue, slots, min(draft.placeable(queue), max_tasks - draft.count))
+        short_rows[entry.page] ^= 1 << entry.row  # It has had its turn, and is a rival of the later ones.
+        turns.update_share(queue.principal)
+
+
+def _drop_contested_nodes(
+    draft: Draft, queue: Queue, slots: dict[str, int], short_rows: defaultdict[Page, int], budget: Budget
+) -> None:
+    """Remove from `slots` the nodes that could run a waiting task which this submission must not delay."""
+    cache = draft.cache
+    for page in cache.ready.pages():
+        rivals = draft.allowed(page, draft.open_rows(page) & ~short_rows[page])
+        if page.principal == queue.principal:
+            # Its owner's other submissions count only if they come earlier, or could preempt it.
+            displacers = 0
+            if queue.demand.preemptible:
+                displacers = page.priority_gap.at_most(rivals, queue.priority_gap - 1)
+            rivals = page.order.at_most(rivals, queue.order) | displacers
+        if not rivals:
+            continue
+        for name in list(slots):
+            if cache.fleet.possible.fits_any(page, rivals, name, budget):
+                del slots[name]
 
 
 def _open_nodes(draft: Draft) -> list[str]:
@@ -77,30 +88,35 @@ def _slots(draft: Draft, queue: Queue, nodes: list[str]) -> dict[str, int]:
     """How many more of the tasks may wait on each node."""
     cache = draft.cache
     slots = {}
-    times = min(MAX_AHEAD, int(AHEAD_MS / max(queue.usual_ms or 0, 1)))
-    closed = {name for name, each in draft.reserved.items() if each.submission != queue.number}
+    # If N such tasks run one after another in `AHEAD_MS`, a node may prefetch N times its capacity.
+    factor = min(MAX_PREFETCH_FACTOR, int(AHEAD_MS / max(queue.estimated_ms or 0, 1)))
+    closed = {name for name, reservation in draft.reserved.items() if reservation.submission != queue.number}
     if queue.number in cache.failures:
         closed |= {name for name in nodes if cache.failures.is_in_doubt(queue, name)}
     for name in nodes:
+        node = cache.nodes[name]
+        if name in closed or not can_take(node, queue.demand):
+            continue
         room = draft.rooms[name]
-        if name not in closed and can_take(node := cache.nodes[name], queue.demand):
-            ahead = {resource: free + times * node.capacity[resource] for resource, free in room.free.items()}
-            if (count := min(room.slots, count_fitting(ahead, queue.demand))) > 0:
-                slots[name] = count
+        amounts = {resource: free + factor * node.capacity[resource] for resource, free in room.free.items()}
+        count = min(room.slots, count_fitting(amounts, queue.demand))
+        if count > 0:
+            slots[name] = count
     return slots
 
 
 def _spread(draft: Draft, queue: Queue, slots: dict[str, int], count: int) -> None:
+    """Deal up to `count` tasks to the nodes, the least used first. Tasks that avoid a node are skipped."""
     nodes = sorted((draft.cache.nodes[name].used(draft.rooms[name].free), name) for name in slots)
-    given: defaultdict[str, list[int]] = defaultdict(list)
+    tasks_by_node: defaultdict[str, list[int]] = defaultdict(list)
     failures = draft.cache.failures
     for task in islice(draft.waiting(queue), count):
         if not nodes:
             break
-        if task not in draft.cache.avoid and not (failures and failures.retry_of(task)):
+        if task not in draft.cache.previous_node and not (failures and failures.retry_of(task)):
             used, name = heapq.heappop(nodes)
-            given[name].append(task)
-            if len(given[name]) < slots[name]:
+            tasks_by_node[name].append(task)
+            if len(tasks_by_node[name]) < slots[name]:
                 heapq.heappush(nodes, (used + 1, name))
-    for name, tasks in given.items():
+    for name, tasks in tasks_by_node.items():
         draft.assign(name, queue, tasks)

@@ -14,14 +14,18 @@ from raftos.state.domains.tasks import MAX_PRIORITY, NUMBER_BITS, Demand, rank_o
 from raftos.state.domains.tasks.waits import CAPACITY
 
 AGEING_MS = 60_000
+"""Waiting this long raises a submission's priority by one."""
 ID_BITS = 63 - NUMBER_BITS
+"""The width of a submission's id."""
 SHAPE_BITS = 48
+"""The width of `Queue.shape`: enough to make collisions unlikely. Each bit costs a bitmap in every page."""
 WAIT_BUCKETS_S = (0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 21600.0)
 
 
 class TaskStats:
     def __init__(self) -> None:
-        self.waiting_tasks = self.sessions = 0
+        self.waiting_tasks = 0
+        self.sessions = 0
         self.ended: Counter[str] = Counter()
         """Tasks that ended under this leader, by state."""
         self.waits = Histogram(WAIT_BUCKETS_S)
@@ -31,6 +35,7 @@ class Queue(msgspec.Struct, gc=False):
     """The pending tasks of one submission, and the number of its assigned tasks."""
 
     number: int
+    """The submission's id."""
     demand: Demand
     principal: str
     since_ms: int
@@ -46,13 +51,16 @@ class Queue(msgspec.Struct, gc=False):
     name: str = ""
     retries: int = 0
     waiting: dict[int, None] = {}
+    """Its pending tasks that are not delayed, as an ordered set."""
     requeued: dict[int, None] = {}
     """Preempted tasks, and those of groups that have returned to the queue. They go first."""
     counted: int = 0
     """Its part of the cache's `waiting_tasks`."""
     under_way: int = 0
+    """How many of its tasks are on nodes."""
     explained: str = ""
-    usual_ms: float | None = None
+    """The stored reason why it waits."""
+    estimated_ms: float | None = None
     """The estimated task duration, biased upwards; None until a task has ended."""
     blocked: str = ""
     """Why the submission's secrets cannot be delivered now; empty if they can."""
@@ -64,15 +72,23 @@ class Queue(msgspec.Struct, gc=False):
     @property
     def unready_reason(self) -> str:
         """Its reason while it has no task to place."""
-        return self.blocked or (self.avoidance and CAPACITY + self.avoidance)
+        if self.blocked:
+            return self.blocked
+        if self.avoidance:
+            return CAPACITY + self.avoidance
+        return ""
 
     @property
     def order(self) -> int:
-        """Lower for a more urgent submission, and then for an older one. It does not change with time."""
-        return self.since_ms + self.priority_gap * AGEING_MS << ID_BITS | self.number
+        """A sort key: lower for a more urgent submission, and then for an older one."""
+        # All submissions age at the same rate, so the time at which each reaches the top priority orders them
+        # permanently. The id, in the low bits, breaks ties.
+        top_priority_ms = self.since_ms + self.priority_gap * AGEING_MS
+        return (top_priority_ms << ID_BITS) | self.number
 
     @property
     def priority_gap(self) -> int:
+        """How far its priority is below the highest, so that lower values go first."""
         return MAX_PRIORITY - self.demand.priority
 
     @property
@@ -83,6 +99,7 @@ class Queue(msgspec.Struct, gc=False):
         return hash((*parts, demand.level, *demand.exclude_nodes)) % (1 << SHAPE_BITS)
 
     def urgency(self, now_ms: int) -> int:
+        """Return its priority, raised by the time that it has waited."""
         return self.demand.priority + max(0, now_ms - self.since_ms) // AGEING_MS
 
     def placeable(self) -> int:
@@ -90,7 +107,9 @@ class Queue(msgspec.Struct, gc=False):
         if self.waits or self.blocked:
             return 0
         parallel = self.demand.parallel
-        return len(self.waiting) if parallel is None else min(len(self.waiting), parallel - self.under_way)
+        if parallel is None:
+            return len(self.waiting)
+        return min(len(self.waiting), parallel - self.under_way)
 
     @property
     def has_groups(self) -> bool:
@@ -110,4 +129,4 @@ class Queue(msgspec.Struct, gc=False):
         """Yield the pending tasks of each group. Add them to `taken` before asking for the next."""
         for task in chain(self.requeued, self.waiting):
             if task in self.waiting and task not in taken:
-                yield [each for each in self.ranks_of(task) if each in self.waiting and each not in taken]
+                yield [peer for peer in self.ranks_of(task) if peer in self.waiting and peer not in taken]

@@ -5,12 +5,16 @@ from __future__ import annotations
 import msgspec
 
 RETRY_WAIT_MS = 60_000
+"""How long a retry waits for a node on which it has not failed."""
 LAST_RETRY_WAIT_MS = 60 * 60_000
 """Long enough for ordinary tasks on the other nodes to end, because one more failure is final."""
 
 
 class Retry(msgspec.Struct):
-    """A group's attempt has failed on the node whose task ended first. The others usually just follow it."""
+    """The failed attempts of one task or group.
+
+    A group's attempt has failed on the node whose task ended first. The others usually just follow it.
+    """
 
     failures: int = 0
     ready_ms: int = 0
@@ -20,7 +24,7 @@ class Retry(msgspec.Struct):
     crashed_on: dict[str, int] = {}
     """Those of `failed_on` where the command was neither lost nor out of time, each with its task."""
     first_ends: dict[int, tuple[int, str]] = {}
-    """A time and a node, by attempt."""
+    """When and on which node the first task ended, by attempt."""
 
     @property
     def failed_on(self) -> frozenset[str]:
@@ -37,4 +41,7 @@ class Retry(msgspec.Struct):
         return True
 
     def waits_until_ms(self, retries: int) -> int:
-        return self.ready_ms + (LAST_RETRY_WAIT_MS if self.failures >= retries else RETRY_WAIT_MS)
+        """Return until when it waits for other nodes, given how many retries its submission allows."""
+        is_last_retry = self.failures >= retries
+        wait_ms = LAST_RETRY_WAIT_MS if is_last_retry else RETRY_WAIT_MS
+        return self.ready_ms + wait_ms

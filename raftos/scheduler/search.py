@@ -33,7 +33,10 @@ class Budget(msgspec.Struct):
         return self.steps >= self.limit
 
     def spend(self, steps: int) -> None:
-        """Call this only after progress that the next round will not have to repeat."""
+        """Count steps. Raises OutOfBudget at the limit.
+
+        Call this only after progress that the next round will not have to repeat.
+        """
         self.steps += steps
         if self.is_spent:
             raise OutOfBudget
@@ -43,7 +46,9 @@ class _Findings(msgspec.Struct):
     """What a search knows about one page."""
 
     gains: int = 0
+    """The search's count of gains when these findings were last updated."""
     candidates: int = 0
+    """The rows that are not ruled out."""
     is_exact: bool = False
     """Whether the candidates were narrowed since they last grew."""
     by_node: dict[str, int] = {}
@@ -56,6 +61,7 @@ class Search:
     def __init__(self) -> None:
         self._rooms: dict[str, Room] = {}
         self._gains = 0
+        """How often any node has gained room."""
         self._gained: dict[str, int] = {}
         """The number of each node's last gain of room, in ascending order."""
         self._findings: WeakKeyDictionary[Page, _Findings] = WeakKeyDictionary()
@@ -70,9 +76,10 @@ class Search:
         return self
 
     def set(self, name: str, room: Room) -> None:
+        """Replace one node's room. If it has grown in any way, all rows may fit there again."""
         if name not in self._rooms or not self._rooms[name].covers(room):
             self._gains += 1
-            self._gained.pop(name, None)
+            self._gained.pop(name, None)  # Moves it to the end.
             self._gained[name] = self._gains
         self._rooms[name] = room
 
@@ -82,76 +89,99 @@ class Search:
 
     def exact(self, page: Page, budget: Budget) -> int:
         """The rows that fit, provided that no room has ever shrunk."""
-        if not (found := self._findings_of(page)).is_exact:
-            self._narrow(page, found, budget)
-        return found.candidates & page.rows
+        findings = self._findings_of(page)
+        if not findings.is_exact:
+            self._narrow(page, findings, budget)
+        return findings.candidates & page.rows
 
     def confirm(self, entry: Entry, budget: Budget) -> bool:
         """Whether a candidate fits. If not, this rules out all rows of its page that do not."""
-        found = self._findings_of(entry.page)
+        findings = self._findings_of(entry.page)
         lacking = entry.size
-        row = 1 << entry.row
-        for name, rows in reversed(found.by_node.items()):
-            if rows & row and name in self._rooms:
+        row_bit = 1 << entry.row
+        for name, rows in reversed(findings.by_node.items()):
+            if rows & row_bit and name in self._rooms:
                 lacking -= self._rooms[name].count(entry.queue)
                 if lacking <= 0:
-                    found.by_node[name] = found.by_node.pop(name)  # It is likely to fit the next one too.
+                    # Try this node first next time: it is likely to fit the next one too.
+                    findings.by_node[name] = findings.by_node.pop(name)
                     return True
-        found.candidates &= ~row
-        self._narrow(entry.page, found, budget)
+        findings.candidates &= ~row_bit
+        self._narrow(entry.page, findings, budget)
         return False
 
     def fits_any(self, page: Page, rows: int, name: str, budget: Budget) -> bool:
         """Whether a task of one of these rows fits on a node."""
-        found = self._findings_of(page)
-        return bool(found.by_node.get(name, 0) & rows and self._compare(page, found, name, budget) & rows)
+        findings = self._findings_of(page)
+        if not findings.by_node.get(name, 0) & rows:
+            return False
+        return bool(self._compare(page, findings, name, budget) & rows)
 
     def _findings_of(self, page: Page) -> _Findings:
-        if (found := self._findings.get(page)) is None:
-            found = self._findings[page] = _Findings()
+        """Return what is known about a page, after allowing for new rows and for nodes that gained room."""
+        findings = self._findings.get(page)
+        if findings is None:
+            findings = _Findings()
+            self._findings[page] = findings
             page.added[self] = 0
-        if added := page.added[self]:
-            found.by_node = {name: found.by_node.get(name, 0) | added for name in self._rooms}
-            found.candidates |= added
+        added = page.added[self]
+        if added:  # A new row may fit on any node.
+            findings.by_node = {name: findings.by_node.get(name, 0) | added for name in self._rooms}
+            findings.candidates |= added
             page.added[self] = 0
-            found.compared = {}
-            found.is_exact = False
-        if found.gains != self._gains:
-            for name in takewhile(lambda name: self._gained[name] > found.gains, reversed(self._gained)):
-                found.by_node[name] = page.rows
-                found.compared.pop(name, None)
-            found.gains = self._gains
-            found.candidates = page.rows
-            found.is_exact = False
-        return found
+            findings.compared = {}
+            findings.is_exact = False
+        if findings.gains != self._gains:
+            # Any row may fit on a node that has gained room since the last call. Those nodes are at the end.
+            for name in takewhile(lambda name: self._gained[name] > findings.gains, reversed(self._gained)):
+                findings.by_node[name] = page.rows
+                findings.compared.pop(name, None)
+            findings.gains = self._gains
+            findings.candidates = page.rows
+            findings.is_exact = False
+        return findings
 
-    def _compare(self, page: Page, found: _Findings, name: str, budget: Budget) -> int:
-        rows = found.by_node[name] & page.rows
+    def _compare(self, page: Page, findings: _Findings, name: str, budget: Budget) -> int:
+        """Return the rows of which one task fits on a node, comparing again only if its room has changed."""
+        rows = findings.by_node[name] & page.rows
         room = self._rooms.get(name)
-        if room is None or room != found.compared.get(name):
-            if room and (rows := page.fitting(rows, room)) and (rows := page.matching(rows, room)):
-                found.by_node[name] = rows
-                found.compared[name] = room
-            else:
-                rows = 0
-                del found.by_node[name]
-            budget.spend(1)
+        if room is not None and room == findings.compared.get(name):
+            return rows
+        if room is None:
+            rows = 0
+        else:
+            rows = page.fitting(rows, room)
+            if rows:
+                rows = page.matching(rows, room)
+        if room and rows:
+            findings.by_node[name] = rows
+            findings.compared[name] = room
+        else:
+            del findings.by_node[name]
+        budget.spend(1)
         return rows
 
-    def _narrow(self, page: Page, found: _Findings, budget: Budget) -> None:
+    def _narrow(self, page: Page, findings: _Findings, budget: Budget) -> None:
         """Count how many tasks of each row fit, and keep the rows that have room for a whole group."""
-        by_node = {name: self._compare(page, found, name, budget) for name in list(found.by_node)}
-        lacking = Column(page.companions)
-        short = found.candidates
+        by_node = {name: self._compare(page, findings, name, budget) for name in list(findings.by_node)}
+        # Each row counts down from its group's size less one, once for every task that fits. So `decrement`
+        # returns a row when its last task has room.
+        lacking = Column(page.extra_ranks)
+        incomplete = findings.candidates
         steps = 1
         count = 1
-        while by_node:
+        while by_node:  # It has the rows of which at least `count` tasks fit on each node.
             for rows in by_node.values():
-                short ^= lacking.decrement(rows & short)
+                completed = lacking.decrement(rows & incomplete)
+                incomplete ^= completed
             count += 1
-            groups = {name: rest for name, rows in by_node.items() if (rest := rows & short)}
-            by_node = {name: page.fitting(rows, self._rooms[name], count) for name, rows in groups.items()}
-            steps += len(groups)
-        found.candidates = found.candidates ^ short
-        found.is_exact = True
+            next_by_node = {}
+            for name, rows in by_node.items():
+                remaining = rows & incomplete
+                if remaining:
+                    next_by_node[name] = page.fitting(remaining, self._rooms[name], count)
+            by_node = next_by_node
+            steps += len(by_node)
+        findings.candidates ^= incomplete
+        findings.is_exact = True
         budget.spend(steps)

@@ -19,10 +19,11 @@ from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.queries import submission_of
 
 MAX_CHECKED = 100
+"""How many new submissions, and how many outdated results, one round checks."""
 
 
 def read_secrets(member: Member, spec: Spec, origin: Origin | None, db: sqlite3.Connection) -> TaskSecrets:
-    """A task's secrets, under the current grants of its owner. Raises RaftosError."""
+    """Decrypt a task's secrets, under the current grants of its owner. Raises RaftosError."""
     role = origin and principals.role_of(db, origin)
     grants = grants_of(db, origin.principal) if origin and role else NO_GRANTS
     if grants is ADMIN_GRANTS and role != "admin":
@@ -40,9 +41,12 @@ class SecretGate:
         self._member = member
         self._changes = (-1, -1)
         self._alike: defaultdict[object, set[int]] = defaultdict(set)
+        """The submissions that share a result, by a key made of their owner and their secrets."""
         self._reasons: dict[object, str] = {}
+        """Why the secrets of each key are unavailable; empty if they are available."""
         self._outdated: list[object] = []
         self._until_cleanup = 0
+        """How many more submissions are checked before those that have ended are dropped."""
 
     def update(self, cache: SchedulerCache) -> bool:
         """Do some of the checks; return whether all are done, so that tasks may be placed."""
@@ -61,26 +65,35 @@ class SecretGate:
             self._check_again(cache, db, self._outdated[-1])
             self._outdated.pop()
         for number in list(islice(cache.unchecked, MAX_CHECKED)):
-            kept = submission_of(db, str(number))
-            key = (kept.origin, *kept.spec.secrets.values(), None, *kept.spec.secret_files.values())
+            submission = submission_of(db, str(number))
+            key = (
+                submission.origin,
+                *submission.spec.secrets.values(),
+                None,
+                *submission.spec.secret_files.values(),
+            )
             if key not in self._reasons:
-                self._reasons[key] = self._reason(db, kept.spec, kept.origin)
+                self._reasons[key] = self._reason(db, submission.spec, submission.origin)
             self._alike[key].add(number)
             self._until_cleanup -= 1
             cache.block(number, self._reasons[key])
             cache.unchecked.remove(number)
 
     def _check_again(self, cache: SchedulerCache, db: sqlite3.Connection, key: object) -> None:
-        numbers = self._alike[key] = cache.queues.keys() & self._alike[key]
+        """Check one submission for all with this key, and queue them for an update if the result changed."""
+        numbers = cache.queues.keys() & self._alike[key]
+        self._alike[key] = numbers
         if not numbers:
             del self._alike[key], self._reasons[key]
             return
-        kept = submission_of(db, str(min(numbers)))
-        if (reason := self._reason(db, kept.spec, kept.origin)) != self._reasons[key]:
+        submission = submission_of(db, str(min(numbers)))
+        reason = self._reason(db, submission.spec, submission.origin)
+        if reason != self._reasons[key]:
             self._reasons[key] = reason
             cache.unchecked |= numbers
 
     def _reason(self, db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> str:
+        """Return why a submission's secrets cannot be delivered, or an empty string."""
         if origin and principals.role_refusal(db, origin):
             return ""  # Assigning it cancels it.
         try:

@@ -40,16 +40,20 @@ class Owner(NamedTuple):
 
 
 def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
-    if (kept := submission_of_task(db, submission << NUMBER_BITS)) is None:
+    """Read what the scheduler needs to know about a submission beyond its demand."""
+    stored = submission_of_task(db, submission << NUMBER_BITS)
+    if stored is None:
         return Owner()
-    limit_ms = math.inf if kept.service else (kept.spec.time_limit_ms or math.inf) + kept.spec.stop_timeout_ms
+    limit_ms = math.inf
+    if stored.spec.time_limit_ms and not stored.service:
+        limit_ms = stored.spec.time_limit_ms + stored.spec.stop_timeout_ms
     return Owner(
-        kept.origin.principal if kept.origin else CLUSTER_PRINCIPAL,
-        kept.spec.is_sensitive,
+        stored.origin.principal if stored.origin else CLUSTER_PRINCIPAL,
+        stored.spec.is_sensitive,
         limit_ms,
-        kept.service.name if kept.service else "",
-        identity_of(kept, None).name,
-        kept.spec.retries,
+        stored.service.name if stored.service else "",
+        identity_of(stored, None).name,
+        stored.spec.retries,
     )
 
 
@@ -58,7 +62,7 @@ class Share(msgspec.Struct):
 
     held: dict[str, int] = {}
     """The resources of its assigned and running tasks."""
-    lasting: dict[str, int] = {}
+    long_lived: dict[str, int] = {}
     """The part that its sessions and service instances hold, which are not expected to end."""
     submissions: int = 0
     limits: dict[str, Limit] = {}
@@ -78,6 +82,7 @@ class Share(msgspec.Struct):
         self.has_grant = level < TEAMS_SINCE or _has_grant(db, principal)
 
     def hold(self, demand: Demand, times: int, now_ms: int) -> None:
+        """Bring the recent usage up to date, and add `times` tasks. A negative number removes them."""
         if now_ms > self.used_ms:
             self.used = self.recent_usage(now_ms)
             self.used_ms = now_ms
@@ -87,8 +92,10 @@ class Share(msgspec.Struct):
         """How many more tasks with this demand the principal may hold, in addition to `held`."""
         count = UNLIMITED if self.has_grant else 0
         for name, limit in self.limits.items():
-            if amount := demand.needs.get(name):
-                count = min(count, max(0, limit.amount - held.get(name, 0)) // amount)
+            amount = demand.needs.get(name)
+            if amount:
+                available = max(0, limit.amount - held.get(name, 0))
+                count = min(count, available // amount)
         return count
 
     def left(self, held: Mapping[str, int]) -> dict[str, int]:
@@ -97,30 +104,33 @@ class Share(msgspec.Struct):
 
     def exceeded(self, demand: Demand, held: Mapping[str, int]) -> list[str]:
         """The resources whose limit leaves no room for one task, or one group, in addition to `held`."""
-        return [
-            name
-            for name, limit in self.limits.items()
-            if (amount := demand.needs.get(name, 0) * (demand.together or 1))
-            and held.get(name, 0) + amount > limit.amount
-        ]
+        names = []
+        for name, limit in self.limits.items():
+            amount = demand.needs.get(name, 0) * (demand.together or 1)
+            if amount and held.get(name, 0) + amount > limit.amount:
+                names.append(name)
+        return names
 
     def obstacle(self, demand: Demand, withheld: Iterable[str] = ()) -> str:
         """What a task with this demand waits for because of its owner's policies; empty if nothing."""
         if not self.has_grant:
             return NO_GRANT
         taken = self.held | dict.fromkeys(withheld, UNLIMITED)
+        # Name the cause that is hardest to remove.
         for held, remedy in (
             ({}, "a higher limit"),
-            (self.lasting, "its owner's services or sessions to end"),
+            (self.long_lived, "its owner's services or sessions to end"),
             (taken, waits.OWNER_TASKS),
         ):
-            if names := self.exceeded(demand, held):
+            names = self.exceeded(demand, held)
+            if names:
                 amount, policy = self.limits[names[0]]
                 return f"{remedy}; the policy {policy} allows {amount_of(names[0], amount)}"
         return ""
 
 
 def add_needs(amounts: dict[str, int], demand: Demand, times: int) -> None:
+    """Add the resources of `times` tasks to `amounts`, in place. A negative number subtracts them."""
     for name, amount in demand.needs.items():
         amounts[name] = amounts.get(name, 0) + amount * times
 
@@ -134,7 +144,8 @@ class Shares(dict[str, Share]):
         self._changes = -1
 
     def __missing__(self, principal: str) -> Share:
-        share = self[principal] = Share()
+        share = Share()
+        self[principal] = share
         return share
 
     def add_submission(self, principal: str) -> None:
@@ -154,8 +165,10 @@ class Shares(dict[str, Share]):
     def read_policies(self, db: sqlite3.Connection, changes: int) -> None:
         """Update the limits and grants of the principals that have unfinished tasks."""
         level = enabled_level(db)
-        for principal in self._unread if changes == self._changes else self:
-            if (share := self[principal]).submissions:
+        outdated = self._unread if changes == self._changes else self
+        for principal in outdated:
+            share = self[principal]
+            if share.submissions:
                 share.read_policies(db, principal, level)
         self._unread = set()
         self._changes = changes

@@ -19,19 +19,22 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[tuple[int, int]]:
     recalled = []
     for task in list(islice(cache.ahead, MAX_BULK)):
         cache.ahead[task] = cache.ahead.pop(task)  # The next round continues with the others.
-        place = cache.places[task]
+        location = cache.places[task]
         queue = cache.queues[task >> NUMBER_BITS]
-        node = cache.nodes[place.node]
+        node = cache.nodes[location.node]
         share = cache.shares[queue.principal]
         demand = queue.demand
         # The service planner decides which instances may start on a drained node.
         is_drained = node.draining and task not in cache.instances
         is_unusable = is_drained or node.rests_until_ms > now_ms or not fits(node.capacity, demand)
-        left = (node.free, share.left(share.held))
-        is_over = any(
-            amount and each.get(name, 0) < 0 for name, amount in demand.needs.items() for each in left
+        # Both already count this task, so a negative amount means that it does not fit.
+        balances = (node.free, share.left(share.held))
+        is_overcommitted = any(
+            amount and balance.get(name, 0) < 0
+            for name, amount in demand.needs.items()
+            for balance in balances
         )
         # The rest of a group may be running already.
-        if is_unusable or ((is_over or not share.has_grant) and not demand.together):
-            recalled.append((task, place.attempt))
+        if is_unusable or ((is_overcommitted or not share.has_grant) and not demand.together):
+            recalled.append((task, location.attempt))
     return recalled

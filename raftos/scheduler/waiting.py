@@ -18,18 +18,23 @@ from raftos.scheduler.turns import Turns
 from raftos.state.domains.tasks import NUMBER_BITS, waits
 
 EXPLAIN_AFTER_MS = 1_000
+"""A shorter wait gets no reason, because each reason is a write to the log."""
 MAX_EXPLAINED = 500
 """How many reasons one pass changes."""
 MAX_EQUAL = 100
 """How many equal submissions of a page get their obstacle as a reason."""
 MAX_POSITION = 1_000
+"""The last position in the queue that is shown."""
 MAX_OBSTRUCTED = 1_000
+"""How many submissions show a reason that free capacity would not remove."""
 EXACT_POSITIONS = 20
 """Later positions are rounded, so that a moving queue writes few of them to the log."""
 MIN_BACKFILL_MS = 60_000
 """A shorter gap may not even hold a stop timeout, so no time limit is suggested for it."""
 SLICE_STEPS = 250
+"""After this many steps of its `Budget`, a pass lets the event loop run."""
 REASON_STEPS = 4
+"""What one reason costs of that budget."""
 MAX_SLICES = 80
 """Placement waits for a pass. The next one does not repeat the searches of one that was cut short."""
 
@@ -49,37 +54,40 @@ class Explanation:
         self._ahead_ms = ahead_ms
         self._fleet = cache.fleet
         self._budget = Budget(math.inf)
-        self._in_line: dict[Page, int] = {}
+        self._awaiting_capacity: dict[Page, int] = {}
+        """For each page, the rows that wait only for free capacity. All others have an obstacle."""
         self.changes: dict[int, str] = {}
         self.is_final = True
         """Whether another pass would find nothing more, as long as the cache does not change."""
 
     def slices(self) -> Iterator[int]:
         """Do the pass, and yield the steps of each slice. The cache may follow events between slices."""
-        left = MAX_SLICES
+        slices_left = MAX_SLICES
         for _ in self._run():
             if self._budget.steps >= SLICE_STEPS:
                 yield self._budget.steps
                 self._budget.steps = 0
-                if not (left := left - 1):
+                slices_left -= 1
+                if not slices_left:
                     self.is_final = False
                     return
         yield self._budget.steps
 
     def _run(self) -> Iterator[None]:
+        """Find the rows that wait only for capacity, then collect the reasons. Yields to allow a pause."""
         cache = self._cache
         self.is_final = cache.ready.refresh()
         for page in list(cache.ready.pages()):
             share = cache.shares[page.principal]
-            rows = (
-                self._fleet.possible.exact(page, self._budget) if share.has_grant and not self._common else 0
-            )
+            rows = 0
+            if share.has_grant and not self._common:
+                rows = self._fleet.possible.exact(page, self._budget)
             withheld = dict.fromkeys(cache.withheld.get(page.principal, ()), 0)
-            self._in_line[page] = page.allowed(rows, share.left(share.held) | withheld)
+            self._awaiting_capacity[page] = page.allowed(rows, share.left(share.held) | withheld)
             self._budget.steps += 1
             yield
         seen: set[int] = set()
-        for queue, reason in chain(self._not_ready(), self._in_turns(), self._outdated(seen)):
+        for queue, reason in chain(self._not_ready(), self._ready_reasons(), self._outdated(seen)):
             seen.add(queue.number)
             if reason != queue.explained:
                 self.is_final = False
@@ -91,55 +99,62 @@ class Explanation:
             yield
 
     def _not_ready(self) -> Reasons:
-        """Submissions that have left the queue, or wait for their secrets. They get up to half of a pass."""
+        """Explain the submissions that have left the queue, or wait for secrets, in up to half of a pass."""
         cache = self._cache
         queues = [cache.queues[number] for number in islice(cache.unexplained, MAX_EXPLAINED // 2)]
         return ((queue, queue.unready_reason) for queue in queues)
 
-    def _in_turns(self) -> Reasons:
-        """Alternate between both kinds of reason, so that neither uses up every pass."""
+    def _ready_reasons(self) -> Reasons:
+        """Yield obstacles and positions alternately, so that neither kind uses up every pass."""
         sources = deque([self._obstacles(), self._positions()])
         while sources:
-            if found := next(source := sources.popleft(), None):
-                yield found
+            source = sources.popleft()
+            explained = next(source, None)
+            if explained:
+                yield explained
                 sources.append(source)
 
     def _outdated(self, seen: set[int]) -> Reasons:
-        """A submission that has fallen too far behind to get a reason loses its old one."""
+        """Clear the old reasons of the submissions that have fallen too far behind to get a new one."""
         cache = self._cache
-        for number in list(islice((each for each in cache.explained if each not in seen), MAX_EXPLAINED)):
-            if number in cache.explained:
+        unseen = (number for number in cache.explained if number not in seen)
+        for number in list(islice(unseen, MAX_EXPLAINED)):
+            if number in cache.explained:  # The cache may have changed since the last slice.
                 yield cache.queues[number], ""
 
     def _obstacles(self) -> Reasons:
-        """The submissions that free capacity would not start, from each page in turn."""
-        pages = deque((page, page.rows & ~rows) for page, rows in self._in_line.items())
-        known = self._fleet.obstacles
-        equal = Counter[tuple[Page, int]]()
+        """Explain the submissions that free capacity would not start, taking one from each page in turn."""
+        # Each page comes with the rows still to explain: at first, all but those that only wait for capacity.
+        pages = deque((page, page.rows & ~rows) for page, rows in self._awaiting_capacity.items())
+        node_obstacles = self._fleet.obstacles
+        shape_counts = Counter[tuple[Page, int]]()
         count = 0
-        if len(known) > 2 * MAX_OBSTRUCTED:
-            known.clear()
+        if len(node_obstacles) > 2 * MAX_OBSTRUCTED:
+            node_obstacles.clear()
         while pages and count < MAX_OBSTRUCTED:
             page, rows = pages.popleft()
-            if (entry := page.first(rows)) is None:
+            entry = page.first(rows)
+            if entry is None:
                 continue
             count += 1
-            equal[page, entry.shape] += 1
-            is_last = equal[page, entry.shape] == MAX_EQUAL
-            pages.append((page, rows ^ (page.shape.equal(rows, entry.shape) if is_last else 1 << entry.row)))
+            shape_counts[page, entry.shape] += 1
+            if shape_counts[page, entry.shape] == MAX_EQUAL:
+                rows ^= page.shape.equal(rows, entry.shape)  # Drop all rows with this demand.
+            else:
+                rows ^= 1 << entry.row  # Drop only this row.
+            pages.append((page, rows))
             demand = entry.queue.demand
-            if entry.shape not in known:
-                known[entry.shape] = self._fleet.obstacle(demand)
+            if entry.shape not in node_obstacles:
+                node_obstacles[entry.shape] = self._fleet.obstacle(demand)
                 self._budget.steps += self._fleet.obstacle_steps
-            limit = self._cache.shares[page.principal].obstacle(
-                demand, self._cache.withheld.get(page.principal, ())
-            )
-            yield entry.queue, self._common or known[entry.shape] or limit
+            withheld = self._cache.withheld.get(page.principal, ())
+            owner_obstacle = self._cache.shares[page.principal].obstacle(demand, withheld)
+            yield entry.queue, self._common or node_obstacles[entry.shape] or owner_obstacle
 
     def _positions(self) -> Reasons:
         """Number the submissions in the order in which each would start its next task if no task ended."""
         cache = self._cache
-        rows = self._in_line.copy()
+        rows = self._awaiting_capacity.copy()
         held = Holdings(self._cache.shares)
 
         def head_of(page: Page) -> Entry | None:
@@ -147,44 +162,60 @@ class Explanation:
 
         turns = Turns(cache, self._now_ms, held, map(head_of, rows), head_of)
         reserved = {
-            name: each for name, each in cache.reservations.items() if each.submission in cache.reserving
+            name: reservation
+            for name, reservation in cache.reservations.items()
+            if reservation.submission in cache.reserving
         }
-        own = {each.submission: each for each in reserved.values()}
+        by_submission = {reservation.submission: reservation for reservation in reserved.values()}
         for position, entry in enumerate(islice(iter(turns.next, None), MAX_POSITION), 1):
             queue = entry.queue
+            # Pretend that its tasks have started: it leaves the queue, and its owner's share grows.
             rows[entry.page] ^= 1 << entry.row
             add_needs(held[queue.principal], queue.demand, entry.tasks)
-            turns.charged(queue.principal)
-            shown = (
-                position
-                if position <= EXACT_POSITIONS
-                else f"about {round(position, 1 - len(str(position)))}"
-            )
-            reason = f"{waits.CAPACITY}; its position in the queue is {shown}{queue.avoidance}"
-            if reservation := self._in_the_way(entry, reserved) or own.get(queue.number):
+            turns.update_share(queue.principal)
+            position_text = str(position)
+            if position > EXACT_POSITIONS:
+                rounded = round(position, 1 - len(position_text))  # To one significant digit.
+                position_text = f"about {rounded}"
+            reason = f"{waits.CAPACITY}; its position in the queue is {position_text}{queue.avoidance}"
+            reservation = self._in_the_way(entry, reserved) or by_submission.get(queue.number)
+            if reservation:
                 reason += self._describe(reservation, queue)
             if not queue.avoidance and cache.failures.closed_to_next(queue, self._fleet, self._now_ms):
                 reason += "; its retry prefers a node on which it has not failed"
             # An instance with a reason stays on its node, but one that only waits for capacity should move.
-            yield queue, "" if queue.number << NUMBER_BITS in cache.instances else reason
+            if (queue.number << NUMBER_BITS) in cache.instances:
+                reason = ""
+            yield queue, reason
 
     def _in_the_way(self, entry: Entry, reserved: dict[str, Reservation]) -> Reservation | None:
         """The reservation that sets the longest time limit with which the task or group would start now."""
         nodes = self._cache.nodes
         queue = entry.queue
-        others = {name: each for name, each in reserved.items() if each.submission != queue.number}
-        if not (counts := {name: count for name in others if (count := nodes[name].room.count(queue))}):
+        others = {
+            name: reservation
+            for name, reservation in reserved.items()
+            if reservation.submission != queue.number
+        }
+        counts = {}
+        for name in others:
+            count = nodes[name].room.count(queue)
+            if count:
+                counts[name] = count
+        if not counts:
             return None
         lacking = entry.size
-        if lacking > 1:
+        if lacking > 1:  # A part of a group may fit on nodes that are not reserved.
             lacking -= sum(node.room.count(queue) for node in self._fleet.nodes if node.name not in others)
             self._budget.steps += self._fleet.obstacle_steps
         for name in sorted(counts, key=lambda name: -others[name].backfill_ms(self._now_ms)):
-            if (lacking := lacking - counts[name]) <= 0:
+            lacking -= counts[name]
+            if lacking <= 0:
                 return others[name]
         return None
 
     def _describe(self, reservation: Reservation, queue: Queue) -> str:
+        """Return the part of a reason that says whom nodes are reserved for, and how to backfill them."""
         is_own = reservation.submission == queue.number
         text = "; nodes are reserved for " + ("it" if is_own else f"task {reservation.submission}")
         if reservation.start_ms < math.inf:
