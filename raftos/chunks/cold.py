@@ -27,14 +27,13 @@ Protect = Callable[[Path], None]
 
 
 def has_new_disk(hot_folder: Path, cold_dir: str | None) -> bool:
-    """Whether the hot or the cold disk may be new. One that merely holds no chunk is not."""
+    """Whether the hot or the cold disk has never been used. One that merely holds no chunk is not new."""
     if not (hot_folder / "chunks").exists():
         return True
     record = load_record(hot_folder)
-    try:
+    with suppress(OSError):  # The cold disk is offline, and may return with its chunks.
         return record is not None and not any(record.locate(cold_dir).iterdir())
-    except OSError:  # A replacement that lacks the directory looks like an unmounted disk.
-        return True
+    return False
 
 
 class ColdTier:

@@ -66,6 +66,8 @@ FOLLOW_RETRY_S = 1.0
 CATCH_UP_RETRY_S = 0.25
 PEEKS_PER_TURN = 16
 """The most chunks that one request reads before it yields to the event loop."""
+COLD_OFFLINE = b"cold disk offline"
+"""The marker's content if the only sign of a new disk is that the cold directory is unavailable."""
 
 _log = structlog.get_logger(__name__)
 
@@ -97,7 +99,10 @@ class Files:
         is_empty = self.store.is_empty
         if is_empty and not (folder / "owner.json").exists():
             write_file(self._unfilled, b"")
+        if cold.hides_chunks and not self._unfilled.exists():
+            write_file(self._unfilled, COLD_OFFLINE)
         is_new_disk = self._unfilled.exists()
+        may_be_unmounted = is_new_disk and self._unfilled.read_bytes() == COLD_OFFLINE
         spared_s = spared_until(folder / "owner.json", member.config.cluster_id, own_id, is_empty=is_empty)
         self.groups = Groups(member, self._on_event, self._on_events_missed)
         self.peers = Peers(own_id, self.store, self.groups, access, member.roster)
@@ -109,7 +114,7 @@ class Files:
         self.task_output = TaskOutput(member, self.uploads, self.downloads)
         self.repair = RepairWorker(self.store, self.groups, self.peers, self.downloads)
         self.gc = GarbageCollector(self.store, self.groups, self.peers, spared_s)
-        self.startup = Startup(member, is_new_disk=is_new_disk)
+        self.startup = Startup(member, is_new_disk=is_new_disk, may_be_unmounted=may_be_unmounted)
         self._is_current = False
         """Whether the replica checks know of every upload from before this member's start or return."""
         self._returned = asyncio.Event()

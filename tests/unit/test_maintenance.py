@@ -125,7 +125,7 @@ NEW_STORES = {
     "restore": (dict.fromkeys(VOTERS, EMPTY), ALL, None),
     "restore beside a silent member": ({"m1": EMPTY, "m2": EMPTY, "m3": SILENT}, PAIR, "m3"),
     "own cold disk is offline": ({"m1": UNMOUNTED}, ALL, "mount"),
-    "all cold disks are offline": (dict.fromkeys(VOTERS, UNMOUNTED), ALL, None),
+    "all cold disks are offline": (dict.fromkeys(VOTERS, UNMOUNTED), ALL, "mount"),
     "offline beside a silent member": ({"m1": UNMOUNTED, "m2": UNMOUNTED, "m3": SILENT}, ALL, "m3"),
     "0.8.0 has lost a chunk": ({"m2": store(failed=[2])}, ALL, None),
     "0.8.0 is full": ({"m2": store(**FULL)}, ALL, "enlarge"),

@@ -66,8 +66,6 @@ def new_store_obstacle(poll: Poll) -> str | None:
     stores = poll.stores
     silent = set(poll.member_ids) - stores.keys()
     hiding = {each for each, store in stores.items() if store.hides_chunks}
-    if hiding.issuperset({*poll.member_ids, poll.own_id}):
-        return None  # The cluster has started without its cold disks, and waiting would stop all other work.
     verified = {
         each: placement.verified(each, store, _unproved(store, trusts_losses=not (silent or hiding)))
         for each, store in stores.items()
@@ -95,6 +93,11 @@ def new_store_obstacle(poll: Poll) -> str | None:
         name = poll.names_of([each])
         reasons.append(f"{name} does not respond; start it, or run `raftos node remove {name}` if it is gone")
     return "; ".join(reasons)
+
+
+def are_all_cold_disks_offline(poll: Poll) -> bool:
+    hiding = {each for each, store in poll.stores.items() if store.hides_chunks}
+    return hiding.issuperset({*poll.member_ids, poll.own_id})
 
 
 def _are_all_empty(poll: Poll) -> bool:

@@ -14,7 +14,12 @@ import structlog
 
 from raftos.errors import Unavailable
 from raftos.member.health.monitor import ASK_TIMEOUT_S, PROOF_TIMEOUT_S
-from raftos.member.health.readiness import link_obstacle, new_store_obstacle, restart_obstacle
+from raftos.member.health.readiness import (
+    are_all_cold_disks_offline,
+    link_obstacle,
+    new_store_obstacle,
+    restart_obstacle,
+)
 from raftos.member.member import Member
 
 MAX_WAIT_S = 180.0
@@ -27,7 +32,9 @@ _log = structlog.get_logger(__name__)
 
 
 class Startup:
-    def __init__(self, member: Member, *, is_new_disk: bool) -> None:
+    def __init__(self, member: Member, *, is_new_disk: bool, may_be_unmounted: bool = False) -> None:
+        """`may_be_unmounted` says that the disk counts as new only because its cold directory is missing."""
+        self._may_be_unmounted = may_be_unmounted
         self._member = member
         self._is_new_disk = is_new_disk
         self._poll_timeout_s = ASK_TIMEOUT_S
@@ -61,10 +68,13 @@ class Startup:
         poll = await member.monitor.poll(self._poll_timeout_s)
         if poll.late:
             self._poll_timeout_s = PROOF_TIMEOUT_S
-        unproved = new_store_obstacle(poll) if self._is_new_disk else None
+        # If the whole cluster lacks its cold disks, waiting for them would stop all other work too.
+        is_shared_outage = self._may_be_unmounted and are_all_cold_disks_offline(poll)
+        needs_proof = self._is_new_disk and not is_shared_outage
+        unproved = new_store_obstacle(poll) if needs_proof else None
         if unproved:
             return f"this member is starting with a new disk: {unproved}"
-        reason = link_obstacle(poll) if self._is_new_disk else restart_obstacle(poll)
+        reason = link_obstacle(poll) if needs_proof else restart_obstacle(poll)
         if reason and is_overdue:
             _log.warning("reporting ready, although another member may not stop yet", reason=reason)
             return None

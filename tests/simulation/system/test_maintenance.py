@@ -82,7 +82,8 @@ def test_new_disk_is_not_ready_while_its_state_lacks_the_uploads():
 
 
 @slow
-def test_cold_disk_without_its_directory_waits_like_a_new_one():
+@pytest.mark.parametrize("is_shared_outage", [False, True])
+def test_cold_disk_without_its_directory_waits_unless_all_lack_theirs(is_shared_outage):
     def add_cold_disks(cluster):
         for host in cluster.members:
             host.has_cold_disk = True
@@ -91,15 +92,16 @@ def test_cold_disk_without_its_directory_waits_like_a_new_one():
     async def scenario(cluster):
         replaced = cluster.followers()[0]
         cluster.kill(replaced)
-        [directory] = directories(replaced, COLD)
-        shutil.rmtree(directory)
+        for host in cluster.members if is_shared_outage else [replaced]:
+            [directory] = directories(host, COLD)
+            shutil.rmtree(directory)
         replaced.disk.crash(loses_unsynced=False)
         async with cluster.client(cluster.leader()) as client:
             await client.files.put("/new", cluster.random.randbytes(LARGE_BYTES))
         with cluster.network.delayed(cluster.members, [replaced], port=API_PORT):
             cluster.boot(replaced)
-            await asyncio.sleep(4)
-            assert not await is_ready(cluster, replaced)
+            await asyncio.sleep(15)
+            assert await is_ready(cluster, replaced) == is_shared_outage
         await cluster.until("it is ready", lambda: is_ready(cluster, replaced))
 
     with pytest.MonkeyPatch.context() as patch:
@@ -477,7 +479,6 @@ def test_new_disk_is_ready_beside_a_chunk_that_no_member_has():
     simulate(scenario)
 
 
-@slow
 @pytest.mark.parametrize("has_chunks", [True, False])
 def test_search_beside_an_offline_cold_disk_proves_no_loss(monkeypatch, has_chunks):
     async def scenario(cluster):
