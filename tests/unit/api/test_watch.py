@@ -150,7 +150,7 @@ def test_values_are_included_only_on_request(tmp_path: Path) -> None:
         ("since=" + "9" * 30, "not a revision"),
         ("topic=zz", "unknown event topic"),
         ("values=1", "use true"),
-        ("topics=kv", "valid parameters are since, topic, prefix, subject, values, consistency"),
+        ("topics=kv", "valid parameters are since, topic, prefix, subject, values, messages, consistency"),
         ("consistency=often", "linearizable"),
         ("since=0&since=1", "twice"),
     ],
