@@ -10,13 +10,14 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from bench.compute.tasks import assignments_per_s
+from bench.data.mixed import MIXES
 from bench.files.backup import store
 from bench.files.contents import timed
-from bench.harness.figures import Row, median, parse_when_idle
+from bench.harness.figures import Row, footprint, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from bench.steady import wait_until_quiet
 from tests.compat.releases import RELEASED, Installation, build
@@ -25,12 +26,23 @@ ROUNDS = 16
 ROUND_S = 2.0
 JOBS = 3
 SMALL_FILES = 10_000
+MIXED_KEYS = 20_000
 BACKUP_BYTES = 200 * 10**6
 JOB = '# /// script\n# dependencies = ["pandas"]\n# ///\nimport time\nprint(time.time())\n'
 
 
 def rate(op: str, in_flight: int, cluster: Raftos, keys: int = 1_000) -> float:
     return cluster.load(op, in_flight, ROUND_S, keys=keys).check().ops_per_s
+
+
+@cache
+def fill_once(cluster: Raftos) -> None:
+    cluster.fill(MIXED_KEYS)
+
+
+def mixed_rate(mix: str, cluster: Raftos) -> float:
+    fill_once(cluster)
+    return rate(mix, 64, cluster, MIXED_KEYS)
 
 
 def larger_values(cluster: Raftos) -> float:
@@ -145,6 +157,8 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
     "reads, 64 in flight": partial(rate, "get", 64),
     "chat posts, 64 in flight": partial(rate, "post", 64),
+    **{mix: partial(mixed_rate, mix) for mix in MIXES.values()},
+    "memory": lambda cluster: footprint(cluster.pids(), 0.1).rss_mib,
     "short tasks": task_rate,
     "assignments": assignments_per_s,
     "warm job start": partial(job_start_s, is_cold=False),
@@ -192,6 +206,7 @@ def clusters(folder: Path, commit: str) -> Iterator[tuple[Installation, Raftos, 
         closing(Raftos(folder / "new")) as new,
     ):
         release.cli("dev", "start", "--detach", home=folder / "old")
+        old.use_own_sdk(release.source)
         new.start()
         release.cli("kv", "put", "first", "1", home=folder / "old")
         yield release, old, new

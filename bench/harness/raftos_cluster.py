@@ -35,6 +35,7 @@ class Raftos:
 
     def __init__(self, folder: Path, python: str = sys.executable) -> None:
         self.python = python
+        self._client_python = sys.executable
         self._program = Path(python).absolute().with_name("raftos")
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
@@ -63,6 +64,12 @@ class Raftos:
     def set_variable(self, name: str, value: str) -> None:
         """Set an environment variable for later commands and the members that they start."""
         self._environment[name] = value
+
+    def use_own_sdk(self, source: Path) -> None:
+        """Run the loads with this cluster's version, if its source tree has their client."""
+        if (source / "bench/harness/client.py").exists():
+            self._client_python = self.python
+            self.set_variable("PYTHONPATH", str(source))
 
     def log_in(self, role: str) -> None:
         """Use a new token with this role for later commands and load clients."""
@@ -97,7 +104,7 @@ class Raftos:
         raise TimeoutError(f"the members did not settle within {SETTLE_TIMEOUT_S:.0f} s")
 
     def _client(self, *arguments: str) -> list[str]:
-        return [sys.executable, "-m", "bench.harness.client", *arguments]
+        return [self._client_python, "-m", "bench.harness.client", *arguments]
 
     def _run_load(self, command: Sequence[str], environment: dict[str, str]) -> Load:
         done = subprocess.run(command, check=True, stdout=subprocess.PIPE, env=environment)
