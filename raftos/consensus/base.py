@@ -29,7 +29,7 @@ class Role(StrEnum):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """This member's view of the cluster. It may be stale: use it for display and metrics, not for reads."""
+    """This member's view of the cluster. It may be stale: alone, it never proves that a read is current."""
 
     member_id: str
     role: Role

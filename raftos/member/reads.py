@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal, TypeVar, TypeVarTuple
 
-from raftos.consensus.base import Consensus, Role
+from raftos.consensus.base import Consensus, Role, Status
 from raftos.errors import RaftosError
 from raftos.member.admission import SCANS, AdmissionControl
 from raftos.member.health.trust import StateTrust
@@ -40,6 +40,15 @@ Given = TypeVarTuple("Given")
 Value = TypeVar("Value")
 Consistency = Literal["linearizable", "stale"]
 Wants = Callable[[dict[str, Any]], bool]
+
+
+def has_confirmed_leadership(before: Status, after: Status) -> bool:
+    """Whether a leader has both appended and applied an entry in between, which serves as a read barrier.
+
+    That entry did not exist at `before`, so every write that was acknowledged by then has a lower index.
+    """
+    is_same_leadership = before.role == Role.LEADER and after.term == before.term
+    return is_same_leadership and after.applied_index > before.last_index and not after.trouble
 
 
 class StateReads:

@@ -41,7 +41,7 @@ from raftos.api.routes.older_clients import Put, readable_at, sdk_of, with_newer
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError, TooLarge
 from raftos.levels import LEVEL
 from raftos.member.member import Member
-from raftos.member.reads import Consistency
+from raftos.member.reads import Consistency, has_confirmed_leadership
 from raftos.member.requests.proposer import Write
 from raftos.member.requests.queries import DEFERRED, Budget
 from raftos.rpc.base import Identity
@@ -143,6 +143,8 @@ class BatchRoute:
                 queries[item.consistency][index] = item.query
             elif item.command is not None:
                 writes[index] = (item.request_id, item.command)
+        consensus = self._member.consensus
+        before = consensus.status() if writes and queries["linearizable"] else None
         if writes:
             done = await self._member.submit(who, list(writes.values()), until)
             if budget.encode is _json_result:  # The results of commands are stored as msgpack.
@@ -150,6 +152,8 @@ class BatchRoute:
                     each if isinstance(each, RaftosError) else _json_result(value_of(each)) for each in done
                 ]
             _fill(outcomes, writes, done)
+        if before and has_confirmed_leadership(before, consensus.status()):
+            queries = {"stale": queries["linearizable"] | queries["stale"]}  # The local state is current.
         for consistency, pending in queries.items():
             if pending:
                 results = await self._member.query(who, list(pending.values()), consistency, until, budget)

@@ -1,10 +1,15 @@
 """Directed faults for the SDK's writes, reads and locks."""
 
 import asyncio
+import json
 
 import pytest
+from msgspec.structs import replace
 
+from raftos.client.http.pool import Request
+from raftos.consensus.base import Role, Status
 from raftos.errors import OutcomeUnknown, Unavailable
+from raftos.member.reads import has_confirmed_leadership
 from tests.simulation.system import faults
 from tests.simulation.system.cluster import API_PORT, PEER_PORT, simulate
 
@@ -41,6 +46,43 @@ def test_lagging_member_and_deposed_leader_serve_no_old_value():
                 assert (await old.kv.get("a", stale=True)).version == 1
 
     simulate(scenario)
+
+
+def test_cut_off_leader_serves_no_read_beside_a_write_that_it_did_not_commit():
+    """A committed write replaces the read barrier of its batch, but a rejected one proves nothing."""
+    items = [
+        {"command": {"type": "kv.put", "key": "", "value": ""}},
+        {"query": {"type": "kv.get", "key": "a"}},
+    ]
+    request = Request("POST", "/v1/batch", json.dumps({"items": items}).encode())
+
+    async def scenario(cluster):
+        leader = cluster.leader()
+        async with cluster.client(leader) as client:
+            await client.kv.put("a", "1")
+            pool = client._core.open_pool()
+            with cluster.isolated(leader, port=PEER_PORT):
+                response = await pool.send(pool.pick(), request, 3)
+        _, read = json.loads(response.body)["results"]
+        assert read["error"]["retryable"]
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize(
+    ("role", "term", "applied_index", "is_confirmed"),
+    [
+        (Role.LEADER, 2, 8, True),
+        (Role.LEADER, 2, 7, False),
+        (Role.LEADER, 3, 8, False),
+        (Role.FOLLOWER, 2, 8, False),
+    ],
+)
+def test_only_a_leaders_own_new_entry_replaces_a_read_barrier(role, term, applied_index, is_confirmed):
+    indexes = {"commit_index": 5, "applied_index": 5, "last_index": 7, "synced_index": 7}
+    before = Status("m1", role, "m1", term=2, voters=(), connected=(), has_quorum=True, **indexes)
+    after = replace(before, term=term, applied_index=applied_index)
+    assert has_confirmed_leadership(before, after) == is_confirmed
 
 
 def test_write_with_lost_responses_is_applied_once():
