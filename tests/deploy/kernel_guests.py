@@ -14,7 +14,6 @@ from tempfile import TemporaryDirectory
 import psutil
 
 from tests import daemon_logs
-from tests.deploy.containers import ROOT
 from tests.deploy.kernel_root import make_root
 from tests.deploy.tools import output, program
 from tests.network.namespaces import Switch, inside
@@ -62,8 +61,6 @@ SSH_OPTIONS = (
 CONFINED = ("setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child")
 INIT = ("sh", "-c", 'mount -t tmpfs memory /dev/shm && TMPDIR=/dev/shm "$@" 2>&1 | cat', "init")
 """A guest's memory is a file, too large for a container's /dev/shm. Its console is polled, so is a pipe."""
-LIBRARIES = "kernel/usr/lib/x86_64-linux-gnu"
-KERNEL = "kernel/usr/bin/linux.uml"
 
 
 class Guest:
@@ -84,7 +81,7 @@ class Guest:
         names = [("localhost", "127.0.0.1"), (self.name, "127.0.1.1"), *ADDRESSES.items()]
         (root / "etc/hosts").write_text("".join(f"{address} {name}\n" for name, address in names))
         (root / "etc/hostname").write_text(f"{self.name}\n")
-        (root / "etc/lan").write_text(f"address add {ADDRESSES[self.name]}/24 dev vec0\nlink set vec0 up\n")
+        (root / "etc/lan").write_text(f"address add {ADDRESSES[self.name]}/24 dev eth0\nlink set eth0 up\n")
         with self._disk.open("wb") as disk:
             disk.truncate(DISK_BYTES)
         if FILESYSTEMS[self.name] == "ext4":
@@ -105,9 +102,9 @@ class Guest:
 
     def power_on(self):
         kernel = (
-            "env", f"LD_LIBRARY_PATH={LIBRARIES}", KERNEL,
-            "mem=1024M", f"ubd0={self._disk.name}", "root=/dev/ubda", "rw", "uml_dir=.",
-            f"vec0:transport=tap,ifname={self._tap},mac=02:00:00:00:00:0{self.name[-1]}",
+            "env", f"LD_PRELOAD={self._scratch}/xstate.so",
+            "linux.uml", "mem=1024M", f"ubd0={self._disk.name}", "root=/dev/ubda", "rw", "uml_dir=.",
+            f"eth0=tuntap,{self._tap},02:00:00:00:00:0{self.name[-1]}",
             "con=null", "con0=null,fd:1", "systemd.show_status=no",
         )  # fmt: skip
         with inside(self._namespace), self._console.open("ab") as console:
@@ -173,16 +170,6 @@ def run_on(guests, script):
         pool.shutdown(wait=False)  # After an interrupt, the guests must be stopped without delay.
 
 
-def _install_kernel(scratch):
-    """Unpack Debian unstable's kernel, with the C library that it needs.
-
-    Kernels before 6.13 have too small a buffer for the registers of CPUs with AMX.
-    """
-    output(ROOT / "tools/unpack-unstable", scratch / "kernel", "user-mode-linux", "libc6")
-    (scratch / "ld.so").symlink_to(f"{LIBRARIES}/ld-linux-x86-64.so.2")
-    output(program("patchelf", "patchelf"), "--set-interpreter", "./ld.so", scratch / KERNEL)
-
-
 def _configure(root, key):
     output(program("ssh-keygen", "openssh-client"), "-t", "ed25519", "-N", "", "-f", key)
     output("install", "-D", "-m", "600", key, root / "root/.ssh/id_ed25519")
@@ -197,10 +184,12 @@ def _configure(root, key):
 @contextmanager
 def running_guests(folder, kept, install):
     """Yield the booted guests. Meanwhile, this thread and those that it starts are on their network only."""
+    program("linux.uml", "user-mode-linux")
     with ExitStack() as stack:
         scratch = Path(stack.enter_context(TemporaryDirectory(dir=folder)))
         root = scratch / "root"
-        _install_kernel(scratch)
+        shim = Path(__file__).with_name("kernel_xstate.c")
+        output(program("gcc", "gcc"), "-shared", "-fPIC", "-Wl,-z,now", "-o", scratch / "xstate.so", shim)
         make_root(root, kept, install)
         _configure(root, scratch / "key")
         switch = stack.enter_context(Switch(["desk"]))
