@@ -9,17 +9,60 @@ from bench.harness.figures import Load, Row, median, median_load
 TOLERANCE = 0.76
 """The share of a claimed speed that must remain: noise stays above it, and a loss of a third does not."""
 
-RATES: dict[str, float] = {}
-COSTS: dict[str, float] = {}
+RATES = {
+    "writes, 64 in flight": 2.16,
+    "writes, 256 in flight": 2.38,
+    "writes over plain HTTP, 64 connections": 1.28,
+    "linearizable reads, 64 in flight": 2.35,
+    "linearizable reads over plain HTTP, 64 connections": 0.65,
+    "writes through a follower, 256 in flight": 0.92,
+    "writes with 1,000 watchers, 64 in flight": 0.79,
+    "chat posts to ten rooms, 64 in flight": 0.7,
+    "A: 50 % gets, 50 % puts": 1.57,
+    "B: 95 % gets, 5 % puts": 1.9,
+    "E: 95 % listings, 5 % puts": 1.23,
+    "F: 50 % gets, 50 % updates": 1.56,
+    "70 % gets, 25 % puts, 5 % listings": 1.66,
+    "writes of 2 KiB": 1.12,
+    "writes of 64 KiB": 0.76,
+    "posts, against JetStream that syncs": 0.85,
+    "posts, against JetStream's defaults": 0.6,
+    "short tasks": 1.07,
+    "S3 put of 16 KiB": 0.82,
+    "S3 get of 16 KiB": 0.84,
+    "S3 put of 250 MB": 1.22,
+    "S3 get of 250 MB": 0.99,
+    "replicated calls, against PySyncObj": 6.27,
+}
+COSTS = {
+    "one write": 1.58,
+    "from a write to a follower's watcher": 1.57,
+    "a read with fast syncs": 1.14,
+    "a write with fast syncs": 1.25,
+    "a read with slow syncs": 0.02,
+    "a write with slow syncs": 0.64,
+    "write outage after a killed leader": 0.03,
+    "idle CPU": 1.75,
+    "idle memory": 2.22,
+    "memory with many keys": 0.72,
+    "a post to 100 followers, against a put": 1.18,
+    "a post to 100 followers, against JetStream that syncs": 0.91,
+    "a post to 100 followers, against JetStream's defaults": 0.98,
+    "a read with fast syncs, against a client of its own": 0.95,
+    "a read with slow syncs, against a client of its own": 1.01,
+    "one replicated call, against PySyncObj": 5.75,
+}
+UNPUBLISHED = {"writes for a minute": 0.988}
+"""The lowest ratios of rates that the main comparison guards, although the manual does not show them."""
 
 
 def bound(claim: str) -> float | None:
-    """Return the lowest ratio of a rate, or the highest of a cost; None if it is not published."""
+    """Return the lowest ratio of a rate, or the highest of a cost; None if it has no bound."""
     if claim in RATES:
         return round(RATES[claim] * TOLERANCE, 3)
     if claim in COSTS:
         return round(COSTS[claim] / TOLERANCE, 3)
-    return None
+    return UNPUBLISHED.get(claim)
 
 
 def compare(claim: str, ours: Sequence[float], unit: str, peer: Sequence[float], note: str = "") -> Row:

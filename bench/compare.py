@@ -127,7 +127,8 @@ def cold_starts(folders: Folders, plan: Plan) -> Iterator[Row]:
             seconds["ours"].append(timed_start(ours))
         with closing(Etcd(folders.fresh())) as peer:
             seconds["peer"].append(timed_start(peer))
-    yield compare("from an empty directory to the first write", seconds["ours"], "s", seconds["peer"])
+    what = "from an empty directory to the first write, with raftos's CLI"
+    yield Row(what, median(seconds["ours"]), "s", median(seconds["peer"]), 9, at_most=True)
 
 
 def footprints(folders: Folders, plan: Plan) -> Iterator[Row]:

@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -27,13 +28,15 @@ import pysyncobj
 import uvloop
 
 import raftos
-from bench.harness.figures import parse_when_idle
+from bench.claims import compare
+from bench.harness.figures import line, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from tests.ports import free_port
 
 IN_FLIGHT = 256
 SECONDS = 2.0
 WRITERS = 4
+CLAIMS = {"replicated calls, against PySyncObj": "calls/s", "one replicated call, against PySyncObj": "ms"}
 LOW_LATENCY = {"appendEntriesUseBatch": False, "autoTickPeriod": 0.005}
 PROCESSES = multiprocessing.get_context("spawn")
 
@@ -228,6 +231,10 @@ def main() -> None:
             figures["time against kv.put, target 3"] = figures["raftos, ms"] / figures["kv.put, ms"]
         for name in rounds[0]:
             report(name, [figures[name] for figures in rounds])
+        for claim, unit in CLAIMS.items():
+            ours = [figures[f"raftos, {unit}"] for figures in rounds]
+            peer = [figures[f"low latency, {unit}"] for figures in rounds]
+            print(line(compare(claim, ours, unit, peer, f"PySyncObj {version('pysyncobj')}")))
         with ProcessPoolExecutor(WRITERS, PROCESSES) as pool:
             print(
                 f"four blocking writers: {sum(pool.map(write_blocking, [time.time() + 5] * WRITERS)):,.0f}/s"
