@@ -38,11 +38,14 @@ def test_batch_returns_results_in_item_order(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_batch_uses_one_proposal_and_one_read_barrier(tmp_path: Path) -> None:
+def test_batch_uses_one_proposal_or_else_one_read_barrier(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         await api.batch([item for number in range(50) for item in (put(f"k{number}"), get(f"k{number}"))])
-        assert (api.consensus.proposals, api.consensus.barriers) == (1, 1)
+        assert api.consensus.proposals == 1
+        assert api.consensus.barriers == 0  # The commit has confirmed the leader.
+        await api.batch([get(f"k{number}") for number in range(50)])
+        assert api.consensus.barriers == 1
 
     run(tmp_path, scenario)
 
