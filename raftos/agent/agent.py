@@ -80,7 +80,7 @@ class Agent:
             folder,
             self._on_event,
             kind=kind,
-            stand_in=_lease_renewer_command(settings),
+            lease_renewer=_lease_renewer_command(settings),
             protected=self.locks.paths,
         )
         self.sessions = SessionMonitor(self.supervisor, self._gpus)
@@ -255,9 +255,9 @@ class Agent:
         else:
             self.supervisor.start(tmux.server_order(order, allocation) if allocation.session else order)
 
-    def cover(self, leases: dict[str, float]) -> None:
-        self._preparations.cover(leases)
-        self.supervisor.cover(leases)
+    def extend_leases(self, leases: dict[str, float]) -> None:
+        self._preparations.extend_leases(leases)
+        self.supervisor.extend_leases(leases)
 
     def stop(self, run: str, grace_s: float) -> None:
         self._preparations.abandon(run, "cancelled before it started")
@@ -335,5 +335,5 @@ def _lease_renewer_command(settings: Settings) -> tuple[Sequence[str], str] | No
     if settings.access is None:
         return None
     command = (sys.executable, "-P", "-m", lease_renewer.__name__)
-    part = lease_renewer.Part(settings.id, settings.access, settings.holder)
-    return command, msgspec.json.encode(part).decode()
+    config = lease_renewer.RenewerConfig(settings.id, settings.access, settings.holder)
+    return command, msgspec.json.encode(config).decode()

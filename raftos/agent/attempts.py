@@ -88,7 +88,7 @@ class Executor(Protocol):
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None: ...
 
-    def cover(self, leases: dict[str, float]) -> None: ...
+    def extend_leases(self, leases: dict[str, float]) -> None: ...
 
     def stop(self, run: str, grace_s: float) -> None: ...
 
@@ -318,7 +318,7 @@ class Attempts:
             if held.state == "running":
                 leases[run] = held.until_s
         if leases:
-            self._executor.cover(leases)
+            self._executor.extend_leases(leases)
 
     def start_ready(self, now_s: float) -> None:
         """Start the attempts that have the leader's permission, a lease and capacity, oldest first."""

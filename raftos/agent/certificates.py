@@ -131,7 +131,7 @@ class InstanceCertificates:
         if issued is current or run not in self._running:
             return
         (pid, options) = self._running[run]
-        supervisor = self._supervisor.here
+        supervisor = self._supervisor.hello
         await asyncio.to_thread(_install, self.folder(run), issued)
         with suppress(psutil.Error):
             process = psutil.Process(pid)

@@ -334,8 +334,8 @@ class Heartbeats:
 
     def _about(self) -> About:
         """Describe this node for registration. The `memory_limit` label is known once a supervisor ran."""
-        if (here := self._supervisor.here) is not None:
-            self._memory_limit = {MEMORY_LIMIT: "kernel" if here.limits_memory else "measured"}
+        if (hello := self._supervisor.hello) is not None:
+            self._memory_limit = {MEMORY_LIMIT: "kernel" if hello.limits_memory else "measured"}
         about = self._settings.about
         # Adopted instances imply the level. Registering without the address would take them out of discovery.
         implied = SERVICES_SINCE if self._instances.monitors and self._may_assume_level else 0

@@ -30,7 +30,15 @@ import msgspec
 from raftos.agent.attempts import Allocation, attempt_of, run_of
 from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.supervisor.run import boot_s
-from raftos.agent.supervisor_client import MAX_LINE_BYTES, Away, Ended, Here, Running, connect, decode_event
+from raftos.agent.supervisor_client import (
+    MAX_LINE_BYTES,
+    DaemonStatus,
+    Ended,
+    Hello,
+    Running,
+    connect,
+    decode_event,
+)
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.durable import write_json
@@ -49,7 +57,7 @@ AUTHORITY_FILE = "authority.pem"
 """Likewise, the current CAs of an agent that is not a member."""
 
 
-class Part(msgspec.Struct, frozen=True):
+class RenewerConfig(msgspec.Struct, frozen=True):
     """The renewer's configuration: the ID of the agent that it acts for, and how to reach the cluster."""
 
     agent: str
@@ -68,13 +76,13 @@ def save_endpoints(folder: Path, endpoints: Sequence[str]) -> bool:
 class LeaseRenewer:
     def __init__(
         self,
-        part: Part,
+        config: RenewerConfig,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         folder: Path | None = None,
     ) -> None:
         self._folder = folder
-        self._part = part
+        self._config = config
         self._reader = reader
         self._writer = writer
         self._runs: dict[str, Allocation] = {}
@@ -117,7 +125,7 @@ class LeaseRenewer:
             await core.close()
 
     def _access(self) -> Target:
-        access = self._part.access
+        access = self._config.access
         saved = []
         with suppress(OSError, *UNDECODABLE):
             if self._folder is not None:
@@ -135,20 +143,21 @@ class LeaseRenewer:
                 self._runs[event.run] = msgspec.convert(event.note, Allocation)
             elif isinstance(event, Ended):
                 self._runs.pop(event.run, None)
-            elif isinstance(event, Here):
+            elif isinstance(event, Hello):
                 self._runs.clear()
-            elif isinstance(event, Away):
-                self._part = msgspec.json.decode(event.say, type=Part) if event.say else self._part
+            elif isinstance(event, DaemonStatus):
+                if event.say:
+                    self._config = msgspec.json.decode(event.say, type=RenewerConfig)
                 self._until_s = boot_s() + MAX_DAEMON_DOWN_S if event.away else 0.0
                 self._updated.set()
 
     async def _renew(self, core: Core) -> None:
-        sync = Sync(agent=self._part.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder)
+        sync = Sync(agent=self._config.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder)
         sent_s = boot_s()
         runs = dict(self._runs)
         with suppress(RaftosError):  # The next heartbeat may succeed before the lease expires.
             response = await core.ask(URGENT_SYNC, sync)
-            self._holder = self._part.holder if response.level >= AGENT_HOLDERS_SINCE else ""
+            self._holder = self._config.holder if response.level >= AGENT_HOLDERS_SINCE else ""
             self._forward_to_supervisor(response, sent_s, runs)
 
     def _forward_to_supervisor(self, response: Told, sent_s: float, runs: dict[str, Allocation]) -> None:
@@ -171,13 +180,13 @@ async def _keep_alive(core: Core) -> None:
         await core.find_majority()
 
 
-async def stand_in(folder: Path, part: Part) -> None:
+async def run_renewer(folder: Path, config: RenewerConfig) -> None:
     """Run a lease renewer for the supervisor in `folder`. Raises OSError if no supervisor is listening."""
     reader, writer = await asyncio.open_unix_connection(sock=connect(folder), limit=MAX_LINE_BYTES)
-    await LeaseRenewer(part, reader, writer, folder).run()
+    await LeaseRenewer(config, reader, writer, folder).run()
 
 
 if __name__ == "__main__":
     faulthandler.enable()
     with suppress(OSError):
-        asyncio.run(stand_in(Path(), msgspec.json.decode(sys.stdin.buffer.read(), type=Part)))
+        asyncio.run(run_renewer(Path(), msgspec.json.decode(sys.stdin.buffer.read(), type=RenewerConfig)))

@@ -46,7 +46,7 @@ class Preparations:
             del self._tasks[order.run]
             self._supervisor.start(prepared._replace(until_s=self._held.pop(order.run).until_s))
 
-    def cover(self, leases: dict[str, float]) -> None:
+    def extend_leases(self, leases: dict[str, float]) -> None:
         for run in leases.keys() & self._held.keys():
             self._held[run] = self._held[run]._replace(until_s=leases[run])
 

@@ -43,7 +43,7 @@ _UCRED = struct.Struct("3i")
 _log = structlog.get_logger(__name__)
 
 
-class Here(msgspec.Struct, frozen=True, tag_field="is", tag="here"):
+class Hello(msgspec.Struct, frozen=True, tag_field="is", tag="here"):
     """A supervisor's first message. The states of `runs` commands follow it."""
 
     pid: int
@@ -91,14 +91,14 @@ class Ended(msgspec.Struct, frozen=True, tag_field="is", tag="ended"):
     note: Any = None
 
 
-class Counted(msgspec.Struct, frozen=True, tag_field="is", tag="counted"):
+class ProcessList(msgspec.Struct, frozen=True, tag_field="is", tag="counted"):
     """The response to `count`: the run of each process, and the OOM kills that each run survived."""
 
     pids: dict[int, str]
     memory_kills: dict[str, int] = {}
 
 
-class Away(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
+class DaemonStatus(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
     """Tells the lease renewer whether the daemon is disconnected."""
 
     away: bool
@@ -106,7 +106,7 @@ class Away(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
     """The latest daemon's configuration for the renewer."""
 
 
-decode_event = msgspec.json.Decoder(Here | Running | Ended | Counted | Away).decode
+decode_event = msgspec.json.Decoder(Hello | Running | Ended | ProcessList | DaemonStatus).decode
 
 
 class SupervisorClient:
@@ -118,22 +118,22 @@ class SupervisorClient:
         on_event: Callable[[Running | Ended], None],
         *,
         kind: str = "cgroup",
-        stand_in: tuple[Sequence[str], str] | None = None,
+        lease_renewer: tuple[Sequence[str], str] | None = None,
         protected: Sequence[str] = (),
     ) -> None:
-        """`stand_in` is the argv and stdin of the lease renewer, which acts while this daemon is down.
+        """`lease_renewer` is the argv and stdin of the lease renewer, which acts while this daemon is down.
 
         The supervisor keeps the directories `protected` locked; that of version 0.4.0 ignores the message.
         """
         self._protected = protected
         self.folder = folder
-        self.here: Here | None = None
+        self.hello: Hello | None = None
         """The connected supervisor's first message, with its pid and features; None while disconnected."""
         self.memory_kills: dict[str, int] = {}
         """By run, the processes killed for a memory limit that the run survived, as of the last `pids`."""
         self._on_event = on_event
         self._kind = kind
-        self._renewer = stand_in
+        self._renewer = lease_renewer
         self._orders: dict[str, Order] = {}
         """The requests to start a command that no supervisor has acknowledged yet, by run id."""
         self._unsent: set[str] = set()
@@ -156,7 +156,7 @@ class SupervisorClient:
     @property
     def level(self) -> int:
         """The supervisor protocol version that is available to new commands."""
-        return LEVEL if self.here is None else min(LEVEL, self.here.level)
+        return LEVEL if self.hello is None else min(LEVEL, self.hello.level)
 
     async def run(self) -> None:
         """Keep a connection to the supervisor from when one is first needed, until cancelled."""
@@ -207,7 +207,7 @@ class SupervisorClient:
         self._needed.set()
         self._send({"do": "start", "order": order._asdict()})
 
-    def cover(self, leases: dict[str, float]) -> None:
+    def extend_leases(self, leases: dict[str, float]) -> None:
         """Extend the lease of each run to the given time, in seconds of CLOCK_BOOTTIME."""
         for run in leases.keys() & self._orders.keys():
             self._orders[run] = self._orders[run]._replace(until_s=leases[run])
@@ -238,7 +238,7 @@ class SupervisorClient:
         """Stop an idle supervisor of an older version, and return whether it did. `run` starts a new one."""
         if (
             self._writer is None
-            or self.here is None
+            or self.hello is None
             or self.level == LEVEL
             or self._in_use
             or self._exec_count
@@ -248,12 +248,12 @@ class SupervisorClient:
         try:
             if not _is_visible(self._writer.get_extra_info("socket")):
                 return False
-            os.kill(self.here.pid, signal.SIGTERM)
+            os.kill(self.hello.pid, signal.SIGTERM)
         except OSError as error:
             _log.warning("cannot replace the supervisor of an older version", reason=str(error))
             return False
-        _log.info("replacing the idle supervisor of an older version", keeper_level=self.here.level)
-        self.here = None
+        _log.info("replacing the idle supervisor of an older version", keeper_level=self.hello.level)
+        self.hello = None
         self._writer = None
         self._connected.clear()
         return True
@@ -318,14 +318,14 @@ class SupervisorClient:
             unreported: int | None = None
             while line := await reader.readline():
                 event = decode_event(line)
-                if isinstance(event, Here):
-                    self.here = event
+                if isinstance(event, Hello):
+                    self.hello = event
                     unreported = event.runs
                     self._in_use.clear()
-                elif isinstance(event, Counted):
+                elif isinstance(event, ProcessList):
                     self.memory_kills = event.memory_kills
                     self._resolve_pid_requests(event.pids)
-                elif not isinstance(event, Away):
+                elif not isinstance(event, DaemonStatus):
                     self._orders.pop(event.run, None)
                     self._in_use.add(event.run)
                     if unreported is not None:
@@ -337,7 +337,7 @@ class SupervisorClient:
         except ConnectionError:
             pass  # The supervisor died; its replacement reports the outcome of each run.
         finally:
-            self.here = None
+            self.hello = None
             self._writer = None
             self._connected.clear()
             self._resolve_pid_requests({})
@@ -390,7 +390,7 @@ def stop_supervisor(folder: Path) -> None:
         if not line:
             return
         event = decode_event(line)
-        if isinstance(event, Here):
+        if isinstance(event, Hello):
             os.kill(event.pid, signal.SIGTERM)
 
 

@@ -159,7 +159,7 @@ def clean_up(record: Record) -> None:
 
     So is a command whose exit was not reported before a reboot, as the shutdown may have caused that exit.
     """
-    unfinished = [entry for entry in record.known.values() if "end" not in entry]
+    unfinished = [entry for entry in record.entries.values() if "end" not in entry]
     boot = procfs.boot_id()
     ungrouped = [entry for entry in unfinished if entry["boot"] == boot and entry["kind"] == Tree.kind]
     # The lock is ours, so a guard that still runs belongs to the directory that this one was copied from.
@@ -169,10 +169,10 @@ def clean_up(record: Record) -> None:
         _kill_processes_of(ungrouped)
     now_ms = time.time_ns() // 1_000_000
     for entry in unfinished:
-        record.remember({"run": entry["run"], "end": lost(now_ms)})
-    for entry in list(record.known.values()):
+        record.append_best_effort({"run": entry["run"], "end": lost(now_ms)})
+    for entry in list(record.entries.values()):
         if entry.get("boot", boot) != boot and entry["end"]["reason"] == "exited":
-            record.remember({"run": entry["run"], "end": {**entry["end"], "reason": "lost"}})
+            record.append_best_effort({"run": entry["run"], "end": {**entry["end"], "reason": "lost"}})
 
 
 def _kill_processes_of(entries: list[dict[str, Any]]) -> None:

@@ -63,12 +63,12 @@ class V1Group:
         self.limits_memory = inner.limits_memory or "memory" in paths
 
     @property
-    def first(self) -> int | None:
-        return self._inner.first
+    def main_pid(self) -> int | None:
+        return self._inner.main_pid
 
-    @first.setter
-    def first(self, pid: int | None) -> None:
-        self._inner.first = pid
+    @main_pid.setter
+    def main_pid(self, pid: int | None) -> None:
+        self._inner.main_pid = pid
 
     @contextmanager
     def entered(self) -> Iterator[None]:

@@ -118,7 +118,7 @@ class Commands:
             "reason": "not_started", "exit_code": exit_code, "message": message, "is_broken": is_broken,
             "began_ms": now_ms, "ended_ms": now_ms,
         }  # fmt: skip
-        self._record.remember({"run": order.run, "note": order.note, "end": end})
+        self._record.append_best_effort({"run": order.run, "note": order.note, "end": end})
         self._notify(order.run)
 
     def _launch(self, order: Order, streams: list[int]) -> None:
@@ -165,7 +165,7 @@ class Commands:
                 pid = launch(
                     argv,
                     environment(account, variables),
-                    order.place,
+                    order.working_directory,
                     group,
                     stdio,
                     account,
@@ -192,14 +192,16 @@ class Commands:
         mark = session.variables[MARK]
         variables = environment(session.user, session.variables)
         self._announce(order, session.user, mark)
-        pid = launch_within(order.argv, variables, session.order.place, session.group, streams, session.user)
+        pid = launch_within(
+            order.argv, variables, session.order.working_directory, session.group, streams, session.user
+        )
         # A branch of an empty tree has only the descendants of its main process.
         self._follow(Run(order, session.user, Branch(Tree(), mark), pid, boot_s(), {}), [])
 
     def _announce(self, order: Order, account: User, mark: str) -> None:
         """Record a command and give the guard its lease, just before launch. Raises LeaseExpired, OSError."""
         # Record before starting, so that the next supervisor finds the command if this one crashes.
-        self._record.note(starting(order, account, mark, self.containment.kind))
+        self._record.append(starting(order, account, mark, self.containment.kind))
         # The guard cannot freeze a launch and would kill every command, so this follows the disk writes.
         self._publish(order)
         _check_lease(order)
@@ -219,7 +221,7 @@ class Commands:
             run.stop("unenforced", boot_s(), 0.0)
         process = procfs.read_stat(run.pid)
         ticks = None if process is None else process.started_ticks
-        self._record.remember({"run": name, "pid": run.pid, "ticks": ticks})
+        self._record.append_best_effort({"run": name, "pid": run.pid, "ticks": ticks})
         self._notify(name)
 
     def _watch(self, descriptor: int, on_readable: Callable[[], None]) -> None:
@@ -270,7 +272,7 @@ class Commands:
         if not run.group.remove():
             self._emptying.append(run.group)
         del self.runs[run.order.run]
-        self._record.remember({"run": run.order.run, "end": end})
+        self._record.append_best_effort({"run": run.order.run, "end": end})
         self._notify(run.order.run)
 
     # Enforcing leases and limits periodically.

@@ -64,9 +64,9 @@ class Limits(NamedTuple):
 
 
 class Group(Protocol):
-    """The processes of one command. `first` is the pid of its main process, until that is reaped."""
+    """The processes of one command. `main_pid` is None once its main process is reaped."""
 
-    first: int | None
+    main_pid: int | None
     cgroup: str
     """The directory of its cgroup v2; empty if it has none."""
     limits_memory: bool
@@ -139,7 +139,7 @@ class Cgroup:
         """The cgroup in which its main process starts: `cgroup`, or a leaf below it for podman."""
         self._home = home
         self._controllers = controllers
-        self.first: int | None = None
+        self.main_pid: int | None = None
         self.limits_memory = "memory" in controllers
 
     @contextmanager
@@ -406,7 +406,7 @@ class Branch:
         self.mark = mark
         self.cgroup = ""
         self.limits_memory = False
-        self.first: int | None = None
+        self.main_pid: int | None = None
 
     def entered(self) -> AbstractContextManager[None]:
         return nullcontext()
@@ -421,7 +421,7 @@ class Branch:
         raise OSError(errno.ENOTSUP, "containers need a writable cgroup v2 hierarchy")
 
     def pids(self) -> list[int]:
-        main_pids = [] if self.first is None else [self.first]
+        main_pids = [] if self.main_pid is None else [self.main_pid]
         return procfs.with_descendants([*main_pids, *self._tree.orphans_of(self.mark)])
 
     def kill(self) -> None:
@@ -471,7 +471,7 @@ class Tree:
 
         If only one command is running, orphans without the variable are included too.
         """
-        started_pids = {branch.first for branch in self._branches.values()} | self.spared
+        started_pids = {branch.main_pid for branch in self._branches.values()} | self.spared
         orphans = [pid for pid in procfs.children(os.getpid()) if pid not in started_pids]
         self._marks = {pid: self._marks.get(pid) or self._mark_of(pid) for pid in orphans}
         wanted = {mark, None} if len(self._branches) == 1 else {mark}

@@ -219,7 +219,7 @@ class Supervisor:
         if self._peers:
             self._connect_deadline_s = 0.0
         # The lease renewer keeps the node alive until the daemon can report the ends in the record.
-        is_in_use = self._has_daemon() or bool(self._peers and self._record.known)
+        is_in_use = self._has_daemon() or bool(self._peers and self._record.entries)
         has_clients = not self._is_stopping and (is_in_use or boot_s() < self._connect_deadline_s)
         return has_clients or not self._commands.is_idle
 
@@ -244,7 +244,7 @@ class Supervisor:
         for name, until_s in leases.items():
             run = self._commands.runs.get(name)
             if run is not None:
-                run.cover(until_s)
+                run.extend_lease(until_s)
                 if run.may_resume:
                     self._next_check_s = 0.0
         queued_orders = (message["order"] for _, message in self._waiting if message["do"] == "start")
@@ -278,7 +278,7 @@ class Supervisor:
     def _send_state(self, peer: Peer) -> None:
         """Send the supervisor's features, then the state of each run that is not bound to a connection."""
         containment = self._commands.containment
-        events = [self._event(run) for run in self._record.known if run not in self._owners]
+        events = [self._event(run) for run in self._record.entries if run not in self._owners]
         peer.send({
             "is": "here", "pid": os.getpid(), "containment": containment.kind,
             "limits_memory": containment.limits_memory, "runs": len(events), "level": LEVEL,
@@ -334,7 +334,7 @@ class Supervisor:
                 self._commands.resume_limits()
                 if self._commands.runs:
                     self._ensure_renewer()
-                self._is_handing_over = self._renewer is not None and bool(self._record.known)
+                self._is_handing_over = self._renewer is not None and bool(self._record.entries)
                 if not self._is_handing_over:
                     self._notify_renewer()
             case "protect":
@@ -367,7 +367,7 @@ class Supervisor:
     def _start(self, peer: Peer, order: Order) -> None:
         """Start a command. If it was already requested, only resend its state to the client."""
         streams = [] if order.output else peer.take_streams()
-        if order.run in self._record.known:
+        if order.run in self._record.entries:
             self._notify(order.run)
         elif not self._is_stopping:
             if streams:
@@ -380,7 +380,7 @@ class Supervisor:
     def _forget(self, run: str) -> None:
         if run not in self._commands.runs:
             self._owners.pop(run, None)
-            self._record.remember({"run": run, "forgotten": True})
+            self._record.append_best_effort({"run": run, "forgotten": True})
 
     def _notify(self, run: str) -> None:
         """Send a command's state to all clients; for an `exec` command, only to the one that started it."""
@@ -403,7 +403,7 @@ class Supervisor:
             self._forget(run)
 
     def _event(self, run: str) -> dict[str, Any]:
-        entry = self._record.known[run]
+        entry = self._record.entries[run]
         event = {"run": run, "note": entry.get("note")}
         if "end" in entry:
             return {"is": "ended", **event, "end": entry["end"]}

@@ -28,7 +28,7 @@ encode = json.JSONEncoder(separators=(",", ":")).encode
 class Record:
     def __init__(self, file: Path) -> None:
         self._file = file
-        self.known: dict[str, dict[str, Any]] = {}
+        self.entries: dict[str, dict[str, Any]] = {}
         """For each command whose end is not yet acknowledged, its merged lines; with `end` once it has
         ended.
         """
@@ -36,7 +36,7 @@ class Record:
         self._open()
         self._compact()
 
-    def note(self, line: dict[str, Any]) -> None:
+    def append(self, line: dict[str, Any]) -> None:
         """Append a line. Raises OSError, in which case the record is unchanged."""
         encoded = _encoded(line)
         if os.write(self._descriptor, encoded) != len(encoded):
@@ -47,21 +47,21 @@ class Record:
         if self._bytes > COMPACT_BYTES and self._bytes > 4 * self._initial_bytes:
             self._compact()
 
-    def remember(self, line: dict[str, Any]) -> None:
+    def append_best_effort(self, line: dict[str, Any]) -> None:
         """Append a line; if the disk is full, apply it in memory only."""
         try:
-            self.note(line)
+            self.append(line)
         except OSError:
             self._apply(line)
-        if not self.known:  # An empty file tells the next agent that it need not start a supervisor.
+        if not self.entries:  # An empty file tells the next agent that it need not start a supervisor.
             os.ftruncate(self._descriptor, 0)
             self._bytes = 0
 
     def _apply(self, line: dict[str, Any]) -> None:
         if line.get("forgotten"):
-            self.known.pop(line["run"], None)
+            self.entries.pop(line["run"], None)
         else:
-            self.known.setdefault(line["run"], {}).update(line)
+            self.entries.setdefault(line["run"], {}).update(line)
 
     def _load(self) -> None:
         is_damaged = False
@@ -71,7 +71,7 @@ class Record:
                     self._apply(json.loads(line.decode()))
                 except (ValueError, LookupError, AttributeError):
                     is_damaged = True
-        for entry in self.known.values():
+        for entry in self.entries.values():
             if is_damaged or "end" not in entry:  # If its first line is lost, assume that a reboot ended it.
                 entry.setdefault("boot", "")
 
@@ -79,7 +79,7 @@ class Record:
         """Rewrite the file without the commands whose end was acknowledged; on a full disk, leave it."""
         draft = self._file.with_name(f"{self._file.name}.new")
         with suppress(OSError):
-            draft.write_bytes(b"".join(map(_encoded, self.known.values())))
+            draft.write_bytes(b"".join(map(_encoded, self.entries.values())))
             draft.replace(self._file)
             os.close(self._descriptor)
             self._open()

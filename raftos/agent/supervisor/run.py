@@ -169,7 +169,7 @@ class Order(NamedTuple):
         return TASKS_SINCE if self.output_limit_bytes is None else TASK_OUTPUT_SINCE
 
     @property
-    def place(self) -> str:
+    def working_directory(self) -> str:
         """The command's working directory."""
         return self.folder or self.scratch or "/"
 
@@ -213,7 +213,7 @@ class Run:
         self.user = user
         self.group = group
         self.pid = pid
-        group.first = pid
+        group.main_pid = pid
         self.state: Literal["running", "closing", "ended"] = "running"
         self.open_streams: set[int] = set()
         self.output = None if order.output is None else Writer(order.output, order.output_limit_bytes)
@@ -248,7 +248,7 @@ class Run:
         """Whether it is frozen and has a new lease. The guard must learn that before the next `check`."""
         if order.until_s is not None:
             self.until_s = 0.0
-            self.cover(order.until_s)
+            self.extend_lease(order.until_s)
         self._stderr_tail = b""
 
     # Stopping the command, and enforcing its lease and limits.
@@ -311,7 +311,7 @@ class Run:
                 self._signal(pid)
         return bool(alive)
 
-    def cover(self, until_s: float) -> None:
+    def extend_lease(self, until_s: float) -> None:
         """Extend the lease to `until_s`. A lease is never shortened."""
         if self.until_s is not None and until_s > self.until_s:
             self.until_s = until_s
@@ -440,7 +440,7 @@ class Run:
 
     def on_main_exit(self, status: int, rusage: resource.struct_rusage, now_s: float) -> None:
         """Handle the exit of the main process. Other processes are killed, unless they have grace left."""
-        self.group.first = None  # The main process has been reaped, so the kernel may reuse its pid.
+        self.group.main_pid = None  # The main process has been reaped, so the kernel may reuse its pid.
         self._status = status
         self._rusage = rusage
         # What podman leaves behind is its own cleanup, and no part of the container.
@@ -492,7 +492,8 @@ class Run:
         result = None
         if exit_code == NOT_FOUND:
             path = environment(self.user, self.order.environment)["PATH"]
-            message = explain_not_found(self.order.argv[0], self.order.place, path, self.user) or message
+            explanation = explain_not_found(self.order.argv[0], self.order.working_directory, path, self.user)
+            message = explanation or message
         result_error = ""
         try:
             result = self._result()

@@ -77,7 +77,7 @@ class Supervisor:
                 self._start(Order(**order))
             case {"do": "cover", "runs": leases}:
                 for run in leases.keys() & self.running.keys():
-                    self.running[run].cover(leases[run])
+                    self.running[run].extend_lease(leases[run])
             case {"do": "stop", "run": run, "grace_s": grace_s} if run in self.running:
                 self.running[run].stop(message["reason"], boot_s(), grace_s)
             case {"do": "forget", "run": run} if run not in self.running:

@@ -15,8 +15,8 @@ class RecordingExecutor:
     def start(self, run: str, assigned: Assigned, taken: Allocation, until_s: float) -> None:
         self.done.append(("start", run, taken.gpus, until_s))
 
-    def cover(self, leases: dict[str, float]) -> None:
-        self.done.append(("cover", leases))
+    def extend_leases(self, leases: dict[str, float]) -> None:
+        self.done.append(("extend_leases", leases))
 
     def stop(self, run: str, grace_s: float) -> None:
         self.done.append(("stop", run, grace_s))

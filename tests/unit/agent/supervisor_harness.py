@@ -84,8 +84,8 @@ class SupervisorHarness:
 
     async def supervisor_pid(self) -> int:
         """Wait for a supervisor to connect, and return its pid."""
-        here = await self.wait("a supervisor is connected", lambda: self.client.here)
-        pid: int = here.pid
+        hello = await self.wait("a supervisor is connected", lambda: self.client.hello)
+        pid: int = hello.pid
         return pid
 
     async def printed_pid(self, run: str) -> int:
@@ -104,13 +104,13 @@ async def supervised(folder: Path, kind: str = "cgroup") -> AsyncIterator[Superv
     try:
         yield harness
     finally:
-        here = harness.client.here
+        hello = harness.client.hello
         running.cancel()
         await asyncio.wait([running])
-        if here is not None:
+        if hello is not None:
             with suppress(ProcessLookupError):
-                os.kill(here.pid, signal.SIGTERM)
-            await harness.wait("the supervisor has exited", lambda: not is_alive(here.pid))
+                os.kill(hello.pid, signal.SIGTERM)
+            await harness.wait("the supervisor has exited", lambda: not is_alive(hello.pid))
 
 
 def is_alive(pid: int) -> bool:

@@ -149,8 +149,8 @@ async def test_tasks_of_a_killed_supervisor_are_reported_lost(tmp_path: Path) ->
     async with agent(tmp_path, cluster) as instance:
         cluster.submit("1", "sh", "-c", "echo $$ >pid; sleep 60", cwd=str(tmp_path))
         await until(lambda: pid_in(tmp_path))
-        assert instance.supervisor.here is not None
-        os.kill(instance.supervisor.here.pid, signal.SIGKILL)
+        assert instance.supervisor.hello is not None
+        os.kill(instance.supervisor.hello.pid, signal.SIGKILL)
         assert (await cluster.end("1")).exit_code is None
         assert not is_alive(pid_in(tmp_path))
         cluster.submit("2", "true", granted=True)

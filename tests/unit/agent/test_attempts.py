@@ -30,7 +30,7 @@ def test_lease_counts_from_heartbeat_send_time() -> None:
     )
     assert executor.done[1:] == [("start", "2-1", (), 59.0)]
     attempts.apply_response(Sync(agent="a", held=(Attempt("1", 1),)), 12, Told(lease_ms=4_000), 12)
-    assert executor.done[2:] == [("cover", {"1-1": 16.0})]
+    assert executor.done[2:] == [("extend_leases", {"1-1": 16.0})]
 
 
 def test_late_grant_waits_for_the_next_lease_renewal() -> None:
@@ -143,7 +143,7 @@ def test_lost_attempt_is_killed_and_a_cancelled_one_keeps_its_lease() -> None:
         attempts.on_running(run, Allocation({}, grace_s=30))
     response = Told(lease_ms=4_000, stop=(Stop("1", 1), Stop("2", 1, cancelled=True)))
     attempts.apply_response(Sync(agent="a", held=attempts.report()[0]), 10, response, 11)
-    assert executor.done == [("cover", {"2-1": 14}), ("stop", "1-1", 0), ("stop", "2-1", 30)]
+    assert executor.done == [("extend_leases", {"2-1": 14}), ("stop", "1-1", 0), ("stop", "2-1", 30)]
 
 
 def test_attempt_with_a_lease_starts_only_on_its_own_grant() -> None:

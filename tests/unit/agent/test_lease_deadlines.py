@@ -57,8 +57,8 @@ def test_second_stop_does_not_postpone_the_kill(start):
 
 def test_late_renewal_does_not_shorten_the_lease(start):
     run = start(104)
-    run.cover(108)
-    run.cover(106)
+    run.extend_lease(108)
+    run.extend_lease(106)
     assert_killed_at(run, 108)
 
 

@@ -9,14 +9,14 @@ import pytest
 from raftos.agent import lease_renewer
 from raftos.agent.attempts import Allocation
 from raftos.agent.exec import EXEC_PREFIX
-from raftos.agent.lease_renewer import LeaseRenewer, Part
-from raftos.agent.supervisor_client import Away, End, Ended, Running
+from raftos.agent.lease_renewer import LeaseRenewer, RenewerConfig
+from raftos.agent.supervisor_client import DaemonStatus, End, Ended, Running
 from raftos.client.contexts import Target
 from raftos.errors import Unreachable
 from raftos.rpc.agents import Attempt, Stop, Sync, Told
 
 LEASE = Told(lease_ms=4_000)
-DOWN, UP = Away(away=True), Away(away=False)
+DOWN, UP = DaemonStatus(away=True), DaemonStatus(away=False)
 
 
 class Script:
@@ -31,7 +31,7 @@ class Script:
         """Run a renewer until it has had the time to use all responses."""
         self._responses, reader = list(responses), asyncio.StreamReader()
         reader.feed_data(msgspec.json.Encoder().encode_lines(events))
-        running = asyncio.create_task(LeaseRenewer(Part("a", Target((), "")), reader, self).run())
+        running = asyncio.create_task(LeaseRenewer(RenewerConfig("a", Target((), "")), reader, self).run())
         for _ in range(200):  # Nothing waits for real time, so loop iterations measure progress.
             await asyncio.sleep(0)
         reader.feed_eof()
@@ -107,7 +107,9 @@ async def test_leases_are_renewed_only_for_ten_seconds_without_a_daemon(script, 
 
 
 async def test_node_stays_alive_after_its_last_task_has_ended(script):
-    down = Away(away=True, say=msgspec.json.encode(Part("a", Target((), ""), "own")).decode())
+    down = DaemonStatus(
+        away=True, say=msgspec.json.encode(RenewerConfig("a", Target((), ""), "own")).decode()
+    )
     events = [running("1-1"), down, Ended("1-1", End("exited", 0, ""))]
     await script.play(events, Told(level=6), *[Told(level=7)] * 20)
     assert [each.holder for each in script.heartbeats] == ["", "", *["own"] * 8]

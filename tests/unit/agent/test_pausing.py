@@ -56,7 +56,7 @@ def fatal_signal(run):
 @pytest.mark.parametrize(("until_s", "checked_s"), [(150, 200), (200.1, 200), (204, 210)])
 def test_expired_lease_does_not_thaw(frozen, until_s, checked_s):
     run, clock = frozen
-    run.cover(until_s)
+    run.extend_lease(until_s)
     clock.now_s = checked_s
     run.check(200)
     assert is_stopped(run)
@@ -64,7 +64,7 @@ def test_expired_lease_does_not_thaw(frozen, until_s, checked_s):
 
 def test_time_limit_excludes_the_pause(frozen):
     run, _ = frozen
-    run.cover(300)
+    run.extend_lease(300)
     assert run.check(200) == 207
     assert not is_stopped(run)
 
@@ -72,7 +72,7 @@ def test_time_limit_excludes_the_pause(frozen):
 def test_guard_knows_a_lease_before_the_thaw(frozen):
     run, _ = frozen
     assert enforce({"1-1": run.deadline()}, {}, 205)
-    run.cover(204)
+    run.extend_lease(204)
     assert not enforce({"1-1": run.deadline()}, {}, 205)
 
 
@@ -88,7 +88,7 @@ def test_pause_ends_at_its_maximum(frozen):
 @pytest.mark.parametrize(("until_s", "number"), [(104, signal.SIGKILL), (204, signal.SIGTERM)])
 def test_stop_signal_needs_a_lease(frozen, until_s, number):
     run, _ = frozen
-    run.cover(until_s)
+    run.extend_lease(until_s)
     run.stop("stopped", 200, 60)
     run.check(200)
     assert fatal_signal(run) == number
@@ -108,8 +108,8 @@ while not (last := procfs.read("pid")) or procfs.read_stat(int(last)).state != "
     time.sleep(0.01)
 if sys.argv[1] == "next supervisor":
     record = main.Record(Path("record"))
-    record.note({"run": "1-1", "boot": procfs.boot_id(), "kind": main.Tree.kind, "uid": -1})
-    record.note({"run": "1-1", "pid": pid, "ticks": procfs.read_stat(pid).started_ticks})
+    record.append({"run": "1-1", "boot": procfs.boot_id(), "kind": main.Tree.kind, "uid": -1})
+    record.append({"run": "1-1", "pid": pid, "ticks": procfs.read_stat(pid).started_ticks})
     main.clean_up(record)
 """
 """Leaves a stopped process group, which prints a line if the kernel continues it."""
@@ -185,13 +185,13 @@ async def test_frozen_processes_die_without_running_again(tmp_path, kind, cause)
 async def test_frozen_processes_continue_under_a_new_lease(tmp_path, kind, by_guard):
     async with supervised(tmp_path, kind) as harness:
         run = await start_writers(harness, log := tmp_path / "log", grace_s=1)
-        if harness.client.here.containment != kind:
+        if harness.client.hello.containment != kind:
             pytest.skip("needs a writable cgroup v2")
         supervisor = await harness.supervisor_pid()
         if by_guard:
             os.kill(supervisor, signal.SIGSTOP)
         written = await written_until_frozen(log)
-        harness.client.cover({run: boot_s() + 60})
+        harness.client.extend_leases({run: boot_s() + 60})
         os.kill(supervisor, signal.SIGCONT)
         await until(lambda: len(log.read_text()) > len(written) + 50)
         assert all(each.state != "T" for each in map(procfs.read_stat, await harness.client.pids()) if each)

@@ -25,7 +25,7 @@ async def start(folder, cluster, instance, setup=":"):
     cluster.submit("1", "sh", "-c", f"{setup}; sleep 60 & echo $$ >{folder}/pid; wait")
     await until(lambda: pid_in(folder))
     await instance.supervisor.pids()
-    return pid_in(folder), instance.supervisor.here.pid
+    return pid_in(folder), instance.supervisor.hello.pid
 
 
 async def terminate(*pids):

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.real_time
 def idle(tmp_path):
     """A supervisor without its loop, and the deadlines that it published, each with its record by then."""
     record, published = Record(tmp_path / "record"), []
-    supervisor = Supervisor(None, record, Tree(), lambda due: published.append((due, list(record.known))))
+    supervisor = Supervisor(None, record, Tree(), lambda due: published.append((due, list(record.entries))))
     with supervisor._selector, ExitStack() as stack:
         yield supervisor, published
         for each in (record._descriptor, supervisor._commands._devnull, *supervisor._commands._reserve._held):
@@ -42,11 +42,11 @@ def test_guard_knows_a_lease_before_its_command_is_launched(idle):
 
 def test_lease_that_ends_during_the_disk_writes_prevents_the_launch(idle, monkeypatch):
     supervisor, published = idle
-    known = supervisor._record.known
+    entries = supervisor._record.entries
     for module in ("commands", "loop"):
-        monkeypatch.setattr(f"raftos.agent.supervisor.{module}.boot_s", lambda: 200 if known else 100)
+        monkeypatch.setattr(f"raftos.agent.supervisor.{module}.boot_s", lambda: 200 if entries else 100)
     supervisor._handle(None, start_message(104))
-    end = known["1-1"]["end"]
+    end = entries["1-1"]["end"]
     assert (end["reason"], end["message"], end["is_broken"]) == ("not_started", "", True)
     assert not any(due for due, _ in published)
 
@@ -56,7 +56,7 @@ def test_renewal_reaches_a_queued_start(idle):
     messages = [start_message(1), {"do": "cover", "runs": {"1-1": boot_s() + 60}}]
     supervisor._receive(SimpleNamespace(receive=lambda: messages))
     supervisor._handle(*supervisor._waiting.popleft())
-    assert supervisor._record.known["1-1"]["end"]["exit_code"] == 127, "it was not launched"
+    assert supervisor._record.entries["1-1"]["end"]["exit_code"] == 127, "it was not launched"
 
 
 @pytest.mark.parametrize("cause", ["signal", pytest.param("disk", marks=pytest.mark.nightly)])
@@ -73,7 +73,7 @@ async def test_renewed_command_survives_a_stall_of_its_supervisor(tmp_path, caus
             os.kill(supervisor, signal.SIGSTOP)
         runs.append(harness.start("echo", lease_s=1.5))
         for _ in range(24):
-            harness.client.cover(dict.fromkeys(runs, boot_s() + 60))
+            harness.client.extend_leases(dict.fromkeys(runs, boot_s() + 60))
             await asyncio.sleep(0.1)
         with os.fdopen(os.open(segment, os.O_RDONLY | os.O_NONBLOCK), "rb"):
             assert is_alive(pid)
@@ -88,6 +88,6 @@ async def test_renewal_of_another_command_does_not_satisfy_the_guard(tmp_path):
         renewed, expiring = (harness.start("sleep", "600", lease_s=1) for _ in range(2))
         pid = await harness.pid(expiring)
         os.kill(await harness.supervisor_pid(), signal.SIGSTOP)
-        harness.client.cover({renewed: boot_s() + 60})
+        harness.client.extend_leases({renewed: boot_s() + 60})
         await until(lambda: not is_alive(pid))
         assert (await harness.end(expiring)).reason == "lost"

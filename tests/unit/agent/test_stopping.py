@@ -58,7 +58,7 @@ def test_cancelled_attempt_keeps_its_lease_through_its_stop_timeout():
     attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4000, assigned=(task,)), 10)
     response = Told(lease_ms=4000, stop=(Stop("1", 1, cancelled=True),))
     attempts.apply_response(Sync(agent="a", held=(Attempt("1", 1),)), 13, response, 13)
-    assert executor.done[1:] == [("cover", {"1-1": 17.0}), ("stop", "1-1", 60.0)]
+    assert executor.done[1:] == [("extend_leases", {"1-1": 17.0}), ("stop", "1-1", 60.0)]
 
 
 def test_replaced_instance_stops_cleanly_before_its_successor_gets_the_volume():

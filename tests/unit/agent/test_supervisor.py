@@ -149,16 +149,16 @@ async def test_command_is_killed_when_its_lease_expires(tmp_path: Path, kind: st
     """It gets SIGTERM first, and SIGKILL at the expiry. A command whose lease was extended keeps running."""
     async with supervised(tmp_path, kind) as harness:
         await harness.end(harness.start("true"))  # The supervisor's startup must not use up the leases.
-        covered = harness.start("sleep", "60", lease_s=2.0)
+        extended = harness.start("sleep", "60", lease_s=2.0)
         stubborn = harness.start(
             "sh", "-c", "trap 'echo told' TERM; while :; do sleep 0.05; done", lease_s=2.5, grace_s=600.0
         )
-        await harness.pid(covered)
-        harness.client.cover({covered: boot_s() + 60})
+        await harness.pid(extended)
+        harness.client.extend_leases({extended: boot_s() + 60})
         end = await harness.end(stubborn)
         assert (end.reason, end.exit_code) == ("lease", 137)
         assert harness.printed(stubborn) == b"told\n"
-        assert is_alive(await harness.pid(covered))
+        assert is_alive(await harness.pid(extended))
 
 
 async def test_draining_a_killed_command_does_not_trigger_the_guard(tmp_path: Path) -> None:
