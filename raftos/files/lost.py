@@ -32,7 +32,7 @@ class LostChunks:
     def groups(self) -> list[int]:
         return list(self._lost)
 
-    def note(self, group: int, names: frozenset[bytes], *, is_proved: bool) -> None:
+    def record(self, group: int, names: frozenset[bytes], *, is_proved: bool) -> None:
         """Record lost chunks. The loss is proved if every disk of every member was searched."""
         if not self._lost:
             self.noticed.set()

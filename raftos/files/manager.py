@@ -192,11 +192,11 @@ class Files:
         """Recheck replicas and purges after a snapshot install, which skips the events that it covers."""
         self._placed.set()
         self.gc.resume_purges()
-        self.repair.check_all(self.repair.held)
+        self.repair.check_all(self.repair.assigned)
 
     def _recheck(self) -> None:
         """Recheck all replicas after the cold tier's disk went offline or came back."""
-        self.repair.check_all(self.repair.held)
+        self.repair.check_all(self.repair.assigned)
         for name in self.store.disk.damaged():
             self._on_damage(name)
 
@@ -214,7 +214,7 @@ class Files:
             await self.store.restore_if_intact(name)
         with suppress(RaftosError):
             needed = await self.groups.ask(files.Needed(name))
-            ours = {chunk.group for chunk in needed.items}.intersection(self.repair.held)
+            ours = {chunk.group for chunk in needed.items}.intersection(self.repair.assigned)
             self.repair.check_all(ours)
             if not ours:  # Let garbage collection delete the damaged file.
                 self.gc.release([name])
@@ -271,11 +271,11 @@ class Files:
         return self.peers.own_id in leaving and not leaving.issuperset(self._member.monitor.member_ids())
 
     async def _catch_up(self) -> None:
-        """Doubt every replica after an absence, once the local state has the uploads that it missed."""
+        """Mark every replica as unchecked after an absence, once the local state has the missed uploads."""
         self._is_current = False
         await self._member.consensus.read_barrier(time.monotonic() + TIMEOUT_S)
         await self._follow_placement()
-        self.repair.doubt(self.repair.held)
+        self.repair.mark_unchecked(self.repair.assigned)
         self._is_current = True
 
     async def _start_serving(self) -> None:
@@ -284,15 +284,15 @@ class Files:
             self._unfilled.unlink()
             await self.store.run(sync_folder, self._unfilled.parent)
         if self.gc.is_sparing:  # The placement lists this disk's former groups under its former member id.
-            self.gc.leave(await self.groups.in_use() - set(self.repair.held))
+            self.gc.leave(await self.groups.in_use() - set(self.repair.assigned))
 
     async def _follow_placement(self) -> None:
         """Watch placement groups: fetch the chunks of those this member gains, delete those it loses."""
         table = (await self.groups.table()).values()
         own_id = self.peers.own_id
-        held = [each.group for each in table if own_id in each.holders]
-        self.repair.hold(held)
-        self.gc.stay(held)
+        assigned = [each.group for each in table if own_id in each.holders]
+        self.repair.assign(assigned)
+        self.gc.stay(assigned)
         self.gc.leave([each.group for each in table if own_id in each.former and own_id not in each.holders])
         self._revision = max((each.revision for each in table), default=0)
 
@@ -303,13 +303,13 @@ class Files:
             free_bytes=disk.free_bytes(),
             used_bytes=sum(self.repair.sizes.values()),
             revision=self._revision,
-            lacking=self.repair.lacking,
-            lacking_ms=self.repair.lacking_ms(),
+            lacking=self.repair.missing_counts,
+            lacking_ms=self.repair.missing_for_ms(),
             former=self.gc.former,
             damaged=disk.damage_count(),
             tiers=self._tiers.report() if self._tiers else None,
             rejected=self.groups.room.rejected_groups(),
-            unchecked=list(self.repair.unchecked) if self._is_current else self.repair.held,
+            unchecked=list(self.repair.unchecked) if self._is_current else self.repair.assigned,
             failed=self.repair.failed,
             spared_until_s=self.gc.spared_until_s if self.gc.is_sparing else 0.0,
             is_empty=self.store.is_empty,

@@ -62,7 +62,7 @@ ROOM_RETRY_S = 4.0
 """The longest delay while the cold tier makes room."""
 OVERDUE_S = 10.0
 """A new chunk that is still missing after this long counts as a failed replica."""
-COMPARE_S = 3600.0
+RECHECK_S = 3600.0
 """The interval of the routine recheck, which finds chunks that disappeared unnoticed."""
 SCRUB_S = 14 * 24 * 3600.0
 """The time in which scrubbing covers the whole disk."""
@@ -123,7 +123,7 @@ class RepairWorker:
         self._check_requests = 0
         self._busy: set[int] = set()
         self.unchecked: dict[int, int] = {}
-        """The placement groups in doubt, each with the number of the request that a pass must follow."""
+        """The unchecked placement groups, each with the number of the request that a pass must follow."""
         self._rechecked: dict[int, Position] = {}
         """How far each placement group was complete when the last routine recheck began."""
         self._change = asyncio.Event()
@@ -137,7 +137,7 @@ class RepairWorker:
         self._jobs = Jobs()
 
     @property
-    def lacking(self) -> dict[int, int]:
+    def missing_counts(self) -> dict[int, int]:
         """The number of chunks missing from this disk, by placement group; 1 for an unchecked group."""
         counts = {group: missing.chunks for group, missing in self._missing.items()}
         return dict.fromkeys(self.unchecked, 1) | counts
@@ -161,7 +161,7 @@ class RepairWorker:
             group for group, backoff in self._backoffs.items() if self.lost.are_proved(group, backoff.names)
         ]
 
-    def lacking_ms(self) -> int:
+    def missing_for_ms(self) -> int:
         """How long the oldest chunk that was found missing, or a refill, has been waiting."""
         if not self.unchecked:
             self._refilling_since_s = None
@@ -173,7 +173,7 @@ class RepairWorker:
     def start(self) -> None:
         for _ in range(WORKERS):
             self._jobs.every(0, "chunk repair", self._work)
-        self._jobs.every(COMPARE_S, "replica check", self.recheck)
+        self._jobs.every(RECHECK_S, "replica check", self.recheck)
         self._jobs.every(SCRUB_S / PARTS, "scrub", self._scrub)
         self._jobs.start("lost chunks", self.lost.review, wake=self.lost.noticed)
 
@@ -181,13 +181,13 @@ class RepairWorker:
         await self._jobs.stop()
 
     @property
-    def held(self) -> list[int]:
+    def assigned(self) -> list[int]:
         """The placement groups assigned to this member."""
         return list(self._positions)
 
-    def hold(self, held: Collection[int]) -> None:
+    def assign(self, assigned: Collection[int]) -> None:
         """Set the placement groups assigned to this member, and schedule a full check of the new ones."""
-        for group in self._positions.keys() - held:
+        for group in self._positions.keys() - assigned:
             del self._positions[group]
             self._forget(group)
             self.sizes.pop(group, None)
@@ -195,19 +195,19 @@ class RepairWorker:
         self.check_all(list(self._backoffs))
         # Report unchecked placement groups as incomplete, so that `node remove` waits: the member being
         # removed may have the only copy of a new chunk.
-        self.doubt({*self._due, *self._busy})
-        self.check_all([group for group in held if group not in self._positions])
+        self.mark_unchecked({*self._due, *self._busy})
+        self.check_all([group for group in assigned if group not in self._positions])
 
     def check_all(self, groups: Collection[int]) -> None:
-        """Put these placement groups in doubt until every chunk of them has been checked."""
+        """Mark these placement groups as unchecked until every chunk of them has been checked."""
         self._rewind(groups)
-        self.doubt(groups)
+        self.mark_unchecked(groups)
 
     def recheck(self) -> None:
         """Check every chunk, as a routine that changes no report while the replicas are intact."""
         self._rechecked = dict(self._positions)
-        self._rewind(self.held)
-        self.check_new(self.held)
+        self._rewind(self.assigned)
+        self.check_new(self.assigned)
 
     def _rewind(self, groups: Collection[int]) -> None:
         """Make the next check of these placement groups start at the beginning, without a backoff."""
@@ -217,8 +217,8 @@ class RepairWorker:
             if group in self._backoffs:
                 self._backoffs[group] = self._backoffs[group]._replace(retry_s=0.0)
 
-    def doubt(self, groups: Collection[int]) -> None:
-        """Put these placement groups in doubt until their new chunks have been checked."""
+    def mark_unchecked(self, groups: Collection[int]) -> None:
+        """Mark these placement groups as unchecked until their new chunks have been checked."""
         self.check_new(groups)
         self.unchecked.update({group: self._check_requests for group in groups if group in self._positions})
 
@@ -313,7 +313,7 @@ class RepairWorker:
         backoff = self._backoffs.get(group, _Backoff())
         deferred = backoff.names if time.monotonic() < backoff.retry_s else frozenset()
         missing, size_bytes = await self._fetch_from_cursor(group, deferred)
-        # During a backoff, search again only if the group is in doubt.
+        # During a backoff, search again only if the group is unchecked.
         is_searched = bool(missing) and (request is not None or not deferred)
         search = await self._search(list(missing)) if is_searched else _Search()
         may_arrive = is_searched and not search.is_lost and await self._may_fit()
@@ -328,7 +328,7 @@ class RepairWorker:
         if is_settled and self.unchecked.get(group) == request:
             self.unchecked.pop(group, None)
         if search.is_lost:
-            self.lost.note(group, frozenset(missing), is_proved=search.is_proved)
+            self.lost.record(group, frozenset(missing), is_proved=search.is_proved)
         elif is_searched or not missing:
             self.lost.forget(group)
         if missing:
@@ -425,7 +425,7 @@ class RepairWorker:
             if first_missing <= self._rechecked.get(group, BEGINNING):
                 # This disk has lost a chunk, so the groups that await their recheck may have lost some too.
                 self._rechecked.clear()
-                self.doubt([group, *self._due])
+                self.mark_unchecked([group, *self._due])
             self._note_missing(group, len(missing))
         small = [chunk for chunk in missing if chunk.size_bytes < SMALL_BYTES]
         large = [chunk for chunk in missing if chunk.size_bytes >= SMALL_BYTES]

@@ -39,7 +39,7 @@ class SalvageWorker:
     async def step(self) -> None:
         if self._small.damaged_files != self._known:
             self._known = self._small.damaged_files
-            self._repair.check_all(self._repair.held)
+            self._repair.check_all(self._repair.assigned)
         while self._small.needs_maintenance:
             if not await self._store.run(self._small.maintain, self._store.disk.free_bytes()):
                 break
@@ -73,4 +73,4 @@ class SalvageWorker:
     async def _is_nothing_lost(self) -> bool:
         """A damaged file cannot list what it held, so every chunk that a file needs must have a copy."""
         found = await self._fsck.check(CheckFiles(), MEMBER, time.monotonic() + INSPECT_S)
-        return not found.missing and not (found.few_copies and self._repair.lacking)
+        return not found.missing and not (found.few_copies and self._repair.missing_counts)

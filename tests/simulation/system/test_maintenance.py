@@ -226,7 +226,7 @@ def test_member_that_returns_from_a_partition_blocks_until_it_has_the_uploads():
 
 @slow
 def test_routine_recheck_changes_nothing_until_it_finds_a_loss(monkeypatch):
-    monkeypatch.setattr(repair, "COMPARE_S", 20)
+    monkeypatch.setattr(repair, "RECHECK_S", 20)
     has, checks = Store.has, []
 
     async def has_slowly(chunks, names):

@@ -218,6 +218,6 @@ def test_rescan_requested_during_a_scan_restarts_it(tmp_path: Path) -> None:
             keeping.check_all([group])
         await look
         assert keeping._positions[group] == BEGINNING
-        assert keeping.lacking
+        assert keeping.missing_counts
 
     run(tmp_path, scenario)

@@ -136,14 +136,14 @@ def test_chunk_counts_as_lacking_while_it_is_fetched_for_its_new_group(tmp_path)
         await fs.set("/five", copies=5)
         await fs.put("/f", LONG[:100_000])
         repair = api.files.repair
-        await until(lambda: not (repair.lacking or repair._due or repair._busy))
+        await until(lambda: not (repair.missing_counts or repair._due or repair._busy))
         lose(api, LONG[:100_000])
         async with AsyncExitStack() as stack:
             for _ in range(BUFFERS):  # The fetch waits for one of these.
                 await stack.enter_async_context(api.files.store.from_members.buffer())
             await fs.mv("/f", "/five/f")
             await until(lambda: api.files.store.from_members._waiting)
-            assert list(map(files.copies_of, repair.lacking)) == [5]
+            assert list(map(files.copies_of, repair.missing_counts)) == [5]
 
     run(tmp_path, scenario)
 
@@ -160,7 +160,7 @@ def test_repair_backs_off_and_logs_once(tmp_path, monkeypatch):
             await until(lambda: any(each.delay_s >= 0.08 for each in backoffs.values()))
         assert [each["count"] for each in logs if each["log_level"] == "warning"] == [1]
         await fs.put("/f", LONG[:100_000])
-        await until(lambda: not backoffs and not api.files.repair.lacking)
+        await until(lambda: not backoffs and not api.files.repair.missing_counts)
 
     run(tmp_path, scenario)
 

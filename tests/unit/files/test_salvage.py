@@ -83,7 +83,7 @@ def test_checks_reach_the_last_page_of_a_placement_group(tmp_path, monkeypatch):
         monkeypatch.setattr(files, "MAX_CHUNKS", 2)
         assert [page async for page in api.files.groups.chunks(2)] == [names[:2], names[2:4], names[4:]]
         api.files.store.disk.remove(names[4:])
-        await until(lambda: 2 in api.files.repair.held)
+        await until(lambda: 2 in api.files.repair.assigned)
         api.files.repair.check_all([2])
         await until(lambda: api.files.repair.failed == [2])
 

@@ -69,11 +69,11 @@ def test_resting_group_with_new_chunks_delays_member_removal(tmp_path, monkeypat
         await until(lambda: worker.sizes.get(group) and not worker._busy)
         monkeypatch.setattr(repair, "REST_S", 600)
         worker.check_all([group])
-        await until(lambda: not worker.lacking)
+        await until(lambda: not worker.missing_counts)
         worker.check_new([group])
-        worker.hold(worker.held)  # The placement has changed.
+        worker.assign(worker.assigned)  # The placement has changed.
         assert api.member.report_store().lacking == {group: 1}
         worker._release(group)
-        await until(lambda: not worker.lacking)
+        await until(lambda: not worker.missing_counts)
 
     run(tmp_path, scenario)
