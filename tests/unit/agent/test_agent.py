@@ -67,6 +67,8 @@ async def test_start_failure_is_attributed_to_task_or_node(tmp_path: Path) -> No
     async with agent(tmp_path, cluster):
         cluster.submit("1", "true", cwd="/nowhere")
         assert (await cluster.end("1")).started
+        # The agent removes the directories of an ended task in the background.
+        await until(lambda: not any((tmp_path / "work").iterdir()))
         (tmp_path / "work").rmdir()
         (tmp_path / "work").touch()
         cluster.submit("2", "true")
