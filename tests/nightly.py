@@ -2,6 +2,7 @@
 
     tox -e nightly                          run all parts
     tox -e nightly -- --gate                run the release gate
+    tox -e nightly -- --gate --jobs 2       the same, with two parts at a time
     tox -e nightly -- --list                list the parts and their contents
     tox -e nightly -- faults networks       run these two parts
     tox -e nightly -- --commits main..HEAD  run the parts for what these commits changed
@@ -22,8 +23,11 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import IO
 
 from tests import selection
 from tests.compat.releases import RELEASED
@@ -39,14 +43,7 @@ TEARDOWN_S = 60
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    parser = _parser()
-    arguments = parser.parse_args(argv)
-    if unknown := {*arguments.parts, *arguments.require} - PARTS.keys():
-        parser.error(f"there is no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
-    if arguments.gate and (
-        arguments.parts or arguments.commits or arguments.changed or arguments.within < math.inf
-    ):
-        parser.error("--gate runs all of its parts, so it takes no PART, --commits, --changed or --within")
+    arguments = parse(argv)
     parts = choose(arguments)
     required = {FAST, *arguments.require}
     planned = fit(parts, arguments.within, required)
@@ -57,8 +54,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments.packages:
         print(*sorted({package for part in planned.values() for package in part.packages}))
         return 0
-    deadline, results = time.monotonic() + arguments.within, {}
-    for name, part in planned.items():
+    deadline = time.monotonic() + arguments.within
+    results = {}
+    if arguments.jobs > 1:
+        shared = {name: part for name, part in planned.items() if not part.alone}
+        results = run_concurrently(shared, arguments.jobs, arguments.seconds)
+    remaining = {name: part for name, part in planned.items() if name not in results}
+    for name, part in remaining.items():
         began = time.monotonic()
         # Earlier parts may have taken longer than expected.
         if not results or name in required or began + part.duration_s <= deadline:
@@ -76,6 +78,22 @@ def main(argv: Sequence[str] | None = None) -> int:
     elif not parts:
         print("no part covers these changes")
     return 0 if all(verdict == GREEN for verdict, _ in results.values()) else 1
+
+
+def parse(argv: Sequence[str] | None) -> argparse.Namespace:
+    parser = _parser()
+    arguments = parser.parse_args(argv)
+    if unknown := {*arguments.parts, *arguments.require} - PARTS.keys():
+        parser.error(f"there is no part {', '.join(sorted(unknown))}; there are {', '.join(PARTS)}")
+    if arguments.gate and (
+        arguments.parts or arguments.commits or arguments.changed or arguments.within < math.inf
+    ):
+        parser.error("--gate runs all of its parts, so it takes no PART, --commits, --changed or --within")
+    if arguments.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    if arguments.jobs > 1 and (arguments.record or arguments.within < math.inf):
+        parser.error("durations are those of one part at a time, so --jobs takes no --record or --within")
+    return arguments
 
 
 def choose(arguments: argparse.Namespace) -> dict[str, Part]:
@@ -108,18 +126,36 @@ def record_duration(name: str, took_s: float) -> None:
     PARTS_FILE.write_text(line.sub(rf"\g<1>{math.ceil(took_s)}", PARTS_FILE.read_text()))
 
 
-def run_part(name: str, part: Part, timeout_s: float) -> str:
+def run_concurrently(parts: Mapping[str, Part], jobs: int, timeout_s: float) -> dict[str, tuple[str, float]]:
+    """Return each part's verdict and duration. A part's output is printed in one piece when it ends."""
+
+    def run(name: str) -> tuple[str, float]:
+        began = time.monotonic()
+        with tempfile.NamedTemporaryFile("a+", errors="replace", prefix=f"nightly-{name}-") as output:
+            print(f"{name} is running, and writes to {output.name}", flush=True)
+            verdict = run_part(name, parts[name], timeout_s, output)
+            output.seek(0)
+            print(output.read(), flush=True)
+        return verdict, time.monotonic() - began
+
+    with ThreadPoolExecutor(jobs) as pool:
+        return dict(zip(parts, pool.map(run, parts), strict=True))
+
+
+def run_part(name: str, part: Part, timeout_s: float, output: IO[str] | None = None) -> str:
     """Run all commands of one part, even after a failure, and return the worst verdict."""
-    print(f"\n{name}: {part.about}", flush=True)
+    print(f"\n{name}: {part.about}", file=output, flush=True)
     deadline = time.monotonic() + timeout_s
-    verdicts = [run_command(command, deadline - time.monotonic()) for command in commands(name, part)]
+    verdicts = [run_command(command, deadline - time.monotonic(), output) for command in commands(name, part)]
     return min(verdicts, key=(RED, INCOMPLETE, GREEN).index, default=INCOMPLETE)
 
 
-def run_command(command: Sequence[str], timeout_s: float) -> str:
+def run_command(command: Sequence[str], timeout_s: float, output: IO[str] | None) -> str:
     if timeout_s <= 0:
         return INCOMPLETE
-    with subprocess.Popen([sys.executable, "-m", *command], cwd=ROOT) as process:
+    with subprocess.Popen(
+        [sys.executable, "-m", *command], cwd=ROOT, stdout=output, stderr=output
+    ) as process:
         try:
             status = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
@@ -152,6 +188,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--commits", metavar="A..B", help="only the parts that cover these commits")
     parser.add_argument("--changed", action="store_true", help="add uncommitted changes, and the fast tests")
     parser.add_argument("--require", action="append", default=[], metavar="PART", help="run it in any case")
+    parser.add_argument("--jobs", type=int, default=1, metavar="N", help="run this many parts at a time")
     parser.add_argument("--record", action="store_true", help="save the durations of green parts")
     parser.add_argument("--within", **seconds, help="start only the parts that fit, and list the others")
     parser.add_argument("--seconds", **seconds, help="interrupt a part after this time, as incomplete")

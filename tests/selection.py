@@ -46,7 +46,9 @@ class Part:
     duration_s: int
     """On two cores. A part that takes much more than ten minutes should be split."""
     gate: bool = False
-    """Whether it belongs to the release gate, whose durations may add up to three hours."""
+    """Whether it belongs to the release gate, whose durations may add up to 3.5 hours."""
+    alone: bool = False
+    """Whether it needs the whole machine, so that `--jobs` runs no other part beside it."""
     covers: Sequence[str] = ()
     """Patterns for the pages and test helpers whose changes select it. Source belongs in `features.toml`."""
     paths: Sequence[str] = ()

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import threading
 
 import pytest
 
@@ -90,6 +91,30 @@ def test_gate_fails_with_any_of_its_parts(monkeypatch, capsys):
     )
     assert nightly.main(["--gate"]) == 1
     assert re.findall(r"(\w+: \w+) after", capsys.readouterr().out) == ["first: RED", "last: green"]
+
+
+def test_concurrent_parts_keep_their_verdicts_and_output(monkeypatch, capsys):
+    use_parts(monkeypatch, first={"modules": [FAILS]}, last={"modules": [PASSES]})
+    assert nightly.main(["--jobs", "2"]) == 1
+    printed = capsys.readouterr().out
+    assert re.findall(r"(\w+: \w+) after", printed) == ["first: RED", "last: green"]
+    assert "No module named no_such_module" in printed
+
+
+def test_part_that_needs_the_machine_runs_after_the_concurrent_ones(monkeypatch):
+    both_run = threading.Barrier(2, timeout=30)
+    ended = []
+
+    def run_part(name, part, *_):
+        if not part.alone:
+            both_run.wait()
+        ended.append(name)
+        return nightly.GREEN
+
+    use_parts(monkeypatch, greedy={"alone": True}, a={}, b={})
+    monkeypatch.setattr(nightly, "run_part", run_part)
+    assert nightly.main(["--jobs", "3"]) == 0
+    assert ended[2:] == ["greedy"]
 
 
 @pytest.mark.parametrize("option", ["kills", "--within=60", "--changed", "--commits=HEAD"])
