@@ -30,5 +30,12 @@ def check_restored_secret(state: Path, config: Config) -> str:
     if not config.tls or record.knows(secret_ids):
         return ""
     if record.current and secret_ids:
-        return f"this member has another secret than the backup, so {REFUSED_CLIENTS}"
-    return f"unless this member has the secret of the backup's time, {REFUSED_CLIENTS}"
+        warning = f"this member has another secret than the backup, so {REFUSED_CLIENTS}"
+    else:
+        warning = f"unless this member has the secret of the backup's time, {REFUSED_CLIENTS}"
+    if len(secret_ids) > 1:
+        warning += (
+            f"; the backup does not tell which secret in {config.secret_file} is the old one, so keep only "
+            "the latest there"
+        )
+    return warning

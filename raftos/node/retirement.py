@@ -29,8 +29,7 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
         if member_tls is None:
             driver.replace_secrets(tracker.secrets, None)
             return
-        is_unrecorded = not tracker.awaits_record and not tracker.record.current
-        member_tls.follow(tracker.secrets, None if is_unrecorded else tracker.record)
+        member_tls.follow(tracker.secrets, None if tracker.is_unrecorded() else tracker.record)
         member.credentials.authorities_pem = member_tls.certificates.authorities_pem
         driver.replace_secrets(tracker.secrets, member_tls.certificates.links)
 

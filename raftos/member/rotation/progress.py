@@ -76,7 +76,7 @@ class RotationProgress:
 
     def _advice(self) -> list[Alarm]:
         record = self._member.rotation.record
-        if not record.current and self._member.config.tls:
+        if not record.has_started and self._member.config.tls:
             return [IN_PROGRESS, UNRECORDED]
         if record.incoming and record.links:
             return [IN_PROGRESS, OLD_CA_FILES]
@@ -107,7 +107,7 @@ class RotationProgress:
     async def report_secrets(self, deadline: float) -> None:
         """Bring the record up to date with this member's secrets. Raises Unavailable."""
         member = self._member
-        if member.rotation.awaits_record and self._credentials.is_rotating:
+        if member.rotation.awaits_record and member.rotation.has_state() and self._credentials.is_rotating:
             await member.consensus.read_barrier(deadline)
             member.rotation.mark_caught_up()
         report = member.rotation.due_report(is_leader=member.consensus.status().role == Role.LEADER)
@@ -154,7 +154,7 @@ class RotationProgress:
         record = member.rotation.record
         if not self._credentials.is_rotating or any(len(each.secret_ids) == 1 for each in reports.values()):
             return [Alarm(OLD_SECRET, "only some members have two secrets; finish this round")]
-        if record.current and not record.is_incoming_used:
+        if record.current and not record.is_incoming_used and not record.is_provisional:
             return [Alarm(OLD_SECRET, "no member uses the new secret yet; do round 2")]
         if member.machine.level < SECRET_ROTATION_SINCE:
             text = f"stored task output needs feature level {SECRET_ROTATION_SINCE}; finish the upgrade"

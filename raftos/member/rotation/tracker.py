@@ -34,7 +34,7 @@ class RotationTracker:
         self._reads = reads
         self._in_file = {secret_id(secret): secret for secret in secrets}
         self._listeners: list[Callable[[], object]] = []
-        self._seen_changes = -1
+        self._seen_changes: int | None = None
         self.record = RotationRecord()
         self.changed = asyncio.Event()
         self.awaits_record = not self.has_state()
@@ -49,6 +49,15 @@ class RotationTracker:
     def has_state(self) -> bool:
         """False for a new member, which has yet to receive the record if there is one."""
         return self._machine.level > 0
+
+    def is_unrecorded(self) -> bool:
+        """Whether the cluster is known to have no record, so that a rotation works as below level 10."""
+        if self.awaits_record:
+            return False
+        if self._machine.level < AUTHORITY_LINKS_SINCE:
+            return True
+        was_read = self._seen_changes is not None
+        return was_read and not self.record.has_started
 
     def mark_caught_up(self) -> None:
         self.refresh()

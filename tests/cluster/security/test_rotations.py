@@ -3,7 +3,10 @@
 import json
 import secrets
 import shutil
+import socket
+import ssl
 from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 import msgspec
 import pytest
@@ -198,3 +201,51 @@ def test_back_out_keeps_new_tokens_and_waits_for_a_member_that_is_down(tmp_path)
         cluster.spawn(late)
         wait_until("it refuses to start", lambda: "has retired the secret" in cluster.log(late))
         assert_not_stored(cluster, old, new)
+
+
+def chain_reaches(member, secret):
+    """Whether a client with only that secret's CA file accepts the member."""
+    context = ssl.create_default_context(cadata=Authority(secret).pem)
+    address = urlsplit(member.endpoint)
+    with socket.create_connection((address.hostname, address.port), timeout=30) as connection:
+        try:
+            context.wrap_socket(connection, server_hostname="localhost").close()
+        except ssl.SSLCertVerificationError:
+            return False
+    return True
+
+
+def assert_not_linked(cluster, first, second):
+    """With a certificate from the second CA, the first secret could pose as a member forever."""
+    wait_for(cluster, "--check-rotation")
+    for member in cluster.members:
+        assert chain_reaches(member, first)
+        assert not chain_reaches(member, second)
+
+
+def test_cluster_that_is_created_or_restored_with_two_secrets_links_only_forward(tmp_path):
+    with running_cluster(tmp_path, 3) as cluster:
+        old = cluster.dev.secret()
+        new = secrets.token_bytes(32)
+        write_secrets(cluster, old, new)
+        start(cluster)
+        assert_not_linked(cluster, old, new)
+        do_round(cluster, cluster.members[:1], old, new)
+        assert_not_linked(cluster, old, new)
+        do_round(cluster, cluster.members, new, old)
+        do_round(cluster, cluster.members, new)
+        run(cluster, "secret", "rotate")
+        assert chain_reaches(cluster.members[0], old)
+        run(cluster, "snapshot", "save", tmp_path / "saved.snapshot")
+
+        latest = secrets.token_bytes(32)
+        previous = secrets.token_bytes(32)
+        (tmp_path / "new").write_text(new.hex())
+        write_secrets(cluster, latest, previous)
+        assert "keep only the latest" in restore(cluster, tmp_path / "saved.snapshot")
+        with cluster.environment():
+            contexts.put("operator", cluster.dev.context())
+        assert_not_linked(cluster, latest, previous)
+        do_round(cluster, cluster.members, latest)
+        run(cluster, "secret", "unlock", "--old-secret-file", tmp_path / "new", "--link")
+        wait_until("the backup's CA is linked", lambda: chain_reaches(cluster.members[0], new))

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from raftos.errors import Conflict, Denied, NodeDown
-from raftos.levels import LEVEL
+from raftos.levels import AUTHORITY_LINKS_SINCE, LEVEL
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.rotation import dependents, progress
 from raftos.member.rotation.output_keys import output_key, readable_output_keys
@@ -16,7 +16,7 @@ from raftos.rpc.base import HOLDER, Identity
 from raftos.rpc.machines import Logs, Piece, ReadLogs, StoreOutput
 from raftos.security import keys
 from raftos.state.command import new_request_id
-from raftos.state.domains import access, agents, tasks
+from raftos.state.domains import access, agents, members, tasks
 from raftos.state.domains.authority import ReportSecrets
 from raftos.state.domains.tasks.owners import attempts_with_credentials
 from tests.unit.api.harness import SECRET as NEW
@@ -276,12 +276,15 @@ async def test_missing_report_fails_the_rotation_check(tmp_path, silent):
         assert "does not respond" in await named(admin)
 
 
-async def test_new_member_learns_that_a_rotation_has_no_record(tmp_path):
-    """Only then does it send a link from its second CA, which older clients need."""
-    async with after_round_2(tmp_path) as (api, _):
+@pytest.mark.parametrize(("level", "is_unrecorded"), [(AUTHORITY_LINKS_SINCE - 1, True), (LEVEL, False)])
+async def test_new_member_learns_whether_a_rotation_has_a_record(tmp_path, level, is_unrecorded):
+    """Only without one does it send a link from its second CA, which older clients need."""
+    async with Api(tmp_path, secrets=[OLD, NEW], young=True) as api:
         tracker = api.member.rotation
-        tracker.awaits_record = True
-        awaited = []
-        tracker.on_change(lambda: awaited.append(tracker.awaits_record))
         await progress.RotationProgress(api.member).report_secrets(deadline())
-        assert awaited == [False]
+        assert not tracker.is_unrecorded()
+        await api.member.submit_own(members.Register("id-n1", "n1", "", "", "", level), deadline())
+        seen = set()
+        tracker.on_change(lambda: seen.add(tracker.is_unrecorded()))
+        await progress.RotationProgress(api.member).report_secrets(deadline())
+        assert seen == {is_unrecorded}

@@ -38,6 +38,9 @@ def record_after(script, members="123", record=None):
         pytest.param(f"{ROUND_3} 1AB 2AB 3AB 1A", "B", "A", "AB", True, id="a retired secret stays so"),
         pytest.param("1BA 2BA", "", "", "", False, id="began before the record"),
         pytest.param(f"{ROUND_3} 1C", "C", "A", "AB", False, id="restored with another secret"),
+        pytest.param("1A 1BC 2BC", "B", "", "", True, id="restored with two other secrets"),
+        pytest.param("1A 1CB 2CB 1C 2C", "C", "", "", False, id="their second one was the old one"),
+        pytest.param("1A 1X 1BA", "A", "", "AB", True, id="corrected to the file of round 2"),
     ],
 )
 def test_stages(script, current, retired, links, is_rotating):
@@ -62,3 +65,8 @@ def test_backup_from_round_1_is_restored_with_the_new_secret():
 def test_wrong_secret_of_a_restore_can_be_corrected():
     assert record_after("1A 1X").replaced == "A"
     assert record_after("1A 1X 1A") == record_after("1A")
+
+
+def test_cluster_that_is_created_in_round_1_finishes_like_any_other():
+    new_cluster = RotationRecord(is_provisional=True)
+    assert record_after(ROUND_3.removeprefix("1A "), record=new_cluster) == record_after(ROUND_3)

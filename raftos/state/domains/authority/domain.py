@@ -38,8 +38,18 @@ def preview(db: sqlite3.Connection, report: ReportSecrets) -> RotationRecord:
     return after_report(load(db), report, members)
 
 
-def _store(db: sqlite3.Connection, record: RotationRecord, context: Context) -> None:
+def start_record(db: sqlite3.Connection) -> None:
+    """Start the record of a new cluster, which cannot be in a rotation from an earlier level."""
+    if enabled_level(db) >= AUTHORITY_LINKS_SINCE:
+        _write(db, RotationRecord(is_provisional=True))
+
+
+def _write(db: sqlite3.Connection, record: RotationRecord) -> None:
     db.execute("REPLACE INTO secret_rotation VALUES (1, ?)", (msgspec.msgpack.encode(record),))
+
+
+def _store(db: sqlite3.Connection, record: RotationRecord, context: Context) -> None:
+    _write(db, record)
     context.counts[CHANGES] += 1
 
 

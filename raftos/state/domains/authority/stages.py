@@ -7,13 +7,14 @@
 | all have B first, and one has dropped A                   | A is retired, and B is current     |
 | B was used, but all have A first, and one has dropped B   | B is retired, and linked to A      |
 | B was never used, and none has it any more                | B is forgotten, and may come again |
-| the leader has neither                                    | its secret replaces A              |
+| the leader has neither                                    | its first secret replaces A        |
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from raftos.state.domains.authority.types import ReportSecrets, RotationRecord
@@ -22,7 +23,9 @@ from raftos.state.domains.authority.types import ReportSecrets, RotationRecord
 def after_report(record: RotationRecord, report: ReportSecrets, members: Collection[str]) -> RotationRecord:
     """Return the record after a report. `members` are the ids of all registered members."""
     if not record.knows(report.secret_ids):
-        return _start_over(record, report.secret_ids)
+        if not _can_start_over(record, report.secret_ids):
+            return record
+        record = _start_over(record, report.secret_ids)
     reports = {member: ids for member, ids in record.reports.items() if member in members}
     # An entry with only the current secret thus shows that its member has dropped another.
     if report.member in reports or report.secret_ids != (record.current,):
@@ -35,15 +38,22 @@ def after_report(record: RotationRecord, report: ReportSecrets, members: Collect
     return record
 
 
+def _can_start_over(record: RotationRecord, secret_ids: tuple[str, ...]) -> bool:
+    if any(secret_id in record.retired for secret_id in secret_ids):
+        return False
+    # A rotation from before the upgrade may be in any round, and has clients of both CAs.
+    return record.has_started or len(secret_ids) == 1
+
+
 def _start_over(record: RotationRecord, secret_ids: tuple[str, ...]) -> RotationRecord:
     """Take an unknown secret as the current one. Nothing is retired, so a wrong file can be corrected."""
-    if any(secret_id in record.retired for secret_id in secret_ids):
-        return record
-    current = secret_ids[0] if len(secret_ids) == 1 else ""  # Of two, either may be the old one.
-    replaced = record.replaced or record.current
-    if replaced == current:
-        replaced = ""
-    return RotationRecord(current=current, retired=record.retired, links=record.links, replaced=replaced)
+    former = record.replaced or record.current
+    history = RotationRecord(retired=record.retired, links=record.links)
+    if former in secret_ids:
+        return replace(history, current=former)
+    # Two secrets count as round 1, where neither CA signs the other. That is safe whichever is the old one.
+    is_provisional = True if len(secret_ids) > 1 else UNSET
+    return replace(history, current=secret_ids[0], replaced=former, is_provisional=is_provisional)
 
 
 def _begin(record: RotationRecord, report: ReportSecrets) -> RotationRecord:
@@ -81,7 +91,8 @@ def _retire(record: RotationRecord, secret_id: str, successor: str) -> RotationR
 
 
 def _end(record: RotationRecord) -> RotationRecord:
-    return _without_confirmed(replace(record, incoming="", is_incoming_used=False, pending=()))
+    ended = replace(record, incoming="", is_incoming_used=False, pending=(), is_provisional=UNSET)
+    return _without_confirmed(ended)
 
 
 def _without_confirmed(record: RotationRecord) -> RotationRecord:

@@ -26,7 +26,7 @@ class AuthorityLink(msgspec.Struct, frozen=True):
 
 class RotationRecord(msgspec.Struct, frozen=True, kw_only=True):
     current: str = ""
-    """The secret that was last the only one. Empty until the record starts."""
+    """The secret that was last the only one. Empty until a leader has reported it."""
     incoming: str = ""
     """The new secret of the rotation in progress."""
     is_incoming_used: bool = False
@@ -40,6 +40,16 @@ class RotationRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The links from retired CAs, the oldest first."""
     replaced: str = ""
     """The secret that gave way without a rotation, as in a restore, until it is linked."""
+    is_provisional: bool | msgspec.UnsetType = msgspec.UNSET
+    """True from a cluster's creation or restore until it has had a single secret.
+
+    Meanwhile, the first of two secrets counts as `current`, although it may be the new one.
+    """
+
+    @property
+    def has_started(self) -> bool:
+        """False in an upgraded cluster until it has had a single secret."""
+        return bool(self.current or self.is_provisional)
 
     @property
     def is_rotating(self) -> bool:

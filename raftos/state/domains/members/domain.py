@@ -11,6 +11,7 @@ from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain
+from raftos.state.domains.authority.domain import start_record
 from raftos.state.domains.members.types import (
     ANSWERS,
     MAX_MEMBERS,
@@ -119,6 +120,7 @@ def apply_register(
         )
     if enables_level and not context.counts[CLUSTER_LEVEL]:
         context.enable(command.level)
+        start_record(db)
     known = db.execute(_STATE, (command.id,)).fetchone()
     state, known_since_ms = known or (None, None)
     since_ms = known_since_ms if state == "alive" else context.time_ms
