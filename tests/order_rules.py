@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
-from raftos.state.domains.agents.domain import everyone
+from raftos.state.domains.agents.domain import all_agents
 from raftos.state.domains.tasks import NUMBER_BITS, PENDING, Demand
 from raftos.state.domains.tasks.lifecycle import demand_of
 from raftos.state.domains.tasks.queries import open_submissions, open_tasks, submission_of_task
@@ -25,7 +25,7 @@ class Outcome:
 
     def __init__(self, db, assignments, now_ms, limits, excused):
         self.now_ms, self.limits, self.excused = now_ms, limits, excused
-        self.nodes = {each.name: each for each in everyone(db) if each.state == "alive"}
+        self.nodes = {each.name: each for each in all_agents(db) if each.state == "alive"}
         self.given = {task: each.node for each in assignments for task in each.tasks}
         self.requests = {}
         for each in open_submissions(db, 0, 2**62):

@@ -20,7 +20,7 @@ from bench.harness.figures import parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos import AsyncClient
 from raftos.client.contexts import resolve
-from raftos.rpc.agents import Assigned, Ended, Sync
+from raftos.rpc.agents import Assigned, Ended, Heartbeat
 from raftos.state.domains.tasks import CORE, Usage
 from raftos_cli.bench.fake_agents import Actor, Key
 from raftos_cli.bench.tasks import ACTING, acting, report
@@ -63,7 +63,7 @@ def start_only_with_room(actor: Actor, cores: int) -> None:
     """Make an actor request the start of a queued task only when it has a free core, as an agent does."""
     report_all = actor.report
 
-    def report_some() -> Sync:
+    def report_some() -> Heartbeat:
         sync = report_all()
         room = cores - len(running([actor]))
         starts = sync.starts[: max(0, room)]

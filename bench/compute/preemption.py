@@ -110,11 +110,11 @@ class Replay:
 
     def _end(self, number: int, exit_code: int | None) -> None:
         del self._started_ms[number]
-        places = (
-            (task, at) for task, at in self._cluster.cache.places.items() if task >> NUMBER_BITS == number
+        locations = (
+            (task, at) for task, at in self._cluster.cache.locations.items() if task >> NUMBER_BITS == number
         )
         self._cluster.ok(
-            tasks.Finish(tuple(Ending(at.node, task, at.attempt, exit_code) for task, at in places))
+            tasks.Finish(tuple(Ending(at.node, task, at.attempt, exit_code) for task, at in locations))
         )
 
 

@@ -33,7 +33,7 @@ from raftos.client.contexts import resolve
 from raftos.common.limits import LEASE_GRACE_S
 from raftos.errors import Unavailable
 from raftos.levels import LEVEL
-from raftos.rpc.agents import About, Ended, Sync, Told
+from raftos.rpc.agents import About, Ended, Heartbeat, HeartbeatResponse
 from raftos_cli.bench.fake_agents import Actor
 from raftos_cli.bench.tasks import ACTING, SLOW_HEARTBEAT, connected
 from tests.varied_work import GIB, Job, draw_jobs, draw_node
@@ -48,7 +48,7 @@ Figures = dict[str, float]
 
 
 class Nodes:
-    def __init__(self, send: Callable[[Sync], Awaitable[Told]]) -> None:
+    def __init__(self, send: Callable[[Heartbeat], Awaitable[HeartbeatResponse]]) -> None:
         self.actors: list[Actor] = []
         self.runners: list[asyncio.Task[None]] = []
         self.killed = 0

@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.agent.accounts import Account
 from raftos.common.limits import LEASE_GRACE_S, LEASE_SHARE, MIN_LEASE_S
-from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told, Wanted
+from raftos.rpc.agents import Assigned, Attempt, Ended, Heartbeat, HeartbeatResponse, Stop, Wanted
 from raftos.state.domains.tasks import CORE
 from raftos.state.domains.tasks.instance import STAGING, ImageDigests, InstanceOptions, SessionOptions
 
@@ -243,7 +243,9 @@ class Attempts:
 
     # Applying heartbeat responses.
 
-    def apply_response(self, sync: Sync, sent_s: float, response: Told, now_s: float) -> None:
+    def apply_response(
+        self, sync: Heartbeat, sent_s: float, response: HeartbeatResponse, now_s: float
+    ) -> None:
         """Apply the response to the heartbeat sent at `sent_s`. Leases count from that time."""
         # A cancelled attempt keeps its lease, which would otherwise end before its grace period.
         revoked = {run_of(each.task, each.attempt) for each in response.stop if not each.cancelled}

@@ -12,7 +12,7 @@ import structlog
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.errors import UNDECODABLE, InvalidInput, RaftosError
-from raftos.rpc.agents import RETURN, Errand, Return
+from raftos.rpc.agents import RETURN, AgentCall, Return
 from raftos.rpc.base import MEMBER, Served
 
 CALL_TIMEOUT_S = 2.0
@@ -30,7 +30,7 @@ class CallHandler:
         self._in_flight: dict[str, asyncio.Task[None]] = {}
         self._members: dict[str, Core] = {}
 
-    def take(self, errands: Iterable[Errand]) -> None:
+    def take(self, errands: Iterable[AgentCall]) -> None:
         """Start the calls that are not already in progress."""
         for call in errands:
             if call.id not in self._in_flight:
@@ -44,7 +44,7 @@ class CallHandler:
         for core in self._members.values():
             await core.close()
 
-    async def _handle(self, call: Errand) -> None:
+    async def _handle(self, call: AgentCall) -> None:
         try:
             outcome = Return(call.id, await self._dispatch(call))
         except RaftosError as error:
@@ -56,7 +56,7 @@ class CallHandler:
                 "could not return the result of a call to the member", verb=call.verb, reason=error.message
             )
 
-    async def _dispatch(self, call: Errand) -> bytes:
+    async def _dispatch(self, call: AgentCall) -> bytes:
         served = self._served.get(call.verb)
         if served is None:
             raise InvalidInput("this node does not support the request; upgrade it")

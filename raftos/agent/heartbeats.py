@@ -44,7 +44,7 @@ from raftos.levels import (
     VOLUMES_SINCE,
 )
 from raftos.rpc import agents
-from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, Errand, Load, Sync
+from raftos.rpc.agents import IDLE_SYNC, SYNC, URGENT_SYNC, About, AgentCall, Heartbeat, Load
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.agents import SHUTTING_DOWN, VOLUME_ROOT
 from raftos.state.domains.tasks.spec import MAX_NAMES
@@ -134,7 +134,7 @@ class Heartbeats:
         self._load = load
         self._volumes = volumes
         self._stopping: tuple[agents.Stop, ...] = ()
-        self.on_calls: Callable[[Sequence[Errand]], None] | None = None
+        self.on_calls: Callable[[Sequence[AgentCall]], None] | None = None
         """Handles the RPCs that arrive in heartbeat responses, for an agent without an API listener."""
         self._in_flight: set[asyncio.Task[None]] = set()
         self._reporting: asyncio.Task[None] | None = None
@@ -227,7 +227,7 @@ class Heartbeats:
         self._reporting = reporting or self._reporting
         about = self._about()
         holder = self._settings.holder if self._cluster_level >= AGENT_HOLDERS_SINCE else ""
-        heartbeat = Sync(
+        heartbeat = Heartbeat(
             agent=self._settings.id, about=about if self._introduce or about != self._sent_about else None,
             load=self._current_load(), held=held, starts=starts, ends=ends,
             wait_ms=wait_ms if self._cluster_level else 0,
@@ -260,7 +260,9 @@ class Heartbeats:
         if number == self._last_regular:
             self._schedule_next(delay_s)
 
-    def _apply_response(self, heartbeat: Sync, sent_s: float, response: agents.Told) -> None:
+    def _apply_response(
+        self, heartbeat: Heartbeat, sent_s: float, response: agents.HeartbeatResponse
+    ) -> None:
         self._introduce = response.introduce
         self._cluster_level = response.level
         if response.is_copy and not self._is_copy:
@@ -274,17 +276,19 @@ class Heartbeats:
             self.registered.set()
             self._on_secrets(response.secret_ids)
 
-    def _usable_part(self, heartbeat: Sync, response: agents.Told) -> agents.Told:
+    def _usable_part(
+        self, heartbeat: Heartbeat, response: agents.HeartbeatResponse
+    ) -> agents.HeartbeatResponse:
         is_anonymous = heartbeat.holder != self._settings.holder and not heartbeat.held
         if is_anonymous and response.level >= AGENT_HOLDERS_SINCE:  # A copy may have got the same response.
-            return agents.Told(
+            return agents.HeartbeatResponse(
                 introduce=True, level=response.level, cluster_id=response.cluster_id, is_copy=self._is_copy
             )
         if response.assigned and not self.accepts_work:
             return msgspec.structs.replace(response, assigned=(), next_ms=int(RETRY_S * 1000))
         return response
 
-    def _delay_after(self, heartbeat: Sync, response: agents.Told) -> float:
+    def _delay_after(self, heartbeat: Heartbeat, response: agents.HeartbeatResponse) -> float:
         is_repeated = response.stop == self._stopping
         self._stopping = response.stop
         if response.is_copy and heartbeat.holder and not heartbeat.is_copy:
@@ -356,7 +360,7 @@ class Heartbeats:
                 labels.setdefault(name, value)
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)
 
-    def _has_unreported(self, heartbeat: Sync) -> bool:
+    def _has_unreported(self, heartbeat: Heartbeat) -> bool:
         """Whether the agent has task starts or ends that this heartbeat did not report."""
         _, starts, ends = self._report()
         return any(each not in heartbeat.starts for each in starts) or any(

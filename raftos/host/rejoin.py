@@ -17,7 +17,7 @@ import msgspec
 
 from raftos.client.core import Core
 from raftos.errors import NotFound, RaftosError
-from raftos.rpc.agents import SYNC, About, Assigned, Ended, Stop, Sync
+from raftos.rpc.agents import SYNC, About, Assigned, Ended, Heartbeat, Stop
 from raftos.rpc.cluster import REMOVE, Remove
 from raftos.state.domains import agents
 from raftos.state.domains.tasks.spec import MAX_NAMES
@@ -52,7 +52,9 @@ async def _report_stopped_tasks(core: Core, agent_id: str, name: str) -> None:
     ends = tuple[Ended, ...]()
     deadline = time.monotonic() + REPORT_S
     while time.monotonic() < deadline:
-        told = await core.ask(SYNC, Sync(agent=agent_id, about=about, ends=ends, holder=agent.holder or ""))
+        told = await core.ask(
+            SYNC, Heartbeat(agent=agent_id, about=about, ends=ends, holder=agent.holder or "")
+        )
         attempts: list[Assigned | Stop] = [*told.assigned, *told.stop]
         if not (attempts or told.introduce):
             return

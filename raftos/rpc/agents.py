@@ -296,6 +296,11 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         )
 
 
+# Use these names in code. The classes keep theirs, which are the names of released OpenAPI schemas.
+Heartbeat = Sync
+HeartbeatResponse = Told
+AgentCall = Errand
+
 SYNC = Verb(
     name="agents.sync",
     request=Sync,

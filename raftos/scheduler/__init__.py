@@ -2,6 +2,8 @@
 
 A **submission** is one task or an array of them. A task's id starts with that of its submission, which is
 `task >> NUMBER_BITS`. A **principal** is the user or token that owns it. An **attempt** is one run of a task.
+A **demand** is what one task needs: resources, labels and a feature level. A node's **room** is its free
+capacity. A **group** is a set of tasks that start together, and an **instance** is a task of a service.
 
 `loop.py` drives everything. It keeps `cache.py` up to date from committed events, calls the planners, which
 do no I/O, and commits their commands.
@@ -17,6 +19,15 @@ do no I/O, and commits their commands.
 
 If no other task waits, `fast_path.py` assigns a task in the log entry that submits it. `prefetch.py` queues
 short tasks on busy nodes, and `waiting.py` explains why the others are pending.
+
+Free capacity can be set aside in four ways:
+
+| name          | sets aside                         | for                                          |
+|---------------|------------------------------------|----------------------------------------------|
+| `Reservation` | nodes, as their tasks end          | a large task or a group that fits nowhere    |
+| `Claim`       | the resources of preempted tasks   | the task that displaced them                 |
+| `Hold`        | the resources of an ended instance | its successor                                |
+| `withheld`    | what is left of an owner's limit   | that owner's task which waits for this limit |
 
 **How a task is preempted** (`preemption.py`)
 

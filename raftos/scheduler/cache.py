@@ -3,7 +3,7 @@
 The cache is loaded from the tables when a member becomes leader, and then follows committed events. Planning
 assigns nothing in it, so a plan that is rejected or lost leaves no trace.
 
-`queues` has the unfinished submissions, and `places` the location of each task that is on a node.
+`queues` has the unfinished submissions, and `locations` the location of each task that is on a node.
 The submissions that can be placed are in the index `ready`. Nodes are in `ranking`, a heap with the least
 used first, whose outdated entries are skipped.
 """
@@ -35,7 +35,7 @@ from raftos.scheduler.nodes import (
 )
 from raftos.scheduler.queues import Queue, TaskStats
 from raftos.scheduler.search import Search
-from raftos.scheduler.shares import Owner, Shares, add_needs
+from raftos.scheduler.shares import Shares, SubmissionInfo, add_needs
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import (
     ASSIGNED,
@@ -61,7 +61,7 @@ NODE_BACKOFF_MS = 60_000
 """How long a node gets no tasks after `FAILED_STARTS` consecutive failed starts."""
 LOAD_STEPS = 10
 """Node load is rounded down to tenths, so that the order of nodes does not change with every heartbeat."""
-AHEAD_MS = 300
+PREFETCH_MS = 300
 """How much work a node may prefetch. A task is short if two fit into this time."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
@@ -70,8 +70,8 @@ _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 class SchedulerCache:
     """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
-    def __init__(self, owner_of: Callable[[int], Owner] = lambda _: Owner()) -> None:  # noqa: PLR0915 - fields
-        self._owner_of = owner_of
+    def __init__(self, info_of: Callable[[int], SubmissionInfo] = lambda _: SubmissionInfo()) -> None:  # noqa: PLR0915 - fields
+        self._info_of = info_of
         self._now_ms = 0
         self.shares = Shares()
         self.reserving: dict[int, None] = {}
@@ -79,13 +79,14 @@ class SchedulerCache:
         self.reservations: dict[str, Reservation] = {}
         """Those of the last round of placement, by node."""
         self.first_slots: Callable[[int, int], FirstSlots] = lru_cache(4)(lambda _submission, _second: {})
+        """Returns the memo that `reservations.py` fills for a submission during one second."""
         self.placing: dict[asyncio.Task[object], list[Assignment]] = {}
         """The placement rounds whose `tasks.Assign` command is in flight."""
         self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}
         """The tasks and nodes of the `tasks.AssignNew` commands in flight, by log index."""
         self.nodes: dict[str, Node] = {}
         self.active: dict[str, Node] = {}
-        """The nodes, without those that failure detection has found down, silent and without tasks."""
+        """The nodes, without those that failure detection has found down, unresponsive and without tasks."""
         self.fleet = Fleet(self.nodes)
         self.names: dict[str, str] = {}
         """The name of each agent, by its id."""
@@ -94,14 +95,15 @@ class SchedulerCache:
         """The ids of the submissions whose pending tasks a new leader has yet to load."""
         self.ready = ReadyIndex()
         self.searches: defaultdict[tuple[str, int], Search] = defaultdict(Search)
+        """Reused by later rounds. The key is "free" or "reservable", and the number of reservations."""
         self.searched_rooms: dict[str, Room] = {}
         """The rooms of the last round of placement, if it spent its budget before it placed a task."""
         self.withheld: dict[str, set[str]] = {}
         """The limits that the last round kept free for each principal's large tasks."""
         self.short: set[int] = set()
         """The submissions whose tasks may be prefetched."""
-        self.places: dict[int, TaskLocation] = {}
-        self.ahead: dict[int, None] = {}
+        self.locations: dict[int, TaskLocation] = {}
+        self.unstarted: dict[int, None] = {}
         """Tasks that are assigned to a node but not yet allowed to start."""
         self.instances: dict[int, str] = {}
         """The service of each task that is an instance, as the service planner last saw it."""
@@ -114,10 +116,8 @@ class SchedulerCache:
         """For each requeued task, the node on which its last attempt failed or was lost."""
         self.failures = Failures()
         self.delays: list[tuple[int, int]] = []
-        """A heap of (earliest start time, task id) for delayed tasks. An entry is ignored if its task is no
-        longer delayed, that is, not in the set `asleep`.
-        """
-        self.asleep: set[int] = set()
+        """A heap of (earliest start time, task id). An entry is ignored unless its task is in `delayed`."""
+        self.delayed: set[int] = set()
         """Pending tasks that are delayed, for example by a retry backoff, and may not be placed yet."""
         self.ranking: list[Ranked] = []
         self._usage_changed: dict[str, None] = {}
@@ -133,7 +133,7 @@ class SchedulerCache:
         self.unexplained: set[int] = set()
         """The submissions that are not ready, and whose stored reason is outdated."""
         self.explained: set[int] = set()
-        """The submissions that are ready, and have a stored reason."""
+        """The submissions that are ready, and have a stored reason for their wait."""
         self.has_blocked = False
         """Whether any submission was blocked in this term because its secrets could not be delivered."""
         self.has_ended = False
@@ -161,10 +161,10 @@ class SchedulerCache:
             queue.explained = submission.explained
         for task in tasks:
             if task.state == PENDING:
-                self._wait(task.id, task.not_before_ms, now_ms)
+                self._enqueue(task.id, task.not_before_ms, now_ms)
             else:
                 self._place(task.id, TaskLocation(task.node or "", task.attempt, task.state), task.since_ms)
-                self.places[task.id].is_killed = task.reason == KILLED
+                self.locations[task.id].is_killed = task.reason == KILLED
             if task.attempts:
                 self.failures.load(self.queues[task.id >> NUMBER_BITS], task, now_ms)
             self._note_preempted(task.id, task.reason or "")
@@ -201,14 +201,14 @@ class SchedulerCache:
 
     def note_explained(self, explained: Iterable[tuple[int, str]]) -> None:
         """Record the committed explanations, as (submission, reason), of why tasks are still pending."""
-        for number, reason in explained:
-            queue = self.queues.get(number)
+        for submission, reason in explained:
+            queue = self.queues.get(submission)
             if queue is not None:
                 queue.explained = reason
                 self._track_reason(queue)
                 self._note_service(queue)
 
-    def forget(self, name: str) -> None:
+    def mark_removed(self, name: str) -> None:
         """Mark a node as removed. Its tasks stay assigned to it until they are declared lost."""
         node = self.nodes.get(name)
         if node is not None:
@@ -245,10 +245,12 @@ class SchedulerCache:
         return agents
 
     def _submitted(self, event: dict[str, Any], now_ms: int) -> None:
-        number = int(event["id"])
-        queue = self._queue(number, _demand(event["demand"]), now_ms, waits=event["waits"])
-        first_task = (number << NUMBER_BITS) | event["first"]
-        if number not in self.unloaded:  # Otherwise they are loaded later, after the array's earlier tasks.
+        submission = int(event["id"])
+        queue = self._queue(submission, _demand(event["demand"]), now_ms, waits=event["waits"])
+        first_task = (submission << NUMBER_BITS) | event["first"]
+        if (
+            submission not in self.unloaded
+        ):  # Otherwise they are loaded later, after the array's earlier tasks.
             queue.waiting.update(dict.fromkeys(range(first_task, first_task + event["count"])))
         self._update_readiness(queue)
 
@@ -260,6 +262,7 @@ class SchedulerCache:
             self._update_readiness(queue)
 
     def _assigned(self, event: dict[str, Any], now_ms: int) -> None:
+        """Move tasks from their queue to a node. A prefetched task counts as running, as it may start."""
         state = RUNNING if event["started"] else ASSIGNED
         for name, attempt in zip(event["tasks"], event["attempts"], strict=True):
             task = task_of(name)
@@ -270,13 +273,14 @@ class SchedulerCache:
         self._updates.setdefault(event["node"], [])
 
     def _started(self, event: dict[str, Any], now_ms: int) -> None:
+        """Record that assigned tasks may start, as their node has requested."""
         started = self._updates.setdefault(event["node"], [])
         for task in map(task_of, event["tasks"]):
-            location = self.places[task]
+            location = self.locations[task]
             queue = self.queues[task >> NUMBER_BITS]
             location.state = RUNNING
             self._set_end(task, location, now_ms + queue.limit_ms)
-            self.ahead.pop(task, None)
+            self.unstarted.pop(task, None)
             self._note_service(queue)
             started.append((task, location.attempt))
             self._observe_wait(task, now_ms)
@@ -284,7 +288,7 @@ class SchedulerCache:
             # When tasks run as a group, every task needs the ports of the group's first task. Once that
             # task starts, notify the nodes of the remaining tasks.
             if rank_of(task, together) == 0:
-                for peer in filter(None, map(self.places.get, range(task + 1, task + together))):
+                for peer in filter(None, map(self.locations.get, range(task + 1, task + together))):
                     self._updates.setdefault(peer.node, [])
 
     def _observe_wait(self, task: int, now_ms: int) -> None:
@@ -296,16 +300,16 @@ class SchedulerCache:
             if "reason" in event:
                 self._note_preempted(task, event["reason"])
                 continue
-            self.places[task].state = STOPPING
-            self.places[task].is_killed = "force" in event
-            self.ahead.pop(task, None)
+            self.locations[task].state = STOPPING
+            self.locations[task].is_killed = "force" in event
+            self.unstarted.pop(task, None)
             self._note_service(self.queues[task >> NUMBER_BITS])
             self.cancelled.add(task >> NUMBER_BITS)
         self._updates.setdefault(event["node"], [])
 
     def _note_preempted(self, task: int, reason: str) -> None:
         """If the reason is a preemption, record the victim and the submission that displaced it."""
-        if reason.startswith(PREEMPTED) and task in self.places:
+        if reason.startswith(PREEMPTED) and task in self.locations:
             self.preemption.victims[task] = reason
         displacer = reason.removeprefix(f"{PREEMPTED}task ")
         if displacer != reason and displacer.isdecimal():
@@ -313,10 +317,10 @@ class SchedulerCache:
 
     def _returned(self, event: dict[str, Any], now_ms: int) -> None:
         """Take tasks off their nodes and queue them again, as after a failure, a loss or a preemption."""
-        number = int(event["id"])
+        submission = int(event["id"])
         why = event["why"]
-        if event["demand"] is not None:
-            retried = self._queue(number, _demand(event["demand"]), now_ms, waits=False)
+        if event["demand"] is not None:  # A manual retry, whose submission may have left the cache.
+            retried = self._queue(submission, _demand(event["demand"]), now_ms, waits=False)
             retried.waits = event.get("waits", False)
             self._update_readiness(retried)
             self._ended_now.clear()
@@ -326,24 +330,24 @@ class SchedulerCache:
                 if why not in {"recalled", "preempted"} or location.node_fault:
                     self.previous_node[task] = location.node
                 if why == "failed":
-                    self.failures.note_failure(self.queues[number], task, location, now_ms)
+                    self.failures.note_failure(self.queues[submission], task, location, now_ms)
                 self._note_start(location.node, now_ms, failed=why == "not_started" or location.node_fault)
             # One log entry can requeue a task and then cancel it, because a task that must run together with
             # it failed. The `ended` event is delivered first, so do not queue such a task again.
-            queue = self.queues.get(number)
+            queue = self.queues.get(submission)
             if queue and task not in self._ended_now:
                 if queue.demand.together or why == "preempted":
                     queue.requeued[task] = None
-                self._wait(task, event["not_before_ms"], now_ms)
+                self._enqueue(task, event["not_before_ms"], now_ms)
                 if why == "retried":
-                    self.failures.forget(queue, task)
+                    self.failures.clear_task(queue, task)
                 self.failures.note_queued(task, max(now_ms, event["not_before_ms"]))
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
         """Remove tasks that have ended, and their submission if they were its last."""
         self.stats.ended[event["state"]] += len(event["tasks"])
-        number = int(event["id"])
-        first_task = number << NUMBER_BITS  # `task_of` validates each name, which is slow.
+        submission = int(event["id"])
+        first_task = submission << NUMBER_BITS  # `task_of` validates each name, which is slow.
         ended = [first_task | int(name.partition(".")[2] or 0) for name in event["tasks"]]
         for task in ended:
             location = self._unplace(task)
@@ -351,16 +355,16 @@ class SchedulerCache:
                 self._leave_queue(task)
                 continue
             self._note_outcome(task, location, event["state"], now_ms)
-        queue = self.queues.get(number)
+        queue = self.queues.get(submission)
         if queue:
             self._update_readiness(queue)
         if event["state"] != "succeeded":
             self._ended_now.update(ended)
         if event["state"] == "cancelled" and event["open"]:
-            self.cancelled.add(number)
+            self.cancelled.add(submission)
         if not event["open"]:
             self.has_ended = True
-            self._drop(number)
+            self._drop(submission)
 
     def _note_outcome(self, task: int, location: TaskLocation, state: str, now_ms: int) -> None:
         """Record a task's final state in the history of failures that placement avoids nodes by."""
@@ -368,26 +372,26 @@ class SchedulerCache:
         if state != "succeeded":
             if state == "failed":
                 self.failures.note_failure(queue, task, location, now_ms)
-            self.failures.forget(queue, task)
+            self.failures.clear_task(queue, task)
             return
         self._note_start(location.node, now_ms, failed=False)
         queue.succeeded_on[location.node] = None
-        if queue.number in self.failures or location.node in self.failures.evidence:
+        if queue.submission in self.failures or location.node in self.failures.evidence:
             ranks = queue.ranks_of(task)
-            is_last_rank = self.places.keys().isdisjoint(ranks) and self.asleep.isdisjoint(ranks)
+            is_last_rank = self.locations.keys().isdisjoint(ranks) and self.delayed.isdisjoint(ranks)
             self.failures.note_success(queue, task, location.node, now_ms, is_last_rank=is_last_rank)
 
-    def hold(self, number: int) -> None:
+    def begin_cancellation(self, submission: int) -> None:
         """Stop placing a submission's tasks during its cancellation, which can span many log entries."""
         self.has_ended = True
-        queue = self.queues.get(number)
+        queue = self.queues.get(submission)
         if queue is not None:
             queue.waits = True
             self._update_readiness(queue)
 
-    def block(self, number: int, reason: str) -> None:
+    def block(self, submission: int, reason: str) -> None:
         """Block the placement of a submission's tasks; an empty reason unblocks it."""
-        queue = self.queues[number]
+        queue = self.queues[submission]
         if queue.blocked != reason:
             queue.blocked = reason
             self.has_blocked = True
@@ -396,62 +400,62 @@ class SchedulerCache:
 
     # Tracking pending and assigned tasks
 
-    def _queue(self, number: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
+    def _queue(self, submission: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
         """Return a submission's queue, creating it if necessary."""
-        queue = self.queues.get(number)
+        queue = self.queues.get(submission)
         if queue is None:
-            principal, is_sensitive, limit_ms, service, name, retries = self._owner_of(number)
+            principal, is_sensitive, limit_ms, service, name, retries = self._info_of(submission)
             queue = Queue(
-                number, demand, principal, since_ms, waits, is_sensitive, limit_ms, service, name, retries
+                submission, demand, principal, since_ms, waits, is_sensitive, limit_ms, service, name, retries
             )
-            self.queues[number] = queue
+            self.queues[submission] = queue
             self.stats.sessions += demand.session
             self.shares.add_submission(principal)
             if demand.secrets:
-                self.unchecked.add(number)
+                self.unchecked.add(submission)
         return queue
 
     def _update_readiness(self, queue: Queue) -> None:
         """Add a submission to the index if it has tasks ready to place; otherwise remove it."""
         self.stats.waiting_tasks += len(queue.waiting) - queue.counted
         queue.counted = len(queue.waiting)
-        if queue.number in self.failures:
-            self.failures.outdated[queue.number] = None
+        if queue.submission in self.failures:
+            self.failures.outdated[queue.submission] = None
         # A group starts only as a whole, and a new leader may have loaded only a part of it.
-        may_lack_ranks = queue.demand.together and queue.number in self.unloaded
+        may_lack_ranks = queue.demand.together and queue.submission in self.unloaded
         if queue.placeable() > 0 and not may_lack_ranks:
-            self.ready.changed[queue.number] = queue
+            self.ready.changed[queue.submission] = queue
         else:
-            self.ready.remove(queue.number)
-            self.reserving.pop(queue.number, None)
+            self.ready.remove(queue.submission)
+            self.reserving.pop(queue.submission, None)
         self._track_reason(queue)
         self._note_service(queue)
 
     def _track_reason(self, queue: Queue) -> None:
         """Record whether the stored reason for a submission's wait needs a review by `waiting.py`."""
-        self.explained.discard(queue.number)
-        self.unexplained.discard(queue.number)
+        self.explained.discard(queue.submission)
+        self.unexplained.discard(queue.submission)
         if queue.explained == queue.unready_reason or queue.waits:
             return
         if queue.placeable() > 0:
-            self.explained.add(queue.number)
+            self.explained.add(queue.submission)
         else:
-            self.unexplained.add(queue.number)
+            self.unexplained.add(queue.submission)
 
     def _note_service(self, queue: Queue) -> None:
         if queue.service:
             self.changed_services[queue.service] = None
 
-    def _wait(self, task: int, not_before_ms: int, now_ms: int) -> None:
+    def _enqueue(self, task: int, not_before_ms: int, now_ms: int) -> None:
         """Queue a pending task, or delay it until `not_before_ms`."""
         queue = self.queues[task >> NUMBER_BITS]
         if not_before_ms > now_ms:
             if not_before_ms != PARKED_MS:  # A parked task waits for an event, not for a time.
                 heapq.heappush(self.delays, (not_before_ms, task))
-            self.asleep.add(task)
+            self.delayed.add(task)
             queue.waiting.pop(task, None)
         else:
-            self.asleep.discard(task)
+            self.delayed.discard(task)
             queue.waiting[task] = None
         self._update_readiness(queue)
 
@@ -459,17 +463,18 @@ class SchedulerCache:
         """Requeue the delayed tasks whose earliest start time has passed, and review avoided nodes."""
         while self.delays and self.delays[0][0] <= now_ms:
             _, task = heapq.heappop(self.delays)
-            if task in self.asleep:
+            if task in self.delayed:
                 self.changes += 1
-                self._wait(task, 0, now_ms)
-        for queue in self.failures.review(self.fleet, self.places, now_ms):
+                self._enqueue(task, 0, now_ms)
+        for queue in self.failures.review(self.fleet, self.locations, now_ms):
             self.changes += 1
-            self.ready.remove(queue.number)
+            self.ready.remove(queue.submission)
             self._update_readiness(queue)
 
     def _leave_queue(self, task: int) -> None:
+        """Remove a pending task from its queue. The caller updates the submission's readiness."""
         self.previous_node.pop(task, None)
-        self.asleep.discard(task)
+        self.delayed.discard(task)
         queue = self.queues.get(task >> NUMBER_BITS)
         if queue is not None:
             queue.waiting.pop(task, None)
@@ -478,13 +483,13 @@ class SchedulerCache:
     def _place(self, task: int, location: TaskLocation, since_ms: int) -> None:
         """Record that a task is on a node, and charge its resources to the node and to its owner."""
         queue = self.queues[task >> NUMBER_BITS]
-        queue.under_way += 1
-        self.shares[queue.principal].hold(queue.demand, 1, self._now_ms)
-        self.reserving.pop(queue.number, None)
+        queue.placed_count += 1
+        self.shares[queue.principal].charge(queue.demand, 1, self._now_ms)
+        self.reserving.pop(queue.submission, None)
         self._update_readiness(queue)
-        self.places[task] = location
+        self.locations[task] = location
         if location.state == ASSIGNED:
-            self.ahead[task] = None
+            self.unstarted[task] = None
         node = self._node(location.node)
         node.tasks.add(task)
         if queue.demand.preemptible:
@@ -504,13 +509,13 @@ class SchedulerCache:
         if end_ms == location.end_ms:
             return
         ends = self.nodes[location.node].ends
-        number = task >> NUMBER_BITS
+        submission = task >> NUMBER_BITS
         # Move the task from the count of its old end to that of the new one.
         for time_ms, change in ((location.end_ms, -1), (end_ms, 1)):
             if time_ms < math.inf:
-                count = ends.pop((time_ms, number), 0) + change
+                count = ends.pop((time_ms, submission), 0) + change
                 if count:
-                    ends[time_ms, number] = count
+                    ends[time_ms, submission] = count
         location.end_ms = end_ms
 
     def hold_for(self, task: int, node: str) -> int | None:
@@ -528,15 +533,15 @@ class SchedulerCache:
 
     def _unplace(self, task: int) -> TaskLocation | None:
         """Remove a task from its node, and return its former location, if any."""
-        location = self.places.pop(task, None)
+        location = self.locations.pop(task, None)
         self.preemption.borrowers.discard(task)
         if location is not None:
-            for tasks in (self.ahead, self.preemption.candidates, self.preemption.victims):
+            for tasks in (self.unstarted, self.preemption.candidates, self.preemption.victims):
                 tasks.pop(task, None)
             queue = self.queues[task >> NUMBER_BITS]
             node = self._node(location.node)
-            queue.under_way -= 1
-            self.shares[queue.principal].hold(queue.demand, -1, self._now_ms)
+            queue.placed_count -= 1
+            self.shares[queue.principal].charge(queue.demand, -1, self._now_ms)
             node.tasks.discard(task)
             self._set_end(task, location, math.inf)
             self._occupy(node, queue, -1)
@@ -556,14 +561,14 @@ class SchedulerCache:
         principal = self.queues[task >> NUMBER_BITS].principal
         self.holds.setdefault(node, {})[task] = Hold(self.instances[task], demand, principal)
 
-    def _drop(self, number: int) -> None:
+    def _drop(self, submission: int) -> None:
         """Remove a submission that has ended."""
-        for numbers in (self.unchecked, self.unexplained, self.explained, self.short):
-            numbers.discard(number)
-        self.ready.remove(number)
-        self.reserving.pop(number, None)
-        self.failures.pop(number, None)
-        queue = self.queues.pop(number, None)
+        for submissions in (self.unchecked, self.unexplained, self.explained, self.short):
+            submissions.discard(submission)
+        self.ready.remove(submission)
+        self.reserving.pop(submission, None)
+        self.failures.pop(submission, None)
+        queue = self.queues.pop(submission, None)
         if queue is not None:
             self.shares[queue.principal].submissions -= 1
             self.stats.sessions -= queue.demand.session
@@ -606,11 +611,13 @@ class SchedulerCache:
         node = self._node(name)
         node.failed_starts = node.failed_starts + 1 if failed else 0
         if node.failed_starts >= FAILED_STARTS:
-            node.rests_until_ms = now_ms + NODE_BACKOFF_MS
+            node.backoff_until_ms = now_ms + NODE_BACKOFF_MS
 
     def failing(self, now_ms: int) -> dict[str, str]:
         """The nodes in backoff after failed starts, by name, each with the reason."""
-        return {node.name: node.obstacle for node in self.active.values() if node.rests_until_ms > now_ms}
+        return {
+            node.name: node.start_error for node in self.active.values() if node.backoff_until_ms > now_ms
+        }
 
     @property
     def has_updates(self) -> bool:
@@ -622,7 +629,7 @@ class SchedulerCache:
         updates, self._updates = self._updates, {}
         return list(updates.items())
 
-    def report(self, name: str, load: float) -> None:
+    def record_load(self, name: str, load: float) -> None:
         """Record the load that a node reported, from 0 to 1."""
         node = self._node(name)
         step = int(load * LOAD_STEPS)
@@ -633,14 +640,14 @@ class SchedulerCache:
     def record_duration(self, task: int, wall_ms: float) -> None:
         """Update a submission's duration estimate. It rises immediately and falls gradually."""
         queue = self.queues.get(task >> NUMBER_BITS)
-        location = self.places.get(task)
+        location = self.locations.get(task)
         if queue is not None and not (location and location.state == STOPPING):  # It would have taken longer.
             previous_ms = wall_ms if queue.estimated_ms is None else queue.estimated_ms
             queue.estimated_ms = max(wall_ms, previous_ms + (wall_ms - previous_ms) / 8)
-            if 2 * queue.estimated_ms <= AHEAD_MS and not (queue.demand.ports or queue.demand.together):
-                self.short.add(queue.number)
+            if 2 * queue.estimated_ms <= PREFETCH_MS and not (queue.demand.ports or queue.demand.together):
+                self.short.add(queue.submission)
             else:
-                self.short.discard(queue.number)
+                self.short.discard(queue.submission)
 
     def rank(self, node: Node) -> None:
         """Update a node's position in the heap of least used nodes, after its usage or state changed."""

@@ -14,7 +14,7 @@ from functools import partial
 import msgspec
 
 from raftos.errors import RaftosError
-from raftos.rpc.agents import Ended, Sync, Told, Wanted
+from raftos.rpc.agents import Ended, Heartbeat, HeartbeatResponse, Wanted
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.command import Command
 from raftos.state.domains import agents
@@ -38,15 +38,17 @@ class HeartbeatCommits:
         self._in_flight: dict[Hashable, asyncio.Task[bool]] = {}
         """The commit of each start, end and registration."""
 
-    async def receive(self, syncs: Sequence[Sync], via: str) -> Callable[[Sync], Told]:
+    async def receive(
+        self, heartbeats: Sequence[Heartbeat], via: str
+    ) -> Callable[[Heartbeat], HeartbeatResponse]:
         """Record heartbeats, confirm leadership, and return the function that builds their responses."""
-        fresh_syncs = [self._without_repeats(sync) for sync in syncs]
-        commands = self._tracker.receive(fresh_syncs, via, time.monotonic())
+        fresh_heartbeats = [self._without_repeats(heartbeat) for heartbeat in heartbeats]
+        commands = self._tracker.receive(fresh_heartbeats, via, time.monotonic())
         # A registration's key is its whole content, so that a changed one is not taken for a repeat.
         registering = {
             command.id: repr(command) for command in commands if isinstance(command, agents.Register)
         }
-        keys = {_key(sync, report) for sync in syncs for report in _reports(sync)}
+        keys = {_key(heartbeat, report) for heartbeat in heartbeats for report in _reports(heartbeat)}
         keys.update(registering.values())
         commands = [
             command
@@ -63,20 +65,22 @@ class HeartbeatCommits:
         if commits:
             await asyncio.wait(commits, timeout=COMMIT_WAIT_S)
         if all(commit.done() and not commit.cancelled() and commit.result() for commit in commits):
-            return self._tracker.answer
+            return self._tracker.respond
         return partial(self._respond_early, set(registering))
 
     def close(self) -> None:
         for commit in self._in_flight.values():
             commit.cancel()
 
-    def _without_repeats(self, sync: Sync) -> Sync:
+    def _without_repeats(self, heartbeat: Heartbeat) -> Heartbeat:
         """Return the heartbeat without the starts and ends whose commit is in flight."""
-        if not any(_key(sync, report) in self._in_flight for report in _reports(sync)):
-            return sync
-        starts = tuple(report for report in sync.starts if _key(sync, report) not in self._in_flight)
-        ends = tuple(report for report in sync.ends if _key(sync, report) not in self._in_flight)
-        return msgspec.structs.replace(sync, starts=starts, ends=ends)
+        if not any(_key(heartbeat, report) in self._in_flight for report in _reports(heartbeat)):
+            return heartbeat
+        starts = tuple(
+            report for report in heartbeat.starts if _key(heartbeat, report) not in self._in_flight
+        )
+        ends = tuple(report for report in heartbeat.ends if _key(heartbeat, report) not in self._in_flight)
+        return msgspec.structs.replace(heartbeat, starts=starts, ends=ends)
 
     async def _commit(self, commands: Sequence[Command], keys: Sequence[Hashable]) -> bool:
         """Commit the commands, and return whether they were applied. If not, the agents repeat them."""
@@ -90,26 +94,26 @@ class HeartbeatCommits:
                 del self._in_flight[key]
         for command, error in zip(commands, errors, strict=True):
             if isinstance(command, agents.Register) and error:
-                self._tracker.refuse(command.id, error.message)
+                self._tracker.reject_registration(command.id, error.message)
         return True
 
-    def _respond_early(self, registering: set[str], sync: Sync) -> Told:
+    def _respond_early(self, registering: set[str], heartbeat: Heartbeat) -> HeartbeatResponse:
         """Respond from what is applied so far. An end is confirmed only once its attempt is closed."""
-        response = self._tracker.answer(sync)
-        places = self._tracker.cache.places
-        if sync.agent in registering and not response.refused:
-            return self._tracker.renew(sync)
+        response = self._tracker.respond(heartbeat)
+        locations = self._tracker.cache.locations
+        if heartbeat.agent in registering and not response.refused:
+            return self._tracker.renew(heartbeat)
         closed = []
         for ended in response.noted:
-            location = places.get(task_of(ended.task))
+            location = locations.get(task_of(ended.task))
             if location is None or location.attempt != ended.attempt:
                 closed.append(ended)
         return msgspec.structs.replace(response, noted=tuple(closed))
 
 
-def _reports(sync: Sync) -> tuple[Wanted | Ended, ...]:
-    return (*sync.starts, *sync.ends)
+def _reports(heartbeat: Heartbeat) -> tuple[Wanted | Ended, ...]:
+    return (*heartbeat.starts, *heartbeat.ends)
 
 
-def _key(sync: Sync, report: Wanted | Ended) -> Hashable:
-    return sync.agent, type(report), report.task, report.attempt
+def _key(heartbeat: Heartbeat, report: Wanted | Ended) -> Hashable:
+    return heartbeat.agent, type(report), report.task, report.attempt

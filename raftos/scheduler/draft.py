@@ -41,7 +41,7 @@ class Draft:
     def __init__(self, cache: SchedulerCache, now_ms: int, in_flight: Iterable[Assignment] = ()) -> None:
         self.cache = cache
         self.now_ms = now_ms
-        self.rooms = {node.name: node.room for node in cache.fleet.nodes if node.rests_until_ms <= now_ms}
+        self.rooms = {node.name: node.room for node in cache.fleet.nodes if node.backoff_until_ms <= now_ms}
         """What is left on each node that accepts tasks and is not in backoff."""
         self.changed: dict[str, Room] = {}
         """The rooms that have changed since the caller cleared this."""
@@ -70,8 +70,8 @@ class Draft:
         self._exhausted: defaultdict[Page, int] = defaultdict(int)
         """For each page, the rows with no task left to place."""
         for assignment in in_flight:
-            for number, tasks in groupby(assignment.tasks, lambda task: task >> NUMBER_BITS):
-                queue = cache.queues.get(number)
+            for submission, tasks in groupby(assignment.tasks, lambda task: task >> NUMBER_BITS):
+                queue = cache.queues.get(submission)
                 if queue is None:
                     continue
                 pending = [task for task in tasks if task in queue.waiting]
@@ -107,7 +107,7 @@ class Draft:
 
     def taken(self, queue: Queue) -> set[int]:
         """Return the pending tasks of a submission that already have a node."""
-        return self._taken[queue.number]
+        return self._taken[queue.submission]
 
     def waiting(self, queue: Queue) -> Iterator[int]:
         """Iterate over the tasks of a submission that still need a node, the requeued ones first."""
@@ -179,7 +179,7 @@ class Draft:
         Assigning a batch to one node needs fewer messages to agents than spreading tasks one by one.
         """
         cache = self.cache
-        has_failures = queue.number in cache.failures
+        has_failures = queue.submission in cache.failures
         skips = MAX_SKIPPED if has_failures else 0
         tasks = list(islice(self.waiting(queue), goal - self.count + skips))
         while tasks and self.count < goal:
@@ -192,7 +192,7 @@ class Draft:
                 return name is None
             chosen = tasks[:1]
             if len(tasks) > 1:
-                average = (self.pending + len(cache.places)) // len(self.rooms)
+                average = (self.pending + len(cache.locations)) // len(self.rooms)
                 below_average = average - len(cache.nodes[name].tasks)
                 batch_size = min(below_average, self.rooms[name].count(queue), goal - self.count)
                 batch = tasks[: max(1, batch_size)]
@@ -342,8 +342,8 @@ class Draft:
         add_needs(self.held[queue.principal], queue.demand, len(tasks))
         if queue.demand.ports:
             self.starting.add(name)
-        elif queue.number in self.cache.short:
+        elif queue.submission in self.cache.short:
             self.with_short.add(name)
-        entry = self.cache.ready.entries.get(queue.number)
+        entry = self.cache.ready.entries.get(queue.submission)
         if entry and queue.placeable() <= len(self.taken(queue)):
             self._exhausted[entry.page] |= 1 << entry.row

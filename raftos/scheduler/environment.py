@@ -14,7 +14,7 @@ from raftos.errors import RaftosError
 from raftos.member.handlers.secret_cipher import TaskSecrets
 from raftos.member.member import Member
 from raftos.scheduler.secrets import read_secrets
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.tasks import port_variable
 from raftos.state.domains.tasks.instance import SECOND_TRANSFER_KEY, TRANSFER_KEY
 from raftos.state.domains.tasks.queries import Work
@@ -52,7 +52,7 @@ def _head_variables(db: sqlite3.Connection, work: Work) -> dict[str, str]:
     if work.head is None:
         return {}
     variables = {port_variable(name, "HEAD_PORT"): str(port) for name, port in work.head.ports.items()}
-    agent = found(db, work.head.node)
+    agent = find_agent(db, work.head.node)
     if agent is not None and isinstance(agent.address, str):
         variables["RAFTOS_TASK_HEAD_ADDRESS"] = agent.address
     return variables

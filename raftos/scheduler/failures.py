@@ -115,7 +115,7 @@ class _History:
             closed = retry.failed_on | self.avoided
             slots = 0
             for node in fleet.nodes:
-                if node.name not in closed and node.rests_until_ms <= now_ms:
+                if node.name not in closed and node.backoff_until_ms <= now_ms:
                     slots += node.emptied.count(self.submitted)
                     if slots >= len(ranks):
                         return closed
@@ -167,10 +167,10 @@ class Failures(dict[int, _History]):
 
     def _open_retry(self, queue: Queue, task: int, now_ms: int) -> Retry:
         """Return the record of a task's or group's failures, creating it if necessary."""
-        if queue.number not in self:
-            self[queue.number] = _History(queue, now_ms)
-        self.outdated[queue.number] = None
-        return self[queue.number].retries.setdefault(queue.ranks_of(task).start, Retry())
+        if queue.submission not in self:
+            self[queue.submission] = _History(queue, now_ms)
+        self.outdated[queue.submission] = None
+        return self[queue.submission].retries.setdefault(queue.ranks_of(task).start, Retry())
 
     def retry_of(self, task: int) -> Retry | None:
         history = self.get(task >> NUMBER_BITS)
@@ -203,10 +203,10 @@ class Failures(dict[int, _History]):
         if retry and ready_ms != PARKED_MS:
             retry.ready_ms = ready_ms
 
-    def forget(self, queue: Queue, task: int) -> None:
+    def clear_task(self, queue: Queue, task: int) -> None:
         """Drop the failures of a task and its group."""
-        if queue.number in self:
-            self[queue.number].retries.pop(queue.ranks_of(task).start, None)
+        if queue.submission in self:
+            self[queue.submission].retries.pop(queue.ranks_of(task).start, None)
 
     def _extend_streak(
         self, queue: Queue, task: int, node: str, earlier: frozenset[str], now_ms: int
@@ -214,7 +214,7 @@ class Failures(dict[int, _History]):
         """Count a failure against a node. `earlier` has the nodes on which the task failed before."""
         if queue.has_groups:
             return
-        history = self[queue.number]
+        history = self[queue.submission]
         if earlier - {node} and node in queue.succeeded_on:  # The task is at fault, and not its nodes.
             for streak in filter(None, map(history.streaks.get, earlier)):
                 streak.tasks.discard(task)
@@ -222,7 +222,7 @@ class Failures(dict[int, _History]):
         streak = history.streaks.setdefault(node, _Streak())
         streak.tasks.add(task)
         if history.is_suspect(node):
-            self._with_suspects.add(queue.number)
+            self._with_suspects.add(queue.submission)
             if now_ms >= streak.until_ms:
                 streak.backoff_ms = min(2 * streak.backoff_ms or FIRST_BACKOFF_MS, MAX_BACKOFF_MS)
                 streak.until_ms = now_ms + streak.backoff_ms
@@ -236,18 +236,18 @@ class Failures(dict[int, _History]):
         retry = self.retry_of(task)
         if retry and is_last_rank:
             for name in retry.crashed_on.keys() - queue.succeeded_on.keys():
-                if self[queue.number].is_suspect(name):
+                if self[queue.submission].is_suspect(name):
                     continue  # The array has its own warning, which ends with it.
                 self.evidence[name] = _Evidence(retry.crashed_on[name], queue.principal, queue.name, now_ms)
-            self.forget(queue, task)
-        history = self.get(queue.number)
+            self.clear_task(queue, task)
+        history = self.get(queue.submission)
         if history:
             history.healthy_ms = now_ms
             streak = history.streaks.pop(node, None)
             if streak and node in history.avoided:
                 self._review_ms = 0
 
-    def review(self, fleet: Fleet, places: Mapping[int, TaskLocation], now_ms: int) -> list[Queue]:
+    def review(self, fleet: Fleet, locations: Mapping[int, TaskLocation], now_ms: int) -> list[Queue]:
         """Update the nodes that submissions avoid, and return the queues that must be indexed again."""
         if (self or self.evidence) and now_ms >= self._review_ms:
             self._review_ms = now_ms + REVIEW_MS
@@ -257,30 +257,34 @@ class Failures(dict[int, _History]):
                 if name in fleet.names and now_ms < evidence.time_ms + WARNING_MS
             }
             if self._with_suspects:
-                self._review_suspects(fleet, places, now_ms)
+                self._review_suspects(fleet, locations, now_ms)
             # Time passes and nodes change, so all submissions take turns.
-            for number in list(islice(self, MAX_REVIEWED)):
-                self[number] = self.pop(number)
-                self[number].defer_retries(fleet, now_ms)
-                self.outdated[number] = None
+            for submission in list(islice(self, MAX_REVIEWED)):
+                self[submission] = self.pop(submission)
+                self[submission].defer_retries(fleet, now_ms)
+                self.outdated[submission] = None
         changed = []
-        for number in list(islice(self.outdated, MAX_REVIEWED)):
-            del self.outdated[number]
-            if number in self and self[number].update_queue(fleet, now_ms):
-                changed.append(self[number].queue)
+        for submission in list(islice(self.outdated, MAX_REVIEWED)):
+            del self.outdated[submission]
+            if submission in self and self[submission].update_queue(fleet, now_ms):
+                changed.append(self[submission].queue)
         return changed
 
-    def _review_suspects(self, fleet: Fleet, places: Mapping[int, TaskLocation], now_ms: int) -> None:
-        running = {number: Counter[str]() for number in sorted(self._with_suspects) if number in self}
-        for task, location in places.items():
+    def _review_suspects(self, fleet: Fleet, locations: Mapping[int, TaskLocation], now_ms: int) -> None:
+        running = {
+            submission: Counter[str]() for submission in sorted(self._with_suspects) if submission in self
+        }
+        for task, location in locations.items():
             if task >> NUMBER_BITS in running:
                 running[task >> NUMBER_BITS][location.node] += 1
         self._with_suspects = {
-            number for number in running if any(map(self[number].is_suspect, self[number].streaks))
+            submission
+            for submission in running
+            if any(map(self[submission].is_suspect, self[submission].streaks))
         }
-        for number, counts in running.items():
-            self[number].review(fleet, counts, now_ms)
-            self.outdated[number] = None
+        for submission, counts in running.items():
+            self[submission].review(fleet, counts, now_ms)
+            self.outdated[submission] = None
 
     def closed_to(self, task: int, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """The nodes that a retry must not use now, even if no other is free."""
@@ -289,7 +293,7 @@ class Failures(dict[int, _History]):
 
     def closed_to_next(self, queue: Queue, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """The nodes that a submission or its next task avoids."""
-        history = self.get(queue.number)
+        history = self.get(queue.submission)
         if history is None:
             return _NO_NODES
         next_task = next(iter(queue.waiting), 0)
@@ -297,7 +301,7 @@ class Failures(dict[int, _History]):
 
     def is_in_doubt(self, queue: Queue, node: str) -> bool:
         """Whether a node may be broken, so that its quick failures must not earn it more tasks."""
-        history = self.get(queue.number)
+        history = self.get(queue.submission)
         if history is None:
             return False
         is_undecided = node not in queue.succeeded_on and 0 < history.failures_on(node) < SUSPECT_FAILURES
@@ -305,9 +309,9 @@ class Failures(dict[int, _History]):
 
     def warnings(self) -> Iterator[Alarm]:
         arrays = defaultdict(list)
-        for number in sorted(self._with_suspects & self.keys()):
-            for node in self[number].avoided:
-                arrays[node].append(str(number))
+        for submission in sorted(self._with_suspects & self.keys()):
+            for node in self[submission].avoided:
+                arrays[node].append(str(submission))
         for node in sorted({*arrays, *self.evidence}):
             if node in arrays:
                 problem = (

@@ -20,7 +20,7 @@ from raftos.state.domains.access import CHANGES
 from raftos.state.domains.tasks import Submit
 from raftos.state.domains.tasks.apply import with_isolation
 from raftos.state.domains.tasks.assign_new import AssignNew, NewTask, new_task
-from raftos.state.domains.tasks.lifecycle import Kept
+from raftos.state.domains.tasks.lifecycle import StoredSubmission
 
 MAX_TASKS = 64
 """An entry with more submissions is left to a planning round, which has a budget."""
@@ -62,7 +62,7 @@ class FastPath:
             return []
         now_ms = member.consensus.cluster_time_ms()
         is_retry_due = cache.delays and cache.delays[0][0] <= now_ms
-        if is_retry_due or cache.ready or cache.placing or cache.ahead or cache.holds:
+        if is_retry_due or cache.ready or cache.placing or cache.unstarted or cache.holds:
             return []
         self.applied(member.machine.applied_index)  # An entry can be built before the listeners are called.
         tasks = member.read_now(lambda db: self._read(db, submits))
@@ -91,7 +91,7 @@ class FastPath:
             origin = submit.origin or None
             is_array = bool(submit.count or submit.items)
             spec = with_isolation(db, submit.spec, origin)
-            task = new_task(Kept(spec, after=submit.after, array=is_array, origin=origin))
+            task = new_task(StoredSubmission(spec, after=submit.after, array=is_array, origin=origin))
             if task is None:
                 return []
             tasks.append(task)

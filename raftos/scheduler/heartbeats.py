@@ -7,9 +7,9 @@ the command when it expires. The leader's side is as follows (docs/decisions/tas
 1. The leader commits `agents.lead` for its term before it accepts heartbeats. Commands planned by earlier
    leaders are then rejected.
 2. It records a heartbeat (`receive`), confirms its leadership with a read barrier, and only then responds
-   (`answer`). So every heartbeat that earned a lease was sent before the next leader was elected.
-3. It declares an attempt lost only once the agent has been silent for `down_after_ms` (or the task's own
-   `lost_after_ms`) within this term. The lease is a fifth shorter, so it has expired by then.
+   (`respond`). So every heartbeat that earned a lease was sent before the next leader was elected.
+3. It declares an attempt lost only once the agent has sent no heartbeat for `down_after_ms` (or the task's
+   own `lost_after_ms`) within this term. The lease is a fifth shorter, so it has expired by then.
 4. That decision is final: until `tasks.lose` commits, an agent that reports the attempt is told to stop it.
 
 For example, with `down_after_ms` = 5,000, a heartbeat sent at 0 s extends the lease to 4 s. Without another,
@@ -31,7 +31,17 @@ import msgspec
 
 from raftos.common.limits import LEASE_SHARE
 from raftos.levels import FORCED_CANCEL_SINCE, GROUPS_SINCE, LEVEL, PAUSE_SINCE, PRINCIPALS_SINCE
-from raftos.rpc.agents import About, Assigned, Attempt, Ended, InstanceReport, Load, Stop, Sync, Told
+from raftos.rpc.agents import (
+    About,
+    Assigned,
+    Attempt,
+    Ended,
+    Heartbeat,
+    HeartbeatResponse,
+    InstanceReport,
+    Load,
+    Stop,
+)
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.endings import ending_of
 from raftos.scheduler.holders import COPY_WAIT_MS, Holders
@@ -99,7 +109,7 @@ class LastHeartbeat(msgspec.Struct):
     """The id of the member that relayed the heartbeat."""
     held: Keys
     """The attempts that the agent reported as being on its node."""
-    sync: Sync
+    heartbeat: Heartbeat
     is_polling: bool = False
     """Whether the agent is long-polling, so that new assignments can be pushed to it. Otherwise it gets them
     in the response to its next heartbeat.
@@ -141,43 +151,43 @@ class HeartbeatTracker:
         self._rejections: dict[str, str] = {}
         """Why each agent's registration was rejected, by id, until the response is sent."""
         self.holders = Holders()
-        self._inherited = {(task, location.attempt) for task, location in cache.places.items()}
+        self._inherited = {(task, location.attempt) for task, location in cache.locations.items()}
         """The attempts that earlier leaders assigned."""
 
     # Receiving heartbeats
 
-    def receive(self, heartbeats: Sequence[Sync], via: str, now_s: float) -> list[Command]:
+    def receive(self, heartbeats: Sequence[Heartbeat], via: str, now_s: float) -> list[Command]:
         """Record heartbeats, and return the commands that must commit before the responses are sent."""
         commands: list[Command] = []
         endings: list[Ending] = []
         starts: list[Starting] = []
         clock_s = self._advance_clock(now_s)
-        for sync in filter(self._admit, heartbeats):
-            if sync.about is not None:
-                commands += self._register(sync.agent, sync.about)
+        for heartbeat in filter(self._admit, heartbeats):
+            if heartbeat.about is not None:
+                commands += self._register(heartbeat.agent, heartbeat.about)
             # Heartbeats are tracked by agent id, not node name, because a new agent can reuse a node name.
-            held = _keys(sync.held)
-            last = self._last_heartbeats.get(sync.agent)
-            if last is not None and _health(sync) != _health(last.sync):
+            held = _keys(heartbeat.held)
+            last = self._last_heartbeats.get(heartbeat.agent)
+            if last is not None and _health(heartbeat) != _health(last.heartbeat):
                 self.on_health_change()
-            self._last_heartbeats[sync.agent] = LastHeartbeat(clock_s, via, held, sync)
+            self._last_heartbeats[heartbeat.agent] = LastHeartbeat(clock_s, via, held, heartbeat)
             for key in self._undeliverable.keys() & held:
                 del self._undeliverable[key]
-            name = self.cache.names.get(sync.agent)
+            name = self.cache.names.get(heartbeat.agent)
             if name is None:
                 continue
-            cpu = self.cache.nodes[name].forecaster.observe(sync.load.cpu, now_s)
-            self.cache.report(name, max(cpu, sync.load.memory))
-            endings += [self._excuse_node_fault(ending_of(name, ended)) for ended in sync.ends]
-            for ended in sync.ends:
+            cpu = self.cache.nodes[name].forecaster.observe(heartbeat.load.cpu, now_s)
+            self.cache.record_load(name, max(cpu, heartbeat.load.memory))
+            endings += [self._excuse_node_fault(ending_of(name, ended)) for ended in heartbeat.ends]
+            for ended in heartbeat.ends:
                 duration_ms = ended.usage.wall_ms if ended.started else UNSTARTED_ESTIMATE_MS
                 self.cache.record_duration(task_of(ended.task), duration_ms)
                 if not ended.started and ended.reason:
-                    self.cache.nodes[name].obstacle = ended.reason
+                    self.cache.nodes[name].start_error = ended.reason
                 self._note_crash(ended)
             starts += [
                 Starting(name, task_of(start.task), start.attempt, start.ports)
-                for start in sync.starts
+                for start in heartbeat.starts
                 if (task_of(start.task), start.attempt) not in self._declared_lost
             ]
         for batch in _batches(endings, lambda ending: len(ending.result)):
@@ -190,39 +200,42 @@ class HeartbeatTracker:
         if ended.exit_code and ended.exit_code != TIME_LIMIT_EXIT_CODE:
             key = Key(task_of(ended.task), ended.attempt)
             if self._is_open(key):
-                self.cache.places[key.task].has_crashed = True
+                self.cache.locations[key.task].has_crashed = True
 
     def node_of(self, agent_id: str) -> Node:
         """Return an agent's node, or an empty one if the agent is not registered."""
         name = self.cache.names.get(agent_id)
         return Node("") if name is None else self.cache.nodes[name]
 
-    def _admit(self, sync: Sync) -> bool:
-        """Let the sender take over its id if that is safe, and return whether it is the holder."""
-        node = self.node_of(sync.agent)
-        holder = self.holders.current(sync.agent, node.agent)
-        if sync.holder != holder:
-            wait_ms = self._down_after_ms
-            if sync.is_copy:
-                wait_ms += COPY_WAIT_MS
-            is_silent = (self._clock_s - self._last_heartbeat_s(sync.agent)) * 1000 >= wait_ms
-            is_vacant = (
-                (is_silent and not self._delivered(node))
-                or not (holder or sync.is_copy)  # A new or upgraded agent.
-                or self._is_holder(sync, node)  # A downgraded one.
-            )
-            self.holders.contend(sync, node.agent, self._clock_s, is_vacant=is_vacant)
-        return self._is_holder(sync, node)
+    def _admit(self, heartbeat: Heartbeat) -> bool:
+        """Return whether to accept a heartbeat, after letting its sender take over the agent id if safe.
 
-    def _is_holder(self, sync: Sync, node: Node) -> bool:
+        Several processes can have one id, as after a disk was copied. Only one, the holder, is served.
+        """
+        node = self.node_of(heartbeat.agent)
+        holder = self.holders.current(heartbeat.agent, node.agent)
+        if heartbeat.holder != holder:
+            wait_ms = self._down_after_ms
+            if heartbeat.is_copy:
+                wait_ms += COPY_WAIT_MS
+            is_unresponsive = (self._clock_s - self._last_heartbeat_s(heartbeat.agent)) * 1000 >= wait_ms
+            is_vacant = (
+                (is_unresponsive and not self._delivered(node))
+                or not (holder or heartbeat.is_copy)  # A new or upgraded agent.
+                or self._is_holder(heartbeat, node)  # A downgraded one.
+            )
+            self.holders.contend(heartbeat, node.agent, self._clock_s, is_vacant=is_vacant)
+        return self._is_holder(heartbeat, node)
+
+    def _is_holder(self, heartbeat: Heartbeat, node: Node) -> bool:
         """Return whether the sender is the one process that may use its agent id (`holders.py`)."""
-        holder = self.holders.current(sync.agent, node.agent)
-        if sync.holder == holder:
+        holder = self.holders.current(heartbeat.agent, node.agent)
+        if heartbeat.holder == holder:
             return True
-        if sync.holder and holder:
+        if heartbeat.holder and holder:
             return False
         # One of the two predates holders. A copy of a disk has no running attempts.
-        return not self._attempts_on(node).isdisjoint(_keys(sync.held))
+        return not self._attempts_on(node).isdisjoint(_keys(heartbeat.held))
 
     def _last_heartbeat_s(self, agent_id: str) -> float:
         """Return when an agent's last heartbeat arrived, or the start of the term if it has sent none."""
@@ -231,7 +244,7 @@ class HeartbeatTracker:
 
     def _delivered(self, node: Node) -> set[Key]:
         """The open attempts that the node's holder may have received."""
-        keys = {Key(task, self.cache.places[task].attempt) for task in node.tasks}
+        keys = {Key(task, self.cache.locations[task].attempt) for task in node.tasks}
         has_reported = node.agent is not None and node.agent.id in self._last_heartbeats
         return {key for key in keys if has_reported or key in self._inherited}
 
@@ -245,7 +258,7 @@ class HeartbeatTracker:
         if ending.started or not ending.reason or self._is_unstarted_of_group(ending):
             return ending
         if self._is_open(Key(ending.task, ending.attempt)):
-            self.cache.places[ending.task].node_fault = True
+            self.cache.locations[ending.task].node_fault = True
         return msgspec.structs.replace(ending, reason="")
 
     def _is_unstarted_of_group(self, ending: Ending) -> bool:
@@ -288,13 +301,13 @@ class HeartbeatTracker:
 
         A session is never run again, so this cannot cause two concurrent attempts.
         """
-        if node.alive or self.silent_ms(node.name) < REPLACED_AFTER_MS:
+        if node.alive or self.heartbeat_age_ms(node.name) < REPLACED_AFTER_MS:
             return
         for task in node.tasks:
             if self.cache.queues[task >> NUMBER_BITS].demand.session:
-                self._declared_lost.add(Key(task, self.cache.places[task].attempt))
+                self._declared_lost.add(Key(task, self.cache.locations[task].attempt))
 
-    def refuse(self, agent_id: str, reason: str) -> None:
+    def reject_registration(self, agent_id: str, reason: str) -> None:
         """Record why an agent's registration was rejected, for its next response."""
         self._rejections[agent_id] = reason
         self.holders.chosen.pop(agent_id, None)
@@ -306,48 +319,48 @@ class HeartbeatTracker:
         last = self._last_heartbeats.get(agent_id)
         return last.via if last else None
 
-    def answer(self, sync: Sync) -> Told:
+    def respond(self, heartbeat: Heartbeat) -> HeartbeatResponse:
         """Build the response to a heartbeat that was passed to `receive`."""
-        if sync.agent in self._rejections:
-            return Told(refused=self._rejections.pop(sync.agent), is_copy=sync.is_copy)
-        node = self.node_of(sync.agent)
-        if not self._is_holder(sync, node):
+        if heartbeat.agent in self._rejections:
+            return HeartbeatResponse(refused=self._rejections.pop(heartbeat.agent), is_copy=heartbeat.is_copy)
+        node = self.node_of(heartbeat.agent)
+        if not self._is_holder(heartbeat, node):
             # A heartbeat from before a reboot can arrive late, but not by this much.
-            alive_s = self._last_heartbeat_s(sync.agent) - self._down_after_ms / 1000
-            return self.holders.rejection(sync, node.agent, alive_s)
-        if node.agent is None or sync.holder != (node.agent.holder or ""):
+            alive_s = self._last_heartbeat_s(heartbeat.agent) - self._down_after_ms / 1000
+            return self.holders.rejection(heartbeat, node.agent, alive_s)
+        if node.agent is None or heartbeat.holder != (node.agent.holder or ""):
             # The sender gets no work until its registration as the holder is committed.
-            return msgspec.structs.replace(self.renew(sync), introduce=True)
+            return msgspec.structs.replace(self.renew(heartbeat), introduce=True)
         name = node.name
-        last = self._last_heartbeats.get(sync.agent)
-        is_latest = last is not None and last.sync is sync
-        held = last.held if last and is_latest else _keys(sync.held)
-        starting = {Key(task_of(report.task), report.attempt) for report in sync.starts}
-        response = self._updates_for(node, held | starting, _keys(sync.ends))
+        last = self._last_heartbeats.get(heartbeat.agent)
+        is_latest = last is not None and last.heartbeat is heartbeat
+        held = last.held if last and is_latest else _keys(heartbeat.held)
+        starting = {Key(task_of(report.task), report.attempt) for report in heartbeat.starts}
+        response = self._updates_for(node, held | starting, _keys(heartbeat.ends))
         response = msgspec.structs.replace(
             response,
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
             granted=tuple(_attempt(key) for key in sorted(starting) if self._may_run(name, key)),
-            noted=tuple(Attempt(report.task, report.attempt) for report in sync.ends),
+            noted=tuple(Attempt(report.task, report.attempt) for report in heartbeat.ends),
             delete_volumes=self.volumes_to_delete.get(name, ()),
         )
         if last and is_latest:
-            last.is_polling = sync.wait_ms > 0 and not response.brings_news()
+            last.is_polling = heartbeat.wait_ms > 0 and not response.brings_news()
         return response
 
-    def renew(self, sync: Sync) -> Told:
+    def renew(self, heartbeat: Heartbeat) -> HeartbeatResponse:
         """Respond to a heartbeat whose commands cannot be applied yet: extend its leases, and nothing else.
 
         The agent repeats its starts, ends and registration. The lease is safe although the cache lags the
         log, because only this leader can take an attempt away, and `_declared_lost` has its decisions.
         """
-        name = self.cache.names.get(sync.agent)
+        name = self.cache.names.get(heartbeat.agent)
         if name is None:
-            return Told(introduce=True)
-        lost = sorted(_keys(sync.held) - self._attempts_on(self.cache.nodes[name]))
-        return Told(
+            return HeartbeatResponse(introduce=True)
+        lost = sorted(_keys(heartbeat.held) - self._attempts_on(self.cache.nodes[name]))
+        return HeartbeatResponse(
             lease_ms=int(self._down_after_ms * LEASE_SHARE),
-            introduce=sync.about is not None,
+            introduce=heartbeat.about is not None,
             stop=tuple(Stop(name_of(task), attempt) for task, attempt in lost),
         )
 
@@ -359,8 +372,8 @@ class HeartbeatTracker:
                 continue
             last = self._last_heartbeats.get(node.agent.id)
             if last is not None and node.alive:
-                load = last.sync.load
-                running = sum(task not in self.cache.ahead for task in node.tasks)
+                load = last.heartbeat.load
+                running = sum(task not in self.cache.unstarted for task in node.tasks)
                 loads[node.agent.id] = {
                     "tasks_running": running,
                     "cpu_percent": round(load.cpu * 100, 1),
@@ -371,7 +384,7 @@ class HeartbeatTracker:
     def reported_loads(self, *, with_members: bool) -> dict[str, Load]:
         """The load in the last heartbeat of each live node, by name."""
         return {
-            node.name: self._last_heartbeats[node.agent.id].sync.load
+            node.name: self._last_heartbeats[node.agent.id].heartbeat.load
             for node in self.cache.active.values()
             if node.alive
             and node.agent
@@ -384,9 +397,9 @@ class HeartbeatTracker:
         reports: dict[int, InstanceReport] = {}
         for node in self.cache.active.values():
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
-            if last and last.sync.instances:
+            if last and last.heartbeat.instances:
                 task_ids = {name_of(task): task for task in node.tasks}
-                for report in last.sync.instances:
+                for report in last.heartbeat.instances:
                     if report.task in task_ids:
                         reports[task_ids[report.task]] = report
         return reports
@@ -395,17 +408,17 @@ class HeartbeatTracker:
         """The directories that a node has deleted, according to its latest heartbeat."""
         agent = self.cache.nodes[name].agent
         last = self._last_heartbeats.get(agent.id) if agent else None
-        return last.sync.deleted_volumes if last else ()
+        return last.heartbeat.deleted_volumes if last else ()
 
-    def silent_ms(self, name: str) -> float:
-        """Milliseconds since a node's last heartbeat, or since this term began if it has sent none."""
+    def heartbeat_age_ms(self, name: str) -> float:
+        """Return the time since a node's last heartbeat, or since this term began if it has sent none."""
         node = self.cache.nodes.get(name)
         last_s = self._last_heartbeat_s(node.agent.id) if node and node.agent else 0.0
         return (self._clock_s - last_s) * 1000
 
-    def take_updates(self) -> dict[str, list[tuple[str, Told]]]:
+    def take_updates(self) -> dict[str, list[tuple[str, HeartbeatResponse]]]:
         """Take the updates for long-polling agents, as (agent id, response) lists by relaying member."""
-        by_member: dict[str, list[tuple[str, Told]]] = {}
+        by_member: dict[str, list[tuple[str, HeartbeatResponse]]] = {}
         for name, started in self.cache.take_updates():
             node = self.cache.nodes[name]
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
@@ -414,7 +427,7 @@ class HeartbeatTracker:
             held = (Key(*key) for key in started if key in last.held)
             granted = tuple(_attempt(key) for key in held if self._may_run(name, key))
             response = msgspec.structs.replace(self._updates_for(node, last.held, set()), granted=granted)
-            if response != Told():
+            if response != HeartbeatResponse():
                 by_member.setdefault(last.via, []).append((node.agent.id, response))
                 # End the long poll. The agent sends a new heartbeat on receiving this response, or when its
                 # poll times out if the response is lost.
@@ -423,22 +436,22 @@ class HeartbeatTracker:
 
     def _may_run(self, name: str, key: Key) -> bool:
         """Return whether an attempt is committed as running on this node, and not declared lost."""
-        location = self.cache.places.get(key.task)
+        location = self.cache.locations.get(key.task)
         if location is None or key in self._declared_lost:
             return False
         return location.node == name and location.attempt == key.attempt and location.state == RUNNING
 
     def _attempts_on(self, node: Node) -> Keys:
         """The attempts assigned to a node, except those declared lost."""
-        places = self.cache.places
-        return {(task, places[task].attempt) for task in node.tasks} - self._declared_lost
+        locations = self.cache.locations
+        return {(task, locations[task].attempt) for task in node.tasks} - self._declared_lost
 
-    def _updates_for(self, node: Node, held: Keys, ended: Keys) -> Told:
+    def _updates_for(self, node: Node, held: Keys, ended: Keys) -> HeartbeatResponse:
         """Build the heartbeat response that tells an agent which task attempts to run and which to stop.
 
         `held` and `ended` are the attempts that the agent reported as still on its node and as finished.
         """
-        places = self.cache.places
+        locations = self.cache.locations
         preempted = self.cache.preemption.victims
         assigned = self._attempts_on(node)
         # The agent must stop what is no longer assigned to it, such as a lost attempt.
@@ -448,19 +461,19 @@ class HeartbeatTracker:
         changed = [
             key
             for key in assigned - ended
-            if key not in held or places[key[0]].state == STOPPING or key[0] in preempted
+            if key not in held or locations[key[0]].state == STOPPING or key[0] in preempted
         ]
         for key in map(Key._make, sorted(changed)):
-            if places[key.task].is_killed:
+            if locations[key.task].is_killed:
                 # An older agent ignores `force`, but kills an attempt that it no longer owns.
                 is_reported = node.level >= FORCED_CANCEL_SINCE or key not in held
                 stop.append(Stop(name_of(key.task), key.attempt, is_reported, force=True))
-            elif places[key.task].state == STOPPING or key.task in preempted:
+            elif locations[key.task].state == STOPPING or key.task in preempted:
                 stop.append(Stop(name_of(key.task), key.attempt, True, preempted.get(key.task, "")))
             elif key not in held and self._can_send(node, key.task):
                 self._undeliverable.pop(key, None)
                 new.append(key)
-        return Told(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
+        return HeartbeatResponse(assigned=tuple(self._assigned(new, node.level)), stop=tuple(stop))
 
     def _can_send(self, node: Node, task: int) -> bool:
         """Return whether the node has the task's feature level, and its secrets can be delivered."""
@@ -489,7 +502,7 @@ class HeartbeatTracker:
                 task=name_of(task),
                 attempt=attempt,
                 token=work.token,
-                granted=self.cache.places[task].state == RUNNING,
+                granted=self.cache.locations[task].state == RUNNING,
                 spec=spec,
                 item=work.item,
                 count=work.count,
@@ -508,21 +521,22 @@ class HeartbeatTracker:
         """The node of the first task in `task`'s co-scheduled group; None if ungrouped or unassigned."""
         if together == 1:
             return None
-        location = self.cache.places.get(task - rank_of(task, together))
+        location = self.cache.locations.get(task - rank_of(task, together))
         return location.node if location else None
 
     # Failure detection
 
     def tick(self, now_s: float) -> list[Command]:
-        """Return the commands that mark nodes down or alive, and declare silent nodes' attempts lost."""
+        """Return the commands that mark nodes down or alive, and that declare attempts lost."""
         commands: list[Command] = []
+        # Drop the decisions that have committed. `_lose_commands` repeats the others.
         self._declared_lost = {key for key in self._declared_lost if self._is_open(key)}
         clock_s = self._advance_clock(now_s)
         self.holders.expire(clock_s)
         for name, node in list(self.cache.active.items()):
             last = self._last_heartbeats.get(node.agent.id) if node.agent else None
-            silent_ms = self.silent_ms(name)
-            if silent_ms < self._down_after_ms:
+            heartbeat_age_ms = self.heartbeat_age_ms(name)
+            if heartbeat_age_ms < self._down_after_ms:
                 if last and node.is_known and not node.alive:
                     commands.append(agents.Mark(self._term, name, "alive"))
                 continue
@@ -535,7 +549,7 @@ class HeartbeatTracker:
                 commands.append(agents.Mark(self._term, name, "down"))
             elif not node.tasks:
                 del self.cache.active[name]
-            self._lose_overdue_attempts(node, silent_ms)
+            self._lose_overdue_attempts(node, heartbeat_age_ms)
         self._lose_undeliverable(clock_s)
         return commands + self._lose_commands()
 
@@ -554,11 +568,11 @@ class HeartbeatTracker:
                     undeliverable[key] = self._undeliverable.get(key, clock_s)
         self._undeliverable = undeliverable
         for key, since_s in self._undeliverable.items():
-            if (clock_s - since_s) * 1000 >= self._lost_after_ms(key.task, self.cache.places[key.task]):
+            if (clock_s - since_s) * 1000 >= self._lost_after_ms(key.task, self.cache.locations[key.task]):
                 self._declared_lost.add(key)
 
     def _advance_clock(self, now_s: float) -> float:
-        """Advance and return the clock that measures agent silence, skipping the leader's own stalls."""
+        """Advance and return the clock for the age of heartbeats, skipping the leader's own stalls."""
         gap_s = now_s - self._last_s
         self._clock_s += min(gap_s, MAX_TICK_GAP_S)
         if gap_s * 1000 >= self._down_after_ms / 2:
@@ -568,20 +582,20 @@ class HeartbeatTracker:
 
     def _is_open(self, key: Key) -> bool:
         """Return whether this is its task's current attempt, and its end is not committed yet."""
-        location = self.cache.places.get(key.task)
+        location = self.cache.locations.get(key.task)
         return location is not None and location.attempt == key.attempt
 
-    def _lose_overdue_attempts(self, node: Node, silent_ms: float) -> None:
+    def _lose_overdue_attempts(self, node: Node, heartbeat_age_ms: float) -> None:
         """Declare lost the attempts of an unresponsive node whose timeouts have passed (rule 3)."""
         last = self._last_heartbeats.get(node.agent.id) if node.agent else None
         # A node without a heartbeat since the election, or the leader's stall, may still be coming back.
         is_awaited = node.level >= PAUSE_SINCE and (last is None or last.received_s < self._stall_ended_s)
         for task in node.tasks:
-            location = self.cache.places[task]
+            location = self.cache.locations[task]
             extra_ms = 0
             if is_awaited and location.state == RUNNING and self._pauses(task):
                 extra_ms = RETURN_MS
-            if silent_ms >= self._lost_after_ms(task, location) + extra_ms:
+            if heartbeat_age_ms >= self._lost_after_ms(task, location) + extra_ms:
                 self._declared_lost.add(Key(task, location.attempt))
 
     def _pauses(self, task: int) -> bool:
@@ -592,7 +606,7 @@ class HeartbeatTracker:
         """Build `tasks.Lose` for the attempts declared lost; repeated each tick until it commits."""
         lost: defaultdict[str, list[Key]] = defaultdict(list)
         for key in sorted(self._declared_lost):
-            lost[self.cache.places[key.task].node].append(key)
+            lost[self.cache.locations[key.task].node].append(key)
         return [
             tasks.Lose(self._term, name, tuple(part))
             for name, keys in lost.items()
@@ -607,8 +621,8 @@ class HeartbeatTracker:
         return max(task_timeout_ms, self._down_after_ms)
 
 
-def _health(sync: Sync) -> list[tuple[str, bool]]:
-    return [(report.task, report.healthy) for report in sync.instances]
+def _health(heartbeat: Heartbeat) -> list[tuple[str, bool]]:
+    return [(report.task, report.healthy) for report in heartbeat.instances]
 
 
 def _keys(attempts: Iterable[Attempt | Ended]) -> Keys:

@@ -1,6 +1,6 @@
 """Decides which process holds an agent's id, when its directory was copied or its host has rebooted.
 
-Invariants: a holder is replaced only once it is silent and every attempt that it may have received has
+Invariants: a holder is replaced only once it is unresponsive and every attempt that it may have received has
 ended, and it is rejected from then on. Times are on the heartbeat tracker's clock.
 """
 
@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from raftos.rpc.agents import About, Stop, Sync, Told
+from raftos.rpc.agents import About, Heartbeat, HeartbeatResponse, Stop
 from raftos.rpc.cluster import Alarm
 from raftos.state.domains.agents import Agent
 
 CONTENDER_S = 5.0
 """How long a rejected process is remembered after its last heartbeat."""
 COPY_WAIT_MS = 600_000
-"""How long the holder must be silent before a known copy replaces it: longer than a reboot."""
+"""How long the holder must be unresponsive before a known copy replaces it: longer than a reboot."""
 REMEDY = "stop the copy, and join its host with an empty data directory and a name of its own"
 
 
@@ -45,19 +45,19 @@ class Holders:
         committed = agent.holder if agent else ""
         return self.chosen.get(agent_id, committed or "")
 
-    def contend(self, sync: Sync, agent: Agent | None, now_s: float, *, is_vacant: bool) -> None:
+    def contend(self, heartbeat: Heartbeat, agent: Agent | None, now_s: float, *, is_vacant: bool) -> None:
         """Make the sender the holder of a vacant id, or else remember it."""
         # An agent omits its holder until it knows the cluster's level, and does not long-poll until then.
-        if sync.about is None or not (sync.holder or sync.wait_ms):
+        if heartbeat.about is None or not (heartbeat.holder or heartbeat.wait_ms):
             return
-        contenders = self._contenders.setdefault(sync.agent, {})
-        previous = contenders.pop(sync.holder, None)
-        if is_vacant and (agent is None or sync.about.name == agent.name):
-            self.chosen[sync.agent] = sync.holder
+        contenders = self._contenders.setdefault(heartbeat.agent, {})
+        previous = contenders.pop(heartbeat.holder, None)
+        if is_vacant and (agent is None or heartbeat.about.name == agent.name):
+            self.chosen[heartbeat.agent] = heartbeat.holder
         else:
-            has_restarted = previous is not None and previous.is_copy and not sync.is_copy
+            has_restarted = previous is not None and previous.is_copy and not heartbeat.is_copy
             first_s = previous.first_s if previous and not has_restarted else now_s
-            contenders[sync.holder] = Contender(first_s, now_s, sync.about, sync.is_copy)
+            contenders[heartbeat.holder] = Contender(first_s, now_s, heartbeat.about, heartbeat.is_copy)
 
     def has_rebooted(self, agent: Agent) -> bool:
         """Whether a process waits for this id that is not known to be a copy."""
@@ -77,16 +77,16 @@ class Holders:
                 remaining[agent_id] = recent
         self._contenders = remaining
 
-    def rejection(self, sync: Sync, agent: Agent | None, alive_s: float) -> Told:
+    def rejection(self, heartbeat: Heartbeat, agent: Agent | None, alive_s: float) -> HeartbeatResponse:
         """Build the response to a contender. The holder is known to have run after `alive_s`."""
-        contender = self._contenders.get(sync.agent, {}).get(sync.holder)
-        return Told(
+        contender = self._contenders.get(heartbeat.agent, {}).get(heartbeat.holder)
+        return HeartbeatResponse(
             refused=f"this node's id belongs to {_described(agent)}. If one data directory is a copy of the "
             f"other, {REMEDY}. To replace that node, stop it and restart this daemon",
             introduce=True,
-            stop=tuple(Stop(held.task, held.attempt) for held in sync.held),
+            stop=tuple(Stop(held.task, held.attempt) for held in heartbeat.held),
             # If both have run at the same time, this is not the holder's host after a reboot.
-            is_copy=sync.is_copy or (contender is not None and contender.first_s < alive_s),
+            is_copy=heartbeat.is_copy or (contender is not None and contender.first_s < alive_s),
         )
 
     def contested(self) -> list[str]:

@@ -294,6 +294,6 @@ class ReadyIndex:
             page = Page(queue.principal)
             pages.append(page)
         entry = page.add(queue, size)
-        self.entries[queue.number] = entry
+        self.entries[queue.submission] = entry
         self.shapes[entry.shape] += 1
         return entry

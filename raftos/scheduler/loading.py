@@ -14,7 +14,7 @@ from typing import Any
 
 from raftos.scheduler.cache import SchedulerCache
 from raftos.state.domains.agents import Agent
-from raftos.state.domains.agents.domain import everyone
+from raftos.state.domains.agents.domain import all_agents
 from raftos.state.domains.tasks import ASSIGNED, NUMBER_BITS, PENDING
 from raftos.state.domains.tasks.queries import (
     OpenSubmission,
@@ -41,7 +41,7 @@ def read_placed(db: sqlite3.Connection) -> Placed:
     tasks = open_tasks(db, ASSIGNED)
     numbers = dict.fromkeys(task.id >> NUMBER_BITS for task in tasks)
     submissions = [submission for number in numbers for submission in open_submissions(db, number, number)]
-    return submissions, tasks, everyone(db), last_submission(db)
+    return submissions, tasks, all_agents(db), last_submission(db)
 
 
 def load_placed(cache: SchedulerCache, placed: Placed, now_ms: int) -> Iterator[None]:
@@ -92,6 +92,6 @@ def load_early(cache: SchedulerCache, tasks: list[int], now_ms: int, db: sqlite3
     for task in tasks:
         number = task >> NUMBER_BITS
         queue = cache.queues.get(number)
-        if number in cache.unloaded and not (queue and (queue.waiting or queue.under_way)):
+        if number in cache.unloaded and not (queue and (queue.waiting or queue.placed_count)):
             pending = open_tasks(db, after=task - 1, before=task + 1)
             cache.load(open_submissions(db, number, number), pending, (), now_ms)

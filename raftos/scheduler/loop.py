@@ -36,7 +36,7 @@ from raftos.member.agents import agent_relay
 from raftos.member.health.alarms import job_warnings
 from raftos.member.health.reports import Machines
 from raftos.member.member import Member
-from raftos.rpc.agents import Errand, Load, Sync, Told
+from raftos.rpc.agents import AgentCall, Heartbeat, HeartbeatResponse, Load
 from raftos.rpc.base import MEMBER
 from raftos.scheduler import add_ons, loading, metrics, placement, preemption, shares, stealing, waiting
 from raftos.scheduler.cache import SchedulerCache
@@ -50,7 +50,7 @@ from raftos.state import events
 from raftos.state.command import Command
 from raftos.state.domains import access, agents, tasks
 from raftos.state.domains.agents import departed
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.tasks.owners import may_launch
 from raftos.state.domains.tasks.queries import (
     Work,
@@ -152,6 +152,7 @@ class SchedulerTerm:
 
     @property
     def may_place(self) -> bool:
+        """Whether planning has started, and each controller has made its first plan in this term."""
         return self._fast_path is not None and all(controller.has_planned for controller in self._controllers)
 
     async def _wait_for_change(self) -> None:
@@ -175,7 +176,7 @@ class SchedulerTerm:
         wall_ms = now_ms + member.machine.tallies[CLOCK_AHEAD]
         _, usage = await member.read_at_once(lambda db: shares.recent_usage(db, now_ms, wall_ms))
         revision, placed = await member.read_at_once(loading.read_placed)
-        cache = SchedulerCache(self._owner_of)
+        cache = SchedulerCache(self._submission_info)
         buffered = self._buffered
         cache.shares.load_usage(usage, now_ms)
         for _ in loading.load_placed(cache, placed, now_ms):
@@ -215,7 +216,7 @@ class SchedulerTerm:
             create_controller(member, self._tracker, self._term, self._submit)
             for create_controller in add_ons.CONTROLLERS
         ]
-        _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.places))
+        _log.info("tasks: planning", term=self._term, nodes=len(cache.nodes), tasks=len(cache.locations))
 
     def follow(self, batches: Sequence[events.EventBatch]) -> None:
         """Update the cache with the events of one apply batch."""
@@ -239,15 +240,15 @@ class SchedulerTerm:
         changes = self._cache.changes
         names = self._cache.follow(batch)
         for name in dict.fromkeys(names):
-            agent = self._member.read_now(lambda db, name=name: found(db, name))  # type: ignore[misc]
+            agent = self._member.read_now(lambda db, name=name: find_agent(db, name))  # type: ignore[misc]
             if agent is None:
-                self._cache.forget(name)
+                self._cache.mark_removed(name)
             else:
                 self._cache.update_agent(agent)
         while self._cache.cancelled:
             number = self._cache.cancelled.pop()
             if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
-                self._cache.hold(number)
+                self._cache.begin_cancellation(number)
         if self._cache.changes != changes:
             self._wakeup.set()
 
@@ -255,15 +256,15 @@ class SchedulerTerm:
         """Return a number that grows whenever grants or limits may have changed."""
         return self._member.machine.tallies[access.CHANGES] + self._member.machine.level
 
-    def _owner_of(self, submission: int) -> shares.Owner:
-        return self._member.read_now(partial(shares.owner_of, submission=submission))
+    def _submission_info(self, submission: int) -> shares.SubmissionInfo:
+        return self._member.read_now(partial(shares.submission_info, submission=submission))
 
     def _may_launch(self, submission: int) -> bool:
         return self._member.read_now(partial(may_launch, submission=submission))
 
-    def _work_of(self, numbers: Iterable[int]) -> dict[int, Work]:
+    def _work_of(self, task_ids: Iterable[int]) -> dict[int, Work]:
         """Read what agents need to run these tasks, leaving out those whose secrets are unavailable."""
-        works = self._member.read_now(lambda db: work_of(db, numbers))
+        works = self._member.read_now(lambda db: work_of(db, task_ids))
         filled = {task: with_environment(self._member, task, work) for task, work in works.items()}
         return {task: work for task, work in filled.items() if work is not None}
 
@@ -288,6 +289,7 @@ class SchedulerTerm:
             self._is_placement_due = True
             commands += self._forget_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
+        # A gate delays placement until it has checked new submissions, as `secrets.py` does.
         is_checked = all(gate.update(cache) for gate in self._gates)
         if not is_checked:
             is_done = False
@@ -328,7 +330,7 @@ class SchedulerTerm:
         if not (can_place and is_due and self.may_place):
             return True
         in_flight = chain.from_iterable(cache.placing.values())
-        assignments = placement.plan(cache, now_ms, under_way=in_flight, budget=budget)
+        assignments = placement.plan(cache, now_ms, in_flight=in_flight, budget=budget)
         if assignments:
             assign = tasks.Assign(self._term, tuple(assignments))
             task = asyncio.create_task(self._submit([assign]), name="assign")
@@ -412,17 +414,24 @@ class SchedulerTerm:
 
     # Serving agents' heartbeats and relaying calls to agents
 
-    async def answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
+    async def serve_heartbeats(self, heartbeats: Sequence[Heartbeat], via: str) -> list[HeartbeatResponse]:
         """Process heartbeats and return their responses. Raises Unavailable unless the leader is ready."""
         if self._commits is None:
             raise NotReady("this member has just become the leader")
         level = self._member.machine.level
         # Leave out heartbeats with fields above the cluster's feature level. Reports are batched, so one such
         # field would make the state machine reject other agents' reports too.
-        too_new = {sync.agent for sync in syncs if level < LEVEL and required_level(sync) > level}
-        respond = await self._commits.receive([sync for sync in syncs if sync.agent not in too_new], via)
+        too_new = {
+            heartbeat.agent for heartbeat in heartbeats if level < LEVEL and required_level(heartbeat) > level
+        }
+        respond = await self._commits.receive(
+            [heartbeat for heartbeat in heartbeats if heartbeat.agent not in too_new], via
+        )
         self._require_leadership()
-        responses = (Told(introduce=True) if sync.agent in too_new else respond(sync) for sync in syncs)
+        responses = (
+            HeartbeatResponse(introduce=True) if heartbeat.agent in too_new else respond(heartbeat)
+            for heartbeat in heartbeats
+        )
         return [msgspec.structs.replace(response, level=level) for response in responses]
 
     def machines(self) -> Machines:
@@ -454,12 +463,12 @@ class SchedulerTerm:
         if not self._cache.unloaded:  # Too little demand would mislead an autoscaler.
             yield from metrics.task_metrics(self._cache, self._member.consensus.cluster_time_ms())
 
-    async def pass_on(self, agent_id: str, call: Errand) -> None:
+    async def send_call(self, agent_id: str, call: AgentCall) -> None:
         """Send a call to an agent. Raises Unavailable if it has sent this leader no heartbeat."""
         via = self._tracker.via(agent_id) if self._tracker else None
         if via is None:
             raise Unavailable("the node has not contacted the current leader yet")
-        updates = [(agent_id, Told(errands=(call,)))]
+        updates = [(agent_id, HeartbeatResponse(errands=(call,)))]
         if via == self._member.config.member_id:
             self._member.agent_relay.notify(updates)
         else:
@@ -497,7 +506,7 @@ class SchedulerTerm:
         sends = [self._send(member_id, items) for member_id, items in updates.items()]
         await asyncio.gather(*sends)
 
-    async def _send(self, member_id: str, updates: list[tuple[str, Told]]) -> None:
+    async def _send(self, member_id: str, updates: list[tuple[str, HeartbeatResponse]]) -> None:
         body = b"%b %b" % (agent_relay.UPDATES_PREFIX, _encode(updates))
         try:
             await self._member.consensus.ask(member_id, body, NOTIFY_TIMEOUT_S)
@@ -524,9 +533,9 @@ class Scheduler:
         member.consensus.on_entry(self._extend_entry)
         member.consensus.on_applied(self._applied)
         member.machine.on_events(self._follow)
-        member.agent_relay.led_by(self._answer, self._machines)
+        member.agent_relay.led_by(self._serve_heartbeats, self._machines)
         member.agent_relay.metrics = self._metrics
-        member.agent_caller.led_by(self._pass_on)
+        member.agent_caller.led_by(self._send_call)
 
     def start(self) -> None:
         self._started = True
@@ -564,10 +573,10 @@ class Scheduler:
         if self._current is not None:
             self._current.applied(index)
 
-    async def _answer(self, syncs: Sequence[Sync], via: str) -> list[Told]:
+    async def _serve_heartbeats(self, heartbeats: Sequence[Heartbeat], via: str) -> list[HeartbeatResponse]:
         if self._current is None:
             raise NotReady("this member is not the leader")
-        return await self._current.answer(syncs, via)
+        return await self._current.serve_heartbeats(heartbeats, via)
 
     def _metrics(self) -> Iterator[Metric]:
         """Yield metrics, including this member's own load: a member that runs no tasks sends no
@@ -584,7 +593,7 @@ class Scheduler:
     def _machines(self) -> Machines:
         return Machines() if self._current is None else self._current.machines()
 
-    async def _pass_on(self, agent_id: str, call: Errand) -> None:
+    async def _send_call(self, agent_id: str, call: AgentCall) -> None:
         if self._current is None:
             raise NotReady("this member is not the leader")
-        await self._current.pass_on(agent_id, call)
+        await self._current.send_call(agent_id, call)

@@ -66,9 +66,9 @@ def node_metrics(cache: SchedulerCache, left: Container[str] = ()) -> Iterator[M
     draining = (((node.name,), node.draining) for node in known)
     yield _gauge("node_draining", "1 while a node is drained.", "node", draining)
     unstarted: Counter[tuple[str, str]] = Counter()
-    for task in cache.ahead:
+    for task in cache.unstarted:
         for resource, amount in cache.queues[task >> NUMBER_BITS].demand.needs.items():
-            unstarted[cache.places[task].node, resource] += amount
+            unstarted[cache.locations[task].node, resource] += amount
     capacity = []
     reserved = []
     for node in known:
@@ -87,9 +87,9 @@ def node_metrics(cache: SchedulerCache, left: Container[str] = ()) -> Iterator[M
 
 def task_metrics(cache: SchedulerCache, now_ms: int) -> Iterator[Metric]:
     states = {
-        "pending": cache.stats.waiting_tasks + len(cache.asleep),
-        "assigned": len(cache.ahead),
-        "running": len(cache.places) - len(cache.ahead),
+        "pending": cache.stats.waiting_tasks + len(cache.delayed),
+        "assigned": len(cache.unstarted),
+        "running": len(cache.locations) - len(cache.unstarted),
     }
     yield _gauge(
         "tasks", "Unfinished tasks.", "state", (((state,), count) for state, count in states.items())

@@ -32,6 +32,7 @@ class TaskLocation(msgspec.Struct, gc=False):
     node: str
     attempt: int
     state: int
+    """`ASSIGNED` until it may start, then `RUNNING`, or `STOPPING` once it is cancelled."""
     node_fault: bool = False
     """Whether the node reported that it cannot start tasks."""
     end_ms: float = math.inf
@@ -68,7 +69,7 @@ class PreemptionState:
 
     def __init__(self) -> None:
         self.candidates: dict[int, int] = {}
-        """When each assigned task that can be preempted was assigned."""
+        """The preemptible tasks that are on nodes, each with the time of its assignment."""
         self.borrowers: set[int] = set()
         """Those that were placed on capacity that is reserved for a task that is not preemptible."""
         self.victims: dict[int, str] = {}
@@ -124,11 +125,12 @@ class Node(msgspec.Struct):
     emptied: Room = Room()
     """Its room once everything but its sessions and service instances has ended."""
     load: int = 0
+    """The higher of its CPU and memory load, in tenths. It breaks ties between equally used nodes."""
     forecaster: Forecaster = msgspec.field(default_factory=Forecaster)
     failed_starts: int = 0
-    rests_until_ms: int = 0
+    backoff_until_ms: int = 0
     """When its backoff after failed starts ends. It gets no tasks until then."""
-    obstacle: str = ""
+    start_error: str = ""
     """The agent's reason for the last failed start."""
     version: int = 0
     """The version number of the node's current entry in the heap of nodes; older entries are stale."""

@@ -57,13 +57,14 @@ FEW_SHAPES = 8
 def plan(
     cache: SchedulerCache,
     now_ms: int,
-    most: int = MAX_PLACED,
-    under_way: Iterable[Assignment] = (),
+    max_tasks: int = MAX_PLACED,
+    in_flight: Iterable[Assignment] = (),
     budget: Budget | None = None,
 ) -> list[Assignment]:
-    """Return up to `most` assignments of tasks to nodes. If the budget is spent, more may fit.
+    """Return up to `max_tasks` assignments of tasks to nodes. If the budget is spent, more may fit.
 
-    `under_way` lists the assignments of earlier rounds that are not known to be committed yet.
+    `in_flight` lists the assignments of earlier rounds that are not known to be committed yet.
+    This assigns nothing in the cache, but updates its reservations, claims and searches for the next round.
     """
     budget = budget or Budget(ROUND_STEPS)
     # If the last round ran out of budget in a search, continue with its index and its rooms. Otherwise a
@@ -71,22 +72,23 @@ def plan(
     searched_rooms = cache.searched_rooms
     if not searched_rooms and not cache.ready.refresh():
         return []
-    draft = Draft(cache, now_ms, under_way)
+    draft = Draft(cache, now_ms, in_flight)
+    # Instances and tasks with a claim go first. All other submissions take turns in `_Round`.
     if cache.holds:
-        _place_successors(draft, most)
-    _place_replacements(draft, most)
+        _place_successors(draft, max_tasks)
+    _place_replacements(draft, max_tasks)
     cache.preemption.claims = [
-        claim for claim in cache.preemption.claims if not _place_claim(draft, claim, most)
+        claim for claim in cache.preemption.claims if not _place_claim(draft, claim, max_tasks)
     ]
     for name, old_room in searched_rooms.items():
         if name in draft.rooms and draft.rooms[name].covers(old_room):
             draft.rooms[name] = old_room
     rooms = draft.rooms.copy()
     with suppress(OutOfBudget):
-        if _Round(draft, most, budget).run():
+        if _Round(draft, max_tasks, budget).run():
             cache.reservations = dict(draft.reserved)
             cache.withheld = draft.withheld
-            prefetch(draft, most, budget)
+            prefetch(draft, max_tasks, budget)
     cache.preemption.borrowers |= draft.borrowers
     is_search_unfinished = budget.is_spent and not draft.count
     cache.searched_rooms = rooms if is_search_unfinished else {}
@@ -119,7 +121,7 @@ def _place_successors(draft: Draft, max_tasks: int) -> None:
             draft.use(name, hold.demand, 1)
     queued_services = set()
     for task, service in cache.instances.items():
-        queue = None if task in cache.places else cache.queues.get(task >> NUMBER_BITS)
+        queue = None if task in cache.locations else cache.queues.get(task >> NUMBER_BITS)
         if queue is None:
             continue
         queued_services.add(service)
@@ -187,7 +189,7 @@ def _place_claim(draft: Draft, claim: Claim, max_tasks: int) -> bool:
 
 
 class _Round:
-    """Gives the submissions their turns."""
+    """One round of placement. In each turn, a submission places some tasks or reserves what they need."""
 
     def __init__(self, draft: Draft, max_tasks: int, budget: Budget) -> None:
         self._draft = draft
@@ -350,7 +352,7 @@ class _Round:
             is_out_of_room = self._place(entry, size)
             if is_out_of_room and self._reserve(entry, size):
                 return
-        del self._cache.reserving[queue.number]
+        del self._cache.reserving[queue.submission]
 
     def _take_turn(self, entry: Entry, size: int) -> None:
         """Place some tasks of a submission, or reserve what it lacks. `size` tasks must start together."""
@@ -421,8 +423,8 @@ class _Round:
         self._reserved_for.append(entry)
         self._passed[entry.page] |= 1 << entry.row
         # It keeps its turn in later rounds only once its reservation has held back another task.
-        if entry.queue.number in cache.reserving or self._holds_back_others(entry, names):
-            cache.reserving.update({reserver.queue.number: None for reserver in self._reserved_for})
+        if entry.queue.submission in cache.reserving or self._holds_back_others(entry, names):
+            cache.reserving.update({reserver.queue.submission: None for reserver in self._reserved_for})
         self._begin_searches()
         return True
 

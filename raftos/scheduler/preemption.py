@@ -53,6 +53,7 @@ class Standing(NamedTuple):
     share: float
     """What its owner holds, apart from this and later preemptible tasks."""
     order: int
+    """Its submission's `Queue.order`, which puts the older first among equal priorities."""
 
 
 class Standings:
@@ -63,18 +64,18 @@ class Standings:
         self._running: defaultdict[str, list[tuple[Queue, int]]] = defaultdict(list)
         """Each owner's preemptible submissions, with the number of their running tasks."""
         task_counts = Counter(task >> NUMBER_BITS for task in draft.cache.preemption.candidates)
-        for number, count in task_counts.items():
-            queue = draft.cache.queues[number]
+        for submission, count in task_counts.items():
+            queue = draft.cache.queues[submission]
             self._running[queue.principal].append((queue, count))
         self._later: dict[int, dict[str, int]] = {}
         """For each waiting submission, what its owner's preemptible tasks with a later turn hold."""
 
     def of(self, queue: Queue) -> Standing:
         """Return the standing of a submission's next task."""
-        later = self._later.get(queue.number)
+        later = self._later.get(queue.submission)
         if later is None:
             later = {}
-            self._later[queue.number] = later
+            self._later[queue.submission] = later
             self._draft.visits += len(self._running[queue.principal]) // 4
             for other, count in self._running[queue.principal]:
                 if _owner_order(other) > _owner_order(queue):
@@ -127,7 +128,9 @@ def plan(
     commands = []
     for displacer, tasks in tasks_to_stop.items():
         for start in range(0, len(tasks), MAX_BULK):
-            attempts = tuple((task, cache.places[task].attempt) for task in tasks[start : start + MAX_BULK])
+            attempts = tuple(
+                (task, cache.locations[task].attempt) for task in tasks[start : start + MAX_BULK]
+            )
             commands.append(Preempt(term, displacer, attempts))
     return commands
 
@@ -166,7 +169,7 @@ class _Pass:
         cache = self._cache
         # The victims of earlier passes are already stopping, so their resources count as free.
         for task in cache.preemption.victims:
-            self._use(cache.queues[task >> NUMBER_BITS], [cache.places[task].node], -1)
+            self._use(cache.queues[task >> NUMBER_BITS], [cache.locations[task].node], -1)
         cache.preemption.claims = list(filter(self._renew, cache.preemption.claims))
         # Restore missing claims, as after a change of leader. This stops nothing: `_victims` is empty.
         displacers = cache.preemption.displacers - self._claimed.keys()
@@ -178,7 +181,7 @@ class _Pass:
             self._serve_holds()
             failures = 0
             for queue in self._waiting_submissions():
-                if not may_launch(queue.number):
+                if not may_launch(queue.submission):
                     self._steps += DENIED_STEPS
                 elif not self._serve(queue):
                     failures += 1
@@ -216,7 +219,7 @@ class _Pass:
 
     def _unclaimed(self, queue: Queue) -> int:
         """Return how many ready tasks of a submission have neither a node nor a claim."""
-        return queue.placeable() - len(self._draft.taken(queue)) - self._claimed[queue.number]
+        return queue.placeable() - len(self._draft.taken(queue)) - self._claimed[queue.submission]
 
     def _renew(self, claim: Claim) -> bool:
         """Account for a claim, unless its tasks no longer wait or its room will not become free."""
@@ -229,7 +232,7 @@ class _Pass:
         if any(count_fitting(self._free.get(name, {}), queue.demand) < count for name, count in slots):
             return False
         self._use(queue, claim.nodes, 1)
-        self._claimed[queue.number] += len(claim.nodes)
+        self._claimed[queue.submission] += len(claim.nodes)
         self._gained[queue.principal] += self._share(queue.demand.needs) * len(claim.nodes)
         return True
 
@@ -259,7 +262,8 @@ class _Pass:
             for queue, tasks in running:
                 shares.append(self._share(held))
                 is_stopping = any(
-                    task in cache.preemption.victims or cache.places[task].state == STOPPING for task in tasks
+                    task in cache.preemption.victims or cache.locations[task].state == STOPPING
+                    for task in tasks
                 )
                 if not is_stopping:
                     self._add_victim(queue, tasks, shares[-1])
@@ -273,7 +277,7 @@ class _Pass:
     def _add_victim(self, queue: Queue, tasks: list[int], share: float) -> None:
         """List a task or group as a possible victim, unless one of its nodes is too old for preemption."""
         cache = self._cache
-        nodes = tuple(cache.places[task].node for task in tasks)
+        nodes = tuple(cache.locations[task].node for task in tasks)
         if all(cache.nodes[name].level >= PREEMPTION_SINCE for name in nodes):
             run_ms = sum(self._draft.now_ms - cache.preemption.candidates[task] + 1 for task in tasks)
             standing = Standing(queue.priority_gap, share, queue.order)
@@ -298,7 +302,8 @@ class _Pass:
         """Return the function that decides whether a submission's next task may displace a victim."""
         cache = self._cache
         standing = self._standing(queue)
-        is_lender = queue.number in cache.reserving and not queue.demand.preemptible
+        # A lender has reserved nodes, on which preemptible tasks (the borrowers) may run meanwhile.
+        is_lender = queue.submission in cache.reserving and not queue.demand.preemptible
 
         def may_stop(victim: Victim) -> bool:
             priority_gap, share, order = victim.standing
@@ -317,11 +322,11 @@ class _Pass:
         Instances without a hold come first, then submissions with reservations, then all by their standing.
         """
         cache = self._cache
-        for task in cache.instances.keys() - cache.places.keys():
+        for task in cache.instances.keys() - cache.locations.keys():
             entry = cache.ready.entries.get(task >> NUMBER_BITS)
             if entry and cache.hold_for(task, entry.queue.demand.where["node"]) is None:
                 yield entry.queue
-        lenders = (cache.queues[number] for number in cache.reserving)
+        lenders = (cache.queues[submission] for submission in cache.reserving)
         yield from (queue for queue in lenders if not (queue.demand.preemptible or queue.service))
         yield from heapq.merge(*map(self._in_order, cache.ready.pages()), key=self._standing)
 
@@ -330,7 +335,7 @@ class _Pass:
         rows = page.since_ms.at_most(self._draft.open_rows(page), self._draft.now_ms - PREEMPT_AFTER_MS)
         while rows:
             entry = page.highest(rows)
-            is_instance = (entry.queue.number << NUMBER_BITS) in self._cache.instances
+            is_instance = (entry.queue.submission << NUMBER_BITS) in self._cache.instances
             if not is_instance:
                 yield entry.queue
             # By now, the caller has tried to make room for it.
@@ -368,10 +373,10 @@ class _Pass:
             victims = self._fit_limits(queue, size, may_stop)
             victims += self._make_room(demand, nodes, size, may_stop)
             slots = (name for name in nodes for _ in range(count_fitting(self._free[name], demand)))
-            claim = Claim(queue.number, tuple(islice(slots, size)))
+            claim = Claim(queue.submission, tuple(islice(slots, size)))
             has_room = len(claim.nodes) == size and self._is_allowed(queue, size) and self._renew(claim)
             if has_room:
-                displacer = f"service {queue.service}" if queue.service else f"task {queue.number}"
+                displacer = f"service {queue.service}" if queue.service else f"task {queue.submission}"
                 self._stop(victims, displacer, queue.principal)
                 self._steps += len(nodes) // 4
                 claims.append(claim)
@@ -391,7 +396,7 @@ class _Pass:
         may_pass = demand.preemptible or queue.service
         if name in cache.reservations and not may_pass:
             reserver = cache.reservations[name].submission
-            is_reserved = reserver != queue.number and reserver in cache.reserving
+            is_reserved = reserver != queue.submission and reserver in cache.reserving
             if is_reserved and cache.queues[reserver].demand.priority >= demand.priority:
                 return False
         return can_take(cache.nodes[name], demand)

@@ -1,8 +1,8 @@
 """Queues short tasks on busy nodes, because a round through the log takes longer than they do.
 
-A node that runs short tasks gets about `AHEAD_MS` of work that it may start on its own. If a task turns out
-to be long, the node returns those queued behind it. Queued tasks take all capacity that becomes free, so a
-node gets none while it could serve an earlier turn, or another principal's long tasks.
+A node that runs short tasks gets about `PREFETCH_MS` of work that it may start on its own. If a task turns
+out to be long, the node returns those queued behind it. Queued tasks take all capacity that becomes free, so
+a node gets none while it could serve an earlier turn, or another principal's long tasks.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import heapq
 from collections import defaultdict
 from itertools import islice
 
-from raftos.scheduler.cache import AHEAD_MS
+from raftos.scheduler.cache import PREFETCH_MS
 from raftos.scheduler.draft import Draft
 from raftos.scheduler.fit import count_fitting
 from raftos.scheduler.index import Entry, Page
@@ -72,7 +72,7 @@ def _drop_contested_nodes(
 def _open_nodes(draft: Draft) -> list[str]:
     """The nodes on which a task will end soon, and no room is promised to another."""
     cache = draft.cache
-    closed = {*cache.holds, *draft.starting, *(cache.places[task].node for task in cache.ahead)}
+    closed = {*cache.holds, *draft.starting, *(cache.locations[task].node for task in cache.unstarted)}
     return [
         name
         for name in draft.rooms
@@ -88,10 +88,12 @@ def _slots(draft: Draft, queue: Queue, nodes: list[str]) -> dict[str, int]:
     """How many more of the tasks may wait on each node."""
     cache = draft.cache
     slots = {}
-    # If N such tasks run one after another in `AHEAD_MS`, a node may prefetch N times its capacity.
-    factor = min(MAX_PREFETCH_FACTOR, int(AHEAD_MS / max(queue.estimated_ms or 0, 1)))
-    closed = {name for name, reservation in draft.reserved.items() if reservation.submission != queue.number}
-    if queue.number in cache.failures:
+    # If N such tasks run one after another in `PREFETCH_MS`, a node may prefetch N times its capacity.
+    factor = min(MAX_PREFETCH_FACTOR, int(PREFETCH_MS / max(queue.estimated_ms or 0, 1)))
+    closed = {
+        name for name, reservation in draft.reserved.items() if reservation.submission != queue.submission
+    }
+    if queue.submission in cache.failures:
         closed |= {name for name in nodes if cache.failures.is_in_doubt(queue, name)}
     for name in nodes:
         node = cache.nodes[name]

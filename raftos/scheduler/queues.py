@@ -34,7 +34,7 @@ class TaskStats:
 class Queue(msgspec.Struct, gc=False):
     """The pending tasks of one submission, and the number of its assigned tasks."""
 
-    number: int
+    submission: int
     """The submission's id."""
     demand: Demand
     principal: str
@@ -56,7 +56,7 @@ class Queue(msgspec.Struct, gc=False):
     """Preempted tasks, and those of groups that have returned to the queue. They go first."""
     counted: int = 0
     """Its part of the cache's `waiting_tasks`."""
-    under_way: int = 0
+    placed_count: int = 0
     """How many of its tasks are on nodes."""
     explained: str = ""
     """The stored reason why it waits."""
@@ -84,7 +84,7 @@ class Queue(msgspec.Struct, gc=False):
         # All submissions age at the same rate, so the time at which each reaches the top priority orders them
         # permanently. The id, in the low bits, breaks ties.
         top_priority_ms = self.since_ms + self.priority_gap * AGEING_MS
-        return (top_priority_ms << ID_BITS) | self.number
+        return (top_priority_ms << ID_BITS) | self.submission
 
     @property
     def priority_gap(self) -> int:
@@ -109,7 +109,7 @@ class Queue(msgspec.Struct, gc=False):
         parallel = self.demand.parallel
         if parallel is None:
             return len(self.waiting)
-        return min(len(self.waiting), parallel - self.under_way)
+        return min(len(self.waiting), parallel - self.placed_count)
 
     @property
     def has_groups(self) -> bool:

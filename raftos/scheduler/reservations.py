@@ -48,9 +48,9 @@ class Reservations(dict[str, Reservation]):
     def note_assigned(self, node: str, queue: Queue, count: int) -> None:
         """Record by when newly assigned tasks will have ended, if that is known."""
         if self.is_borrowed(node, queue):
-            self._ends[node][0, queue.number] += count
+            self._ends[node][0, queue.submission] += count
         elif queue.limit_ms < math.inf:
-            self._ends[node][self._now_ms + queue.limit_ms, queue.number] += count
+            self._ends[node][self._now_ms + queue.limit_ms, queue.submission] += count
 
     def limit(self, node: str, room: Room) -> Room:
         """What is left of a node's room for backfill, if the node is reserved."""
@@ -81,12 +81,12 @@ class Reservations(dict[str, Reservation]):
                 early = {slot.node: max(slot.number, chosen.get(slot.node, 0)) for slot in closest}
         chosen |= early
         for name, slots in chosen.items():
-            self[name] = Reservation(queue.number, start_ms, slots, name in early)
+            self[name] = Reservation(queue.submission, start_ms, slots, name in early)
         return list(chosen)
 
     def _first_slots(self, queue: Queue) -> list[Slot]:
         """The first slot of each node. Within a second, it is computed again only if the node has changed."""
-        memo = self._cache.first_slots(queue.number, self._now_ms // 1000)
+        memo = self._cache.first_slots(queue.submission, self._now_ms // 1000)
         slots = []
         for node in self._cache.fleet.nodes:
             room, slot = memo.get(node.name, (None, None))

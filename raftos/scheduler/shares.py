@@ -28,8 +28,8 @@ UNLIMITED = 2**62
 NO_GRANT = "its owner to regain the grant `tasks`; an admin can add it to a policy"
 
 
-class Owner(NamedTuple):
-    """Whose tasks a submission has, whether they get secrets or credentials, and how long each can run."""
+class SubmissionInfo(NamedTuple):
+    """The fields of a `Queue` that events do not carry, and that are read from the stored submission."""
 
     principal: str = CLUSTER_PRINCIPAL
     is_sensitive: bool = False
@@ -39,15 +39,15 @@ class Owner(NamedTuple):
     retries: int = 0
 
 
-def owner_of(db: sqlite3.Connection, submission: int) -> Owner:
+def submission_info(db: sqlite3.Connection, submission: int) -> SubmissionInfo:
     """Read what the scheduler needs to know about a submission beyond its demand."""
     stored = submission_of_task(db, submission << NUMBER_BITS)
     if stored is None:
-        return Owner()
+        return SubmissionInfo()
     limit_ms = math.inf
     if stored.spec.time_limit_ms and not stored.service:
         limit_ms = stored.spec.time_limit_ms + stored.spec.stop_timeout_ms
-    return Owner(
+    return SubmissionInfo(
         stored.origin.principal if stored.origin else CLUSTER_PRINCIPAL,
         stored.spec.is_sensitive,
         limit_ms,
@@ -81,7 +81,7 @@ class Share(msgspec.Struct):
         self.limits = {name: limits[name] for name in LIMITED_RESOURCES if name in limits}
         self.has_grant = level < TEAMS_SINCE or _has_grant(db, principal)
 
-    def hold(self, demand: Demand, times: int, now_ms: int) -> None:
+    def charge(self, demand: Demand, times: int, now_ms: int) -> None:
         """Bring the recent usage up to date, and add `times` tasks. A negative number removes them."""
         if now_ms > self.used_ms:
             self.used = self.recent_usage(now_ms)

@@ -17,16 +17,16 @@ from raftos.state.domains.tasks import MAX_BULK, NUMBER_BITS
 def plan(cache: SchedulerCache, now_ms: int) -> list[tuple[int, int]]:
     """The attempts to recall, as (task, attempt), among the next `MAX_BULK` that have not started."""
     recalled = []
-    for task in list(islice(cache.ahead, MAX_BULK)):
-        cache.ahead[task] = cache.ahead.pop(task)  # The next round continues with the others.
-        location = cache.places[task]
+    for task in list(islice(cache.unstarted, MAX_BULK)):
+        cache.unstarted[task] = cache.unstarted.pop(task)  # The next round continues with the others.
+        location = cache.locations[task]
         queue = cache.queues[task >> NUMBER_BITS]
         node = cache.nodes[location.node]
         share = cache.shares[queue.principal]
         demand = queue.demand
         # The service planner decides which instances may start on a drained node.
         is_drained = node.draining and task not in cache.instances
-        is_unusable = is_drained or node.rests_until_ms > now_ms or not fits(node.capacity, demand)
+        is_unusable = is_drained or node.backoff_until_ms > now_ms or not fits(node.capacity, demand)
         # Both already count this task, so a negative amount means that it does not fit.
         balances = (node.free, share.left(share.held))
         is_overcommitted = any(

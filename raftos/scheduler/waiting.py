@@ -88,11 +88,11 @@ class Explanation:
             yield
         seen: set[int] = set()
         for queue, reason in chain(self._not_ready(), self._ready_reasons(), self._outdated(seen)):
-            seen.add(queue.number)
+            seen.add(queue.submission)
             if reason != queue.explained:
                 self.is_final = False
                 if self._now_ms - queue.since_ms >= EXPLAIN_AFTER_MS or reason == queue.blocked:
-                    self.changes[queue.number] = reason
+                    self.changes[queue.submission] = reason
             if len(self.changes) == MAX_EXPLAINED:
                 return
             self._budget.steps += REASON_STEPS
@@ -178,13 +178,13 @@ class Explanation:
                 rounded = round(position, 1 - len(position_text))  # To one significant digit.
                 position_text = f"about {rounded}"
             reason = f"{waits.CAPACITY}; its position in the queue is {position_text}{queue.avoidance}"
-            reservation = self._in_the_way(entry, reserved) or by_submission.get(queue.number)
+            reservation = self._in_the_way(entry, reserved) or by_submission.get(queue.submission)
             if reservation:
                 reason += self._describe(reservation, queue)
             if not queue.avoidance and cache.failures.closed_to_next(queue, self._fleet, self._now_ms):
                 reason += "; its retry prefers a node on which it has not failed"
             # An instance with a reason stays on its node, but one that only waits for capacity should move.
-            if (queue.number << NUMBER_BITS) in cache.instances:
+            if (queue.submission << NUMBER_BITS) in cache.instances:
                 reason = ""
             yield queue, reason
 
@@ -195,7 +195,7 @@ class Explanation:
         others = {
             name: reservation
             for name, reservation in reserved.items()
-            if reservation.submission != queue.number
+            if reservation.submission != queue.submission
         }
         counts = {}
         for name in others:
@@ -216,7 +216,7 @@ class Explanation:
 
     def _describe(self, reservation: Reservation, queue: Queue) -> str:
         """Return the part of a reason that says whom nodes are reserved for, and how to backfill them."""
-        is_own = reservation.submission == queue.number
+        is_own = reservation.submission == queue.submission
         text = "; nodes are reserved for " + ("it" if is_own else f"task {reservation.submission}")
         if reservation.start_ms < math.inf:
             minute = time.gmtime(math.ceil((reservation.start_ms + self._ahead_ms) / 60_000) * 60)

@@ -9,13 +9,22 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from raftos.rpc.agents import MAX_WAIT_MS, About, Assigned, Attempt, Ended, Sync, Told, Wanted
+from raftos.rpc.agents import (
+    MAX_WAIT_MS,
+    About,
+    Assigned,
+    Attempt,
+    Ended,
+    Heartbeat,
+    HeartbeatResponse,
+    Wanted,
+)
 
 SILENCE_S = 0.05
 
 Key = tuple[str, int]
 """A task id and an attempt number."""
-SendHeartbeat = Callable[[Sync], Awaitable[Told]]
+SendHeartbeat = Callable[[Heartbeat], Awaitable[HeartbeatResponse]]
 OnStart = Callable[[Assigned], Ended | None]
 """Called when an attempt starts. Returns the attempt's result, or None to leave it running."""
 
@@ -52,14 +61,14 @@ class Actor:
             else:
                 await self.heartbeat()
 
-    async def heartbeat(self) -> Told:
+    async def heartbeat(self) -> HeartbeatResponse:
         response = await self._send(self.report())
         self.handle_response(response)
         return response
 
-    def report(self) -> Sync:
+    def report(self) -> Heartbeat:
         starts = tuple(Wanted(*key) for key in self.held if key not in self.ran)
-        return Sync(
+        return Heartbeat(
             agent=self.id,
             about=self._about if self._introduce else None,
             held=tuple(Attempt(*key) for key in self.held if key not in self.ended),
@@ -68,7 +77,7 @@ class Actor:
             wait_ms=0 if starts or self.ended or self._introduce else self._wait_ms,
         )
 
-    def handle_response(self, response: Told) -> None:
+    def handle_response(self, response: HeartbeatResponse) -> None:
         self._introduce = response.introduce
         self.is_known = response.lease_ms > 0
         for noted in response.noted:

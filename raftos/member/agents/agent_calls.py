@@ -3,8 +3,8 @@
     this member -- call --> leader -- update --> the agent's member -- heartbeat response --> agent
          ^------------------------------- POST /v1/agents/return -------------------------------|
 
-Only the leader knows which member an agent last sent a heartbeat to. The call (an `Errand`) is resent under
-the same id until the timeout, and the agent runs it only once.
+Only the leader knows which member an agent last sent a heartbeat to. The call (an `AgentCall`) is resent
+under the same id until the timeout, and the agent runs it only once.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import msgspec
 
 from raftos.consensus.base import Consensus
 from raftos.errors import UNDECODABLE, InvalidInput, NoQuorum, RaftosError, Unavailable, error_for
-from raftos.rpc.agents import Errand, Return, Returned
+from raftos.rpc.agents import AgentCall, Return, Returned
 from raftos.rpc.base import Identity
 
 CALL_PREFIX = b"errand"
@@ -28,11 +28,11 @@ A space and the encoded (agent id, call) follow.
 """
 RESEND_INTERVAL_S = 0.3
 
-ForwardCall = Callable[[str, Errand], Awaitable[None]]
+ForwardCall = Callable[[str, AgentCall], Awaitable[None]]
 """The leader's function that forwards a call to an agent, given its id. Raises Unavailable."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[str, Errand]).decode
+_decode = msgspec.msgpack.Decoder(tuple[str, AgentCall]).decode
 
 
 class AgentCaller:
@@ -54,7 +54,7 @@ class AgentCaller:
 
         Raises Unavailable on timeout, or the error that the agent returned.
         """
-        call = Errand(secrets.token_hex(16), verb, body, self._reply_to)
+        call = AgentCall(secrets.token_hex(16), verb, body, self._reply_to)
         outcome: asyncio.Future[Return] = asyncio.get_running_loop().create_future()
         self._pending[call.id] = outcome
         until_s = time.monotonic() + timeout_s
@@ -75,7 +75,7 @@ class AgentCaller:
             raise error_for(returned.error.code, returned.error.message)
         return returned.body
 
-    async def _send(self, agent_id: str, call: Errand) -> None:
+    async def _send(self, agent_id: str, call: AgentCall) -> None:
         leader_id = self._consensus.status().leader_id
         if leader_id is None:
             raise NoQuorum("no leader is known")
@@ -85,7 +85,7 @@ class AgentCaller:
             body = b"%b %b" % (CALL_PREFIX, _encode((agent_id, call)))
             await self._consensus.ask(leader_id, body, RESEND_INTERVAL_S)
 
-    async def _forward_as_leader(self, agent_id: str, call: Errand) -> None:
+    async def _forward_as_leader(self, agent_id: str, call: AgentCall) -> None:
         if self._forward is None:
             raise Unavailable("this member is not the leader yet")
         await self._forward(agent_id, call)

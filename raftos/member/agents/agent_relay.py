@@ -1,9 +1,8 @@
 """Relays agent heartbeats to the leader in batches, and long-polls for updates.
 
-The relay persists nothing and proposes nothing. Heartbeats (`Sync`) from many agents go to the leader in one
-message: immediately if one of them reports a change, such as a finished task, and otherwise after a short
-delay. The reply holds one response (`Told`) per heartbeat. While two messages are in flight, further
-heartbeats queue.
+The relay persists nothing and proposes nothing. Heartbeats from many agents go to the leader in one message:
+immediately if one of them reports a change, such as a finished task, and otherwise after a short delay. The
+reply holds one response per heartbeat. While two messages are in flight, further heartbeats queue.
 
 **Long polling.** An agent may let its response be delayed (`wait_ms`). The leader has already granted the
 lease by then, and sends later updates to the member that holds the response (`receive_updates`), which
@@ -25,7 +24,7 @@ from prometheus_client import Metric
 from raftos.consensus.base import Consensus
 from raftos.errors import UNDECODABLE, Denied, InvalidInput, NoQuorum, RaftosError, Unavailable
 from raftos.member.health.reports import Machines
-from raftos.rpc.agents import MAX_HELD, MAX_WAIT_MS, Errand, Sync, Told
+from raftos.rpc.agents import MAX_HELD, MAX_WAIT_MS, AgentCall, Heartbeat, HeartbeatResponse
 from raftos.rpc.base import Identity
 from raftos.state.domains.tasks import task_of
 from raftos.state.limits import check_count, check_name, check_number
@@ -57,31 +56,31 @@ INTERACTIVE_S = 5.0
 _held_task_of = lru_cache(maxsize=4_096)(task_of)
 """`task_of` for the names in heartbeats, each of which repeats all of its agent's tasks."""
 
-Answer = Callable[[Sequence[Sync], str], Awaitable[list[Told]]]
+Answer = Callable[[Sequence[Heartbeat], str], Awaitable[list[HeartbeatResponse]]]
 """The leader's heartbeat handler: (heartbeats, relaying member's id) -> one response each.
 
 Raises Unavailable if the member is not the leader.
 """
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_syncs = msgspec.msgpack.Decoder(list[Sync]).decode
-_decode_responses = msgspec.msgpack.Decoder(list[Told]).decode
-_decode_updates = msgspec.msgpack.Decoder(list[tuple[str, Told]]).decode
+_decode_syncs = msgspec.msgpack.Decoder(list[Heartbeat]).decode
+_decode_responses = msgspec.msgpack.Decoder(list[HeartbeatResponse]).decode
+_decode_updates = msgspec.msgpack.Decoder(list[tuple[str, HeartbeatResponse]]).decode
 
 
 class CallQueue:
     """The RPCs to deliver in an agent's next heartbeat response. Callers resend any that are dropped."""
 
     def __init__(self) -> None:
-        self.calls: dict[str, tuple[float, Errand]] = {}
+        self.calls: dict[str, tuple[float, AgentCall]] = {}
         self.removal: asyncio.TimerHandle | None = None
 
-    def put(self, call: Errand, now_s: float) -> None:
+    def put(self, call: AgentCall, now_s: float) -> None:
         queued_bytes = sum(len(each.body) for _, each in self.calls.values())
         if len(self.calls) < MAX_QUEUED_CALLS and queued_bytes < MAX_QUEUED_BYTES:
             self.calls[call.id] = now_s + CALL_EXPIRY_S, call
 
-    def take(self, now_s: float) -> tuple[Errand, ...]:
+    def take(self, now_s: float) -> tuple[AgentCall, ...]:
         calls, self.calls = self.calls, {}
         return tuple(call for expiry_s, call in calls.values() if now_s < expiry_s)
 
@@ -89,9 +88,9 @@ class CallQueue:
 class PendingHeartbeat(msgspec.Struct, eq=False):
     """A heartbeat in flight, with futures for the leader's response and for a later update."""
 
-    sync: Sync
-    answered: asyncio.Future[Told]
-    news: asyncio.Future[Told]
+    sync: Heartbeat
+    answered: asyncio.Future[HeartbeatResponse]
+    news: asyncio.Future[HeartbeatResponse]
     is_interactive: bool = False
 
     def batch_delay_s(self) -> float:
@@ -130,7 +129,7 @@ class AgentRelay:
         self._answer = answer
         self.machines = machines
 
-    async def sync(self, sync: Sync, who: Identity, deadline: float) -> Told:
+    async def sync(self, sync: Heartbeat, who: Identity, deadline: float) -> HeartbeatResponse:
         """Relay an agent's heartbeat to the leader, and return the response.
 
         Raises InvalidInput, NoQuorum if no leader responds in time, and Denied if the token belongs to
@@ -147,7 +146,7 @@ class AgentRelay:
         pending = PendingHeartbeat(
             sync, loop.create_future(), loop.create_future(), sync.agent in self._queues
         )
-        self._release(sync.agent, Told())
+        self._release(sync.agent, HeartbeatResponse())
         self._waiting[sync.agent] = pending
         self._unsent.append(pending)
         self._flush_within(pending.batch_delay_s())
@@ -172,7 +171,7 @@ class AgentRelay:
             response = msgspec.structs.replace(response, errands=queue.take(loop.time()))
         return merge_update(response, pending.news.result()) if pending.news.done() else response
 
-    def _release(self, agent_id: str, update: Told) -> None:
+    def _release(self, agent_id: str, update: HeartbeatResponse) -> None:
         """End the agent's long poll, if it has one, with this update."""
         pending = self._waiting.get(agent_id)
         if pending is not None and not pending.news.done():
@@ -220,7 +219,7 @@ class AgentRelay:
             if not pending.answered.done():
                 pending.answered.set_result(answer)
 
-    async def _request_leader(self, syncs: list[Sync]) -> list[Told]:
+    async def _request_leader(self, syncs: list[Heartbeat]) -> list[HeartbeatResponse]:
         leader_id = self._consensus.status().leader_id
         if leader_id is None:
             raise NoQuorum("no leader is known")
@@ -240,7 +239,7 @@ class AgentRelay:
             request.cancel()
         raise NoQuorum("the leader has changed")
 
-    async def _handle_as_leader(self, syncs: list[Sync], via: str) -> list[Told]:
+    async def _handle_as_leader(self, syncs: list[Heartbeat], via: str) -> list[HeartbeatResponse]:
         if self._answer is None:
             raise Unavailable("this member is not the leader yet")
         return await self._answer(syncs, via)
@@ -265,7 +264,7 @@ class AgentRelay:
             raise InvalidInput(f"this version cannot decode the agent updates: {error}") from error
         return b""
 
-    def notify(self, updates: list[tuple[str, Told]]) -> None:
+    def notify(self, updates: list[tuple[str, HeartbeatResponse]]) -> None:
         """Deliver updates, keyed by agent id. An agent not waiting here gets them after its next
         heartbeat.
         """
@@ -274,7 +273,7 @@ class AgentRelay:
                 self._enqueue(agent_id, call)
             self._release(agent_id, response)
 
-    def _enqueue(self, agent_id: str, call: Errand) -> None:
+    def _enqueue(self, agent_id: str, call: AgentCall) -> None:
         loop = asyncio.get_running_loop()
         queue = self._queues.setdefault(agent_id, CallQueue())
         queue.put(call, loop.time())
@@ -289,7 +288,7 @@ class AgentRelay:
             task.cancel()
 
 
-def check_sync(sync: Sync) -> None:
+def check_sync(sync: Heartbeat) -> None:
     """Raise InvalidInput if a heartbeat is malformed or exceeds a limit."""
     check_name("agent", sync.agent, MAX_ID_BYTES)
     check_number("wait_ms", sync.wait_ms, 0, MAX_WAIT_MS)
@@ -302,7 +301,7 @@ def check_sync(sync: Sync) -> None:
                 raise InvalidInput(f"{item.task!r} is not a task id, such as 812 or 812.17") from None
 
 
-def merge_update(response: Told, update: Told) -> Told:
+def merge_update(response: HeartbeatResponse, update: HeartbeatResponse) -> HeartbeatResponse:
     """Merge a later update into a heartbeat response."""
     return msgspec.structs.replace(
         response,

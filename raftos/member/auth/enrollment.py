@@ -14,7 +14,7 @@ import msgspec
 
 from raftos.errors import Conflict, Denied, NotFound, NotReady
 from raftos.member.member import Member
-from raftos.rpc.agents import ENROLL, SYNC, Enroll, Enrolled, Sync, Told
+from raftos.rpc.agents import ENROLL, SYNC, Enroll, Enrolled, Heartbeat, HeartbeatResponse
 from raftos.rpc.base import Identity
 from raftos.security import keys
 from raftos.state.domains.access import CreateToken, RevokeToken, Use, creators, rotation
@@ -30,7 +30,7 @@ class EnrollmentService:
         self._pin = pin
         self.served = (ENROLL.by(self.enroll), SYNC.by(self.sync))
 
-    async def sync(self, sync: Sync, who: Identity, deadline: float) -> Told:
+    async def sync(self, sync: Heartbeat, who: Identity, deadline: float) -> HeartbeatResponse:
         """End later claims to the sender's id, and relay its heartbeat. Raises as `AgentRelay.sync`."""
         member = self._member
         # An agent sends `about` at its start, and for as long as another process holds its id.

@@ -30,7 +30,7 @@ from raftos.state.command import Command
 from raftos.state.domains.access import USER_ROLES, CreateToken, Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks import Cancel, Extend, Retry, Submit, agent_level, name_of, task_of
-from raftos.state.domains.tasks.lifecycle import Kept
+from raftos.state.domains.tasks.lifecycle import StoredSubmission
 from raftos.state.domains.tasks.queries import submission_of, submission_of_key
 from raftos.state.limits import MAX_COLUMN
 from raftos.state.tally import enabled_level
@@ -62,7 +62,7 @@ def sign_token(who: Identity, command: CreateToken, level: int) -> CreateToken:
     return msgspec.structs.replace(command, creator=who.principal)
 
 
-def _owns(db: sqlite3.Connection, who: Identity, submission: Kept) -> bool:
+def _owns(db: sqlite3.Connection, who: Identity, submission: StoredSubmission) -> bool:
     if submission.origin is None:
         if enabled_level(db) >= TOKEN_NAMES_SINCE and principals.is_namesake(db, who.principal, who.name):
             return False

@@ -17,7 +17,7 @@ from raftos.rpc import services as rpc
 from raftos.rpc.access import CERTIFICATE, ClientCertificate, GetCertificate
 from raftos.rpc.base import Identity
 from raftos.state.domains.access import principals
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.services import dns_name, queries, records
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class WorkloadSigner:
         service, node_name = row or ("", "")
         if not row or (record := records.load(db, service)) is None:
             raise NotFound(f"{instance} is not a running instance of a service with TLS")
-        node = found(db, node_name)
+        node = find_agent(db, node_name)
         if not (who.may_learn_secret or (who.role == "agent" and node is not None and node.id == who.name)):
             raise Denied(f"only the node that runs the instance {instance} gets its certificate")
         if reason := principals.role_refusal(db, record.origin):

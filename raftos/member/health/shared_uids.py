@@ -9,7 +9,7 @@ from raftos.member.health.alarms import SHARED_UID
 from raftos.rpc.cluster import Alarm
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import ISOLATED, PRIVATE_UIDS
-from raftos.state.domains.agents.domain import everyone
+from raftos.state.domains.agents.domain import all_agents
 from raftos.state.tally import enabled_level
 
 MESSAGE = (
@@ -24,6 +24,6 @@ def shared_uid_alarms(db: sqlite3.Connection) -> tuple[Alarm, ...]:
         return ()
     return tuple(
         Alarm(SHARED_UID, MESSAGE, node.name)
-        for node in everyone(db, only_alive=True)
+        for node in all_agents(db, only_alive=True)
         if node.labels.get(ISOLATED) == "yes" and PRIVATE_UIDS not in node.labels
     )

@@ -40,7 +40,9 @@ class Capacity:
     def _count_holds(self, service: ServiceView) -> None:
         """Count a service's holds, except on nodes where one of its instances waits to use them."""
         cache = self._cache
-        awaited_nodes = {instance.node for instance in service.instances if instance.task not in cache.places}
+        awaited_nodes = {
+            instance.node for instance in service.instances if instance.task not in cache.locations
+        }
         for node in cache.holds.keys() - awaited_nodes:
             for hold in cache.holds[node].values():
                 if hold.service == service.record.name:
@@ -50,7 +52,7 @@ class Capacity:
         cache = self._cache
         for instance in service.instances:
             queue = cache.queues.get(instance.task >> NUMBER_BITS)
-            is_assigned = instance.task in cache.places
+            is_assigned = instance.task in cache.locations
             if queue and not is_assigned and cache.shares[queue.principal].obstacle(queue.demand):
                 # Over its owner's limit, it must not keep other services off the node.
                 self._ports[instance.node] |= instance.footprint.ports
@@ -138,7 +140,7 @@ class Capacity:
                 continue
             for task in assignment.tasks:
                 queue = cache.queues.get(task >> NUMBER_BITS)
-                if queue and task not in cache.places:
+                if queue and task not in cache.locations:
                     free.subtract(queue.demand.needs)
         return free
 
@@ -150,12 +152,12 @@ class Capacity:
             if hold.service != service.record.name:
                 taken = taken + Counter(hold.demand.needs)
             elif fits(hold.demand.needs, service.footprint.demand):
-                return node.rests_until_ms <= now_ms
+                return node.backoff_until_ms <= now_ms
         # A hold takes precedence over a reservation for a waiting task.
         reservation = None if holds else self._cache.reservations.get(node.name)
         if reservation and reservation.submission in self._cache.reserving:
             return False
-        return node.rests_until_ms <= now_ms and _fits(service.footprint, node.free, taken)
+        return node.backoff_until_ms <= now_ms and _fits(service.footprint, node.free, taken)
 
     def fits_by_preemption(self, node: Node, footprint: Footprint) -> bool:
         """Whether an instance would fit if the node's preemptible tasks were stopped."""

@@ -135,11 +135,11 @@ class ServicePlanner:
                 and not service.suspended
                 and cache.nodes[node].alive
                 and not cache.nodes[node].draining
-                and task not in cache.places
+                and task not in cache.locations
                 and can_take(cache.nodes[node], service.footprint.demand)
             ):
                 placed = sum(
-                    instance.phase in ACTIVE and instance.task in cache.places
+                    instance.phase in ACTIVE and instance.task in cache.locations
                     for instance in service.instances
                 )
                 kept[name] += 1
@@ -315,7 +315,7 @@ class _Round:
         elif not self._node(instance).alive:
             is_due = (
                 instance.phase not in ACTIVE
-                or self._tracker.silent_ms(instance.node) >= settings.replace_after_ms
+                or self._tracker.heartbeat_age_ms(instance.node) >= settings.replace_after_ms
             )
             if is_due and settings.mode != "singleton":  # Only the end of its lease may lose a singleton.
                 self._commands.append(Lose(self._term, instance.node, ((instance.task, instance.attempt),)))
@@ -349,7 +349,7 @@ class _Round:
         cache = self._tracker.cache
         node = self._node(instance)
         queue = cache.queues.get(instance.task >> NUMBER_BITS)
-        if queue and queue.placeable() and node.room.count(queue) and node.rests_until_ms <= self._now_ms:
+        if queue and queue.placeable() and node.room.count(queue) and node.backoff_until_ms <= self._now_ms:
             share = cache.shares[queue.principal]
             if share.allowance(queue.demand, share.held):
                 self._commands.append(Assign(self._term, (Assignment(node.name, (instance.task,)),)))
@@ -542,14 +542,14 @@ class _Round:
 
     def _nodes_for_successor(self, old: Instance, nodes: list[Node]) -> list[Node]:
         """Those of the nodes on which a new instance fits once `old` has ended."""
-        usable = (node for node in nodes if node.rests_until_ms <= self._now_ms)
+        usable = (node for node in nodes if node.backoff_until_ms <= self._now_ms)
         return [node for node in usable if self._capacity.has_room(node, self._service.footprint, old)]
 
     def _stop_first(self, old: Instance, nodes: list[Node]) -> None:
         """Secure capacity for an instance's successor on one of these nodes, and then retire the instance."""
         if not nodes:
             self._waits_for = self._obstacle()
-        elif old.task in self._tracker.cache.places:
+        elif old.task in self._tracker.cache.locations:
             obstacle = self._capacity.secure(self._service, nodes, old.task, old)
             if obstacle:
                 self._waits_for = obstacle

@@ -57,7 +57,7 @@ def plan_transfer(
     node_names = _nodes_needed(transfer)
     for name in node_names:
         is_known = name in cache.nodes and cache.nodes[name].is_known
-        if not is_known or tracker.silent_ms(name) >= LOST_AFTER_MS:
+        if not is_known or tracker.heartbeat_age_ms(name) >= LOST_AFTER_MS:
             return [advance(f"the node {name} is down")]
     if not all(cache.nodes[name].alive for name in node_names):
         return []
@@ -113,8 +113,8 @@ def _follow_task(transfer: Transfer, cache: SchedulerCache, term: int, now_ms: i
         return [advance()]
     if not queue.waiting:
         return []
-    if node.rests_until_ms > now_ms:
-        return [advance(f"{node.name} cannot start tasks: {node.obstacle}")]
+    if node.backoff_until_ms > now_ms:
+        return [advance(f"{node.name} cannot start tasks: {node.start_error}")]
     # It needs no resources, and must also run on a node that is draining or reserved.
     return [Assign(term, (Assignment(node.name, (task_of(transfer.task),), start=True),))]
 

@@ -14,7 +14,7 @@ from raftos.state.domains.services import HealthCheck, queries, records
 from raftos.state.domains.services.records import ServiceRecord, Template
 from raftos.state.domains.tasks import RUNNING, Demand
 from raftos.state.domains.tasks.instance import InstanceOptions, VolumeMount
-from raftos.state.domains.tasks.lifecycle import Kept, demand_of
+from raftos.state.domains.tasks.lifecycle import StoredSubmission, demand_of
 from raftos.state.domains.tasks.queries import state_of, submission_of_task
 from raftos.state.domains.volumes import Volume
 from raftos.state.domains.volumes import domain as volumes
@@ -122,7 +122,7 @@ def _view(db: sqlite3.Connection, record: ServiceRecord) -> ServiceView:
         spec = msgspec.structs.replace(spec, where={**spec.where, "node": node})
     mounts = tuple(VolumeMount(volume.name, volume.directory) for volume in attached)
     options = InstanceOptions(record.name, 0, HealthCheck("none"), template.fixed_ports, volumes=mounts)
-    footprint = _footprint(Kept(spec, service=options))
+    footprint = _footprint(StoredSubmission(spec, service=options))
     footprints = {record.target: footprint}
     for instance in instances:
         if instance.version not in footprints:
@@ -151,7 +151,7 @@ def _awaits_digest(db: sqlite3.Connection, template: Template) -> bool:
     return has_tag and template.image is None and enabled_level(db) >= ROLLOUTS_SINCE
 
 
-def _footprint(submission: Kept) -> Footprint:
+def _footprint(submission: StoredSubmission) -> Footprint:
     assert submission.service is not None
     return Footprint(
         demand_of(submission),

@@ -38,9 +38,9 @@ class Teams(Tasks):
             self.tokens[name] = (await client.access.login(name, PASSWORD)).token
         plan = placement.plan
 
-        def checked_plan(cache, now_ms, under_way, budget):
-            in_flight = list(under_way)
-            assignments = plan(cache, now_ms, under_way=in_flight, budget=budget)
+        def checked_plan(cache, now_ms, in_flight, budget):
+            in_flight = list(in_flight)
+            assignments = plan(cache, now_ms, in_flight=in_flight, budget=budget)
             # The tables do not have the assignments in flight yet.
             if assignments and not in_flight and not self.runtime.current.is_killed:
                 check_fair_share(self.runtime.current.host.driver._machine._db, assignments, now_ms)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftos.rpc.agents import SYNC, Attempt, Ended, Stop, Sync
+from raftos.rpc.agents import SYNC, Attempt, Ended, Heartbeat, Stop
 from tests.simulation.system.cluster import simulate
 from tests.simulation.system.steps import start_task
 
@@ -63,7 +63,7 @@ def test_slow_or_hung_leader_is_replaced_once(sync_s):
 
 
 def heartbeat_of(host, **fields):
-    return Sync(agent=host.name, holder=f"{host.address}-{host.boots}", **fields)
+    return Heartbeat(agent=host.name, holder=f"{host.address}-{host.boots}", **fields)
 
 
 def test_end_is_proposed_once_and_confirmed_only_after_its_commit():

@@ -30,9 +30,9 @@ class Varied(Tasks):
         self._jobs, self._checked = draw_jobs(self.random, 1), 0
         plan = placement.plan
 
-        def checked_plan(cache, now_ms, under_way, budget):
-            in_flight, excused = list(under_way), {*cache.reserving, *cache.failing(now_ms)}
-            assignments = plan(cache, now_ms, under_way=in_flight, budget=budget)
+        def checked_plan(cache, now_ms, in_flight, budget):
+            in_flight, excused = list(in_flight), {*cache.reserving, *cache.failing(now_ms)}
+            assignments = plan(cache, now_ms, in_flight=in_flight, budget=budget)
             # The tables do not have the assignments in flight yet.
             if assignments and not (in_flight or cache.short or self.runtime.current.is_killed):
                 db = self.runtime.current.host.driver._machine._db

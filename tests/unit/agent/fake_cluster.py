@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from raftos.errors import Unreachable
-from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
+from raftos.rpc.agents import Assigned, Attempt, Ended, Heartbeat, HeartbeatResponse, Stop
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.state.domains.tasks import Spec
 
@@ -23,7 +23,7 @@ class FakeCluster:
         self.reachable = True
         self.refused = ""
         self.level = 2
-        self.syncs: list[Sync] = []
+        self.syncs: list[Heartbeat] = []
         self.ended: dict[str, Ended] = {}
         self._assigned: dict[str, Assigned] = {}
         self._stop: dict[str, Stop] = {}
@@ -50,12 +50,12 @@ class FakeCluster:
         return self.ended[task]
 
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
-        assert isinstance(wanted, Sync)
+        assert isinstance(wanted, Heartbeat)
         if not self.reachable:
             raise Unreachable("cut off")
         self.syncs.append(wanted)
         response = self._respond(wanted)
-        if response == Told(lease_ms=self.lease_ms, level=self.level):
+        if response == HeartbeatResponse(lease_ms=self.lease_ms, level=self.level):
             self._updated.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(wanted.wait_ms / 1000):
@@ -65,15 +65,19 @@ class FakeCluster:
             response = self._respond(wanted)
         return verb.answer(**{name: getattr(response, name) for name in response.__struct_fields__})
 
-    def _respond(self, sync: Sync) -> Told:
+    def _respond(self, sync: Heartbeat) -> HeartbeatResponse:
         if self.refused:
-            return Told(introduce=True) if sync.about is None else Told(refused=self.refused)
+            return (
+                HeartbeatResponse(introduce=True)
+                if sync.about is None
+                else HeartbeatResponse(refused=self.refused)
+            )
         for end in sync.ends:
             self.ended.setdefault(end.task, end)
             self._assigned.pop(end.task, None)
             self._stop.pop(end.task, None)
         held = {attempt.task for attempt in sync.held}
-        return Told(
+        return HeartbeatResponse(
             lease_ms=self.lease_ms,
             level=self.level,
             introduce=all(each.about is None for each in self.syncs),

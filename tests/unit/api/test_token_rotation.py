@@ -9,7 +9,7 @@ import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
 from raftos.host.home import Home
-from raftos.rpc.agents import Told
+from raftos.rpc.agents import HeartbeatResponse
 from raftos.security import keys
 from raftos.state.domains import agents
 from raftos.state.domains.access import MAX_DERIVED, MAX_REPLACED, TOKENS
@@ -191,7 +191,7 @@ async def introduce(api, token):
     """Send an agent's first heartbeat, and return the HTTP status."""
 
     async def lead(syncs, _via):
-        return [Told() for _ in syncs]
+        return [HeartbeatResponse() for _ in syncs]
 
     api.member.agent_relay.led_by(lead, api.member.agent_relay.machines)
     sync = {"agent": "a", "about": {"name": "worker"}}

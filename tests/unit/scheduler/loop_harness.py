@@ -14,7 +14,7 @@ from raftos.agent.load_sampler import LoadSampler
 from raftos.levels import LEVEL
 from raftos.node.background import Background
 from raftos.node.scan import Scanner
-from raftos.rpc.agents import About, Assigned, Sync, Told
+from raftos.rpc.agents import About, Assigned, Heartbeat, HeartbeatResponse
 from raftos.rpc.base import HOLDER
 from raftos.state.command import Command
 from raftos.state.domains import tasks
@@ -40,7 +40,7 @@ async def fake_agents(
     if not beside:
         api.cluster.elect(api.cluster.leader_id)
 
-    async def say(sync: Sync) -> Told:
+    async def say(sync: Heartbeat) -> HeartbeatResponse:
         return await api.member.agent_relay.sync(sync, HOLDER, time.monotonic() + 10)
 
     capacity = {"cpu": cores * tasks.CORE}

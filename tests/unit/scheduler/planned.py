@@ -11,7 +11,7 @@ from raftos.scheduler import loading, placement, preemption, shares, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.domains import access, agents, tasks
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.tasks import Ending, Spec, Submit, name_of, task_of
 from raftos.state.domains.tasks.owners import may_launch
 from raftos.state.domains.tasks.queries import is_ending, work_of
@@ -25,7 +25,7 @@ DOWN_AFTER_MS = 5_000
 
 def loaded_cache(read, now_ms):
     """The cache of a new leader."""
-    cache = SchedulerCache(lambda number: read(partial(shares.owner_of, submission=number)))
+    cache = SchedulerCache(lambda number: read(partial(shares.submission_info, submission=number)))
     cache.shares.load_usage(read(partial(shares.recent_usage, now_ms=now_ms, wall_ms=now_ms)), now_ms)
     list(loading.load_placed(cache, read(loading.read_placed), now_ms))
     list(loading.load_queue(cache, read, now_ms))
@@ -49,7 +49,7 @@ class Cluster(Feeder):
         self.machine.on_events(self._follow)
 
     def new_cache(self) -> SchedulerCache:
-        return SchedulerCache(lambda number: self.read(partial(shares.owner_of, submission=number)))
+        return SchedulerCache(lambda number: self.read(partial(shares.submission_info, submission=number)))
 
     def change_leader(self):
         self.cache = loaded_cache(self.read, self.now_ms)
@@ -57,12 +57,12 @@ class Cluster(Feeder):
     def _follow(self, batches: Sequence[EventBatch]) -> None:
         for each in batches:
             for name in self.cache.follow(each):
-                _, agent = self._reader.at_once(partial(found, name=name))
-                self.cache.forget(name) if agent is None else self.cache.update_agent(agent)
+                _, agent = self._reader.at_once(partial(find_agent, name=name))
+                self.cache.mark_removed(name) if agent is None else self.cache.update_agent(agent)
             while self.cache.cancelled:
                 number = self.cache.cancelled.pop()
                 if self._reader.at_once(partial(is_ending, submission=number))[1]:
-                    self.cache.hold(number)
+                    self.cache.begin_cancellation(number)
 
     def read(self, function):
         return self._reader.at_once(function)[1]

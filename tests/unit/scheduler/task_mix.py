@@ -42,19 +42,19 @@ def run_mix(cluster, seed, *, nodes, waiting, count):
         first = next(iter(cache.reservations.values()), None)
         if first and first.start_ms < math.inf and cache.queues[first.submission].demand.together:
             promised[first.submission] = min(first.start_ms, promised.get(first.submission, math.inf))
-        running = {task for task, place in cache.places.items() if place.state == RUNNING}
+        running = {task for task, place in cache.locations.items() if place.state == RUNNING}
         for task in sorted(running - started):
             queue = cache.queues[task >> NUMBER_BITS]
-            share = random.Random(seed * 10**6 + queue.number).uniform(0.5, 1)
+            share = random.Random(seed * 10**6 + queue.submission).uniform(0.5, 1)
             heapq.heappush(ends, (cluster.now_ms + int(queue.limit_ms * share), task))
         started = running
         end_ms, task = heapq.heappop(ends)
         pending = [each for each in cache.queues.values() if each.waiting]
-        late |= {each.number for each in pending if end_ms > promised.get(each.number, math.inf)}
+        late |= {each.submission for each in pending if end_ms > promised.get(each.submission, math.inf)}
         step_ms = max(0, end_ms - cluster.now_ms)
         if any(fits(node.free, each.demand) for each in pending for node in cache.nodes.values()):
             used += step_ms * sum(cache.queues[each >> NUMBER_BITS].demand.needs["cpu"] for each in running)
             total += step_ms * nodes * CORES * CORE
         cluster.now_ms += step_ms
-        cluster.end(cache.places[task].node, name_of(task), cache.places[task].attempt, exit_code=0)
+        cluster.end(cache.locations[task].node, name_of(task), cache.locations[task].attempt, exit_code=0)
     return Outcome(used / total, len(promised), len(late))

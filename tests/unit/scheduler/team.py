@@ -46,7 +46,7 @@ class Team:
             cluster.round()
             if recalled := stealing.plan(cluster.cache, cluster.now_ms):
                 cluster.ok(tasks.Recall(1, tuple(recalled)))
-            for task in sorted(cluster.cache.ahead):
+            for task in sorted(cluster.cache.unstarted):
                 self._start_if_it_fits(task)
             if changes == cluster.cache.changes:
                 return self.running()
@@ -54,9 +54,11 @@ class Team:
 
     def _start_if_it_fits(self, task):
         cache = self.cluster.cache
-        place = cache.places[task]
+        place = cache.locations[task]
         node = cache.nodes[place.node]
-        used = sum(cache.queues[each >> NUMBER_BITS].demand.needs["cpu"] for each in node.tasks - cache.ahead)
+        used = sum(
+            cache.queues[each >> NUMBER_BITS].demand.needs["cpu"] for each in node.tasks - cache.unstarted
+        )
         if used + cache.queues[task >> NUMBER_BITS].demand.needs["cpu"] <= node.capacity["cpu"]:
             self.cluster.ok(tasks.Start(1, (tasks.Starting(place.node, task, place.attempt),)))
 
@@ -64,7 +66,7 @@ class Team:
         cache = self.cluster.cache
         return {
             task: cache.queues[task >> NUMBER_BITS].principal.removeprefix("user:")
-            for task, place in cache.places.items()
+            for task, place in cache.locations.items()
             if place.state == RUNNING
         }
 
@@ -75,7 +77,7 @@ class Team:
         """End the oldest running task, of one user or of any."""
         self.cluster.now_ms += after_ms
         task = next(task for task, owner in self._running().items() if user in {None, owner})
-        place = self.cluster.cache.places[task]
+        place = self.cluster.cache.locations[task]
         usage = tasks.Usage(wall_ms=10**9)
         self.cluster.end(place.node, name_of(task), place.attempt, exit_code=0, usage=usage)
         return self.settle()
@@ -114,7 +116,7 @@ def stopped(cluster, after_ms=preemption.PREEMPT_AFTER_MS):
 
 def end(cluster, *names, **ending):
     for name in names:
-        place = cluster.cache.places[task_of(name)]
+        place = cluster.cache.locations[task_of(name)]
         cluster.end(place.node, name, place.attempt, **ending)
 
 

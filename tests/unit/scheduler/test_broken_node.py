@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from raftos.rpc.agents import Sync
+from raftos.rpc.agents import Heartbeat
 from raftos.scheduler import placement
 from raftos.state.domains.tasks import NUMBER_MASK, Show, name_of, task_of
 from tests.unit.scheduler.planned import explain
@@ -106,4 +106,4 @@ def test_excluded_node_gets_no_task_and_older_agents_do(cluster, together):
     assert "other than n1" in dict(explain(cluster.cache, cluster.now_ms))[int(array)]
     cluster.node("n2")
     assert list(cluster.round()) == ["n2"]
-    assert [each.spec for each in cluster.agents().answer(Sync(agent="id-n2")).assigned] == [firm()] * 2
+    assert [each.spec for each in cluster.agents().respond(Heartbeat(agent="id-n2")).assigned] == [firm()] * 2

@@ -3,7 +3,7 @@
 import pytest
 
 from raftos.errors import InvalidInput
-from raftos.rpc.agents import Sync
+from raftos.rpc.agents import Heartbeat
 from raftos.state.domains.tasks import Ending, Extend, Finish, Retry, Show, Submit, task_of
 from tests.unit.scheduler.team import end, firm, started
 
@@ -79,7 +79,7 @@ def test_older_agents_run_such_tasks(cluster):
     cluster.node("n1")
     cluster.submit(firm(retry_delay_ms=0, max_failures=1))
     cluster.round()
-    assert [each.spec for each in cluster.agents().answer(Sync(agent="id-n1")).assigned] == [firm()]
+    assert [each.spec for each in cluster.agents().respond(Heartbeat(agent="id-n1")).assigned] == [firm()]
 
 
 @pytest.mark.parametrize("option", [{"max_failures": 0}, {"retry_delay_ms": -1}, {"retry_delay_ms": 2**62}])

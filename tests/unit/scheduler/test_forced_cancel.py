@@ -5,7 +5,7 @@ import pytest
 
 from raftos.agent.attempts import Attempts
 from raftos.levels import FORCED_CANCEL_SINCE
-from raftos.rpc.agents import About, Ended, Sync
+from raftos.rpc.agents import About, Ended, Heartbeat
 from raftos.state.domains.tasks import KILLED, Cancel, Retry, Show, Spec
 from tests.unit.agent.recording_executor import RecordingExecutor
 from tests.unit.scheduler.planned import loaded_cache
@@ -18,10 +18,10 @@ DAY_S = 86_400
 def test_task_is_killed_without_its_stop_timeout(cluster, level, is_stopping):
     def beat():
         held, starts, ends = attempts.report()
-        sync = Sync(agent="id", about=about, held=held, starts=starts, ends=ends)
+        sync = Heartbeat(agent="id", about=about, held=held, starts=starts, ends=ends)
         for command in leader.receive([sync], "m", 0):
             cluster.ok(command)
-        response = leader.answer(sync)
+        response = leader.respond(sync)
         if level < FORCED_CANCEL_SINCE:
             known = [msgspec.structs.replace(each, force=False) for each in response.stop]
             response = msgspec.structs.replace(response, stop=known)
@@ -39,7 +39,9 @@ def test_task_is_killed_without_its_stop_timeout(cluster, level, is_stopping):
         cluster.ok(Cancel(task))
         assert beat() == [("stop", f"{task}-1", DAY_S)]
     cluster.ok(Cancel(task, force=True))
-    assert [each.is_killed for each in loaded_cache(cluster.read, cluster.now_ms).places.values()] == [True]
+    assert [each.is_killed for each in loaded_cache(cluster.read, cluster.now_ms).locations.values()] == [
+        True
+    ]
     assert beat() == [("stop", f"{task}-1", 0)]
     beat()
     assert cluster.ask(Show(task)).state == "running"

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from raftos.levels import LEVEL
-from raftos.rpc.agents import About, Attempt, Ended, Stop, Sync
+from raftos.rpc.agents import About, Attempt, Ended, Heartbeat, Stop
 from raftos.state.domains.tasks import CORE, Spec
 from tests.unit.scheduler.planned import Cluster
 
@@ -20,10 +20,10 @@ class Leader(Cluster):
         about = About(
             name, capacity={"cpu": 2 * CORE}, level=LEVEL, address=ADDRESSES.get(holder, "10.0.0.1")
         )
-        sync = Sync(agent="id", **{"about": about, "holder": holder, **fields})
+        sync = Heartbeat(agent="id", **{"about": about, "holder": holder, **fields})
         if (commands := self.tracker.receive([sync], "m", self.clock_s)) and commits:
             self.do(*commands)
-        return self.tracker.answer(sync)
+        return self.tracker.respond(sync)
 
     def wait(self, seconds, *holders, **fields):
         """Let time pass while these processes send heartbeats, and return the responses to the last one."""

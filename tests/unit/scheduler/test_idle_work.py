@@ -7,7 +7,7 @@ import pytest
 from raftos.api.routes import metrics as metrics_route
 from raftos.member.health import alarms
 from raftos.member.health.shared_uids import shared_uid_alarms
-from raftos.rpc.agents import Sync
+from raftos.rpc.agents import Heartbeat
 from raftos.scheduler import loading, loop, metrics
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.triggers.planner import TriggerPlanner
@@ -104,11 +104,11 @@ def test_offline_node_is_not_visited_until_it_returns(cluster, monkeypatch):
     for tick in range(40):
         for command in tracker.tick(tick / 5):
             cluster.ok(command)
-    visits = calls_of(monkeypatch, tracker, "silent_ms"), calls_of(monkeypatch, agent_domain, "_agent")
+    visits = calls_of(monkeypatch, tracker, "heartbeat_age_ms"), calls_of(monkeypatch, agent_domain, "_agent")
     tracker.tick(8)
     cluster.read(shared_uid_alarms)
     assert visits == ([], [])
-    tracker.receive([Sync(agent="id-n1")], "m1", 8)
+    tracker.receive([Heartbeat(agent="id-n1")], "m1", 8)
     assert tracker.tick(8) == [agents.Mark(1, "n1", "alive")]
 
 

@@ -8,7 +8,7 @@ from raftos.scheduler import loading, loop
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.services.view import read_services
 from raftos.state.domains import services, tasks
-from raftos.state.domains.agents.domain import everyone
+from raftos.state.domains.agents.domain import all_agents
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from tests.unit.api.harness import run
 from tests.unit.scheduler.loop_harness import fake_agents, keep_running, state_of, submitted
@@ -16,7 +16,7 @@ from tests.waiting import until
 
 
 def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
-    turn, sizes, wait = [], [], SchedulerCache._wait
+    turn, sizes, wait = [], [], SchedulerCache._enqueue
 
     def end_turn():
         sizes.append(len(turn))
@@ -28,7 +28,7 @@ def test_new_leader_loads_its_cache_in_steps(tmp_path, monkeypatch):
         turn.append(wait(*given))
 
     monkeypatch.setattr(loading, "LOADED_TASKS", 10)
-    monkeypatch.setattr(SchedulerCache, "_wait", counted)
+    monkeypatch.setattr(SchedulerCache, "_enqueue", counted)
 
     async def scenario(api):
         name = (await submitted(api, tasks.Submit(tasks.Spec(("true",)), count=25)))["id"]
@@ -53,7 +53,7 @@ def test_new_leader_places_tasks_before_it_has_loaded_its_queue(tmp_path, monkey
     async def scenario(api):
         old = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
         async with fake_agents(api, "a1"):
-            await until(lambda: api.member.read_now(everyone))
+            await until(lambda: api.member.read_now(all_agents))
             new = (await submitted(api, tasks.Submit(tasks.Spec(("true",)))))["id"]
             await until(lambda: state_of(api, new).state == "succeeded")
             assert state_of(api, old).state == "pending"

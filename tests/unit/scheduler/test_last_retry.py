@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftos.rpc.agents import Ended, Sync
+from raftos.rpc.agents import Ended, Heartbeat
 from raftos.state.domains import agents
 from raftos.state.domains.sessions import OpenSession
 from raftos.state.domains.tasks import name_of
@@ -11,12 +11,12 @@ from tests.unit.scheduler.team import ANN, end, firm, start, started
 
 
 def end_all(cluster, node, exit_code):
-    places = cluster.cache.places
+    locations = cluster.cache.locations
     ends = tuple(
-        Ended(task=name_of(task), attempt=places[task].attempt, exit_code=exit_code)
+        Ended(task=name_of(task), attempt=locations[task].attempt, exit_code=exit_code)
         for task in sorted(cluster.cache.nodes[node].tasks)
     )
-    cluster.do(*cluster.agents().receive([Sync(agent=f"id-{node}", ends=ends)], "n1", 0))
+    cluster.do(*cluster.agents().receive([Heartbeat(agent=f"id-{node}", ends=ends)], "n1", 0))
 
 
 def nodes_after(cluster, minutes):

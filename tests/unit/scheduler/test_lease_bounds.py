@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftos.rpc.agents import Attempt, Stop, Sync, Wanted
+from raftos.rpc.agents import Attempt, Heartbeat, Stop, Wanted
 from raftos.state.domains import agents, tasks
 
 TIMEOUTS = pytest.mark.parametrize(("lost_after_ms", "wait_s"), [(None, 5), (1_000, 5), (60_000, 60)])
@@ -24,10 +24,10 @@ def lost_at_s(tracker, from_s, until_s=200):
 
 
 @TIMEOUTS
-@pytest.mark.parametrize("respond", ["answer", "renew"])
+@pytest.mark.parametrize("respond", ["respond", "renew"])
 def test_leader_waits_for_the_longer_timeout_after_a_heartbeat(cluster, lost_after_ms, wait_s, respond):
     name, tracker = place(cluster, lost_after_ms=lost_after_ms)
-    heartbeat = Sync(agent="id-n1", held=(Attempt(name, 1),))
+    heartbeat = Heartbeat(agent="id-n1", held=(Attempt(name, 1),))
     for now_s in (2, 4):
         assert lost_at_s(tracker, now_s - 2, now_s) is None
         tracker.receive([heartbeat], "m1", now_s)
@@ -58,34 +58,34 @@ def test_undeliverable_attempt_is_lost_only_after_its_lease(cluster, lost_after_
     [queue] = cluster.cache.queues.values()
     queue.blocked = "its secret is missing"
     for now_s in range(wait_s + 1):
-        tracker.receive([Sync(agent="id-n1")], "m1", now_s)
+        tracker.receive([Heartbeat(agent="id-n1")], "m1", now_s)
         assert lost_at_s(tracker, now_s, now_s + 1) == (wait_s if now_s == wait_s else None)
 
 
 def test_lost_attempt_is_neither_granted_nor_resent_before_the_loss_commits(cluster):
     name, tracker = place(cluster)
     assert lost_at_s(tracker, 0) == 5
-    heartbeat = Sync(agent="id-n1", held=(Attempt(name, 1),), starts=(Wanted(name, 1, {}),))
+    heartbeat = Heartbeat(agent="id-n1", held=(Attempt(name, 1),), starts=(Wanted(name, 1, {}),))
     assert tracker.receive([heartbeat], "m1", 5) == []
-    for response in (tracker.answer(heartbeat), tracker.renew(heartbeat)):
+    for response in (tracker.respond(heartbeat), tracker.renew(heartbeat)):
         assert (response.granted, response.stop) == ((), (Stop(name, 1),))
-    assert tracker.answer(Sync(agent="id-n1")).assigned == ()
+    assert tracker.respond(Heartbeat(agent="id-n1")).assigned == ()
 
 
 @pytest.mark.parametrize(("agent", "attempt"), [("id-n2", 1), ("id-n1", 2)])
 def test_start_is_not_granted_to_another_node_or_attempt(cluster, agent, attempt):
     name, tracker = place(cluster)
     cluster.node("n2")
-    response = tracker.answer(Sync(agent=agent, starts=(Wanted(name, attempt, {}),)))
+    response = tracker.respond(Heartbeat(agent=agent, starts=(Wanted(name, attempt, {}),)))
     assert (response.granted, response.stop) == ((), (Stop(name, attempt),))
 
 
 def test_unknown_or_rejected_agent_gets_no_lease(cluster):
     _, tracker = place(cluster)
-    tracker.refuse("id-n1", "its name is taken")
-    assert not tracker.answer(Sync(agent="id-n1")).lease_ms
-    assert not tracker.answer(Sync(agent="unknown")).lease_ms
-    assert not tracker.renew(Sync(agent="unknown")).lease_ms
+    tracker.reject_registration("id-n1", "its name is taken")
+    assert not tracker.respond(Heartbeat(agent="id-n1")).lease_ms
+    assert not tracker.respond(Heartbeat(agent="unknown")).lease_ms
+    assert not tracker.renew(Heartbeat(agent="unknown")).lease_ms
 
 
 @pytest.mark.parametrize(
@@ -96,5 +96,5 @@ def test_new_or_stalled_leader_waits_longer_for_a_paused_attempt(cluster, has_re
     name = cluster.submit(tasks.Spec(("true",), on_disconnect="pause"))
     cluster.round()
     tracker = cluster.agents()
-    tracker.receive([Sync(agent="id-n1", held=(Attempt(name, 1),))] * has_reported, "m1", 0)
+    tracker.receive([Heartbeat(agent="id-n1", held=(Attempt(name, 1),))] * has_reported, "m1", 0)
     assert lost_at_s(tracker, from_s) == due_s

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftos.rpc.agents import About, Attempt, Sync
+from raftos.rpc.agents import About, Attempt, Heartbeat
 from raftos.state.domains.tasks import Show, Spec
 from raftos.state.domains.tasks.types import SetDefaults
 from tests.unit.scheduler.planned import DOWN_AFTER_MS, TRUE, explain
@@ -12,10 +12,10 @@ NEEDS_LEVEL_3 = Spec(("true",), output_limit_bytes=1 << 30)
 
 def sync(cluster, leader, level=msgspec.UNSET, now_s=0.0, held=()):
     about = About("a", version="0.2.0" if level == 3 else "0.1.0", capacity={"cpu": 2000}, level=level)
-    message = Sync(agent="id", about=about, held=held)
+    message = Heartbeat(agent="id", about=about, held=held)
     for command in [*leader.receive([message], "m", now_s), *leader.tick(now_s)]:
         cluster.ok(command)
-    return leader.answer(message)
+    return leader.respond(message)
 
 
 def test_task_waits_for_an_upgrade_without_blocking_others(cluster):
@@ -53,9 +53,9 @@ def test_downgraded_agent_keeps_what_it_runs_and_loses_what_it_cannot_decode(clu
 def test_restarted_agent_keeps_its_address_until_it_reports_one(cluster):
     leader, restarted = cluster.agents(), About("a", version="0.3.0")
     registered = msgspec.structs.replace(restarted, level=4, address="127.0.0.1")
-    cluster.do(*leader.receive([Sync(agent="id", about=registered)], "m", 0.0))
-    assert leader.receive([Sync(agent="id", about=restarted)], "m", 1.0) == []
-    [upgraded] = leader.receive([Sync(agent="id", about=About("a", version="0.4.0"))], "m", 2.0)
+    cluster.do(*leader.receive([Heartbeat(agent="id", about=registered)], "m", 0.0))
+    assert leader.receive([Heartbeat(agent="id", about=restarted)], "m", 1.0) == []
+    [upgraded] = leader.receive([Heartbeat(agent="id", about=About("a", version="0.4.0"))], "m", 2.0)
     assert (upgraded.address, upgraded.level) == ("127.0.0.1", msgspec.UNSET)
 
 

@@ -8,17 +8,17 @@ import time
 from pathlib import Path
 
 from raftos.member.agents import agent_relay
-from raftos.rpc.agents import About, Errand, Sync, Told
+from raftos.rpc.agents import About, AgentCall, Heartbeat, HeartbeatResponse
 from raftos.rpc.base import HOLDER
 from raftos.state.domains import agents, services, tasks
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from tests.unit.api.harness import Api, advancing, run
 from tests.unit.scheduler.loop_harness import fake_agents, keep_running, state_of, submitted
 from tests.waiting import until
 
 
 def agent(api: Api, name: str) -> agents.Agent:
-    known = api.member.read_now(lambda db: found(db, name))
+    known = api.member.read_now(lambda db: find_agent(db, name))
     assert known is not None
     return known
 
@@ -105,14 +105,16 @@ def test_unplaceable_task_reports_the_closest_node(tmp_path: Path) -> None:
 def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
     monkeypatch.setattr(agent_relay, "CALL_EXPIRY_S", 60)
     monkeypatch.setattr(agent_relay, "INTERACTIVE_S", 60)
-    calls = tuple(Errand(str(n), "processes", b"", "") for n in range(agent_relay.MAX_QUEUED_CALLS + 1))
+    calls = tuple(AgentCall(str(n), "processes", b"", "") for n in range(agent_relay.MAX_QUEUED_CALLS + 1))
 
     async def scenario(api):
         async with fake_agents(api):
             relay = api.member.agent_relay
-            relay.notify([("a", Told(errands=(calls[0], *calls)))])
+            relay.notify([("a", HeartbeatResponse(errands=(calls[0], *calls)))])
             for expected in (calls[:-1], ()):
-                assert (await relay.sync(Sync(agent="a"), HOLDER, time.monotonic() + 30)).errands == expected
+                assert (
+                    await relay.sync(Heartbeat(agent="a"), HOLDER, time.monotonic() + 30)
+                ).errands == expected
 
     run(tmp_path, scenario)
 
@@ -120,14 +122,16 @@ def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
 def test_copy_gets_no_call_of_its_original(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        relay, call = api.member.agent_relay, Errand("1", "exec", b"", "")
+        relay, call = api.member.agent_relay, AgentCall("1", "exec", b"", "")
 
         def beat(holder):
-            return relay.sync(Sync(agent="a", about=About("a"), holder=holder), HOLDER, time.monotonic() + 9)
+            return relay.sync(
+                Heartbeat(agent="a", about=About("a"), holder=holder), HOLDER, time.monotonic() + 9
+            )
 
         async with fake_agents(api):
             await beat("original")
-            relay.notify([("a", Told(errands=(call,)))])
+            relay.notify([("a", HeartbeatResponse(errands=(call,)))])
             assert [(await beat(each)).errands for each in ("copy", "original")] == [(), (call,)]
 
     run(tmp_path, scenario)
@@ -162,7 +166,7 @@ def test_departed_agents_leave_the_lists_and_later_lose_their_tokens(tmp_path: P
             ids = {"stores": agent(api, "stores").id}
             for name in (*everyone, "stores"):
                 labels = {} if name == "crashed" else {agents.SHUTTING_DOWN: "yes"}
-                sync = Sync(agent=ids.get(name, name), about=About(name, labels=labels))
+                sync = Heartbeat(agent=ids.get(name, name), about=About(name, labels=labels))
                 await api.member.agent_relay.sync(sync, HOLDER, time.monotonic() + 9)
             await submitted(api, agents.Drain("drained"))
             await asyncio.sleep(4)

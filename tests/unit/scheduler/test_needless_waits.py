@@ -111,7 +111,7 @@ def test_replacement_goes_before_an_old_queue(world, cpu, limit, has_new_leader)
     cache = world._cache
     [node] = [cache.queues[each >> tasks.NUMBER_BITS].demand.where["node"] for each in cache.instances]
     assert node != instance.node
-    for task, place in sorted(cache.places.items()):
+    for task, place in sorted(cache.locations.items()):
         if limit or place.node == node:
             world.state.ok(tasks.Finish((tasks.Ending(place.node, task, place.attempt, 0),)))
             world.run(1)

@@ -8,7 +8,7 @@ import pytest
 
 from raftos.rpc.agents import MAX_HELD
 from raftos.scheduler import placement, stealing
-from raftos.scheduler.cache import AHEAD_MS, FAILED_STARTS, NODE_BACKOFF_MS
+from raftos.scheduler.cache import FAILED_STARTS, NODE_BACKOFF_MS, PREFETCH_MS
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE
 from raftos.scheduler.queues import AGEING_MS
 from raftos.state.domains import agents, tasks
@@ -31,7 +31,7 @@ def test_a_node_is_given_its_share_in_one_round(cluster: Cluster) -> None:
     for number in range(10):
         cluster.node(f"n{number}", cores=20)
     cluster.submit(count=100)
-    placed = placement.plan(cluster.cache, cluster.now_ms, most=50)
+    placed = placement.plan(cluster.cache, cluster.now_ms, max_tasks=50)
     assert [len(each.tasks) for each in placed] == [10] * 5
 
 
@@ -113,7 +113,7 @@ def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster
     cluster.round()
     first = task_of(f"{name}.1")
     cluster.cache.record_duration(first, 30)
-    assert len(cluster.round()["n1"]) == 2 * AHEAD_MS // 30
+    assert len(cluster.round()["n1"]) == 2 * PREFETCH_MS // 30
     cluster.end("n1", f"{name}.9", started=False)
     cluster.cache.record_duration(first, 10_000)
     assert cluster.round() == {}
@@ -167,7 +167,7 @@ def test_short_tasks_are_not_prefetched_past_an_earlier_task(cluster, earlier):
         assert cluster.ask(tasks.Show(short)).states["pending"] == 98
     cluster.ok(tasks.Cancel(first))
     cluster.submit(Spec(("true",), needs={"gpu": 1}), priority=99)
-    assert len(cluster.round()["n1"]) >= 2 * AHEAD_MS // 30
+    assert len(cluster.round()["n1"]) >= 2 * PREFETCH_MS // 30
 
 
 def test_parallel_limits_the_running_tasks_of_an_array(cluster: Cluster) -> None:
@@ -306,4 +306,6 @@ def test_short_tasks_are_not_prefetched_behind_long_ones(cluster):
     cluster.round()
     cluster.node("free")
     cluster.cache.record_duration(task_of(cluster.submit(count=100)), 30)
-    assert {node: len(names) for node, names in cluster.round().items()} == {"free": 2 + 2 * AHEAD_MS // 30}
+    assert {node: len(names) for node, names in cluster.round().items()} == {
+        "free": 2 + 2 * PREFETCH_MS // 30
+    }

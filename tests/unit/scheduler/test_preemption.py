@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from raftos.errors import InvalidInput
 from raftos.levels import LEVEL
-from raftos.rpc.agents import Attempt, Stop, Sync
+from raftos.rpc.agents import Attempt, Heartbeat, Stop
 from raftos.scheduler import placement, preemption
 from raftos.state.command import Rejected
 from raftos.state.domains import agents, tasks
@@ -260,9 +260,9 @@ def test_agent_is_told_to_interrupt_until_it_reports_the_end(team, cluster):
     urgent = team.submit("bob")
     stopped(cluster)
     cluster.change_leader()
-    tracker, sync = cluster.agents(), Sync(agent="id-n1", held=(Attempt(victim, 1),))
+    tracker, sync = cluster.agents(), Heartbeat(agent="id-n1", held=(Attempt(victim, 1),))
     tracker.receive([sync], "m1", 0.0)
-    assert tracker.answer(sync).stop == (Stop(victim, 1, True, f"preempted by task {urgent}"),)
+    assert tracker.respond(sync).stop == (Stop(victim, 1, True, f"preempted by task {urgent}"),)
 
 
 def test_earlier_leader_or_attempt_stops_nothing(team, cluster):
@@ -289,7 +289,7 @@ def test_displacement_settles_and_every_stop_starts_a_task(team, cluster, seed):
         seen = set()
         while True:
             started(cluster)
-            running = frozenset(cluster.cache.places)
+            running = frozenset(cluster.cache.locations)
             assert running not in seen, "a loop"
             seen.add(running)
             if not (victims := stopped(cluster, rng.choice((1_000, 200 * MINUTE_MS)))):

@@ -2,12 +2,12 @@
 
 import pytest
 
-from raftos.rpc.agents import About, Sync
+from raftos.rpc.agents import About, Heartbeat
 from raftos.state.domains.sessions import OpenSession, ShowSession
 from tests.unit.scheduler.team import ANN
 
-OLD = Sync(agent="id-n1")
-NEW = Sync(agent="new", about=About("n1", "", "", {"cpu": 1000}, {}))
+OLD = Heartbeat(agent="id-n1")
+NEW = Heartbeat(agent="new", about=About("n1", "", "", {"cpu": 1000}, {}))
 
 
 @pytest.mark.parametrize(

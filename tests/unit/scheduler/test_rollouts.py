@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from raftos.rpc.agents import Ended, Sync, Wanted
+from raftos.rpc.agents import Ended, Heartbeat, Wanted
 from raftos.scheduler import placement
 from raftos.scheduler.services.outages import Outages
 from raftos.scheduler.services.planner import ServicePlanner
@@ -268,7 +268,7 @@ def test_crashed_instance_keeps_its_place_on_a_full_node(cluster):
     cluster.round()
     plan()
     cluster.now_ms += 3_600_000
-    crash = Sync(agent="id", ends=(Ended(instance, 1, 137),), starts=(Wanted(f"{array}.2", 1),))
+    crash = Heartbeat(agent="id", ends=(Ended(instance, 1, 137),), starts=(Wanted(f"{array}.2", 1),))
     cluster.do(*leader.receive([crash], "m", 0.0))
     assert cluster.ask(tasks.Show(f"{array}.2")).state == "pending"
     for _ in range(4):  # The planner reaps it, ends the rollout, launches a successor and then sees that.

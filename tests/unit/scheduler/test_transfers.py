@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftos.agent.attempts import Attempts
-from raftos.rpc.agents import Assigned, Stop, Sync, Told
+from raftos.rpc.agents import Assigned, Heartbeat, HeartbeatResponse, Stop
 from raftos.scheduler import loading
 from raftos.state.adoption import adopt
 from raftos.state.domains import agents, files, services, tasks
@@ -47,7 +47,7 @@ def run_until(world, step=None):
     pytest.fail(f"stuck at {transfer(world)}")
 
 
-def places(world, state="ready"):
+def locations(world, state="ready"):
     return {
         (each.node, each.directory) for each in world.state.ask(ListVolumes()).items if each.state == state
     }
@@ -58,16 +58,16 @@ def serving(world):
 
 
 def test_move_from_a_draining_node_takes_all_volumes_and_the_service(database):
-    old = places(database)
+    old = locations(database)
     database.state.do(agents.Drain("n1"), MOVE)
     run_until(database, "reserve")
     assert database.state.ask(services.ShowService("web")).healthy == 1
     run_until(database, "download_rest")
-    assert (places(database, "locked"), places(database, "removing")) == (old, set())
+    assert (locations(database, "locked"), locations(database, "removing")) == (old, set())
     assert not run_until(database).error
     assert serving(database) == ["n2"]
-    assert old <= places(database, "removing")
-    assert {("n2", each.directory) for each in database.sent[-1].service.volumes} == places(database)
+    assert old <= locations(database, "removing")
+    assert {("n2", each.directory) for each in database.sent[-1].service.volumes} == locations(database)
     assert database.state.ask(services.ShowService("web")).current.spec.where == {"node": "n2"}
     assert [each.service.transfer.is_live for each in database.sent if each.service.transfer] == [True] + [
         False
@@ -77,21 +77,21 @@ def test_move_from_a_draining_node_takes_all_volumes_and_the_service(database):
 @pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
 def test_aborted_move_leaves_the_source(database, step):
-    old = places(database)
+    old = locations(database)
     database.state.ok(MOVE)
     database.state.ok(AdvanceTransfer(1, run_until(database, step).id, step, "a node is down"))
     assert run_until(database).error == "a node is down"
-    assert (places(database), serving(database)) == (old, ["n1"])
-    assert {node for node, _ in places(database, "removing")} == {"n2"}
+    assert (locations(database), serving(database)) == (old, ["n1"])
+    assert {node for node, _ in locations(database, "removing")} == {"n2"}
 
 
 def test_failed_verification_keeps_the_source(database):
-    old = places(database)
+    old = locations(database)
     database.state.ok(MOVE)
     run_until(database, "download_rest")
     database.behaviours["wal"] = lambda _: 1
     assert run_until(database).error
-    assert (places(database), serving(database)) == (old, ["n1"])
+    assert (locations(database), serving(database)) == (old, ["n1"])
 
 
 def test_move_under_a_loading_leader_advances_exactly_when_its_task_ends(database, monkeypatch):
@@ -158,7 +158,7 @@ def test_export_stops_the_service_or_warns(database, stop):
     run_until(database, "upload")
     assert database.state.ask(services.ShowService("web")).instances == ([] if stop else before)
     assert ("inconsistent" in run_until(database).warning) is not stop
-    assert (serving(database), places(database, "removing")) == (["n1"], set())
+    assert (serving(database), locations(database, "removing")) == (["n1"], set())
 
 
 @pytest.mark.parametrize("exit_code", [0, 1])
@@ -168,14 +168,14 @@ def test_imported_volume_is_usable_only_when_complete(database, exit_code):
     user = database.command("x", name="x", extra={"volumes": {"new": ""}})
     assert rejection_code(database.state, user) == "conflict"
     run_until(database)
-    assert ("n3" in dict(places(database))) == (exit_code == 0)
-    assert places(database).isdisjoint(places(database, "removing"))
+    assert ("n3" in dict(locations(database))) == (exit_code == 0)
+    assert locations(database).isdisjoint(locations(database, "removing"))
 
 
 def test_volume_that_is_removed_during_its_import_stays_removed(database):
     database.state.do(StartTransfer("import", "new", "/a.tar", "n3"), RemoveVolume("new"))
     assert run_until(database).error
-    assert "n3" not in dict(places(database))
+    assert "n3" not in dict(locations(database))
 
 
 @pytest.mark.parametrize(("step", "starts"), [("upload", 2), ("upload_rest", 1)])
@@ -186,7 +186,9 @@ def test_only_a_live_copy_starts_beside_a_lost_instance(database, step, starts):
     attempts = Attempts(executor := Mock(), {"cpu": 1000})
     for task, work, stop in (("1", database.sent[0], ()), ("2", copy, (Stop("1", 1),))):
         assigned = Assigned(task=task, attempt=1, token=1, granted=True, spec=copy.spec, service=work.service)
-        attempts.apply_response(Sync(agent="n1"), 0, Told(lease_ms=4000, assigned=(assigned,), stop=stop), 0)
+        attempts.apply_response(
+            Heartbeat(agent="n1"), 0, HeartbeatResponse(lease_ms=4000, assigned=(assigned,), stop=stop), 0
+        )
     assert executor.start.call_count == starts
 
 
@@ -311,5 +313,7 @@ def test_instance_on_a_new_copy_waits_for_a_lost_one_with_the_same_path(database
         assigned = Assigned(
             task=task, attempt=1, token=1, granted=True, spec=tasks.Spec(("x",)), service=service
         )
-        attempts.apply_response(Sync(agent="n1"), 0, Told(lease_ms=4000, assigned=(assigned,), stop=stop), 0)
+        attempts.apply_response(
+            Heartbeat(agent="n1"), 0, HeartbeatResponse(lease_ms=4000, assigned=(assigned,), stop=stop), 0
+        )
     assert executor.start.call_count == 1

@@ -46,9 +46,9 @@ class Lab:
         self.cluster.do(*(job.command(origin=access.Origin(f"user:u{job.owner}")) for job in jobs))
 
     def end(self, count):
-        places = self.cluster.cache.places
-        for task in self.random.sample(sorted(places), min(count, len(places))):
-            self.cluster.end(places[task].node, name_of(task), places[task].attempt, exit_code=0)
+        locations = self.cluster.cache.locations
+        for task in self.random.sample(sorted(locations), min(count, len(locations))):
+            self.cluster.end(locations[task].node, name_of(task), locations[task].attempt, exit_code=0)
 
     def disturb(self):
         cluster, random = self.cluster, self.random
@@ -211,7 +211,7 @@ def test_task_starts_behind_thousands_that_never_fit(cluster):
         name = cluster.submit(priority=0, origin=access.Origin("user:u0"))
         assert sum(lab.settle()) < 100
         assert cluster.ask(tasks.Show(name)).state == "running"
-    assert len(cluster.cache.places) == 8
+    assert len(cluster.cache.locations) == 8
     assert len(list(cluster.cache.ready.pages())) == 2
 
 
@@ -238,9 +238,10 @@ def test_explanations_settle_and_reach_every_owner(cluster, monkeypatch):
 def test_queue_that_changes_while_it_is_loaded_is_complete(cluster, seed, monkeypatch):
     def contents(cache):
         queues = {
-            number: (each.waits, set(each.waiting), each.under_way) for number, each in cache.queues.items()
+            number: (each.waits, set(each.waiting), each.placed_count)
+            for number, each in cache.queues.items()
         }
-        return queues, cache.asleep, set(cache.places)
+        return queues, cache.delayed, set(cache.locations)
 
     monkeypatch.setattr(loading, "LOADED_SUBMISSIONS", 10)
     monkeypatch.setattr(loading, "LOADED_TASKS", 10)
@@ -322,9 +323,9 @@ def test_large_task_waits_pending_and_starts_with_its_first_attempt(cluster):
     small = cluster.submit(count=60, priority=10)
     while cluster.round() != {"n1": [large]}:
         cluster.now_ms += 2_500
-        cluster.end("n1", name_of(min(cluster.cache.places)), exit_code=0)
+        cluster.end("n1", name_of(min(cluster.cache.locations)), exit_code=0)
     assert cluster.ask(tasks.Show(small)).states == {"succeeded": 4, "pending": 56}
-    assert cluster.cache.places[task_of(large)].attempt == 1
+    assert cluster.cache.locations[task_of(large)].attempt == 1
 
 
 def test_long_search_ends_although_tasks_keep_ending(cluster, monkeypatch):

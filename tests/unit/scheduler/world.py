@@ -2,13 +2,13 @@
 
 from functools import partial
 
-from raftos.rpc.agents import InstanceReport, Sync
+from raftos.rpc.agents import Heartbeat, InstanceReport
 from raftos.scheduler import placement
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.services.planner import ServicePlanner
 from raftos.scheduler.services.view import read_services
 from raftos.state.domains import agents, services, tasks
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.services import PutService, ServiceSettings
 from raftos.state.domains.tasks import ASSIGNED, STOPPING
 from raftos.state.domains.tasks.queries import work_of
@@ -45,7 +45,7 @@ class World:
 
         def follow(batches):
             for name in [name for each in batches for name in self._cache.follow(each)]:
-                self._cache.update_agent(self.read(partial(found, name=name)))
+                self._cache.update_agent(self.read(partial(find_agent, name=name)))
 
         self._cache = self._load_cache()
         self.state.machine.on_events(follow)
@@ -84,10 +84,10 @@ class World:
         tracker = HeartbeatTracker(cache, 1, leading_s=0, down_after_ms=5000, work_of=dict)
         for name, node in cache.nodes.items():
             if node.alive:
-                acts = [self._act(name, task, cache.places[task]) for task in sorted(node.tasks)]
+                acts = [self._act(name, task, cache.locations[task]) for task in sorted(node.tasks)]
                 commands += [each for each in acts if each and not isinstance(each, InstanceReport)]
                 reports = tuple(each for each in acts if isinstance(each, InstanceReport))
-                tracker.receive([Sync(agent=name, instances=reports)], "n1", 0)
+                tracker.receive([Heartbeat(agent=name, instances=reports)], "n1", 0)
         if self._cache:
             self.read(partial(cache.shares.read_policies, changes=now_ms))
         cache.placing = {None: placement.plan(cache, now_ms)}

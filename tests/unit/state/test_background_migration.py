@@ -11,7 +11,7 @@ import structlog
 
 from raftos.levels import LEVEL
 from raftos.member.member import Member
-from raftos.rpc.agents import About, Attempt, Ended, Stop, Sync, Wanted
+from raftos.rpc.agents import About, Attempt, Ended, Heartbeat, Stop, Wanted
 from raftos.rpc.base import HOLDER
 from raftos.scheduler.loop import Scheduler
 from raftos.state import db_files, migrations
@@ -126,7 +126,7 @@ async def test_leases_are_renewed_during_a_migration(tmp_path, monkeypatch):
         return member.submit_own(command, time.monotonic() + 30)
 
     def heartbeat(**fields):
-        return member.agent_relay.sync(Sync(agent="a", **fields), HOLDER, time.monotonic() + 8)
+        return member.agent_relay.sync(Heartbeat(agent="a", **fields), HOLDER, time.monotonic() + 8)
 
     may_end = threading.Event()
     add_action(monkeypatch, lambda _: may_end.wait(30))

@@ -18,7 +18,7 @@ from raftos.state.domains.tasks import (
     Submit,
     task_of,
 )
-from raftos.state.domains.tasks.lifecycle import Kept
+from raftos.state.domains.tasks.lifecycle import StoredSubmission
 from raftos.state.domains.tasks.naming import identity_of
 from tests.unit.enabling import enabled
 from tests.unit.state.clock_skew import OFF_MS, at
@@ -44,7 +44,7 @@ JOB = ("raftos-job", f"/.jobs/ann/staged/{'0' * 64}")
     ],
 )
 def test_default_name(spec, key, identity):
-    assert identity_of(Kept(spec), key) == identity
+    assert identity_of(StoredSubmission(spec), key) == identity
 
 
 def pages(cluster, query, **filters):

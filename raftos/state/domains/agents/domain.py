@@ -88,14 +88,19 @@ _DRAIN = "UPDATE agents SET draining = ? WHERE name = ?"
 _DELETE = "DELETE FROM agents WHERE name = ?"
 
 
-def found(db: sqlite3.Connection, name: str) -> Agent | None:
+def find_agent(db: sqlite3.Connection, name: str) -> Agent | None:
+    """Return the agent with this node name, if any."""
     row = db.execute(_BY_NAME, (name,)).fetchone()
     return _agent(*row) if row else None
 
 
+found = find_agent
+"""The name that `files/task_output.py` imports."""
+
+
 def with_id(db: sqlite3.Connection, agent_id: str) -> Agent | None:
     row = db.execute(_BY_ID, (agent_id,)).fetchone()
-    return found(db, row[0]) if row else None
+    return find_agent(db, row[0]) if row else None
 
 
 def _agent(
@@ -163,7 +168,7 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
                 name=shown(registered[0]),
             ),
         )
-    agent = found(db, command.name)
+    agent = find_agent(db, command.name)
     if agent and agent.id != command.id and agent.state == "alive":
         return Rejected(
             "conflict", f"the name {shown(command.name)} belongs to another machine; choose another name"
@@ -193,13 +198,13 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
     if not registered:
         departed.claim_credentials(db, command.id, context)
     context.emit(AgentRegistered(command.name))
-    return Ok(found(db, command.name))
+    return Ok(find_agent(db, command.name))
 
 
 def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Result:
     if rejected := deposed(command.term, context):
         return rejected
-    agent = found(db, command.name)
+    agent = find_agent(db, command.name)
     if agent is None:
         return _missing(command.name)
     if agent.state == command.state:
@@ -210,7 +215,7 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
 
 
 def _apply_draining(db: sqlite3.Connection, name: str, context: Context, *, draining: bool) -> Result:
-    agent = found(db, name)
+    agent = find_agent(db, name)
     if agent is None:
         return _missing(name)
     if agent.draining != draining:
@@ -228,7 +233,7 @@ def apply_undrain(db: sqlite3.Connection, command: Undrain, context: Context) ->
 
 
 def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> Result:
-    agent = found(db, command.name)
+    agent = find_agent(db, command.name)
     if agent is None:
         return _missing(command.name)
     if agent.state == "alive":
@@ -244,7 +249,7 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 # Read-only queries of the `agents` table
 
 
-def everyone(db: sqlite3.Connection, *, only_alive: bool = False) -> list[Agent]:
+def all_agents(db: sqlite3.Connection, *, only_alive: bool = False) -> list[Agent]:
     """Return all agents without paging, for a newly elected leader to load into its scheduler."""
     return [_agent(*row) for row in db.execute(_ALL + " WHERE state = 'alive'" * only_alive)]
 
@@ -263,7 +268,7 @@ def list_agents(db: sqlite3.Connection, query: List) -> Agents:
 
 
 def get(db: sqlite3.Connection, query: Get) -> Agent:
-    agent = found(db, query.name)
+    agent = find_agent(db, query.name)
     if agent is None:
         raise NotFound(_missing(query.name).message)
     return agent

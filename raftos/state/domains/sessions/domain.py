@@ -12,7 +12,7 @@ from raftos.state.command import MAX_ROWS, Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import principals
 from raftos.state.domains.agents import AGENTS, ALL_LIMITS, ENFORCES, ISOLATED, PRIVATE_UIDS, TMUX
-from raftos.state.domains.agents.domain import everyone, with_labels
+from raftos.state.domains.agents.domain import all_agents, with_labels
 from raftos.state.domains.sessions import queries
 from raftos.state.domains.sessions.types import (
     ANSWERS,
@@ -86,7 +86,7 @@ def _obstacle(db: sqlite3.Connection, spec: Spec) -> str:
         is_large = all(node.capacity.get(name, 0) >= amount for name, amount in spec.needs.items())
         if is_large and node.supported_level >= SESSIONS_SINCE:
             return ""
-    nodes = [node for node in everyone(db) if node.supported_level >= SESSIONS_SINCE]
+    nodes = [node for node in all_agents(db) if node.supported_level >= SESSIONS_SINCE]
     if not nodes:
         return f"none with feature level {SESSIONS_SINCE} runs tasks; an upgraded node reaches it once idle"
     for label, value in spec.where.items():

@@ -26,7 +26,7 @@ from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     KEPT,
     Ended,
-    Kept,
+    StoredSubmission,
     by_submission,
     check_launch_allowed,
     check_limits,
@@ -133,7 +133,7 @@ def apply_submit(
     if origin is not None:
         origin = principals.bind(db, origin, context)
         spec = with_isolation(db, spec, origin)
-    kept = Kept(
+    kept = StoredSubmission(
         spec,
         admission.capped(command.priority),
         command.parallel,

@@ -11,9 +11,9 @@ from raftos.levels import ASSIGN_NEW_SINCE
 from raftos.state.command import Command, Rejected, Result, described
 from raftos.state.domain import Context
 from raftos.state.domains.access import CHANGES, CLUSTER_PRINCIPAL
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.tasks.apply import apply_assign
-from raftos.state.domains.tasks.lifecycle import Kept, demand_of
+from raftos.state.domains.tasks.lifecycle import StoredSubmission, demand_of
 from raftos.state.domains.tasks.queries import submission_of
 from raftos.state.domains.tasks.spec import task_of
 from raftos.state.domains.tasks.types import Assign, Assignment, Demand, TasksSubmitted, Term
@@ -40,7 +40,7 @@ class AssignNew(Command, frozen=True, tag="tasks.assign_new"):
     tasks: Annotated[tuple[tuple[NewTask, str], ...], described("Each task with its node, in order.")]
 
 
-def new_task(kept: Kept) -> NewTask | None:
+def new_task(kept: StoredSubmission) -> NewTask | None:
     """Describe a submission of one task that needs nothing but room; None for any other."""
     spec = kept.spec
     if any((kept.array, kept.after, kept.service, kept.session, spec.ports, spec.is_sensitive)):
@@ -63,7 +63,7 @@ def apply_assign_new(db: sqlite3.Connection, command: AssignNew, context: Contex
         return _OUTDATED
     nodes = [node for _, node in command.tasks]
     if not all(
-        (agent := found(db, node)) and agent.state == "alive" and not agent.draining for node in nodes
+        (agent := find_agent(db, node)) and agent.state == "alive" and not agent.draining for node in nodes
     ):
         return _OUTDATED
     given = (Assignment(node, (task_of(name),), start=True) for name, node in zip(names, nodes, strict=True))

@@ -11,7 +11,7 @@ import re
 import sqlite3
 
 from raftos.state.domains.access import Origin
-from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
+from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.tasks.types import Submit
 
@@ -39,6 +39,6 @@ def _run_of(spec: Spec) -> str | None:
     return found[1] if found and not spec.env else None
 
 
-def _load(db: sqlite3.Connection, task: str) -> Kept | None:
+def _load(db: sqlite3.Connection, task: str) -> StoredSubmission | None:
     row = db.execute("SELECT kept FROM submissions WHERE id = ?", (task.partition(".")[0],)).fetchone()
     return decode_kept(row[0]) if row else None

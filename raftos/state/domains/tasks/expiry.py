@@ -17,7 +17,7 @@ from typing import Annotated, ClassVar
 from raftos.levels import ARCHIVE_SINCE
 from raftos.state.command import Command, Ok, Result, described
 from raftos.state.domain import Context
-from raftos.state.domains.tasks.lifecycle import KEPT, Kept, decode_kept
+from raftos.state.domains.tasks.lifecycle import KEPT, StoredSubmission, decode_kept
 from raftos.state.domains.tasks.naming import released_key
 from raftos.state.domains.tasks.spec import ARCHIVE_MS, KEEP_MS, KEEP_TASKS, LEAST_MS, MAX_BULK, MAX_KEPT
 from raftos.state.domains.tasks.types import Done, Trim
@@ -91,7 +91,7 @@ def _after_a_day(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     return _trims(deleted) + ([Archive(tuple(archived[:MAX_BULK]))] if archived else [])
 
 
-def _is_retained(kept: Kept, failed: int) -> bool:
+def _is_retained(kept: StoredSubmission, failed: int) -> bool:
     can_be_retried = not (kept.service or kept.session)
     return kept.keeps_logs or (can_be_retried and (failed > 0 or kept.spec.argv[:1] == ("raftos-job",)))
 

@@ -101,7 +101,7 @@ RETRY_REQUESTED = -1
 """The `failures` of a group's tasks from `tasks.retry` until its restart, which counts one failure."""
 
 
-class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
+class StoredSubmission(msgspec.Struct, frozen=True, omit_defaults=True):
     """The fields of a submission that no query filters by, stored in one msgpack column."""
 
     spec: Spec
@@ -126,10 +126,10 @@ class Kept(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 encode = msgspec.msgpack.Encoder().encode
-decode_kept = msgspec.msgpack.Decoder(Kept).decode
+decode_kept = msgspec.msgpack.Decoder(StoredSubmission).decode
 
 
-def demand_of(kept: Kept) -> Demand:
+def demand_of(kept: StoredSubmission) -> Demand:
     """Return the scheduling requirements (resources, labels, priority) of the stored submission `kept`."""
     spec = kept.spec
     return Demand(
@@ -170,7 +170,9 @@ def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Sp
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
 
-def check_limits(db: sqlite3.Connection, kept: Kept, count: int, context: Context) -> Rejected | None:
+def check_limits(
+    db: sqlite3.Connection, kept: StoredSubmission, count: int, context: Context
+) -> Rejected | None:
     """Check `count` more pending tasks of a stored submission against its owner's current limits."""
     admission = Admission(db, kept.origin, context.level)
     return admission.check_work(kept.spec, kept.priority, kept.together or 1) or admission.check_queue(count)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from raftos.levels import ARCHIVE_SINCE, NAMES_SINCE, OWN_NAMES_SINCE
 from raftos.state.domains.access import Origin, principals
-from raftos.state.domains.tasks.lifecycle import Kept, decode_kept
+from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
     CANCELLED,
@@ -93,7 +93,7 @@ def not_archived(db: sqlite3.Connection) -> str:
     return "archived IS NULL" if enabled_level(db) >= ARCHIVE_SINCE else "TRUE"
 
 
-def identity_of(kept: Kept, key: str | None) -> Identity:
+def identity_of(kept: StoredSubmission, key: str | None) -> Identity:
     argv = kept.spec.argv
     if kept.service:
         return Identity("task" if kept.service.transfer else "service", kept.service.name)
@@ -131,7 +131,7 @@ def owned_by(principal: int | None) -> str:
 class Candidate(NamedTuple):
     number: int
     key: str | None
-    kept: Kept
+    kept: StoredSubmission
     identity: Identity
 
 

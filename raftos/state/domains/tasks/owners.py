@@ -15,8 +15,14 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Credential, Origin, former_tokens, policies, principals
 from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.agents.domain import found
-from raftos.state.domains.tasks.lifecycle import Ended, Kept, by_submission, cancel_submission, decode_kept
+from raftos.state.domains.agents.domain import find_agent
+from raftos.state.domains.tasks.lifecycle import (
+    Ended,
+    StoredSubmission,
+    by_submission,
+    cancel_submission,
+    decode_kept,
+)
 from raftos.state.domains.tasks.spec import CANCELLED, MAX_BULK, NUMBER_BITS, RUNNING, STOPPING, Spec
 from raftos.state.domains.tasks.types import Done
 
@@ -87,7 +93,7 @@ class LaunchCheck:
         if (permission := self._permissions.get(submission)) is None:
             permission = self._permissions[submission] = _permission_of(self._db, submission)
         if permission.needs_isolated_node:
-            agent = found(self._db, node)
+            agent = find_agent(self._db, node)
             if agent is None or agent.labels.get(ISOLATED) != "yes":
                 return f"its owner is no longer an admin, and {node} is not isolated"
         return permission.refusal
@@ -150,7 +156,7 @@ def unfinished(db: sqlite3.Connection, principal: int, limit: int) -> list[str]:
     return [str(submission) for submission, _ in db.execute(_OPEN, (principal, limit))]
 
 
-def running_without_owner(db: sqlite3.Connection) -> list[tuple[str, Kept]]:
+def running_without_owner(db: sqlite3.Connection) -> list[tuple[str, StoredSubmission]]:
     """The submissions of revoked principals that still have running tasks, with their ids."""
     return [(str(submission), decode_kept(blob)) for submission, blob in db.execute(_WITHOUT_OWNER)]
 
@@ -203,7 +209,7 @@ class RunningAttempt(NamedTuple):
     attempt: int
     fencing_token: int
     node: str
-    kept: Kept
+    kept: StoredSubmission
 
 
 def attempts_with_credentials(db: sqlite3.Connection, node: str | None = None) -> list[RunningAttempt]:

@@ -21,7 +21,7 @@ from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     PARKED_MS,
     RETRY_REQUESTED,
-    Kept,
+    StoredSubmission,
     decode_kept,
     demand_of,
     missing,
@@ -122,7 +122,7 @@ def show(db: sqlite3.Connection, query: Show) -> TaskDetail:
     return _task(db, number, submission, kept, row)
 
 
-def submission_of(db: sqlite3.Connection, name: str) -> Kept:
+def submission_of(db: sqlite3.Connection, name: str) -> StoredSubmission:
     """Return the stored submission of the task or task array `name`. Raises NotFound."""
     row = db.execute("SELECT kept FROM submissions WHERE id = ?", (task_of(name) >> NUMBER_BITS,)).fetchone()
     if row is None:
@@ -130,13 +130,17 @@ def submission_of(db: sqlite3.Connection, name: str) -> Kept:
     return decode_kept(row[0])
 
 
-def submission_of_key(db: sqlite3.Connection, key: str, caller: Origin | None = None) -> Kept | None:
+def submission_of_key(
+    db: sqlite3.Connection, key: str, caller: Origin | None = None
+) -> StoredSubmission | None:
     """The submission with this idempotency key; None if the key is unused."""
     row = db.execute("SELECT kept FROM submissions WHERE key = ?", (stored_key(db, key, caller),)).fetchone()
     return None if row is None else decode_kept(row[0])
 
 
-def _array(db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kept: Kept) -> TaskDetail:
+def _array(
+    db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kept: StoredSubmission
+) -> TaskDetail:
     count, left, failed, cancelled, growing, waits, key, explained, created_ms, ended_ms, _ = submission
     first = number << NUMBER_BITS
     states = {"succeeded": count - left - failed - cancelled, "failed": failed, "cancelled": cancelled}
@@ -171,7 +175,11 @@ def _state_of(states: dict[str, int], *, ended: bool) -> State:
 
 
 def _task(
-    db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kept: Kept, row: tuple[Any, ...]
+    db: sqlite3.Connection,
+    number: int,
+    submission: tuple[Any, ...],
+    kept: StoredSubmission,
+    row: tuple[Any, ...],
 ) -> TaskDetail:
     task, state, attempt, node, since_ms, exit_code, reason, failures, ports, usage, result, item = row
     _, _, _, _, _, waits, key, explained, created_ms, _, _ = submission
@@ -220,13 +228,13 @@ def _attempts(db: sqlite3.Connection, row: tuple[Any, ...], *, has_node: bool) -
     return found
 
 
-def _unfinished(db: sqlite3.Connection, number: int, kept: Kept) -> str | None:
+def _unfinished(db: sqlite3.Connection, number: int, kept: StoredSubmission) -> str | None:
     """The dependencies that are still awaited; None after a failed one was the last."""
     names = [name for name in kept.after if db.execute(_STILL_AFTER, (int(name), number)).fetchone()]
     return for_dependencies(names) if names else None
 
 
-def _submission_fields(kept: Kept, key: str | None) -> dict[str, Any]:
+def _submission_fields(kept: StoredSubmission, key: str | None) -> dict[str, Any]:
     return {
         **identity_of(kept, key)._asdict(),
         "argv": kept.spec.argv,
@@ -503,7 +511,7 @@ def _head(db: sqlite3.Connection, task: int) -> Head | None:
     return Head(node or "", _decode_ports(ports) if ports else {})
 
 
-def submission_of_task(db: sqlite3.Connection, task: int) -> Kept | None:
+def submission_of_task(db: sqlite3.Connection, task: int) -> StoredSubmission | None:
     row = db.execute(f"SELECT kept FROM submissions WHERE id = ? >> {NUMBER_BITS}", (task,)).fetchone()
     return decode_kept(row[0]) if row else None
 

@@ -21,7 +21,7 @@ from raftos.state.domains.tasks.lifecycle import (
     CANCELLING,
     DOOMED,
     PARKED_MS,
-    Kept,
+    StoredSubmission,
     check_launch_allowed,
     check_limits,
     decode_kept,
@@ -114,14 +114,14 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     return Ok(Retried(command.id, len(groups) * size, more or len(groups) < len(heads)))
 
 
-def _with_changes(kept: Kept, command: Retry) -> Kept:
+def _with_changes(kept: StoredSubmission, command: Retry) -> StoredSubmission:
     needs = kept.spec.needs | (command.needs or {})
     time_limit_ms = command.time_limit_ms or kept.spec.time_limit_ms
     return replace(kept, spec=replace(kept.spec, needs=needs, time_limit_ms=time_limit_ms))
 
 
 def _renew_dependencies(
-    db: sqlite3.Connection, submission: int, kept: Kept, context: Context, *, is_live: bool
+    db: sqlite3.Connection, submission: int, kept: StoredSubmission, context: Context, *, is_live: bool
 ) -> int:
     """Return how many submissions it waits for. If it `is_live`, its other tasks keep their dependencies."""
     pairs = [(each, submission) for each in dict.fromkeys(map(int, kept.after))]
@@ -133,7 +133,12 @@ def _renew_dependencies(
 
 
 def _reopen(
-    db: sqlite3.Connection, rows: list[Any], kept: Kept, waits: int, not_before_ms: int, context: Context
+    db: sqlite3.Connection,
+    rows: list[Any],
+    kept: StoredSubmission,
+    waits: int,
+    not_before_ms: int,
+    context: Context,
 ) -> None:
     """Make rows of `_RETRYABLE` pending, and store their last attempts."""
     submission = rows[0][0] >> NUMBER_BITS

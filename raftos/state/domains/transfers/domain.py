@@ -12,7 +12,7 @@ from raftos.state.command import Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.files.apply import check_target
 from raftos.state.domains.files.tree import find
 from raftos.state.domains.transfers import records, steps
@@ -139,7 +139,7 @@ def _refuse_nodes(
     stays = chosen and source == node and enabled_level(db) >= VOLUME_PATHS_SINCE
     starts_service = not stays and (command.kind != "export" or (command.stop and service))
     for name in (node, source) if command.kind == "move" else (node,):
-        if (agent := found(db, name)) is None:
+        if (agent := find_agent(db, name)) is None:
             return Rejected("not_found", f"there is no node {shown(name)} that runs tasks")
         if agent.state != "alive":
             return Rejected("conflict", f"the node {name} is down")
@@ -153,7 +153,7 @@ def _refuse_nodes(
         if agent.labels.get(ISOLATED) != "yes" and principals.needs_isolation(db, caller):
             return Rejected("denied", f"the node {name} is not isolated, so it runs only admins' tasks")
     has_siblings = service and len(volumes.of_service(db, service)) > len(chosen)
-    if has_siblings and source != node and (agent := found(db, source)) and agent.state == "alive":
+    if has_siblings and source != node and (agent := find_agent(db, source)) and agent.state == "alive":
         return Rejected(
             "conflict", f"{service} has other volumes on {source}; import there, and then move them"
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlite3
 
 from raftos.state.domains.agents import VOLUME_ROOT
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.volumes.types import Volume
 
 _SAVE = "REPLACE INTO volume_paths VALUES (?, ?, ?)"
@@ -16,7 +16,7 @@ _SAVE = "REPLACE INTO volume_paths VALUES (?, ?, ?)"
 
 def root_of(db: sqlite3.Connection, node: str) -> str:
     """Empty for a node before 0.6.0, which neither links paths nor encrypts moves."""
-    return agent.labels.get(VOLUME_ROOT, "") if (agent := found(db, node)) else ""
+    return agent.labels.get(VOLUME_ROOT, "") if (agent := find_agent(db, node)) else ""
 
 
 def paths_of(db: sqlite3.Connection, directory: str) -> tuple[str, str]:
@@ -34,7 +34,7 @@ def pass_on_path(db: sqlite3.Connection, volume: Volume, directory: str) -> bool
     """Give a new copy the volume's path, and return whether that is known."""
     pin_path(db, volume)
     path = paths_of(db, volume.directory)[0]
-    agent = found(db, volume.node)
+    agent = find_agent(db, volume.node)
     replaces = f"{root_of(db, volume.node)}/{volume.directory}" if agent and agent.state == "alive" else ""
     db.execute(_SAVE, (directory, path, replaces))
     return bool(path)
