@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftos.consensus.driver import Driver
@@ -10,6 +12,9 @@ from raftos.member.member import Member
 
 if TYPE_CHECKING:
     from raftos.node.member_tls import MemberTls
+
+RECORD_SEEN = "rotations.seen"
+"""An empty file in the data directory. It outlasts a rebuild from a snapshot that predates the record."""
 
 
 def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
@@ -21,6 +26,9 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
     if not tracker.secrets:
         raise retired
     first_secret = tracker.secrets[0]
+    record_seen = Path(member.config.data_dir, RECORD_SEEN)
+    if record_seen.exists() and not tracker.record.has_started:
+        tracker.awaits_record = True
 
     def apply() -> None:
         if first_secret not in tracker.secrets:  # This process's own credentials come from it.
@@ -29,6 +37,11 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
         if member_tls is None:
             driver.replace_secrets(tracker.secrets, None)
             return
+        if tracker.record.has_started:
+            with suppress(
+                OSError
+            ):  # A full disk has its own alarm, and the next change or start tries again.
+                record_seen.touch(0o600)
         member_tls.follow(tracker.secrets, None if tracker.is_unrecorded() else tracker.record)
         member.credentials.authorities_pem = member_tls.certificates.authorities_pem
         driver.replace_secrets(tracker.secrets, member_tls.certificates.links)

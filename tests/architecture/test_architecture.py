@@ -61,6 +61,7 @@ DOMAIN_USES = {
     "agents": {"access"},
     "inodes": {"files", "kv"},
     "ledger": {"access"},
+    "members": {"authority"},
     "usage": {"access", "ledger", "tasks"},
     "tasks": {"access", "agents"},
     "sessions": {"access", "agents", "tasks"},

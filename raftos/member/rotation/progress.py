@@ -154,8 +154,9 @@ class RotationProgress:
         record = member.rotation.record
         if not self._credentials.is_rotating or any(len(each.secret_ids) == 1 for each in reports.values()):
             return [Alarm(OLD_SECRET, "only some members have two secrets; finish this round")]
-        if record.current and not record.is_incoming_used and not record.is_provisional:
-            return [Alarm(OLD_SECRET, "no member uses the new secret yet; do round 2")]
+        if record.current and not record.is_incoming_used:
+            text = "no member uses the second secret yet; do round 2, or remove it if it is the older one"
+            return [Alarm(OLD_SECRET, text)]
         if member.machine.level < SECRET_ROTATION_SINCE:
             text = f"stored task output needs feature level {SECRET_ROTATION_SINCE}; finish the upgrade"
             return [Alarm(OLD_SECRET, text)]

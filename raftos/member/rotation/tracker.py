@@ -38,7 +38,7 @@ class RotationTracker:
         self.record = RotationRecord()
         self.changed = asyncio.Event()
         self.awaits_record = not self.has_state()
-        """Whether this member has started empty, and cannot tell yet whether the cluster has a record."""
+        """Whether this member is empty or rebuilds its state, and cannot tell yet if there is a record."""
         self.refresh()
 
     @property

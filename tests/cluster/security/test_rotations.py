@@ -217,7 +217,8 @@ def chain_reaches(member, secret):
 
 def assert_not_linked(cluster, first, second):
     """With a certificate from the second CA, the first secret could pose as a member forever."""
-    wait_for(cluster, "--check-rotation")
+    wait_until("it counts as round 1", lambda: "do round 2" in warnings(cluster, "OLD_SECRET"), 60)
+    assert cluster.cli("status", "--check-rotation").exit_code == 1
     for member in cluster.members:
         assert chain_reaches(member, first)
         assert not chain_reaches(member, second)

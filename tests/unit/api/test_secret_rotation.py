@@ -2,8 +2,10 @@
 
 import time
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from raftos.errors import Conflict, Denied, NodeDown
 from raftos.levels import AUTHORITY_LINKS_SINCE, LEVEL
@@ -11,6 +13,7 @@ from raftos.member.handlers.secrets import SecretService
 from raftos.member.rotation import dependents, progress
 from raftos.member.rotation.output_keys import output_key, readable_output_keys
 from raftos.member.rotation.task_tokens import TaskTokenService
+from raftos.node.retirement import follow_record
 from raftos.rpc.agents import Attempt, HeldTokens, RenewTokens
 from raftos.rpc.base import HOLDER, Identity
 from raftos.rpc.machines import Logs, Piece, ReadLogs, StoreOutput
@@ -288,3 +291,18 @@ async def test_new_member_learns_whether_a_rotation_has_a_record(tmp_path, level
         tracker.on_change(lambda: seen.add(tracker.is_unrecorded()))
         await progress.RotationProgress(api.member).report_secrets(deadline())
         assert seen == {is_unrecorded}
+
+
+async def test_rebuild_from_a_snapshot_without_the_record_sends_no_backward_link(tmp_path):
+    async def starts_as_unrecorded(name, level):
+        async with Api(tmp_path / name, secrets=[OLD, NEW], young=True) as api:
+            member = api.member
+            await member.submit_own(members.Register("id-n1", "n1", "", "", "", level), deadline())
+            member.rotation.mark_caught_up()
+            member.config = replace(member.config, data_dir=str(tmp_path))
+            follow_record(member, driver=Mock(), member_tls=Mock())
+            return member.rotation.is_unrecorded()
+
+    assert await starts_as_unrecorded("before", AUTHORITY_LINKS_SINCE - 1)
+    assert not await starts_as_unrecorded("recorded", LEVEL)
+    assert not await starts_as_unrecorded("rebuilt", AUTHORITY_LINKS_SINCE - 1)

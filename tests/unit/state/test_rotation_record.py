@@ -68,5 +68,5 @@ def test_wrong_secret_of_a_restore_can_be_corrected():
 
 
 def test_cluster_that_is_created_in_round_1_finishes_like_any_other():
-    new_cluster = RotationRecord(is_provisional=True)
+    new_cluster = RotationRecord(is_new_cluster=True)
     assert record_after(ROUND_3.removeprefix("1A "), record=new_cluster) == record_after(ROUND_3)

@@ -41,7 +41,7 @@ def preview(db: sqlite3.Connection, report: ReportSecrets) -> RotationRecord:
 def start_record(db: sqlite3.Connection) -> None:
     """Start the record of a new cluster, which cannot be in a rotation from an earlier level."""
     if enabled_level(db) >= AUTHORITY_LINKS_SINCE:
-        _write(db, RotationRecord(is_provisional=True))
+        _write(db, RotationRecord(is_new_cluster=True))
 
 
 def _write(db: sqlite3.Connection, record: RotationRecord) -> None:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from raftos.state.domains.authority.types import ReportSecrets, RotationRecord
@@ -52,8 +51,7 @@ def _start_over(record: RotationRecord, secret_ids: tuple[str, ...]) -> Rotation
     if former in secret_ids:
         return replace(history, current=former)
     # Two secrets count as round 1, where neither CA signs the other. That is safe whichever is the old one.
-    is_provisional = True if len(secret_ids) > 1 else UNSET
-    return replace(history, current=secret_ids[0], replaced=former, is_provisional=is_provisional)
+    return replace(history, current=secret_ids[0], replaced=former)
 
 
 def _begin(record: RotationRecord, report: ReportSecrets) -> RotationRecord:
@@ -91,8 +89,7 @@ def _retire(record: RotationRecord, secret_id: str, successor: str) -> RotationR
 
 
 def _end(record: RotationRecord) -> RotationRecord:
-    ended = replace(record, incoming="", is_incoming_used=False, pending=(), is_provisional=UNSET)
-    return _without_confirmed(ended)
+    return _without_confirmed(replace(record, incoming="", is_incoming_used=False, pending=()))
 
 
 def _without_confirmed(record: RotationRecord) -> RotationRecord:

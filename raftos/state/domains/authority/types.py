@@ -40,16 +40,13 @@ class RotationRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The links from retired CAs, the oldest first."""
     replaced: str = ""
     """The secret that gave way without a rotation, as in a restore, until it is linked."""
-    is_provisional: bool | msgspec.UnsetType = msgspec.UNSET
-    """True from a cluster's creation or restore until it has had a single secret.
-
-    Meanwhile, the first of two secrets counts as `current`, although it may be the new one.
-    """
+    is_new_cluster: bool | msgspec.UnsetType = msgspec.UNSET
+    """True from a cluster's creation until the first report."""
 
     @property
     def has_started(self) -> bool:
         """False in an upgraded cluster until it has had a single secret."""
-        return bool(self.current or self.is_provisional)
+        return bool(self.current or self.is_new_cluster)
 
     @property
     def is_rotating(self) -> bool:
