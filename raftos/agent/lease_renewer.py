@@ -44,7 +44,7 @@ from raftos.client.core import Core
 from raftos.common.durable import write_json
 from raftos.errors import UNDECODABLE, RaftosError
 from raftos.levels import AGENT_HOLDERS_SINCE
-from raftos.rpc.agents import URGENT_SYNC, Sync, Told
+from raftos.rpc.agents import URGENT_SYNC, Heartbeat, HeartbeatResponse
 
 MAX_DAEMON_DOWN_S = 10.0
 """How long leases are renewed after the daemon disconnects, in seconds."""
@@ -152,7 +152,9 @@ class LeaseRenewer:
                 self._updated.set()
 
     async def _renew(self, core: Core) -> None:
-        sync = Sync(agent=self._config.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder)
+        sync = Heartbeat(
+            agent=self._config.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder
+        )
         sent_s = boot_s()
         runs = dict(self._runs)
         with suppress(RaftosError):  # The next heartbeat may succeed before the lease expires.
@@ -160,7 +162,9 @@ class LeaseRenewer:
             self._holder = self._config.holder if response.level >= AGENT_HOLDERS_SINCE else ""
             self._forward_to_supervisor(response, sent_s, runs)
 
-    def _forward_to_supervisor(self, response: Told, sent_s: float, runs: dict[str, Allocation]) -> None:
+    def _forward_to_supervisor(
+        self, response: HeartbeatResponse, sent_s: float, runs: dict[str, Allocation]
+    ) -> None:
         stopped = {run_of(each.task, each.attempt): each.cancelled for each in response.stop}
         leases = {
             run: sent_s + max(response.lease_ms / 1000, allocation.lease_s)

@@ -30,7 +30,7 @@ from raftos.member.rotation.output_keys import output_key, readable_output_keys
 from raftos.rpc.base import MEMBER, Identity
 from raftos.rpc.machines import PAGE_BYTES, Logs, Piece, ReadLogs, StoredOutput, StoreOutput
 from raftos.state.domains import files, tasks
-from raftos.state.domains.agents.domain import found
+from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.files import queries as file_queries
 from raftos.state.domains.files.tree import find, rules_of
 from raftos.state.domains.tasks import queries, spec
@@ -65,7 +65,7 @@ class TaskOutput:
         task: tasks.TaskDetail = await member.query_one(MEMBER, tasks.Show(request.id), deadline)
         kept = member.read_now(lambda db: queries.submission_of(db, task.id))
         names = [each.node for each in task.attempts if each.attempt == request.attempt]
-        node = member.read_now(lambda db: found(db, names[0])) if names else None
+        node = member.read_now(lambda db: find_agent(db, names[0])) if names else None
         if not (who.may_learn_secret or (node and node.id == who.name)):
             raise Denied("only the node that ran an attempt can store its output")
         folder = layout.logs_folder(kept.owner, task.id, request.attempt)

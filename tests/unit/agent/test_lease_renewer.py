@@ -13,9 +13,9 @@ from raftos.agent.lease_renewer import LeaseRenewer, RenewerConfig
 from raftos.agent.supervisor_client import DaemonStatus, End, Ended, Running
 from raftos.client.contexts import Target
 from raftos.errors import Unreachable
-from raftos.rpc.agents import Attempt, Stop, Sync, Told
+from raftos.rpc.agents import Attempt, Heartbeat, HeartbeatResponse, Stop
 
-LEASE = Told(lease_ms=4_000)
+LEASE = HeartbeatResponse(lease_ms=4_000)
 DOWN, UP = DaemonStatus(away=True), DaemonStatus(away=False)
 
 
@@ -77,14 +77,16 @@ async def test_lease_counts_from_heartbeat_send_time(script):
     assert script.leases == [{"1-1": 104, "2-1": 148, "3-1": 104}]
 
 
-@pytest.mark.parametrize("response", [None, Told(introduce=True), Told(refused="the name is taken")])
+@pytest.mark.parametrize(
+    "response", [None, HeartbeatResponse(introduce=True), HeartbeatResponse(refused="the name is taken")]
+)
 async def test_only_a_granted_lease_is_forwarded(script, response):
     await script.play([running("1-1", lease_s=48), DOWN], response, LEASE)
     assert script.leases == [{"1-1": 149}]
 
 
 async def test_lost_attempt_is_killed_and_a_cancelled_one_keeps_its_lease(script):
-    response = Told(lease_ms=4_000, stop=(Stop("1", 1), Stop("2", 1, cancelled=True)))
+    response = HeartbeatResponse(lease_ms=4_000, stop=(Stop("1", 1), Stop("2", 1, cancelled=True)))
     await script.play([running("1-1", grace_s=30), running("2-1", grace_s=30), DOWN], response)
     assert script.messages == [
         {"do": "stand_in"},
@@ -97,7 +99,7 @@ async def test_lost_attempt_is_killed_and_a_cancelled_one_keeps_its_lease(script
 async def test_heartbeat_lists_only_running_attempts(script):
     ended = Ended("1-1", End("exited", 0, ""))
     await script.play([running("1-1"), running("2-3"), Running(f"{EXEC_PREFIX}ab", 0), ended, DOWN], LEASE)
-    assert script.heartbeats[0] == Sync(agent="a", held=(Attempt("2", 3),))
+    assert script.heartbeats[0] == Heartbeat(agent="a", held=(Attempt("2", 3),))
 
 
 @pytest.mark.parametrize(("events", "renewals"), [([], 0), ([UP], 0), ([DOWN, UP], 0), ([DOWN], 10)])
@@ -111,7 +113,7 @@ async def test_node_stays_alive_after_its_last_task_has_ended(script):
         away=True, say=msgspec.json.encode(RenewerConfig("a", Target((), ""), "own")).decode()
     )
     events = [running("1-1"), down, Ended("1-1", End("exited", 0, ""))]
-    await script.play(events, Told(level=6), *[Told(level=7)] * 20)
+    await script.play(events, HeartbeatResponse(level=6), *[HeartbeatResponse(level=7)] * 20)
     assert [each.holder for each in script.heartbeats] == ["", "", *["own"] * 8]
 
 

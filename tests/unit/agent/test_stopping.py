@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from raftos.agent.attempts import Attempts
-from raftos.rpc.agents import Assigned, Attempt, Ended, Stop, Sync, Told
+from raftos.rpc.agents import Assigned, Attempt, Ended, Heartbeat, HeartbeatResponse, Stop
 from raftos.state.domains.tasks import Spec
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions, VolumeMount
 from tests.unit.agent.recording_executor import RecordingExecutor
@@ -55,9 +55,9 @@ async def test_orphan_that_ignores_the_signal_is_killed_after_the_grace_period(t
 def test_cancelled_attempt_keeps_its_lease_through_its_stop_timeout():
     attempts = Attempts(executor := RecordingExecutor(), {"cpu": 1000})
     task = Assigned(task="1", attempt=1, token=1, granted=True, spec=Spec(("x",), stop_timeout_ms=60_000))
-    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4000, assigned=(task,)), 10)
-    response = Told(lease_ms=4000, stop=(Stop("1", 1, cancelled=True),))
-    attempts.apply_response(Sync(agent="a", held=(Attempt("1", 1),)), 13, response, 13)
+    attempts.apply_response(Heartbeat(agent="a"), 10, HeartbeatResponse(lease_ms=4000, assigned=(task,)), 10)
+    response = HeartbeatResponse(lease_ms=4000, stop=(Stop("1", 1, cancelled=True),))
+    attempts.apply_response(Heartbeat(agent="a", held=(Attempt("1", 1),)), 13, response, 13)
     assert executor.done[1:] == [("extend_leases", {"1-1": 17.0}), ("stop", "1-1", 60.0)]
 
 
@@ -67,9 +67,11 @@ def test_replaced_instance_stops_cleanly_before_its_successor_gets_the_volume():
         return Assigned(task=task, attempt=1, token=1, granted=True, spec=Spec(("x",)), service=service)
 
     attempts = Attempts(executor := RecordingExecutor(), {"cpu": 9000})
-    attempts.apply_response(Sync(agent="a"), 10, Told(lease_ms=4000, assigned=(instance("1"),)), 10)
-    response = Told(lease_ms=4000, assigned=(instance("2"),), stop=(Stop("1", 1),))
-    attempts.apply_response(Sync(agent="a"), 11, response, 11)
+    attempts.apply_response(
+        Heartbeat(agent="a"), 10, HeartbeatResponse(lease_ms=4000, assigned=(instance("1"),)), 10
+    )
+    response = HeartbeatResponse(lease_ms=4000, assigned=(instance("2"),), stop=(Stop("1", 1),))
+    attempts.apply_response(Heartbeat(agent="a"), 11, response, 11)
     assert executor.done[1:] == [("stop", "1-1", 10.0)]
     attempts.on_ended("1-1", Ended("1", 1))
     attempts.start_ready(11.5)

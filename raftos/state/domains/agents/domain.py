@@ -94,10 +94,6 @@ def find_agent(db: sqlite3.Connection, name: str) -> Agent | None:
     return _agent(*row) if row else None
 
 
-found = find_agent
-"""The name that `files/task_output.py` imports."""
-
-
 def with_id(db: sqlite3.Connection, agent_id: str) -> Agent | None:
     row = db.execute(_BY_ID, (agent_id,)).fetchone()
     return find_agent(db, row[0]) if row else None
