@@ -55,6 +55,26 @@ LEVEL_8_COMMANDS = (
     "task defaults --keep-logs --preemptible",
     f"task submit --name {KEPT_TASK} --wait -- echo {KEPT_OUTPUT}",
 )
+LEVEL_10_COMMANDS = ("fs mkdir /drafts", "fs mv /drafts /moved", "user disable reader")
+BOOK_SEATS = """
+import sys
+import raftos
+
+class Seats(raftos.Replicated):
+    taken: list[str] = []
+
+    @raftos.command
+    def book(self, seat: str) -> list[str]:
+        self.taken.append(seat)
+        return self.taken
+
+with raftos.Client() as client:
+    seats = client.replicated.open("seats", Seats)
+    seats.book(sys.argv[1])
+    client.replicated.snapshot(seats)
+    print(*seats.book(sys.argv[2]))
+"""
+"""A program that books one seat before a snapshot and one after it, and prints all that are taken."""
 SECRET_NAME, SECRET_VALUE = "db/password", "a test secret"
 
 
@@ -102,9 +122,11 @@ def write(release, home):
         cli(f"secret set {SECRET_NAME}", stdin=SECRET_VALUE.encode())
         for line in LEVEL_5_COMMANDS + LEVEL_6_COMMANDS * has_level_6 + LEVEL_7_COMMANDS * has_level_7:
             cli(line)
-    if json.loads(Api(home).get("/v1/status")).get("level", 0) >= 8:
-        for line in LEVEL_8_COMMANDS:
-            cli(line)
+    level = json.loads(Api(home).get("/v1/status")).get("level", 0)
+    for line in LEVEL_8_COMMANDS * (level >= 8) + LEVEL_10_COMMANDS * (level >= 10):
+        cli(line)
+    if level >= 10:
+        release.run("python", "-c", BOOK_SEATS, "1A", "1B", home=home)
     cli("dev kill 3")
     for line in (
         "kv put app/a 2",

@@ -70,6 +70,17 @@ def test_kept_output_is_read_without_the_nodes_copy(home):
         assert CURRENT.cli("logs", stored_data.KEPT_TASK, home=home) == f"{stored_data.KEPT_OUTPUT}\n"
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "commit",
+    [each for each in RECORDED if "/v1/replicated/" in (RECORDS / each / "surface.txt").read_text()],
+)
+def test_replicated_instance_continues_from_its_snapshot_and_log(home):
+    with started(home, "dev", "start"):
+        booked = CURRENT.run("python", "-c", stored_data.BOOK_SEATS, "2A", "2B", home=home)
+    assert booked.stdout == b"1A 1B 2A 2B\n"
+
+
 @each_release
 @pytest.mark.nightly
 def test_snapshot_file_is_restored(commit, home, tmp_path):
