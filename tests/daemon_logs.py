@@ -18,11 +18,11 @@ OF_OLD_RELEASES = re.compile(
     r"|/source/raftos/files/store\.py.*cannot schedule new futures after shutdown"
 )
 """Harmless tracebacks that this version cannot log, but the releases in upgrade tests can when they stop."""
-OF_OLD_GUARD = re.compile(
-    r'Traceback.*\n( .*\n)* .*/source/raftos/agent/supervisor/guard\.py".*<lambda>\n'
-    r"( .*\n)*ProcessLookupError"
+OF_OLD_SUPERVISOR = re.compile(
+    r'Traceback.*\n( .*\n)* .*/source/raftos/agent/supervisor/(guard|loop)\.py".*<lambda>\n'
+    r"( .*\n|\n)*(ProcessLookupError|OSError: \[Errno 9\])"
 )
-"""In those releases, a guard crashes if it gets SIGTERM just after its supervisor has exited."""
+"""In those releases, a supervisor or its guard logs this if a signal arrives while the supervisor exits."""
 SUPERVISOR_LOG = "keeper.log"
 NODE_LINE = re.compile(rb'"event": ".*"level": ".*"timestamp": "')
 UNSEARCHED = {"journal", "chunks", "site-packages", "node_modules", "source", "proc", "sys", "usr"}
@@ -46,7 +46,7 @@ def faults_in(text):
         if not FAULT.search(line) or OF_OLD_RELEASES.search(line):
             continue
         fault = line if '"event": ' in line else "\n".join(lines[number : number + CONTEXT_LINES])
-        if not OF_OLD_GUARD.match(fault):
+        if not OF_OLD_SUPERVISOR.match(fault):
             yield fault
 
 
