@@ -39,7 +39,7 @@ FORMER_CONFIG = "member.was.json"
 """The old configuration, until the new one is saved."""
 CONFIG_COPY = "member.copy.json"
 """In the data directory: the configuration at the last start."""
-PURGED = (CHUNKS, DAMAGED, *MEMBERSHIP, "holders.json", "removed.json")
+PURGED = (CHUNKS, DAMAGED, *MEMBERSHIP, "holders.json", "removed.json", "rotation.mark")
 """What a rejoin with `--purge` deletes. Any other entry may be a user's, and is set aside."""
 CONFIG_RESTORED = "the configuration was missing, and was restored from its copy in the data directory"
 _REPLACED = (*IDENTITY, *ADDRESSES, "cluster", "name", "data_dir", "secret_file")

@@ -3,7 +3,7 @@
     identity.json    {"cluster_id", "member_id", "format"}, written first, and again at an upgrade
     removed.json     {"reason"}, once the member is removed from the cluster; it then cannot start
     restarts.json    the recent restarts (raftos/node/restarts.py)
-    rotations.seen   the state has had a record of rotations (raftos/node/retirement.py)
+    rotation.mark    the cluster may have a record of rotations (raftos/node/retirement.py)
     journal/         the log (raftos/consensus/journal)
     snapshots/       snapshots of the state (raftos/consensus/snapshots)
     state/           the applied state, SQLite (raftos/state)

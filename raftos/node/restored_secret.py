@@ -27,6 +27,11 @@ def check_restored_secret(state: Path, config: Config) -> str:
             f"the cluster has retired the secret in {config.secret_file}; restore it with its latest secret, "
             "or with a new one"
         )
+    if record.is_incoming_used and secret_ids == (record.current,):
+        return (
+            f"the backup is from round 2 of a rotation, and {config.secret_file} has only the old secret, so "
+            "the start retires the new one; unless the rotation was undone, restore with the new secret"
+        )
     if not config.tls or record.knows(secret_ids):
         return ""
     if record.current and secret_ids:

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 from raftos.consensus.driver import Driver
 from raftos.errors import StartupError
 from raftos.member.member import Member
+from raftos.member.rotation.tracker import RotationTracker
 
 if TYPE_CHECKING:
     from raftos.node.member_tls import MemberTls
 
-RECORD_SEEN = "rotations.seen"
-"""An empty file in the data directory. It outlasts a rebuild from a snapshot that predates the record."""
+MARKER = "rotation.mark"
+"""An empty file in the data directory, which says that a state without a record may only be behind."""
 
 
 def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
@@ -26,8 +27,8 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
     if not tracker.secrets:
         raise retired
     first_secret = tracker.secrets[0]
-    record_seen = Path(member.config.data_dir, RECORD_SEEN)
-    if record_seen.exists() and not tracker.record.has_started:
+    marker = Path(member.config.data_dir, MARKER)
+    if marker.exists() and not tracker.record.has_started:
         tracker.awaits_record = True
 
     def apply() -> None:
@@ -37,14 +38,19 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
         if member_tls is None:
             driver.replace_secrets(tracker.secrets, None)
             return
-        if tracker.record.has_started:
-            with suppress(
-                OSError
-            ):  # A full disk has its own alarm, and the next change or start tries again.
-                record_seen.touch(0o600)
+        _update_marker(marker, tracker)
         member_tls.follow(tracker.secrets, None if tracker.is_unrecorded() else tracker.record)
         member.credentials.authorities_pem = member_tls.certificates.authorities_pem
         driver.replace_secrets(tracker.secrets, member_tls.certificates.links)
 
     apply()
     tracker.on_change(apply)
+
+
+def _update_marker(marker: Path, tracker: RotationTracker) -> None:
+    """Prepare for a start from an older state: after a rebuild, or an interrupted first catch-up."""
+    with suppress(OSError):  # A full disk has its own alarm, and the next change or start tries again.
+        if tracker.is_unrecorded():
+            marker.unlink(missing_ok=True)
+        elif tracker.record.has_started or len(tracker.secrets) > 1:
+            marker.touch(0o600)

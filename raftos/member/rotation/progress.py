@@ -154,6 +154,9 @@ class RotationProgress:
         record = member.rotation.record
         if not self._credentials.is_rotating or any(len(each.secret_ids) == 1 for each in reports.values()):
             return [Alarm(OLD_SECRET, "only some members have two secrets; finish this round")]
+        if record.incoming and set(self._credentials.secret_ids) != {record.current, record.incoming}:
+            text = "an earlier rotation is unfinished; first restart the members with only their older secret"
+            return [Alarm(OLD_SECRET, text)]
         if record.current and not record.is_incoming_used:
             text = "no member uses the second secret yet; do round 2, or remove it if it is the older one"
             return [Alarm(OLD_SECRET, text)]

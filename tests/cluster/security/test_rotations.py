@@ -250,3 +250,19 @@ def test_cluster_that_is_created_or_restored_with_two_secrets_links_only_forward
         do_round(cluster, cluster.members, latest)
         run(cluster, "secret", "unlock", "--old-secret-file", tmp_path / "new", "--link")
         wait_until("the backup's CA is linked", lambda: chain_reaches(cluster.members[0], new))
+
+
+def test_backup_from_round_2_with_only_the_old_secret_publishes_no_link(tmp_path):
+    with running_cluster(tmp_path, 3) as cluster:
+        start(cluster)
+        old = cluster.dev.secret()
+        new = secrets.token_bytes(32)
+        do_round(cluster, cluster.members, old, new)
+        do_round(cluster, cluster.members, new, old)
+        run(cluster, "snapshot", "save", tmp_path / "saved.snapshot")
+        write_secrets(cluster, old)
+        printed = restore(cluster, tmp_path / "saved.snapshot")
+        wait_for(cluster, "--check-rotation")
+        run(cluster, "secret", "rotate")
+        assert not any(chain_reaches(member, new) for member in cluster.members)
+        assert "retires the new one" in printed

@@ -293,16 +293,26 @@ async def test_new_member_learns_whether_a_rotation_has_a_record(tmp_path, level
         assert seen == {is_unrecorded}
 
 
-async def test_rebuild_from_a_snapshot_without_the_record_sends_no_backward_link(tmp_path):
+@pytest.mark.parametrize("earlier_level", [LEVEL, 0], ids=["rebuild", "interrupted catch-up"])
+async def test_member_whose_state_predates_the_record_sends_no_backward_link(tmp_path, earlier_level):
     async def starts_as_unrecorded(name, level):
         async with Api(tmp_path / name, secrets=[OLD, NEW], young=True) as api:
             member = api.member
-            await member.submit_own(members.Register("id-n1", "n1", "", "", "", level), deadline())
-            member.rotation.mark_caught_up()
+            if level:
+                await member.submit_own(members.Register("id-n1", "n1", "", "", "", level), deadline())
+                member.rotation.mark_caught_up()
             member.config = replace(member.config, data_dir=str(tmp_path))
             follow_record(member, driver=Mock(), member_tls=Mock())
             return member.rotation.is_unrecorded()
 
     assert await starts_as_unrecorded("before", AUTHORITY_LINKS_SINCE - 1)
-    assert not await starts_as_unrecorded("recorded", LEVEL)
-    assert not await starts_as_unrecorded("rebuilt", AUTHORITY_LINKS_SINCE - 1)
+    assert not await starts_as_unrecorded("earlier", earlier_level)
+    assert not await starts_as_unrecorded("behind", AUTHORITY_LINKS_SINCE - 1)
+
+
+async def test_check_fails_while_the_record_has_an_earlier_rotation(tmp_path):
+    async with after_round_2(tmp_path) as (api, admin):
+        for secrets in ([OLDER], [OLD, OLDER]):
+            report = ReportSecrets("another", tuple(map(keys.secret_id, secrets)))
+            await api.member.submit_own(report, deadline())
+        assert "an earlier rotation is unfinished" in await named(admin)

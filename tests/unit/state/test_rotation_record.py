@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from raftos.state.domains.authority import AuthorityLink, ReportSecrets, RotationRecord
-from raftos.state.domains.authority.stages import after_report
+from raftos.state.domains.authority.stages import after_report, after_restore
 
 ROUND_1 = "1A 1AB 2AB 3AB"
 ROUND_2 = f"{ROUND_1} 1BA 2BA 3BA"
@@ -70,3 +70,9 @@ def test_wrong_secret_of_a_restore_can_be_corrected():
 def test_cluster_that_is_created_in_round_1_finishes_like_any_other():
     new_cluster = RotationRecord(is_new_cluster=True)
     assert record_after(ROUND_3.removeprefix("1A "), record=new_cluster) == record_after(ROUND_3)
+
+
+@pytest.mark.parametrize(("script", "links"), [("4A", []), ("4B", ["AB"]), ("4BA 4AB 4A", ["BA"])])
+def test_backup_from_round_2_links_back_only_if_it_is_given_both_secrets(script, links):
+    record = record_after(script, members="4", record=after_restore(record_after(ROUND_2)))
+    assert [each.old_id + each.new_id for each in record.published_links] == links

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from raftos.levels import AUTHORITY_LINKS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
-from raftos.state.domains.authority.stages import after_report
+from raftos.state.domains.authority.stages import after_report, after_restore
 from raftos.state.domains.authority.types import (
     ANSWERS,
     CHANGES,
@@ -81,6 +81,12 @@ def apply_drop_links(db: sqlite3.Connection, _command: DropLinks, context: Conte
     return Ok(DroppedLinks(len(record.links)))
 
 
+def on_restore(db: sqlite3.Connection, context: Context, _wall_ms: int) -> None:
+    record = load(db)
+    if record.pending:
+        _store(db, after_restore(record), context)
+
+
 def check(db: sqlite3.Connection) -> Iterator[str]:
     record = load(db)
     if record.knows(record.retired):
@@ -97,5 +103,6 @@ DOMAIN = Domain(
     answers=ANSWERS,
     events=(),
     tallies={CHANGES: Tally(since=AUTHORITY_LINKS_SINCE)},
+    on_restore=on_restore,
     check=check,
 )

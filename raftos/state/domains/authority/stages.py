@@ -33,7 +33,20 @@ def after_report(record: RotationRecord, report: ReportSecrets, members: Collect
     if not record.incoming:
         record = _begin(_without_confirmed(record), report)
     if record.incoming:
-        record = _advance(record, members)
+        record = _advance(_with_both_links(record, report), members)
+    return record
+
+
+def after_restore(record: RotationRecord) -> RotationRecord:
+    """Drop the link back to the old CA, which a copy that is given only the old secret would publish."""
+    return replace(record, pending=tuple(link for link in record.pending if link.old_id == record.current))
+
+
+def _with_both_links(record: RotationRecord, report: ReportSecrets) -> RotationRecord:
+    """Take the link that a restore has dropped from a member that has both secrets."""
+    has_both = set(report.secret_ids) == {record.current, record.incoming}
+    if has_both and len(record.pending) < len(report.links):
+        return replace(record, pending=report.links)
     return record
 
 
