@@ -11,6 +11,12 @@ _UNCHECKED = "attempt to write a readonly database"
 """SQLite 3.44.0 to 3.45.0 cannot check a search index on a read-only connection, and calls that a fault."""
 
 
+class DamagedState(sqlite3.DatabaseError):
+    """A state failed its integrity check, or has a record that cannot be decoded."""
+
+    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+
+
 def find_damage(db: sqlite3.Connection) -> str | None:
     """The first structural fault of a database, or None. Raises sqlite3.Error if it cannot be read now."""
     try:

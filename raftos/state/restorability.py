@@ -9,6 +9,7 @@ from functools import cache
 from raftos import levels
 from raftos.errors import UNDECODABLE
 from raftos.state import clock, dedup, events, migrations, storage, tally
+from raftos.state.domains.authority.domain import load as load_rotation_record
 from raftos.state.domains.table import DOMAINS
 from raftos.state.integrity import find_damage
 
@@ -61,6 +62,8 @@ def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
     for domain in DOMAINS:
         if domain.check_restorable and domain.name in columns:
             domain.check_restorable(db)
+    if "secret_rotation" in columns:
+        load_rotation_record(db)
     return None
 
 

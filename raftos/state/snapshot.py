@@ -26,7 +26,7 @@ from raftos.state import db_files
 from raftos.state.clock import wall_of
 from raftos.state.digest import digest_of
 from raftos.state.erasure import erase_removed_words
-from raftos.state.integrity import find_damage
+from raftos.state.integrity import DamagedState, find_damage
 from raftos.state.space import page_usage, require_room
 from raftos.state.storage import PACE_STEPS, SCAN_CACHE_KIB, connect_reader, is_damage
 from raftos.state.tally import enabled_level
@@ -69,12 +69,6 @@ def copied(path: Path) -> Copied:
 def _connect_closed(path: Path) -> sqlite3.Connection:
     # Without `immutable`, SQLite creates a WAL beside the file even for reading.
     return sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)
-
-
-class DamagedState(sqlite3.DatabaseError):
-    """A state failed its integrity check."""
-
-    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
 
 
 def copy_state(

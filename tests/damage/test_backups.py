@@ -196,8 +196,14 @@ def test_backup_of_a_damaged_state_verifies_only_if_it_restores(original, tmp_pa
     assert reported
 
 
-def test_inspect_and_restore_name_a_damaged_state(original, tmp_path):
-    (file := tmp_path / "file").write_bytes(with_damaged_state(original, tmp_path, zero_a_page_of_keys))
+def garble_the_record_of_rotations(state):
+    with closing(sqlite3.connect(state)) as db, db:
+        db.execute("UPDATE secret_rotation SET record = x'c1'")
+
+
+@pytest.mark.parametrize("harm", [zero_a_page_of_keys, garble_the_record_of_rotations])
+def test_inspect_and_restore_name_a_damaged_state(original, tmp_path, harm):
+    (file := tmp_path / "file").write_bytes(with_damaged_state(original, tmp_path, harm))
     assert "the state is damaged" in offline.inspect(file).trouble
     with pytest.raises(DamagedBackup):
         restore_keys(file, tmp_path)

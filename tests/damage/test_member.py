@@ -8,6 +8,7 @@ import asyncio
 import random
 import re
 import shutil
+import sqlite3
 import threading
 import time
 from contextlib import ExitStack, closing
@@ -138,6 +139,14 @@ def test_undamaged_member_raises_no_alarm(killed, tmp_path, members):
     data, config = killed
     first, *others = (shutil.copytree(data, tmp_path / f"n{number}") for number in range(members))
     assert asyncio.run(outcome(first, config, others)) is None
+
+
+def test_undecodable_record_of_rotations_is_named_as_damage(killed, tmp_path):
+    data, config = killed
+    folder = shutil.copytree(data, tmp_path / "case")
+    with closing(sqlite3.connect(folder / KINDS["state"])) as db, db:
+        db.execute("UPDATE secret_rotation SET record = x'c1'")
+    assert "damaged" in asyncio.run(outcome(folder, config, []))
 
 
 def test_cancelled_replay_stops_hashing(killed, tmp_path, monkeypatch):

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import msgspec
 from msgspec.structs import replace
 
+from raftos.errors import UNDECODABLE
 from raftos.levels import AUTHORITY_LINKS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
@@ -22,6 +23,7 @@ from raftos.state.domains.authority.types import (
     RotationRecord,
     RotationRecorded,
 )
+from raftos.state.integrity import DamagedState
 from raftos.state.tally import Tally, enabled_level
 
 
@@ -29,7 +31,12 @@ def load(db: sqlite3.Connection) -> RotationRecord:
     if enabled_level(db) < AUTHORITY_LINKS_SINCE:
         return RotationRecord()
     row = db.execute("SELECT record FROM secret_rotation").fetchone()
-    return msgspec.msgpack.decode(row[0], type=RotationRecord) if row else RotationRecord()
+    if row is None:
+        return RotationRecord()
+    try:
+        return msgspec.msgpack.decode(row[0], type=RotationRecord)
+    except (*UNDECODABLE, TypeError) as error:  # A damaged page can yield a value of any type.
+        raise DamagedState(f"the record of rotations cannot be decoded: {error}") from error
 
 
 def preview(db: sqlite3.Connection, report: ReportSecrets) -> RotationRecord:
