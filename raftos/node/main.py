@@ -47,6 +47,7 @@ from raftos.api.auth import Gate
 from raftos.api.server import Port, Server
 from raftos.client import lan
 from raftos.client.contexts import Target
+from raftos.common.background import Jobs
 from raftos.common.documents import warn_about_repeated_keys
 from raftos.common.sqlite_features import require_sqlite, sqlite_warning
 from raftos.common.system import TRUST_STORE_REMEDY, has_trust_store
@@ -354,7 +355,9 @@ def _attach(stack: AsyncExitStack, member: Member, driver: Driver, member_tls: M
     member.warning_sources.append(restarts.warnings)
     stack.enter_context(naming_members(member.roster.name_of))
     copies.attach(member, driver.takeover)
-    follow_record(member, driver, member_tls)
+    jobs = Jobs()
+    stack.push_async_callback(jobs.stop)
+    follow_record(member, driver, member_tls, jobs)
     if member_tls:
         member.warning_sources.append(member_tls.warnings)
 

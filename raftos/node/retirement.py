@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from raftos.common.background import Jobs
+from raftos.common.durable import sync_folder
 from raftos.consensus.driver import Driver
-from raftos.errors import StartupError
+from raftos.errors import RaftosError, StartupError
 from raftos.member.member import Member
 from raftos.member.rotation.tracker import RotationTracker
 
@@ -18,8 +19,11 @@ MARKER = "rotation.mark"
 """An empty file in the data directory, which says that a state without a record may only be behind."""
 
 
-def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
-    """Apply the record now, before the driver starts, and whenever it changes. Raises StartupError."""
+def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None, jobs: Jobs) -> None:
+    """Apply the record now, before the driver starts, and whenever it changes. Raises StartupError.
+
+    `jobs` is only for retrying, and reporting, a failed write of the marker.
+    """
     tracker = member.rotation
     retired = StartupError(
         f"the cluster has retired the secret in {member.config.secret_file}; put its latest secret there"
@@ -38,7 +42,11 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
         if member_tls is None:
             driver.replace_secrets(tracker.secrets, None)
             return
-        _update_marker(marker, tracker)
+        try:
+            _update_marker(marker, tracker)
+        except RaftosError:  # A member with a full disk must still follow the record.
+            jobs.cancel()
+            jobs.start("rotation marker", lambda: _update_marker(marker, tracker))
         member_tls.follow(tracker.secrets, None if tracker.is_unrecorded() else tracker.record)
         member.credentials.authorities_pem = member_tls.certificates.authorities_pem
         driver.replace_secrets(tracker.secrets, member_tls.certificates.links)
@@ -49,8 +57,12 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None) 
 
 def _update_marker(marker: Path, tracker: RotationTracker) -> None:
     """Prepare for a start from an older state: after a rebuild, or an interrupted first catch-up."""
-    with suppress(OSError):  # A full disk has its own alarm, and the next change or start tries again.
+    is_needed = tracker.record.has_started or len(tracker.secrets) > 1
+    try:
         if tracker.is_unrecorded():
             marker.unlink(missing_ok=True)
-        elif tracker.record.has_started or len(tracker.secrets) > 1:
+        elif is_needed and not marker.exists():
             marker.touch(0o600)
+            sync_folder(marker.parent)
+    except OSError as error:
+        raise RaftosError(f"cannot update {marker}: {error.strerror}") from error

@@ -7,13 +7,14 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from raftos.common import background
 from raftos.errors import Conflict, Denied, NodeDown
 from raftos.levels import AUTHORITY_LINKS_SINCE, LEVEL
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.rotation import dependents, progress
 from raftos.member.rotation.output_keys import output_key, readable_output_keys
 from raftos.member.rotation.task_tokens import TaskTokenService
-from raftos.node.retirement import follow_record
+from raftos.node.retirement import MARKER, follow_record
 from raftos.rpc.agents import Attempt, HeldTokens, RenewTokens
 from raftos.rpc.base import HOLDER, Identity
 from raftos.rpc.machines import Logs, Piece, ReadLogs, StoreOutput
@@ -25,6 +26,7 @@ from raftos.state.domains.tasks.owners import attempts_with_credentials
 from tests.unit.api.harness import SECRET as NEW
 from tests.unit.api.harness import Api
 from tests.unit.api.restricted import client_of, s3_request
+from tests.waiting import until
 
 OLD = b"o" * 32
 OLDER = b"p" * 32
@@ -302,12 +304,27 @@ async def test_member_whose_state_predates_the_record_sends_no_backward_link(tmp
                 await member.submit_own(members.Register("id-n1", "n1", "", "", "", level), deadline())
                 member.rotation.mark_caught_up()
             member.config = replace(member.config, data_dir=str(tmp_path))
-            follow_record(member, driver=Mock(), member_tls=Mock())
+            follow_record(member, driver=Mock(), member_tls=Mock(), jobs=background.Jobs())
             return member.rotation.is_unrecorded()
 
     assert await starts_as_unrecorded("before", AUTHORITY_LINKS_SINCE - 1)
     assert not await starts_as_unrecorded("earlier", earlier_level)
     assert not await starts_as_unrecorded("behind", AUTHORITY_LINKS_SINCE - 1)
+
+
+async def test_failed_write_of_the_marker_is_reported_and_retried(tmp_path):
+    data_dir = tmp_path / "missing"
+    jobs = background.Jobs()
+    async with Api(tmp_path / "member", secrets=[OLD, NEW]) as api:
+        await report(api, OLD)
+        api.member.config = replace(api.member.config, data_dir=str(data_dir))
+        follow_record(api.member, driver=Mock(), member_tls=Mock(), jobs=jobs)
+        await until(lambda: "rotation marker" in background.failing())
+
+        data_dir.mkdir()
+        await until((data_dir / MARKER).exists)
+        assert not background.failing()
+        await jobs.stop()
 
 
 async def test_check_fails_while_the_record_has_an_earlier_rotation(tmp_path):
