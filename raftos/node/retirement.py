@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,10 +21,7 @@ MARKER = "rotation.mark"
 
 
 def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None, jobs: Jobs) -> None:
-    """Apply the record now, before the driver starts, and whenever it changes. Raises StartupError.
-
-    `jobs` is only for retrying, and reporting, a failed write of the marker.
-    """
+    """Apply the record now, before the driver starts, and whenever it changes. Raises StartupError."""
     tracker = member.rotation
     retired = StartupError(
         f"the cluster has retired the secret in {member.config.secret_file}; put its latest secret there"
@@ -34,6 +32,9 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None, 
     marker = Path(member.config.data_dir, MARKER)
     if marker.exists() and not tracker.record.has_started:
         tracker.awaits_record = True
+    record_changed = asyncio.Event()
+    if member_tls:
+        jobs.start("rotation marker", lambda: _update_marker(marker, tracker), wake=record_changed)
 
     def apply() -> None:
         if first_secret not in tracker.secrets:  # This process's own credentials come from it.
@@ -42,11 +43,7 @@ def follow_record(member: Member, driver: Driver, member_tls: MemberTls | None, 
         if member_tls is None:
             driver.replace_secrets(tracker.secrets, None)
             return
-        try:
-            _update_marker(marker, tracker)
-        except RaftosError:  # A member with a full disk must still follow the record.
-            jobs.cancel()
-            jobs.start("rotation marker", lambda: _update_marker(marker, tracker))
+        record_changed.set()
         member_tls.follow(tracker.secrets, None if tracker.is_unrecorded() else tracker.record)
         member.credentials.authorities_pem = member_tls.certificates.authorities_pem
         driver.replace_secrets(tracker.secrets, member_tls.certificates.links)

@@ -59,6 +59,7 @@ WORK = {
     "readiness": "files.manager:Files._start_serving",
     "registration": "member.member:Member.register",
     "replica check": "files.repair:RepairWorker.recheck",
+    "rotation marker": "node.retirement:sync_folder",
     "scheduler": "scheduler.loop:SchedulerTerm._submit",
     "scrub": "files.store:Store.scrub",
     "secret rotation": "member.writes:WritePath.submit",

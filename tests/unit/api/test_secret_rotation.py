@@ -1,5 +1,6 @@
 """What follows a rotation of the cluster secret, what the status names, and what ends with the old secret."""
 
+import asyncio
 import time
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
@@ -304,7 +305,10 @@ async def test_member_whose_state_predates_the_record_sends_no_backward_link(tmp
                 await member.submit_own(members.Register("id-n1", "n1", "", "", "", level), deadline())
                 member.rotation.mark_caught_up()
             member.config = replace(member.config, data_dir=str(tmp_path))
-            follow_record(member, driver=Mock(), member_tls=Mock(), jobs=background.Jobs())
+            jobs = background.Jobs()
+            follow_record(member, driver=Mock(), member_tls=Mock(), jobs=jobs)
+            await asyncio.sleep(0)  # The marker must precede any entry from the network.
+            await jobs.stop()
             return member.rotation.is_unrecorded()
 
     assert await starts_as_unrecorded("before", AUTHORITY_LINKS_SINCE - 1)
