@@ -111,6 +111,11 @@ def let_time_pass(site, admin, environment):
 def damage_member(site, admin):
     """It also loses a sole replica, misses a purge, and returns with a second secret."""
 
+    def upload_through_db3():
+        with Client([ENDPOINTS[2]], token=site.token, timeout_s=60) as client:
+            client.files.put("/scratch/file", os.urandom(1 << 20))
+        return wait_until("a replica is reported", lambda: admin.files.stat("/scratch/file").replicas)
+
     def is_loss_certain():
         checked = admin.files.fsck(deep=True)
         return checked.lost and not checked.down
@@ -119,8 +124,8 @@ def damage_member(site, admin):
     admin.files.put("/purged", os.urandom(1 << 20))
     admin.files.mkdir("/scratch")
     admin.files.set("/scratch", copies=1)
-    with Client([ENDPOINTS[2]], token=site.token, timeout_s=60) as through_db3:
-        through_db3.files.put("/scratch/file", os.urandom(1 << 20))
+    # The client fails over if db3 briefly has no quorum, and another member then stores the replica.
+    wait_until("db3 has the sole replica", lambda: upload_through_db3() == ["db3"], limit_s=120)
     admin.files.rm("/scratch/file")
     site.wait_for_members()
     site.stop("db3")
