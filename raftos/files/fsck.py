@@ -2,7 +2,7 @@
 
 Each member compares its disk with the placement groups assigned to it, and starts fetching what is missing.
 The member that received the request sums the results: a chunk has one replica per live replica node that does
-not report it missing.
+not report it missing. If a group moves meanwhile, its replica nodes are asked for its chunks directly.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class Fsck:
 
     async def check(self, _request: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
         status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
-        await self._groups.placed()
+        revisions = {number: group.revision for number, group in (await self._groups.placed()).items()}
         known: list[members.Member] = (await self._groups.ask(members.List())).items
         alive = [member for member in known if member.state == "alive"]
         # Count the chunks that await a higher replication factor before the scan, so that a chunk that
@@ -114,14 +114,19 @@ class Fsck:
         table: files.AllGroups = await self._groups.ask(files.Groups(), fresh=True)
         used = await self._groups.in_use()
         for group in (each for each in table.items if each.group in used):
-            holders = sum(holder in live for holder in group.holders)
+            holders = [holder for holder in group.holders if holder in live]
             required = min(group.copies, len(live))
             async for page in self._groups.chunks(group.group):
                 chunks += len(page)
-                if holders < required or group.group in lacks:
-                    copies = [holders - lacks[group.group][name] for name in page]
-                    under_replicated += sum(count < required for count in copies)
-                    nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
+                if group.revision != revisions[group.group]:
+                    # A new replica node may not have inspected this group, so its report proves nothing.
+                    copies = await self._count_replicas(page, holders)
+                elif len(holders) < required or group.group in lacks:
+                    copies = [len(holders) - lacks[group.group][name] for name in page]
+                else:
+                    continue
+                under_replicated += sum(count < required for count in copies)
+                nowhere += [name for name, count in zip(page, copies, strict=True) if count <= 0]
         # Ask all members twice: a chunk that is moving between members can be absent from each when it
         # responds.
         absent = await self._missing(list(await self._missing(nowhere, live)), live)
@@ -153,6 +158,11 @@ class Fsck:
             return await self._peers.inspect(member.id)
         except RaftosError as error:
             raise Unavailable(f"{member.name} cannot list its chunks: {error.message}; try again") from error
+
+    async def _count_replicas(self, names: Sequence[bytes], member_ids: Iterable[str]) -> list[int]:
+        """For each chunk, how many of these members have it. Raises RaftosError if one does not respond."""
+        disks = await asyncio.gather(*(self._peers.on_disk(member, names) for member in member_ids))
+        return [sum(name in disk for disk in disks) for name in names]
 
     async def _missing(self, names: Sequence[bytes], live: Iterable[str]) -> set[bytes]:
         """The chunks that no live member has. Raises RaftosError if a member does not respond."""

@@ -10,6 +10,7 @@ from raftos.chunks.content import name_of
 from raftos.client.files.chunker import Chunker
 from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos.files import repair as keeping
+from raftos.files.fsck import Fsck
 from raftos.files.pools import BUFFERS
 from raftos.levels import LEVEL
 from raftos.rpc.base import MEMBER
@@ -89,6 +90,36 @@ def test_fsck_names_lost_versions_and_drop_spares_readable_ones(tmp_path):
         assert [(each.path, each.version) for each in await fs.drop_lost()] == [("/new", 2)]
         assert (await fs.fsck()).clean
         assert await fs.cat("/new") == await fs.cat("/old") == b"ok"
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "intact"])
+def test_fsck_checks_a_group_that_moves_during_the_check(tmp_path, monkeypatch, is_lost):
+    inspect = Fsck._inspect_member
+
+    async def scenario(api, fs):
+        await fs.put("/f", b"content")
+        [number] = await api.files.groups.in_use()
+
+        async def move_to(member_id):
+            table = await api.files.groups.ask(files.Groups(), fresh=True)
+            [group] = [each for each in table.items if each.group == number]
+            placing = files.Placing(number, group.revision, (member_id,))
+            await api.member.submit_own(files.Place((placing,)), 1e9)
+
+        async def inspect_then_move(*arguments):
+            inspected = await inspect(*arguments)
+            await move_to(api.files.peers.own_id)
+            return inspected
+
+        await move_to("id-gone")
+        if is_lost:
+            lose(api, b"content")
+        monkeypatch.setattr(Fsck, "_inspect_member", inspect_then_move)
+        checked = await fs.fsck()
+        assert checked.clean is not is_lost
+        assert [each.path for each in checked.lost] == (["/f"] if is_lost else [])
 
     run(tmp_path, scenario)
 
