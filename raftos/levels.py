@@ -62,15 +62,16 @@ never falls.
 |       |         | the history of moves, a quota counts all parts of a multipart upload              |
 |       |         | a folder is created together with its policy                                      |
 |       |         | the logs and snapshots of replicated classes                                      |
+| 11    | 0.10.0  | a command is rejected if access has changed since a member authorized it          |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-VERSION = "0.9.0"
+VERSION = "0.10.0"
 """The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
 
-LEVEL = 10
+LEVEL = 11
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1

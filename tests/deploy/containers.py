@@ -21,10 +21,10 @@ from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import output, program
 
 ROOT = DEPLOY.parent
-IMAGE = "raftos:0.9.0"
+IMAGE = "raftos:0.10.0"
 REGISTRY = "registry.example/raftos"
-LAST_RELEASE = "0.8.0"
-RELEASES = {"0.3.0": "69f7414", "0.6.0": "b8464b4", LAST_RELEASE: "26b0ab0"}
+LAST_RELEASE = "0.9.0"
+RELEASES = {"0.3.0": "69f7414", "0.6.0": "b8464b4", LAST_RELEASE: "dc556d9"}
 SOURCES = (
     "LICENSE",
     "README.md",
