@@ -63,6 +63,7 @@ never falls.
 |       |         | a folder is created together with its policy                                      |
 |       |         | the logs and snapshots of replicated classes                                      |
 | 11    | 0.10.0  | a command is rejected if access has changed since a member authorized it          |
+|       |         | `tasks.retry` ends the wait of a pending retry                                    |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -440,6 +441,9 @@ PARTS_QUOTA_SINCE = 10
 
 FAILURE_OPTIONS_SINCE = 10
 """A submission can set the delay between retries, and the number of failed tasks that ends it."""
+
+RETRY_NOW_SINCE = 11
+"""`tasks.retry` ends the wait of a pending retry."""
 
 
 def unknown(level: int) -> str:

@@ -13,6 +13,7 @@ from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.scheduler.secrets import SecretGate
 from raftos.scheduler.services.controller import ServiceController
 from raftos.scheduler.triggers.controller import Submit, TriggerController
+from raftos.scheduler.triggers.deadlines import next_occurrence_ms
 from raftos.state.events import EventBatch
 
 
@@ -34,3 +35,5 @@ CONTROLLERS: tuple[Callable[[Member, HeartbeatTracker, int, Submit], Controller]
 )
 GATES = (SecretGate,)
 """Each can hold submissions back from placement."""
+RETRY_DEADLINE = next_occurrence_ms
+"""Returns until when, at the latest, a retry that was queued at a given time waits for other nodes."""

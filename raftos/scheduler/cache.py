@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from raftos.scheduler.failures import Failures
+from raftos.scheduler.failures import DeadlineOf, Failures
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room
 from raftos.scheduler.fleet import Fleet
 from raftos.scheduler.index import ReadyIndex
@@ -51,7 +51,7 @@ from raftos.state.domains.tasks import (
     task_of,
 )
 from raftos.state.domains.tasks.assign_new import NewTask
-from raftos.state.domains.tasks.lifecycle import PARKED_MS
+from raftos.state.domains.tasks.lifecycle import PARKED_MS, WAIT_ENDED_MS
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
 
@@ -66,11 +66,21 @@ PREFETCH_MS = 300
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
 
+InfoOf = Callable[[int], SubmissionInfo]
+
+
+def _no_info(_submission: int) -> SubmissionInfo:
+    return SubmissionInfo()
+
+
+def _no_deadline(_submission: int, _queued_ms: int) -> None:
+    return None
+
 
 class SchedulerCache:
     """The scheduler's state during one leader's term. Times are milliseconds of cluster time."""
 
-    def __init__(self, info_of: Callable[[int], SubmissionInfo] = lambda _: SubmissionInfo()) -> None:  # noqa: PLR0915 - fields
+    def __init__(self, info_of: InfoOf = _no_info, deadline_of: DeadlineOf = _no_deadline) -> None:  # noqa: PLR0915 - fields
         self._info_of = info_of
         self._now_ms = 0
         self.shares = Shares()
@@ -114,11 +124,11 @@ class SchedulerCache:
         self.preemption = PreemptionState()
         self.previous_node: dict[int, str] = {}
         """For each requeued task, the node on which its last attempt failed or was lost."""
-        self.failures = Failures()
+        self.failures = Failures(deadline_of)
         self.delays: list[tuple[int, int]] = []
-        """A heap of (earliest start time, task id). An entry is ignored unless its task is in `delayed`."""
-        self.delayed: set[int] = set()
-        """Pending tasks that are delayed, for example by a retry backoff, and may not be placed yet."""
+        """A heap of (earliest start time, task id). An entry is ignored unless it matches `delayed`."""
+        self.delayed: dict[int, int] = {}
+        """The earliest start time of each pending task that is delayed, for example by a retry backoff."""
         self.ranking: list[Ranked] = []
         self._usage_changed: dict[str, None] = {}
         self.changes = 0
@@ -176,6 +186,8 @@ class SchedulerCache:
         """Record that all submissions below `before` are loaded, and update the readiness of `ids`."""
         self.unloaded = range(before, self.unloaded.stop)
         for queue in filter(None, map(self.queues.get, ids)):
+            if queue.submission < before and queue.submission in self.failures:
+                self.failures[queue.submission].move_retries_to_end()
             self._update_readiness(queue)
 
     def update_agent(self, agent: Agent) -> None:
@@ -319,6 +331,7 @@ class SchedulerCache:
         """Take tasks off their nodes and queue them again, as after a failure, a loss or a preemption."""
         submission = int(event["id"])
         why = event["why"]
+        not_before_ms = event["not_before_ms"]
         if event["demand"] is not None:  # A manual retry, whose submission may have left the cache.
             retried = self._queue(submission, _demand(event["demand"]), now_ms, waits=False)
             retried.waits = event.get("waits", False)
@@ -338,10 +351,10 @@ class SchedulerCache:
             if queue and task not in self._ended_now:
                 if queue.demand.together or why == "preempted":
                     queue.requeued[task] = None
-                self._enqueue(task, event["not_before_ms"], now_ms)
-                if why == "retried":
+                if why == "retried" and not_before_ms != WAIT_ENDED_MS:
                     self.failures.clear_task(queue, task)
-                self.failures.note_queued(task, max(now_ms, event["not_before_ms"]))
+                self.failures.note_queued(task, now_ms, not_before_ms)
+                self._enqueue(task, not_before_ms, now_ms)
 
     def _ended(self, event: dict[str, Any], now_ms: int) -> None:
         """Remove tasks that have ended, and their submission if they were its last."""
@@ -378,7 +391,7 @@ class SchedulerCache:
         queue.succeeded_on[location.node] = None
         if queue.submission in self.failures or location.node in self.failures.evidence:
             ranks = queue.ranks_of(task)
-            is_last_rank = self.locations.keys().isdisjoint(ranks) and self.delayed.isdisjoint(ranks)
+            is_last_rank = self.locations.keys().isdisjoint(ranks) and self.delayed.keys().isdisjoint(ranks)
             self.failures.note_success(queue, task, location.node, now_ms, is_last_rank=is_last_rank)
 
     def begin_cancellation(self, submission: int) -> None:
@@ -404,13 +417,24 @@ class SchedulerCache:
         """Return a submission's queue, creating it if necessary."""
         queue = self.queues.get(submission)
         if queue is None:
-            principal, is_sensitive, limit_ms, service, name, retries = self._info_of(submission)
+            info = self._info_of(submission)
             queue = Queue(
-                submission, demand, principal, since_ms, waits, is_sensitive, limit_ms, service, name, retries
+                submission=submission,
+                demand=demand,
+                principal=info.principal,
+                since_ms=since_ms,
+                waits=waits,
+                is_sensitive=info.is_sensitive,
+                limit_ms=info.limit_ms,
+                service=info.service,
+                name=info.name,
+                retries=info.retries,
+                has_failure_limit=info.has_failure_limit,
+                succeeded_on=dict.fromkeys(info.succeeded_on),
             )
             self.queues[submission] = queue
             self.stats.sessions += demand.session
-            self.shares.add_submission(principal)
+            self.shares.add_submission(info.principal)
             if demand.secrets:
                 self.unchecked.add(submission)
         return queue
@@ -452,18 +476,19 @@ class SchedulerCache:
         if not_before_ms > now_ms:
             if not_before_ms != PARKED_MS:  # A parked task waits for an event, not for a time.
                 heapq.heappush(self.delays, (not_before_ms, task))
-            self.delayed.add(task)
+            self.delayed[task] = not_before_ms
             queue.waiting.pop(task, None)
         else:
-            self.delayed.discard(task)
+            self.delayed.pop(task, None)
             queue.waiting[task] = None
+            self.failures.note_ready(queue, task)
         self._update_readiness(queue)
 
     def release_due(self, now_ms: int) -> None:
         """Requeue the delayed tasks whose earliest start time has passed, and review avoided nodes."""
         while self.delays and self.delays[0][0] <= now_ms:
-            _, task = heapq.heappop(self.delays)
-            if task in self.delayed:
+            not_before_ms, task = heapq.heappop(self.delays)
+            if self.delayed.get(task) == not_before_ms:
                 self.changes += 1
                 self._enqueue(task, 0, now_ms)
         for queue in self.failures.review(self.fleet, self.locations, now_ms):
@@ -474,11 +499,13 @@ class SchedulerCache:
     def _leave_queue(self, task: int) -> None:
         """Remove a pending task from its queue. The caller updates the submission's readiness."""
         self.previous_node.pop(task, None)
-        self.delayed.discard(task)
+        self.delayed.pop(task, None)
         queue = self.queues.get(task >> NUMBER_BITS)
         if queue is not None:
             queue.waiting.pop(task, None)
             queue.requeued.pop(task, None)
+            if queue.submission in self.failures:
+                self.failures[queue.submission].urgent.pop(task, None)
 
     def _place(self, task: int, location: TaskLocation, since_ms: int) -> None:
         """Record that a task is on a node, and charge its resources to the node and to its owner."""

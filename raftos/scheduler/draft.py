@@ -145,7 +145,7 @@ class Draft:
         """Place up to `count` tasks of a submission, in whole groups; return whether capacity ran out."""
         goal = self.count + count
         is_out_of_room = False
-        place = self._place_groups if queue.has_groups else self._place_batches
+        place = self._place_groups if queue.has_groups else self._place_tasks
         # Tasks with secrets or credentials try the nodes with private uids first, and then all nodes.
         passes = (True, False) if queue.is_sensitive else (False,)
         for is_private in passes:
@@ -172,8 +172,28 @@ class Draft:
         self.use(node, task.demand, 1)
         add_needs(self.held[task.principal], task.demand, 1)
 
-    def _place_batches(self, queue: Queue, goal: int, unsuitable: list[Ranked], *, is_private: bool) -> bool:
-        """Place tasks until the draft has `goal` of them; return whether capacity ran out.
+    def _place_tasks(self, queue: Queue, goal: int, unsuitable: list[Ranked], *, is_private: bool) -> bool:
+        """Place tasks until the draft has `goal` of them; return whether capacity ran out."""
+        tasks = self.waiting(queue)
+        history = self.cache.failures.get(queue.submission)
+        if history and history.urgent:
+            # These get a pass of their own, so that those that wait for other nodes block no first attempt.
+            retries = (task for task in history.urgent if task not in self.taken(queue))
+            if self._place_batches(queue, retries, goal, unsuitable, is_private=is_private):
+                return True
+            tasks = (task for task in tasks if task not in history.urgent)
+        return self._place_batches(queue, tasks, goal, unsuitable, is_private=is_private)
+
+    def _place_batches(
+        self,
+        queue: Queue,
+        candidates: Iterable[int],
+        goal: int,
+        unsuitable: list[Ranked],
+        *,
+        is_private: bool,
+    ) -> bool:
+        """Place `candidates` in order until the draft has `goal` tasks; return whether capacity ran out.
 
         Each chosen node is filled up to the cluster's average number of tasks per node, as far as they fit.
         Assigning a batch to one node needs fewer messages to agents than spreading tasks one by one.
@@ -181,7 +201,7 @@ class Draft:
         cache = self.cache
         has_failures = queue.submission in cache.failures
         skips = MAX_SKIPPED if has_failures else 0
-        tasks = list(islice(self.waiting(queue), goal - self.count + skips))
+        tasks = list(islice(candidates, goal - self.count + skips))
         while tasks and self.count < goal:
             name = self._node_for(queue, tasks[0], unsuitable, is_private=is_private)
             if name == WAITS and skips:

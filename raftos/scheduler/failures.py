@@ -8,13 +8,14 @@ healthy on another node, it **avoids** its suspects: they get no retries, and fi
 backoff. One success clears a node.
 
 All of this concerns one submission, so it never affects other work. A new leader reads the failed attempts of
-unfinished tasks, and starts each streak from the pending retries.
+unfinished tasks and the nodes of successful ones, and starts each streak from the pending retries.
 """
 
 from __future__ import annotations
 
+import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple
 
@@ -24,9 +25,9 @@ from raftos.rpc.cluster import Alarm
 from raftos.scheduler.fleet import MAX_NAMED, Fleet
 from raftos.scheduler.nodes import TaskLocation
 from raftos.scheduler.queues import Queue
-from raftos.scheduler.retries import Retry
+from raftos.scheduler.retries import Failure, NodeWait, Retry
 from raftos.state.domains.tasks import NUMBER_BITS, PENDING, name_of
-from raftos.state.domains.tasks.lifecycle import PARKED_MS
+from raftos.state.domains.tasks.lifecycle import PARKED_MS, WAIT_ENDED_MS
 from raftos.state.domains.tasks.queries import OpenTask
 
 SUSPECT_FAILURES = 3
@@ -48,6 +49,9 @@ MAX_COMPARED = 8
 WARNING_MS = 60 * 60_000
 """How long a warning names a node after a task that failed there has succeeded elsewhere."""
 _NO_NODES: frozenset[str] = frozenset()
+
+DeadlineOf = Callable[[int, int], int | None]
+"""Takes a submission and the time at which its retry was queued, and returns `Retry.deadline_ms`."""
 
 
 class _Streak(msgspec.Struct):
@@ -76,6 +80,8 @@ class _History:
         """Has the original demand. That of `queue` also excludes nodes because of failures."""
         self.retries: dict[int, Retry] = {}
         """By unfinished task, or by the first task of a group."""
+        self.urgent: dict[int, None] = {}
+        """With a failure limit, the retries in `queue.waiting`. They are placed before first attempts."""
         self.streaks: dict[str, _Streak] = {}
         self.avoided = _NO_NODES
         self.in_backoff = _NO_NODES
@@ -106,30 +112,48 @@ class _History:
 
     def closed_to(self, task: int, fleet: Fleet, now_ms: int) -> frozenset[str]:
         """Return the nodes that a retry must not use now, even if no other is free."""
+        wait = self.wait_of(task, fleet, now_ms)
+        if wait:
+            return wait.closed | self.avoided
+        is_retry = self.queue.ranks_of(task).start in self.retries
+        return self.avoided if is_retry else _NO_NODES
+
+    def wait_of(self, task: int, fleet: Fleet, now_ms: int) -> NodeWait | None:
+        """Return a retry's current wait for other nodes, if any."""
         ranks = self.queue.ranks_of(task)
         retry = self.retries.get(ranks.start)
         if retry is None:
-            return _NO_NODES
-        if now_ms < retry.waits_until_ms(self.queue.retries):
-            # The retry waits only if the other nodes would have room for it once their tasks have ended.
-            closed = retry.failed_on | self.avoided
-            slots = 0
-            for node in fleet.nodes:
-                if node.name not in closed and node.backoff_until_ms <= now_ms:
-                    slots += node.emptied.count(self.submitted)
-                    if slots >= len(ranks):
-                        return closed
-        return self.avoided
+            return None
+        for wait in retry.waits(self.queue):
+            if now_ms < wait.until_ms and self._fits_elsewhere(len(ranks), wait, fleet, now_ms):
+                return wait
+        return None
+
+    def _fits_elsewhere(self, count: int, wait: NodeWait, fleet: Fleet, now_ms: int) -> bool:
+        """Return whether the awaited nodes would have room for `count` tasks once their own have ended."""
+        closed = wait.closed | self.avoided
+        slots = 0
+        for node in fleet.nodes:
+            if node.name not in closed and node.backoff_until_ms <= now_ms:
+                slots += node.emptied.count(self.submitted)
+                if slots >= count:
+                    return True
+        return False
+
+    def move_retries_to_end(self) -> None:
+        """Restore the order of an array that a new leader has loaded by task id."""
+        if not self.queue.has_groups:
+            _move_to_end(self.queue.waiting, [task for task in self.retries if task in self.queue.waiting])
 
     def defer_retries(self, fleet: Fleet, now_ms: int) -> None:
-        """Move waiting retries to the end of their array, if placement would not get past them."""
-        waiting = self.queue.waiting
-        if len(waiting) <= MAX_SKIPPED or self.queue.has_groups:
+        """Move waiting retries to the end of their queue, if placement would not get past them."""
+        if self.queue.has_groups:
             return
-        first_tasks = list(islice(waiting, MAX_SKIPPED))
-        if all(self.closed_to(task, fleet, now_ms) - self.avoided for task in first_tasks):
-            for task in first_tasks:
-                waiting[task] = waiting.pop(task)
+        for tasks in (self.urgent, self.queue.waiting):
+            if len(tasks) > MAX_SKIPPED:
+                first_tasks = list(islice(tasks, MAX_SKIPPED))
+                if all(self.closed_to(task, fleet, now_ms) - self.avoided for task in first_tasks):
+                    _move_to_end(tasks, first_tasks)
 
     def update_queue(self, fleet: Fleet, now_ms: int) -> bool:
         """Exclude the nodes that none of its next tasks may use, and return whether the queue has changed.
@@ -156,8 +180,9 @@ class _History:
 class Failures(dict[int, _History]):
     """The history of failures, by submission. One without a failure has no entry."""
 
-    def __init__(self) -> None:
+    def __init__(self, deadline_of: DeadlineOf) -> None:
         super().__init__()
+        self._deadline_of = deadline_of
         self.outdated: dict[int, None] = {}
         """The submissions whose excluded nodes the next review updates."""
         self.evidence: dict[str, _Evidence] = {}
@@ -184,24 +209,34 @@ class Failures(dict[int, _History]):
         # A lost attempt uses up a retry only in a group.
         attempts = [stored for stored in task.attempts if queue.has_groups or not stored.is_lost]
         for stored in attempts[: task.failures]:
-            retry.add(stored.attempt, stored.ended_ms, stored.node)
+            retry.add(stored.attempt, Failure(task.id, stored.node, stored.ended_ms, stored.cause))
         retry.failures = max(retry.failures, task.failures)
-        self.note_queued(task.id, max(task.since_ms, task.not_before_ms))
+        self.note_queued(task.id, task.since_ms, task.not_before_ms)
+        if task.id in queue.waiting:
+            self.note_ready(queue, task.id)
         if task.state == PENDING and task.node and task.not_before_ms:  # Only a failure causes a backoff.
             self._extend_streak(queue, task.id, task.node, _NO_NODES, now_ms)
 
     def note_failure(self, queue: Queue, task: int, location: TaskLocation, now_ms: int) -> None:
         retry = self._open_retry(queue, task, now_ms)
         self._extend_streak(queue, task, location.node, retry.failed_on, now_ms)
-        is_first = retry.add(location.attempt, now_ms, location.node)
-        if is_first and location.has_crashed:
-            retry.crashed_on[location.node] = task
+        retry.add(location.attempt, Failure(task, location.node, now_ms, location.cause))
 
-    def note_queued(self, task: int, ready_ms: int) -> None:
-        """Record from when a retry may start. Its wait for other nodes counts from then."""
+    def note_queued(self, task: int, queued_ms: int, not_before_ms: int) -> None:
+        """Record when a retry's wait for other nodes begins, and by when it must end."""
         retry = self.retry_of(task)
-        if retry and ready_ms != PARKED_MS:
-            retry.ready_ms = ready_ms
+        if retry is None or not_before_ms == PARKED_MS:
+            return
+        retry.ready_ms = max(queued_ms, not_before_ms)
+        if not_before_ms == WAIT_ENDED_MS:
+            retry.deadline_ms = WAIT_ENDED_MS
+        else:
+            retry.deadline_ms = self._deadline_of(task >> NUMBER_BITS, queued_ms)
+
+    def note_ready(self, queue: Queue, task: int) -> None:
+        """Let a task that may be placed go first, if it is a retry in an array with a failure limit."""
+        if queue.has_failure_limit and not queue.has_groups and self.retry_of(task):
+            self[queue.submission].urgent[task] = None
 
     def clear_task(self, queue: Queue, task: int) -> None:
         """Drop the failures of a task and its group."""
@@ -299,6 +334,19 @@ class Failures(dict[int, _History]):
         next_task = next(iter(queue.waiting), 0)
         return history.avoided | self.closed_to(next_task, fleet, now_ms)
 
+    def describe_wait(self, queue: Queue, fleet: Fleet, now_ms: int, ahead_ms: int) -> str:
+        """Return the part of a reason that says why and until when a submission's next retry waits."""
+        history = self.get(queue.submission)
+        if history is None:
+            return ""
+        task = next(iter(history.urgent or queue.next_group()), 0)
+        wait = history.wait_of(task, fleet, now_ms)
+        if wait is None:
+            return ""
+        nodes = _listed(sorted(wait.closed))
+        until = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime((wait.until_ms + ahead_ms) // 1000))
+        return f"; {name_of(task)} failed on {nodes}, so its retry waits for another node until {until}"
+
     def is_in_doubt(self, queue: Queue, node: str) -> bool:
         """Whether a node may be broken, so that its quick failures must not earn it more tasks."""
         history = self.get(queue.submission)
@@ -322,6 +370,11 @@ class Failures(dict[int, _History]):
                     f"task {name_of(self.evidence[node].task)} failed on {node}, and then succeeded elsewhere"
                 )
             yield Alarm("TASKS_FAILING", f"{problem}; check its mounts, drivers and programs", node)
+
+
+def _move_to_end(ordered: dict[int, None], tasks: list[int]) -> None:
+    for task in tasks:
+        ordered[task] = ordered.pop(task)
 
 
 def _listed(names: list[str]) -> str:

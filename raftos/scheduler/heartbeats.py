@@ -60,6 +60,7 @@ from raftos.state.domains.tasks import (
     rank_of,
     task_of,
 )
+from raftos.state.domains.tasks.causes import cause_of
 from raftos.state.domains.tasks.queries import Work
 
 MAX_TICK_GAP_S = 0.5
@@ -77,7 +78,6 @@ UNSTARTED_ESTIMATE_MS = 10_000
 
 Nodes prefetch only short tasks, so this high estimate stops the prefetching of that submission.
 """
-TIME_LIMIT_EXIT_CODE = 124
 MAX_PART_BYTES = 1024 * 1024
 """Limits the bytes of task results in one command, to half the size of a log entry. Also limits the
 assignments in one heartbeat response, as members relay many responses in one message.
@@ -184,7 +184,7 @@ class HeartbeatTracker:
                 self.cache.record_duration(task_of(ended.task), duration_ms)
                 if not ended.started and ended.reason:
                     self.cache.nodes[name].start_error = ended.reason
-                self._note_crash(ended)
+                self._note_cause(ended)
             starts += [
                 Starting(name, task_of(start.task), start.attempt, start.ports)
                 for start in heartbeat.starts
@@ -195,12 +195,12 @@ class HeartbeatTracker:
         commands += [tasks.Start(self._term, tuple(batch)) for batch in _batches(starts)]
         return commands
 
-    def _note_crash(self, ended: Ended) -> None:
-        """Record that an attempt's command failed, unless it only ran out of time."""
-        if ended.exit_code and ended.exit_code != TIME_LIMIT_EXIT_CODE:
+    def _note_cause(self, ended: Ended) -> None:
+        """Record why an attempt's command has failed, which the event of its end does not say."""
+        if ended.exit_code:
             key = Key(task_of(ended.task), ended.attempt)
             if self._is_open(key):
-                self.cache.locations[key.task].has_crashed = True
+                self.cache.locations[key.task].cause = cause_of(ended.exit_code, ended.reason)
 
     def node_of(self, agent_id: str) -> Node:
         """Return an agent's node, or an empty one if the agent is not registered."""

@@ -176,7 +176,7 @@ class SchedulerTerm:
         wall_ms = now_ms + member.machine.tallies[CLOCK_AHEAD]
         _, usage = await member.read_at_once(lambda db: shares.recent_usage(db, now_ms, wall_ms))
         revision, placed = await member.read_at_once(loading.read_placed)
-        cache = SchedulerCache(self._submission_info)
+        cache = SchedulerCache(self._submission_info, self._retry_deadline_ms)
         buffered = self._buffered
         cache.shares.load_usage(usage, now_ms)
         for _ in loading.load_placed(cache, placed, now_ms):
@@ -258,6 +258,9 @@ class SchedulerTerm:
 
     def _submission_info(self, submission: int) -> shares.SubmissionInfo:
         return self._member.read_now(partial(shares.submission_info, submission=submission))
+
+    def _retry_deadline_ms(self, submission: int, queued_ms: int) -> int | None:
+        return self._member.read_now(lambda db: add_ons.RETRY_DEADLINE(db, submission, queued_ms))
 
     def _may_launch(self, submission: int) -> bool:
         return self._member.read_now(partial(may_launch, submission=submission))

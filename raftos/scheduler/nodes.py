@@ -12,6 +12,7 @@ from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room, count_fitting
 from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import Demand
+from raftos.state.domains.tasks.causes import Cause
 
 SHORT_BACKFILL_MS = 11 * 60_000
 """How long backfill may run if a reservation can start at any moment: ten minutes, and one to stop."""
@@ -39,8 +40,8 @@ class TaskLocation(msgspec.Struct, gc=False):
     """When its time limit will have ended it."""
     is_killed: bool = False
     """Whether it was cancelled by force."""
-    has_crashed: bool = False
-    """Whether the node reported that the command failed within its time limit."""
+    cause: Cause = Cause.UNKNOWN
+    """Why the attempt has failed, once its node has reported that."""
 
 
 class Reservation(NamedTuple):

@@ -50,6 +50,8 @@ class Queue(msgspec.Struct, gc=False):
     service: str = ""
     name: str = ""
     retries: int = 0
+    has_failure_limit: bool = False
+    """Whether it has `max_failures`, which only tasks that have used up their retries can reach."""
     waiting: dict[int, None] = {}
     """Its pending tasks that are not delayed, as an ordered set."""
     requeued: dict[int, None] = {}

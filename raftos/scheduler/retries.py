@@ -2,12 +2,34 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import NamedTuple
+
 import msgspec
+
+from raftos.scheduler.queues import Queue
+from raftos.state.domains.tasks.causes import Cause
 
 RETRY_WAIT_MS = 60_000
 """How long a retry waits for a node on which it has not failed."""
 LAST_RETRY_WAIT_MS = 60 * 60_000
 """Long enough for ordinary tasks on the other nodes to end, because one more failure is final."""
+
+
+class Failure(NamedTuple):
+    """One task's part in a failed attempt."""
+
+    task: int
+    node: str
+    ended_ms: int
+    cause: Cause
+
+
+class NodeWait(NamedTuple):
+    """A retry waits for nodes other than `closed`."""
+
+    closed: frozenset[str]
+    until_ms: int
 
 
 class Retry(msgspec.Struct):
@@ -19,29 +41,52 @@ class Retry(msgspec.Struct):
     failures: int = 0
     ready_ms: int = 0
     """When it was queued again, or when its backoff ends."""
+    deadline_ms: int | None = None
+    """When a trigger's schedule or `task retry` cuts its wait for other nodes short."""
     tried: set[str] = set()
     """The nodes of its failed attempts."""
-    crashed_on: dict[str, int] = {}
-    """Those of `failed_on` where the command was neither lost nor out of time, each with its task."""
-    first_ends: dict[int, tuple[int, str]] = {}
-    """When and on which node the first task ended, by attempt."""
+    first_ends: dict[int, Failure] = {}
+    """The failure of the task that ended first, by attempt."""
 
     @property
     def failed_on(self) -> frozenset[str]:
-        return frozenset(node for _, node in self.first_ends.values())
+        return frozenset(failure.node for failure in self.first_ends.values())
 
-    def add(self, attempt: int, ended_ms: int, node: str) -> bool:
-        """Record one task's part in a failed attempt, and return whether it ended first."""
-        self.tried.add(node)
-        if attempt not in self.first_ends:
+    @property
+    def crashed_on(self) -> dict[str, int]:
+        """Those of `failed_on` where the command failed within its limits, each with its task."""
+        failures = self.first_ends.values()
+        return {failure.node: failure.task for failure in failures if failure.cause is Cause.CRASH}
+
+    def add(self, attempt: int, failure: Failure) -> None:
+        """Record one task's part in a failed attempt."""
+        self.tried.add(failure.node)
+        first = self.first_ends.get(attempt)
+        if first is None:
             self.failures += 1
-        elif self.first_ends[attempt][0] <= ended_ms:
-            return False
-        self.first_ends[attempt] = ended_ms, node
-        return True
+        if first is None or failure.ended_ms < first.ended_ms:
+            self.first_ends[attempt] = failure
 
-    def waits_until_ms(self, retries: int) -> int:
-        """Return until when it waits for other nodes, given how many retries its submission allows."""
-        is_last_retry = self.failures >= retries
-        wait_ms = LAST_RETRY_WAIT_MS if is_last_retry else RETRY_WAIT_MS
-        return self.ready_ms + wait_ms
+    def waits(self, queue: Queue) -> Iterator[NodeWait]:
+        """Yield its waits for other nodes, the shorter one first. Both begin at `ready_ms`."""
+        failed_on = self.failed_on
+        is_last_retry = self.failures >= queue.retries
+        doubted = self._doubted_nodes(queue) if is_last_retry else frozenset()
+        if failed_on != doubted:
+            yield self._wait(failed_on, RETRY_WAIT_MS)
+        if doubted:
+            yield self._wait(doubted, LAST_RETRY_WAIT_MS)
+
+    def _doubted_nodes(self, queue: Queue) -> frozenset[str]:
+        """Return the nodes against which its failures are evidence."""
+        return frozenset(
+            failure.node
+            for failure in self.first_ends.values()
+            if failure.cause is not Cause.LIMIT and failure.node not in queue.succeeded_on
+        )
+
+    def _wait(self, closed: frozenset[str], wait_ms: int) -> NodeWait:
+        until_ms = self.ready_ms + wait_ms
+        if self.deadline_ms is not None:
+            until_ms = min(until_ms, self.deadline_ms)
+        return NodeWait(closed, until_ms)

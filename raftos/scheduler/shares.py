@@ -19,7 +19,7 @@ from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import CORE, NUMBER_BITS, Demand, amount_of, waits
 from raftos.state.domains.tasks.metering import DAY_MS
 from raftos.state.domains.tasks.naming import identity_of
-from raftos.state.domains.tasks.queries import submission_of_task
+from raftos.state.domains.tasks.queries import submission_of_task, successful_nodes
 from raftos.state.domains.usage import GetUsage, records
 from raftos.state.tally import enabled_level
 
@@ -37,6 +37,8 @@ class SubmissionInfo(NamedTuple):
     service: str = ""
     name: str = ""
     retries: int = 0
+    has_failure_limit: bool = False
+    succeeded_on: tuple[str, ...] = ()
 
 
 def submission_info(db: sqlite3.Connection, submission: int) -> SubmissionInfo:
@@ -48,12 +50,14 @@ def submission_info(db: sqlite3.Connection, submission: int) -> SubmissionInfo:
     if stored.spec.time_limit_ms and not stored.service:
         limit_ms = stored.spec.time_limit_ms + stored.spec.stop_timeout_ms
     return SubmissionInfo(
-        stored.origin.principal if stored.origin else CLUSTER_PRINCIPAL,
-        stored.spec.is_sensitive,
-        limit_ms,
-        stored.service.name if stored.service else "",
-        identity_of(stored, None).name,
-        stored.spec.retries,
+        principal=stored.origin.principal if stored.origin else CLUSTER_PRINCIPAL,
+        is_sensitive=stored.spec.is_sensitive,
+        limit_ms=limit_ms,
+        service=stored.service.name if stored.service else "",
+        name=identity_of(stored, None).name,
+        retries=stored.spec.retries,
+        has_failure_limit=bool(stored.spec.max_failures),
+        succeeded_on=successful_nodes(db, submission) if stored.array and stored.spec.retries else (),
     )
 
 

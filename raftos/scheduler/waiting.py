@@ -181,8 +181,7 @@ class Explanation:
             reservation = self._in_the_way(entry, reserved) or by_submission.get(queue.submission)
             if reservation:
                 reason += self._describe(reservation, queue)
-            if not queue.avoidance and cache.failures.closed_to_next(queue, self._fleet, self._now_ms):
-                reason += "; its retry prefers a node on which it has not failed"
+            reason += cache.failures.describe_wait(queue, self._fleet, self._now_ms, self._ahead_ms)
             # An instance with a reason stays on its node, but one that only waits for capacity should move.
             if (queue.submission << NUMBER_BITS) in cache.instances:
                 reason = ""

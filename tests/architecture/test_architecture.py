@@ -40,7 +40,7 @@ LONGEST_FUNCTION_LINES = 70
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
-    "blocks", "spec", "waits", "instance", "settings",
+    "blocks", "spec", "waits", "causes", "instance", "settings",
     "list_types", "attribute_types", "bucket_types", "chunk_types",
     "default_types", "event_types", "restore_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",

@@ -242,8 +242,9 @@ def retry(
     *,
     from_spare: bool = False,
 ) -> None:
-    """Retry failed or cancelled tasks. Exits 4 if there are none.
+    """Retry failed or cancelled tasks.
 
+    If there are none, it ends the waits of pending retries, or else exits 4.
     A job resumes from its checkpoint. The options change a whole array, which must have ended.
     """
     needs = {name: amount for name, amount in (("cpu", cpu), ("memory", memory)) if amount is not None}

@@ -17,7 +17,7 @@ from raftos_cli.common.sizes import amount_text, readable_size
 
 if TYPE_CHECKING:
     from raftos.client.jobs.checkpoints import StoredCheckpoint
-    from raftos.state.domains.tasks.types import Task, TaskDetail
+    from raftos.state.domains.tasks.types import Task, TaskAttempt, TaskDetail
 
 COLUMNS = (
     Column("ID"),
@@ -116,6 +116,7 @@ def description(
         "exit code": found.exit_code,
         "reason": found.reason,
         "waits for": found.waits_for,
+        "retry": _retry_text(found),
         "after": " ".join(found.after) or None,
         "tasks": state_text(found) if found.states else None,
         "needs": ", ".join(amount_text(name, amount) for name, amount in found.needs.items()),
@@ -133,12 +134,24 @@ def description(
     }
     width = max(map(len, facts)) + 2
     lines = [f"{name:<{width}}{value}" for name, value in facts.items() if value is not None]
-    lines += [
-        f"{f'attempt {each.attempt}':<{width}}{each.node}: {each.reason or each.state}"
-        for each in found.attempts
-        if len(found.attempts) > 1
-    ]
+    # The facts already describe a sole attempt, unless the task has left its node.
+    if len(found.attempts) > 1 or found.node is None:
+        lines += [f"{f'attempt {each.attempt}':<{width}}{_attempt_text(each)}" for each in found.attempts]
     return "\n".join(map(one_line, lines))
+
+
+def _attempt_text(attempt: TaskAttempt) -> str:
+    text = f"{attempt.node}: {attempt.reason or attempt.state}"
+    return f"{text} (exit code {attempt.exit_code})" if attempt.exit_code else text
+
+
+def _retry_text(found: TaskDetail) -> str | None:
+    """Say when a retry's backoff ends; None if it has ended."""
+    now_ms = time.time() * 1000
+    if not found.retry_at_ms or found.retry_at_ms <= now_ms:
+        return None
+    end = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(found.retry_at_ms // 1000))
+    return f"in {age_text(found.retry_at_ms - now_ms)}, when its backoff ends at {end}"
 
 
 def _checkpoint_text(checkpoint: StoredCheckpoint) -> str:

@@ -470,6 +470,7 @@ class AsyncTasks:
     ) -> Retried:
         """Retry failed or cancelled tasks. A job resumes from its checkpoint.
 
+        If there are none, it ends the waits of pending retries instead (from level 11).
         The CPUs, memory and time limit, given as for `submit`, change for the whole submission, which must
         have ended. Raises NotFound, Conflict (nothing to retry), LimitReached, NotEnabled (below level 9).
         """

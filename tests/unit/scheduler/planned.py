@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from raftos.scheduler import loading, placement, preemption, shares, waiting
+from raftos.scheduler import add_ons, loading, placement, preemption, shares, waiting
 from raftos.scheduler.cache import SchedulerCache
 from raftos.scheduler.heartbeats import HeartbeatTracker
 from raftos.state.domains import access, agents, tasks
@@ -23,9 +23,16 @@ TRUE = Spec(("true",))
 DOWN_AFTER_MS = 5_000
 
 
+def empty_cache(read):
+    return SchedulerCache(
+        lambda number: read(partial(shares.submission_info, submission=number)),
+        lambda number, queued_ms: read(lambda db: add_ons.RETRY_DEADLINE(db, number, queued_ms)),
+    )
+
+
 def loaded_cache(read, now_ms):
     """The cache of a new leader."""
-    cache = SchedulerCache(lambda number: read(partial(shares.submission_info, submission=number)))
+    cache = empty_cache(read)
     cache.shares.load_usage(read(partial(shares.recent_usage, now_ms=now_ms, wall_ms=now_ms)), now_ms)
     list(loading.load_placed(cache, read(loading.read_placed), now_ms))
     list(loading.load_queue(cache, read, now_ms))
@@ -41,15 +48,15 @@ def explain(cache, now_ms):
 class Cluster(Feeder):
     """A real state machine, and a scheduler cache that follows its events."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, level: int | None = None) -> None:
         super().__init__(folder)
-        enabled(self.machine)
+        enabled(self.machine, level)
         self.keep_reader()
         self.cache = self.new_cache()
         self.machine.on_events(self._follow)
 
     def new_cache(self) -> SchedulerCache:
-        return SchedulerCache(lambda number: self.read(partial(shares.submission_info, submission=number)))
+        return empty_cache(self.read)
 
     def change_leader(self):
         self.cache = loaded_cache(self.read, self.now_ms)

@@ -4,6 +4,7 @@ from collections import Counter
 from itertools import chain
 
 from raftos.levels import LEVEL
+from raftos.rpc.agents import Ended, Heartbeat
 from raftos.scheduler import preemption, stealing, waiting
 from raftos.state.domains import agents, tasks
 from raftos.state.domains.access import AttachPolicy, Origin, PolicyLimits, PutUser, SetLimits, SetPolicy
@@ -118,6 +119,23 @@ def end(cluster, *names, **ending):
     for name in names:
         place = cluster.cache.locations[task_of(name)]
         cluster.end(place.node, name, place.attempt, **ending)
+
+
+def end_all(cluster, node, exit_code, reason=""):
+    """End the tasks of a node through its heartbeat."""
+    locations = cluster.cache.locations
+    ends = tuple(
+        Ended(task=name_of(task), attempt=locations[task].attempt, exit_code=exit_code, reason=reason)
+        for task in sorted(cluster.cache.nodes[node].tasks)
+    )
+    cluster.do(*cluster.agents().receive([Heartbeat(agent=f"id-{node}", ends=ends)], "n1", 0))
+
+
+def nodes_after(cluster, minutes):
+    """Return the nodes that get a task once this time has passed."""
+    assert not started(cluster)
+    cluster.now_ms += round(minutes * MINUTE_MS)
+    return sorted(cluster.round())
 
 
 def start(team, spec, user="ann", **options):

@@ -2,28 +2,11 @@
 
 import pytest
 
-from raftos.rpc.agents import Ended, Heartbeat
 from raftos.state.domains import agents
 from raftos.state.domains.sessions import OpenSession
-from raftos.state.domains.tasks import name_of
+from raftos.state.domains.tasks import Extend
 from tests.unit.scheduler.task_mix import MINUTE_MS
-from tests.unit.scheduler.team import ANN, end, firm, start, started
-
-
-def end_all(cluster, node, exit_code):
-    locations = cluster.cache.locations
-    ends = tuple(
-        Ended(task=name_of(task), attempt=locations[task].attempt, exit_code=exit_code)
-        for task in sorted(cluster.cache.nodes[node].tasks)
-    )
-    cluster.do(*cluster.agents().receive([Heartbeat(agent=f"id-{node}", ends=ends)], "n1", 0))
-
-
-def nodes_after(cluster, minutes):
-    """Return the nodes that get a task once this time has passed."""
-    assert not started(cluster)
-    cluster.now_ms += round(minutes * MINUTE_MS)
-    return sorted(cluster.round())
+from tests.unit.scheduler.team import ANN, end, end_all, firm, nodes_after, start, started
 
 
 def fail_beside_a_busy_node(team, spec, exit_code=1, **options):
@@ -147,10 +130,10 @@ def test_many_waiting_retries_do_not_hold_up_their_array(team, cluster):
     team.node("busy")
     start(team, firm(4))
     team.node("free", 70)
-    start(team, firm(retries=1), count=80)
+    array = start(team, firm(retries=1), count=70, more=True)
     end_all(cluster, "free", 1)
-    cluster.now_ms += MINUTE_MS
-    cluster.change_leader()  # It loads the retries first.
+    assert not nodes_after(cluster, 1)
+    cluster.ok(Extend(array, count=10))  # These are queued behind the retries.
     fresh = []
     for _ in range(5):
         cluster.now_ms += 1_000

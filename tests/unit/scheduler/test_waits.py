@@ -34,6 +34,14 @@ def in_backoff(team):
     return task
 
 
+def after_a_failure_beside_a_busy_node(team):
+    start(team, firm(4))
+    team.node("a2")
+    task = in_backoff(team)
+    team.cluster.now_ms += 2_000
+    return task
+
+
 def in_a_retried_group(team):
     group = start(team, firm(), count=2, together=2)
     end(team.cluster, f"{group}.1", exit_code=1)
@@ -75,6 +83,7 @@ SCENARIOS = [
     behind_a_reservation,
     after_another,
     in_backoff,
+    after_a_failure_beside_a_busy_node,
     in_a_retried_group,
     at_the_limit,
     beside_a_session,

@@ -34,6 +34,8 @@ class Life(msgspec.Struct):
     node: str = ""
     failures: int = 0
     losses: int = 0
+    wait_ended_after: int = 0
+    """The attempt after which a request last ended its wait."""
 
     def is_at(self, node: str, behind: int) -> bool:
         return not behind and node == self.node and self.state in {"assigned", "running", "stopping"}
@@ -138,7 +140,10 @@ class TasksModel(RuleBasedStateMachine):
     def retry(self, number: int) -> None:
         life = self.lives[number]
         [result] = self.feeder.do(tasks.Retry(self.names[number]))
-        assert isinstance(result, Rejected) == (life.state not in {"failed", "cancelled"})
+        is_waiting = life.state == "pending" and life.failures and life.wait_ended_after != life.attempt
+        assert isinstance(result, Rejected) == (life.state not in {"failed", "cancelled"} and not is_waiting)
+        if is_waiting:
+            life.wait_ended_after = life.attempt
         if life.state in {"failed", "cancelled"}:
             life.state, life.failures, life.losses = "pending", 0, 0
 

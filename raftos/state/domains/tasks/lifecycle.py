@@ -97,6 +97,8 @@ PARKED_MS = 2**52
 """A timestamp in the far future. As a task's earliest start time, it keeps the task pending until its whole
 gang (tasks scheduled together) is restarted.
 """
+WAIT_ENDED_MS = 1
+"""The earliest start time of a retry whose wait `tasks.retry` has ended. It awaits no other node either."""
 RETRY_REQUESTED = -1
 """The `failures` of a group's tasks from `tasks.retry` until its restart, which counts one failure."""
 

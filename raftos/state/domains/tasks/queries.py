@@ -17,6 +17,7 @@ from raftos.state.command import Command
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access import Origin
 from raftos.state.domains.tasks import expiry, groups, owners
+from raftos.state.domains.tasks.causes import Cause, cause_of
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
 from raftos.state.domains.tasks.lifecycle import (
     PARKED_MS,
@@ -104,6 +105,10 @@ WHERE task = ? ORDER BY attempt DESC LIMIT ?
 _OPEN_STATES = (
     f"SELECT state, count(*) FROM tasks WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} GROUP BY state"
 )
+_BACKOFF_END = f"""
+SELECT {wall_of("not_before_ms")} FROM tasks
+WHERE id = ? AND not_before_ms > since_ms AND not_before_ms != {PARKED_MS}
+"""
 _STILL_AFTER = "SELECT 1 FROM task_after WHERE waits_for = ? AND submission = ?"
 
 
@@ -191,6 +196,7 @@ def _task(
     elif state == PENDING:
         waits_for = explained or (RETRY_BACKOFF if failures else None)
     has_node = state != PENDING and node is not None
+    backoff_end = db.execute(_BACKOFF_END, (task,)).fetchone() if state == PENDING and failures else None
     return TaskDetail(
         id=name_of(task),
         state=STATES[state],
@@ -199,6 +205,7 @@ def _task(
         exit_code=None if state == PENDING else exit_code,
         reason=None if state == PENDING else reason,
         waits_for=waits_for,
+        retry_at_ms=backoff_end[0] if backoff_end else msgspec.UNSET,
         attempts=_attempts(db, row, has_node=has_node),
         result=msgspec.json.decode(result) if result else None,
         usage=_decode_usage(usage) if usage else None,
@@ -353,6 +360,7 @@ class EndedAttempt(NamedTuple):
     node: str
     ended_ms: int
     is_lost: bool
+    cause: Cause
 
 
 class OpenTask(msgspec.Struct, frozen=True, gc=False):
@@ -383,9 +391,12 @@ _IS_ENDING = "SELECT 1 FROM submissions WHERE id = ? AND ending IN (1, 2)"
 _NOT_PREEMPTED = f"ifnull(reason, '') NOT GLOB '{PREEMPTED}*'"
 MAX_LOADED_ATTEMPTS = 10
 _ENDED_ATTEMPTS = f"""
-SELECT attempt, node, ended_ms, lost FROM task_attempts WHERE task = ? AND {_NOT_PREEMPTED}
+SELECT attempt, node, ended_ms, lost, exit_code, reason FROM task_attempts WHERE task = ? AND {_NOT_PREEMPTED}
 ORDER BY attempt DESC LIMIT {MAX_LOADED_ATTEMPTS}
 """
+SEARCHED_TASKS = 5_000
+"""How far `successful_nodes` looks in each direction, because it runs on the event loop."""
+_SUCCESSFUL_NODES = f"SELECT DISTINCT node FROM tasks WHERE id BETWEEN ? AND ? AND state = {SUCCEEDED}"
 _OPEN_TASKS = (
     "SELECT id, state, attempt, node, not_before_ms, since_ms, reason, "
     f"failures + (not_before_ms = {PARKED_MS} AND {_NOT_PREEMPTED}) FROM tasks INDEXED BY tasks_open "
@@ -422,8 +433,22 @@ def open_tasks(
 
 
 def _with_attempts(db: sqlite3.Connection, task: OpenTask) -> OpenTask:
-    rows = db.execute(_ENDED_ATTEMPTS, (task.id,))
-    return msgspec.structs.replace(task, attempts=tuple(map(EndedAttempt._make, rows)))
+    attempts = tuple(
+        EndedAttempt(attempt, node, ended_ms, is_lost, cause_of(exit_code, reason))
+        for attempt, node, ended_ms, is_lost, exit_code, reason in db.execute(_ENDED_ATTEMPTS, (task.id,))
+    )
+    return msgspec.structs.replace(task, attempts=attempts)
+
+
+def successful_nodes(db: sqlite3.Connection, submission: int) -> tuple[str, ...]:
+    """Return the nodes on which an array's tasks have succeeded; for a large array, its latest tasks."""
+    [(ended,)] = db.execute("SELECT count - open FROM submissions WHERE id = ?", (submission,))
+    if not ended:
+        return ()
+    # Tasks start in order, so the latest to end have numbers near `ended`.
+    first = (submission << NUMBER_BITS) | max(0, ended - SEARCHED_TASKS)
+    last = (submission << NUMBER_BITS) | min(MAX_ARRAY, ended + SEARCHED_TASKS)
+    return tuple(node for (node,) in db.execute(_SUCCESSFUL_NODES, (first, last)))
 
 
 class Head(msgspec.Struct, frozen=True):

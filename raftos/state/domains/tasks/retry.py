@@ -2,6 +2,8 @@
 
 A retry overrides a dependency that has failed, but waits for one that has not ended. A group restarts whole,
 through `groups.py`. Below `WHOLE_RETRY_SINCE`, a retry drops every dependency and ignores groups.
+
+If no task is failed or cancelled, the request ends the waits of pending retries, and adds no attempts.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from raftos.levels import ARCHIVE_SINCE, WHOLE_RETRY_SINCE
+from raftos.levels import ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_RETRY_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -21,6 +23,7 @@ from raftos.state.domains.tasks.lifecycle import (
     CANCELLING,
     DOOMED,
     PARKED_MS,
+    WAIT_ENDED_MS,
     StoredSubmission,
     check_launch_allowed,
     check_limits,
@@ -35,6 +38,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_BULK,
     NUMBER_BITS,
     PENDING,
+    SUCCEEDED,
     name_of,
     rank_of,
 )
@@ -46,6 +50,13 @@ _RETRYABLE = f"""
 SELECT id, state, attempt, node, exit_code, reason, usage, since_ms FROM tasks
 WHERE id BETWEEN ? AND ? AND state IN ({FAILED}, {CANCELLED}) LIMIT ?
 """
+_WAITING = f"""
+SELECT id FROM tasks INDEXED BY tasks_open
+WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} AND state = {PENDING} AND failures > 0
+    AND not_before_ms NOT IN ({WAIT_ENDED_MS}, {PARKED_MS})
+ORDER BY id LIMIT ?
+"""
+_END_WAIT = f"UPDATE tasks SET not_before_ms = {WAIT_ENDED_MS} WHERE id = ?"
 _KEEP_ATTEMPT = "INSERT OR IGNORE INTO task_attempts VALUES (?, ?, ?, 0, ?, ?, ?, ?)"
 _RETRY = f"""
 UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = 0, losses = 0 WHERE id = ?
@@ -82,11 +93,9 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     if rejected := check_launch_allowed(db, kept.origin, kept.spec):
         return rejected
     rows = db.execute(_RETRYABLE, (first, last, MAX_BULK)).fetchall()
+    size = kept.together or 1
     if not rows:
-        return Rejected(
-            "conflict",
-            reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=command.id),
-        )
+        return _end_waits(db, command.id, size, context) if kept == stored else _nothing_to_retry(command.id)
     if rejected := check_limits(db, kept, len(rows), context):
         return rejected
     if kept != stored:
@@ -99,9 +108,8 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         changed = encode_compact(kept)
         db.execute("UPDATE submissions SET kept = ? WHERE id = ?", (changed, submission))
         context.counts[STATE_BYTES] += len(changed) - len(blob)
+    more = _has_more(db, rows, last, context)
     waits = _renew_dependencies(db, submission, kept, context, is_live=not ending and ended_ms is None)
-    size = kept.together or 1
-    more = len(rows) == MAX_BULK
     if size == 1 or context.level < WHOLE_RETRY_SINCE:
         _reopen(db, rows, kept, waits, 0, context)
         return Ok(Retried(command.id, len(rows), more))
@@ -112,6 +120,39 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
     for group in groups:
         restart(db, *group, context)
     return Ok(Retried(command.id, len(groups) * size, more or len(groups) < len(heads)))
+
+
+def _has_more(db: sqlite3.Connection, rows: list[Any], last: int, context: Context) -> bool:
+    """Return whether the client must repeat the command, for tasks after these rows of `_RETRYABLE`."""
+    if len(rows) < MAX_BULK:
+        return False
+    if context.level < RETRY_NOW_SINCE:
+        return True
+    # A needless repetition would end the waits of pending retries.
+    last_retried = rows[-1][0]
+    return db.execute(_RETRYABLE, (last_retried + 1, last, 1)).fetchone() is not None
+
+
+def _nothing_to_retry(name: str) -> Rejected:
+    message = reworded("nothing_to_retry", "{id} has no failed or cancelled task to retry", id=name)
+    return Rejected("conflict", message)
+
+
+def _end_waits(db: sqlite3.Connection, name: str, group_size: int, context: Context) -> Result:
+    """Let pending retries skip their backoff and their wait for other nodes, in whole groups."""
+    first, last = range_of(name)
+    if first == last:
+        first -= rank_of(first, group_size)
+        last = first + group_size - 1
+    limit = max(1, MAX_BULK // group_size) * group_size
+    waiting = [task for (task,) in db.execute(_WAITING, (first, last, limit + 1))]
+    if not waiting or context.level < RETRY_NOW_SINCE:
+        return _nothing_to_retry(name)
+    tasks = waiting[:limit]
+    db.executemany(_END_WAIT, [(task,) for task in tasks])
+    names = [name_of(task) for task in tasks]
+    context.emit(TasksReturned(str(first >> NUMBER_BITS), names, WAIT_ENDED_MS, "retried"))
+    return Ok(Retried(name, len(tasks), more=len(waiting) > limit))
 
 
 def _with_changes(kept: StoredSubmission, command: Retry) -> StoredSubmission:

@@ -219,8 +219,10 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
 
     One command retries a limited number of tasks. While the response has `more` set, send the command again
     with a new request id. Rejected with `not_found` if the submission or task does not exist, and with
-    `conflict` if there is no failed or cancelled task to retry. New `needs` or a new time limit apply to the
-    whole submission, which must have ended.
+    `conflict` if there is nothing to retry. New `needs` or a new time limit apply to the whole submission,
+    which must have ended.
+
+    From level 11, if no task is failed or cancelled, it ends the waits of pending retries instead.
     """
 
     since: ClassVar[int] = TASKS_SINCE
@@ -506,6 +508,9 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     kind: Kind = "task"
     name: str = ""
     preemptible: bool = False
+    retry_at_ms: Annotated[
+        int | msgspec.UnsetType, described("When the backoff or delay of a pending retry ends, or has ended.")
+    ] = msgspec.UNSET
 
 
 ANSWERS: Answers = {
