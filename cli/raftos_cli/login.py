@@ -10,10 +10,11 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
+from raftos.common.textinput import MAX_SECRET_BYTES, read_lines
 from raftos.errors import Denied, InvalidInput, NotFound, Unreachable
 from raftos.security import keys
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.confirm import confirm, read_line, yes_option
+from raftos_cli.common.confirm import YES, confirm, yes_option
 from raftos_cli.common.connect import (
     endpoint_of,
     given_token,
@@ -114,10 +115,19 @@ async def _context(access: Target, timeout_s: float) -> tuple[Myself, Context]:
 def _log_in_with_password(endpoint: str, user: str, timeout_s: float, *, yes: bool) -> Target:
     """Log in with a password, sent only after the cluster's CA is trusted. Return a target with the token."""
     authority = _authority(endpoint, timeout_s, yes=yes) if endpoint.startswith("https://") else ""
-    piped = None if sys.stdin.isatty() else read_line()
+    piped = None if sys.stdin.isatty() else _piped_password()
     password = piped or str(click.prompt("Password", hide_input=True, err=True))
     token = asyncio.run(_token(_target(endpoint, "", authority), user, password, timeout_s))
     return _target(endpoint, token, authority)
+
+
+def _piped_password() -> str:
+    """Read the password from stdin, after any answer to a question that turned out to be unnecessary."""
+    lines = read_lines(sys.stdin.buffer, MAX_SECRET_BYTES)
+    first = next(lines, "")
+    if first.strip().lower() not in YES:
+        return first  # The pipe may stay open, or hold the input of a later command.
+    return next(lines, "") or first
 
 
 def _authority(endpoint: str, timeout_s: float, *, yes: bool) -> str:

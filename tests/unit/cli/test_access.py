@@ -78,3 +78,19 @@ def test_join_and_login_require_a_valid_token(raftos: Raftos, words: tuple[str, 
     for command in ("join", "login"):
         refused = raftos(command, "127.0.0.1", *words)
         assert (refused.exit_code, refused.stdout) == (6, "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("password", "piped", "exit_code"),
+    [
+        (b"correct horse", b"y\ncorrect horse\n", 0),
+        (b"correct horse", b"\xef\xbb\xbfYes\r\ncorrect horse\r\n", 0),
+        (b"correct horse", b"correct horse\nlater input\n", 0),
+        (b"correct horse", b"n\ncorrect horse\n", 6),
+        (b"yes", b"yes\n", 0),
+    ],
+)
+def test_login_skips_a_needless_confirmation(raftos, cluster, password, piped, exit_code):
+    assert raftos("user", "put", "ann", "--role", "user", stdin=password).exit_code == 0
+    assert raftos("login", cluster[0], "--user", "ann", "--as", "mine", stdin=piped).exit_code == exit_code
