@@ -7,12 +7,13 @@ simple reads without them.
 from __future__ import annotations
 
 import atexit
+import errno
 import gc
 import io
 import os
 import select
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -32,6 +33,37 @@ class FullWriteFile(io.FileIO):
         return memoryview(data).nbytes
 
 
+class WindowsOutputFile(io.FileIO):
+    """A raw file that raises BrokenPipeError for a closed pipe, which Windows reports as EINVAL."""
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        try:
+            return super().write(data)
+        except OSError as error:
+            if error.errno == errno.EINVAL:
+                raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from error
+            raise
+
+
+def windows_output(stream: TextIO) -> TextIO:
+    """Return stdout or stderr as on other systems: with UTF-8, LF and BrokenPipeError."""
+    if not isinstance(stream, io.TextIOWrapper):
+        return stream
+    # Pipes default to the ANSI code page, which cannot encode every name.
+    stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
+    if stream.isatty():
+        return stream
+    raw = WindowsOutputFile(stream.fileno(), "wb", closefd=False)
+    return io.TextIOWrapper(
+        raw if stream.write_through else io.BufferedWriter(raw),
+        encoding=stream.encoding,
+        errors=stream.errors,
+        newline="\n",
+        line_buffering=stream.line_buffering,
+        write_through=stream.write_through,
+    )
+
+
 def _reserve_standard_descriptors() -> None:
     """Fill the descriptors closed by `<&-` or `2>&-`. libuv aborts if one of its own is below 3."""
     for stream in (sys.stdin, sys.stderr):
@@ -49,11 +81,9 @@ def main() -> None:
         sys.stderr.write("Error: stdout is closed; to discard the output, redirect it to /dev/null\n")
         sys.exit(2)
     _reserve_standard_descriptors()
-    # Force UTF-8: Windows pipes default to the ANSI code page, which cannot encode every name.
     if sys.platform == "win32":
-        for stream in (sys.stdout, sys.stderr):
-            if isinstance(stream, io.TextIOWrapper):
-                stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
+        sys.stdout = windows_output(sys.stdout)
+        sys.stderr = windows_output(sys.stderr)
     elif isinstance(sys.stdout.buffer, io.FileIO):
         whole = FullWriteFile(sys.stdout.fileno(), "wb", closefd=False)
         sys.stdout = io.TextIOWrapper(whole, sys.stdout.encoding, sys.stdout.errors, write_through=True)

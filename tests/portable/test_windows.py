@@ -127,3 +127,19 @@ def test_backup_and_snapshot(windows, cluster):
     assert cluster.cli("backup", "verify", "target").exit_code == 0
     windows.cli("snapshot save state")
     assert cluster.cli("snapshot", "inspect", "state").exit_code == 0
+
+
+CLOSES_PIPE = """
+import subprocess, sys
+with subprocess.Popen([sys.executable, *sys.argv[1:]], stdout=subprocess.PIPE) as command:
+    command.stdout.readline()
+sys.exit(command.returncode)
+"""
+
+
+def test_closed_pipe_cancels_the_work(windows, cluster):
+    submit = ("task", "submit", "--name", "ticks", "--wait", "--cancel-on-exit")
+    ticks = ("sh", "-c", "while echo tick; do sleep 0.2; done")
+    windows.python("-c", CLOSES_PIPE, *CLI, *submit, "--", *ticks, code=141)
+    with cluster.client() as client:
+        assert [each.state for each in client.tasks.list(name="ticks")] == ["cancelled"]

@@ -7,7 +7,9 @@ import signal
 import threading
 import time
 
-from raftos_cli.entry import FullWriteFile
+import pytest
+
+from raftos_cli.entry import FullWriteFile, windows_output
 
 
 def test_write_completes_after_a_signal_interrupts_it() -> None:
@@ -33,3 +35,12 @@ def test_write_completes_after_a_signal_interrupts_it() -> None:
         reader.join()
         signal.signal(signal.SIGUSR1, handler)
     assert len(b"".join(received)) == 300_000
+
+
+@pytest.mark.parametrize("is_unbuffered", [False, True])
+def test_einval_is_a_closed_pipe_on_windows(is_unbuffered):
+    # An eventfd rejects a short write with EINVAL.
+    with os.fdopen(os.eventfd(0), "w", encoding="utf-8") as original:
+        original.reconfigure(write_through=is_unbuffered)
+        with pytest.raises(BrokenPipeError), windows_output(original) as stream:
+            stream.write("line")
