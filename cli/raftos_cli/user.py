@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from raftos.errors import NotEnabled, NotFound
+from raftos.errors import Conflict, NotEnabled, NotFound
 from raftos_cli import removal
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, read_line, yes_option
@@ -257,6 +257,7 @@ def enable(run: Invocation, name: str) -> None:
 )
 @click.argument("name", type=Text())
 @click.option("--transfer-to", "heir", type=Text(), metavar="USER", help="Give what remains to this user.")
+@click.option("--strict", is_flag=True, help="Change nothing, and exit 4, if work could not run for USER.")
 @click.option("--purge", is_flag=True, help="Kill its tasks and delete what remains, after asking.")
 @removal.revoke_created_option
 @yes_option
@@ -266,6 +267,7 @@ def rm(
     name: str,
     *,
     heir: str | None = None,
+    strict: bool = False,
     purge: bool = False,
     yes: bool = False,
     revoke_created: bool = False,
@@ -274,24 +276,25 @@ def rm(
 
     Its logins are revoked and its tasks cancelled. Its data, services, triggers, volumes and accounts stay,
     and so do the tokens that it created. The options also work for a user that is already removed.
-    --transfer-to changes nothing if a service or trigger could not run for USER.
+    --transfer-to warns of each service or trigger that cannot run for USER.
     """
     if heir is not None and (purge or heir == name):
         raise click.UsageError("--transfer-to needs another user, and cannot be combined with --purge.")
+    if strict and heir is None:
+        raise click.UsageError("--strict needs --transfer-to.")
     with run.client() as client:
         found = client.access.belongings(name) if purge or heir or revoke_created else None
         if heir is not None:
-            _check_heir(client, heir)
-            client.access.check_transfer(name, heir)
+            _check_heir(client, name, heir, is_strict=strict)
         if found and purge:
             _confirm_purge(run, found.items, yes=yes)
         with removal.Removal(run, client, user=name, revoke_created=revoke_created, kill=purge) as ending:
             gone = None if found and found.is_removed else client.access.remove_user(name)
+        run.output.say(f"{name} is removed, and logged out everywhere.")
         if heir is not None:
             client.access.transfer_removed(name, heir)
         remaining = client.access.purge_removed(name) if purge else _belongings(client, name)
     run.output.data(gone or {"name": name}, lambda: None)
-    run.output.say(f"{name} is removed, and logged out everywhere.")
     ending.report()
     if found and heir is not None:
         _describe(run, f"{heir} now has:", [each for each in found.items if not each.is_shared])
@@ -306,9 +309,16 @@ def rm(
         _describe(run, f"These remain{hint}:", remaining.items)
 
 
-def _check_heir(client: Client, name: str) -> None:
-    if not any(each.name == name and each.role != "viewer" for each in client.access.users()):
-        raise NotFound(f"there is no user {name!r} that may run tasks; nothing was changed")
+def _check_heir(client: Client, name: str, heir: str, *, is_strict: bool) -> None:
+    """Reject an heir that cannot own work and, if `is_strict`, one that could not run it."""
+    found = next((each for each in client.access.users() if each.name == heir), None)
+    if found is None or found.role == "viewer":
+        raise NotFound(f"there is no user {heir!r} that may run tasks; nothing was changed")
+    if is_strict or found.is_disabled:
+        try:
+            client.access.check_transfer(name, heir)
+        except Conflict as error:
+            raise Conflict(f"no user was removed, and {error.message}") from error
 
 
 add_show(user, "user", "ann", lambda client, _: client.access.users())

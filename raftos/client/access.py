@@ -79,7 +79,7 @@ from raftos.state.domains.access import (
     Users,
 )
 from raftos.state.domains.access.grants import Mode
-from raftos.state.domains.access.policy_types import heir_policy
+from raftos.state.domains.access.policy_types import MAX_ATTACHED, MAX_GRANTS, heir_policy
 from raftos.state.domains.audit import Entries, Entry
 
 ADVISED_PASSWORD_LENGTH = 8
@@ -95,6 +95,11 @@ class NewToken(Confidential, frozen=True):
 
     def __repr__(self) -> str:
         return f"NewToken(id={self.id!r}, role={self.role!r})"
+
+
+def _data_grants(items: Sequence[rpc.Belonging]) -> list[str]:
+    """Return the grants for the data that a removed user left, and that no other user's grant covers."""
+    return [str(each) for each in items if each.is_left and each.is_prefix and not each.is_shared]
 
 
 def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
@@ -269,15 +274,16 @@ class AsyncAccess:
         """Give what removed users of this name left to the user `to`, which may be the name's new holder.
 
         Data stays in place. The policy `from-NAME` grants it, and the names of the services and triggers.
-        Raises as `check_transfer`, before it changes anything.
+        Work that cannot run for `to` is transferred with a warning; to prevent that, call `check_transfer`
+        first. Raises NotFound, Conflict, Denied.
         """
         from raftos.client import belongings
 
         left = [each for each in (await self.belongings(name)).items if each.is_left]
         if to == name:
             await self._core.command(ReleaseName(name, inherit=True), User)
-        elif grants := await self._plan_transfer(rpc.PlanHandover(name, to)):
-            await self._add_grants(heir_policy(name), f"user:{to}", grants)
+        else:
+            await self._grant_to_heir(name, to, left)
         await belongings.change_owner(self._core, left, to)
 
     async def check_transfer(self, name: str, to: str) -> None:
@@ -285,23 +291,39 @@ class AsyncAccess:
 
         Raises Conflict with the remedies if they cannot, NotFound, Denied.
         """
-        await self._plan_transfer(rpc.PlanHandover(name, to, with_current=True))
+        await self._plan_transfer(rpc.PlanHandover(name, to, with_current=True), is_strict=True)
 
-    async def _plan_transfer(self, request: rpc.PlanHandover) -> list[str]:
-        """Return the grants that the heir gets. Raises as `check_transfer`."""
-        roles = {each.name: each.role for each in await self.users()}
-        if request.heir not in roles:
+    async def _grant_to_heir(self, name: str, heir: str, left: Sequence[rpc.Belonging]) -> None:
+        """Grant an heir what a removed user left, and warn of the work that still cannot run."""
+        plan = await self._plan_transfer(rpc.PlanHandover(name, heir), is_strict=False)
+        for obstacle in plan.obstacles:
+            warn(obstacle)
+        policy = heir_policy(name)
+        principal = f"user:{heir}"
+        attached = {each.name for each in (await self.policies()).items if principal in each.principals}
+        grants = plan.grants
+        if len(grants) > MAX_GRANTS or len(attached | {policy}) > MAX_ATTACHED:
+            # Work can change its owner without grants for its names.
+            grants = [grant for grant in _data_grants(left) if grant in plan.grants]
+        if grants:
+            await self._add_grants(policy, principal, grants)
+
+    async def _plan_transfer(self, request: rpc.PlanHandover, *, is_strict: bool) -> rpc.HandoverPlan:
+        """Return the heir's new grants and the obstacles. If `is_strict`, an obstacle raises Conflict."""
+        heir = next((each for each in await self.users() if each.name == request.heir), None)
+        if heir is None:
             raise NotFound(f"there is no user {request.heir!r}")
         await self._check_unused(heir_policy(request.name), f"user:{request.heir}")
         try:
             plan = await self._core.ask(rpc.PLAN_HANDOVER, request)
         except NotEnabled:
             warn("members before 0.9.0 cannot check a transfer; look for suspended services and triggers")
-            items = [] if roles[request.heir] == "admin" else (await self.belongings(request.name)).items
-            return [str(each) for each in items if each.is_left and each.is_prefix and not each.is_shared]
-        if plan.obstacles:
+            items = [] if heir.role == "admin" else (await self.belongings(request.name)).items
+            return rpc.HandoverPlan(_data_grants(items), [])
+        can_own_work = heir.role != "viewer" and not heir.is_disabled
+        if plan.obstacles and (is_strict or not can_own_work):
             raise Conflict(f"nothing was transferred to {request.heir}. {' '.join(plan.obstacles)}")
-        return plan.grants
+        return plan
 
     async def _check_unused(self, policy: str, principal: str) -> None:
         listed = await self.policies()

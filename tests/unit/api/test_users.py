@@ -427,7 +427,7 @@ def test_transfer_of_an_admins_work_needs_an_isolated_node(tmp_path):
         await api.member.submit_own(agents.Register(1, "a", "a"), float("inf"))
         await admin.access.remove_user("eve")
         with pytest.raises(Conflict):
-            await admin.access.transfer_removed("eve", "bob")
+            await admin.access.check_transfer("eve", "bob")
         await api.member.submit_own(
             agents.Register(1, "b", "b", labels={agents.ISOLATED: "yes"}), float("inf")
         )

@@ -7,7 +7,7 @@ import pytest
 
 from raftos import Client
 from raftos.errors import Unauthorized
-from raftos.state.domains.access import PolicyLimits
+from raftos.state.domains.access import MAX_ATTACHED, PolicyLimits
 
 pytestmark = [pytest.mark.timeout(60)]
 
@@ -118,7 +118,7 @@ def test_advised_purge_deletes_the_work(raftos, follow, admin, eve):
         ("pay", {"cron": "@daily"}, "trigger:payroll"),
     ],
 )
-def test_transfer_waits_for_grants_that_were_not_the_users_own(
+def test_strict_transfer_waits_for_grants_that_were_not_the_users_own(
     raftos, follow, admin, eve, name, options, resource
 ):
     admin.access.set_default_policy("personal")
@@ -126,12 +126,12 @@ def test_transfer_waits_for_grants_that_were_not_the_users_own(
     admin.secrets.set("db", "value")
     admin.triggers.add("payroll", ["true"], cron="@daily")
     eve.triggers.add(name, ["true"], **options)
-    refused = raftos("user", "rm", "eve", "--transfer-to", "cid")
+    refused = raftos("user", "rm", "eve", "--strict", "--transfer-to", "cid")
     assert refused.exit_code == 4
     assert not admin.access.belongings("eve").is_removed
     assert not admin.access.check("user:cid", "read", resource).allowed
     follow(refused)
-    assert raftos("user", "rm", "eve", "--transfer-to", "cid").exit_code == 0
+    assert raftos("user", "rm", "eve", "--strict", "--transfer-to", "cid").exit_code == 0
     assert admin.triggers.show(name).state == "active"
     assert admin.access.check("user:cid", "read", resource).allowed
     assert admin.access.check("user:cid", "write", "kv:cid/a").allowed
@@ -143,10 +143,10 @@ def test_work_that_the_heir_cannot_run_must_be_stopped_first(raftos, follow, adm
     admin.access.set_limits("personal", PolicyLimits(cpu=2_000))
     eve.services.run("wiki", ["true"], **options)
     eve.triggers.add("backup", ["true"], cron="@daily", **options)
-    refused = raftos("user", "rm", "eve", "--transfer-to", "bob")
+    refused = raftos("user", "rm", "eve", "--strict", "--transfer-to", "bob")
     assert refused.exit_code == 4
     assert len(follow(refused)) == 2
-    assert raftos("user", "rm", "eve", "--transfer-to", "bob").exit_code == 0
+    assert raftos("user", "rm", "eve", "--strict", "--transfer-to", "bob").exit_code == 0
 
 
 @pytest.mark.slow
@@ -185,3 +185,39 @@ def test_disabled_user_is_listed_and_is_no_heir(raftos, follow, cluster, admin, 
     assert raftos("user", "rm", "eve", "--transfer-to", "bob").exit_code == 4
     follow(raftos("user", "put", "bob", "--role", "user", "--keep"))
     assert raftos("user", "rm", "eve", "--transfer-to", "bob").exit_code == 0
+
+
+@pytest.mark.slow
+def test_secrets_can_be_granted_after_the_transfer(raftos, follow, admin, eve):
+    admin.secrets.set("db", "value")
+    eve.triggers.add("backup", ["true"], cron="@daily", secrets=["db=KEY"])
+    removed = raftos("user", "rm", "eve", "--transfer-to", "bob")
+    assert removed.exit_code == 0
+    assert "Warning: The trigger backup needs secret:db" in removed.stderr
+    with pytest.raises(Unauthorized):
+        eve.access.whoami()
+    assert admin.triggers.show("backup").owner == "bob"
+    assert not admin.access.check("user:bob", "read", "secret:db").allowed
+    follow(removed)
+    assert admin.access.check("user:bob", "read", "secret:db").allowed
+    assert raftos("user", "rm", "eve", "--transfer-to", "bob").exit_code == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policies", [1, MAX_ATTACHED])
+def test_sdk_transfers_despite_obstacles(admin, eve, caplog, policies):
+    for number in range(1, policies):
+        admin.access.set_policy(f"team-{number}")
+        admin.access.attach_policy(f"team-{number}", "user:bob")
+    eve.services.run("wiki", ["true"], image="localhost/wiki")
+    admin.access.remove_user("eve")
+    admin.access.transfer_removed("eve", "bob")
+    assert "wiki could not run" in caplog.text
+    assert admin.services.show("wiki").owner == "bob"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "exit_code"), [(("--transfer-to", "bbo"), 3), (("--strict",), 2)])
+def test_unknown_or_missing_heir_changes_nothing(raftos, eve, options, exit_code):
+    assert raftos("user", "rm", "eve", *options).exit_code == exit_code
+    assert eve.access.whoami().name == "eve"
