@@ -13,7 +13,18 @@ ROOT = Path(__file__).parents[2]
 RECORDS = Path(__file__).parent / "records"
 RECORDED = sorted(folder.name for folder in RECORDS.glob("*"))
 FIRST, SECOND = "107aaaf", "14b60f5"
-RELEASED = (FIRST, SECOND, "6c12b2b", "69f7414", "d40797c", "719f4e1", "b8464b4", "5eec7b5", "26b0ab0")
+RELEASED = (
+    FIRST,
+    SECOND,
+    "6c12b2b",
+    "69f7414",
+    "d40797c",
+    "719f4e1",
+    "b8464b4",
+    "5eec7b5",
+    "26b0ab0",
+    "dc556d9",
+)
 """The other records are of earlier commits at the same levels."""
 VARIABLES = {}
 """Settings for every program that an installation runs; tests patch it."""
