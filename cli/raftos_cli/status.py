@@ -11,6 +11,7 @@ status on the main screen. In a pipe each status follows a line with the time; i
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 import textwrap
@@ -262,7 +263,8 @@ def skew(value: Value) -> list[str]:
         if node["version"] is not None:
             versions.setdefault(node["version"], []).append(node["name"])
     if len(versions) > 1:
-        parts = [f"{version} on {listed(names)}" for version, names in sorted(versions.items())]
+        oldest_first = sorted(versions, key=lambda version: list(map(int, re.findall(r"[0-9]+", version))))
+        parts = [f"{version} on {listed(versions[version])}" for version in oldest_first]
         messages.append(f"The nodes run different versions: {'; '.join(parts)}.")
     enabled = value.get("level")
     members = [node for node in value["nodes"] if node.get("role") != "agent"]

@@ -150,3 +150,8 @@ def test_many_agents_are_summarized(count: int, down: int, rows: int) -> None:
     assert [line.split()[1] for line in lines if line.startswith("n")] == ["leader", *["agent"] * rows]
     assert lines[-1].startswith("100 agents: ") == (count == 100)
     assert not down or f"{down} down" in lines[-1]
+
+
+def test_versions_are_listed_in_numeric_order():
+    [message] = skew(status({"version": "0.10.0"}, {"version": "0.9.0"}))
+    assert message.endswith("0.9.0 on n2; 0.10.0 on n1.")
