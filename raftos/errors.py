@@ -66,6 +66,8 @@ class ErrorBody(msgspec.Struct, frozen=True, omit_defaults=False):
     """Only for `compacted`: the earliest revision that a watcher can still resume from."""
     overloaded: bool | msgspec.UnsetType = msgspec.UNSET
     """Only for `not_ready`: true if the member is healthy but too busy."""
+    unconfirmed: bool | msgspec.UnsetType = msgspec.UNSET
+    """Only for `denied`: true if the member may have missed a grant, so that another may allow it."""
 
 
 class RaftosError(Exception):
@@ -167,6 +169,12 @@ class Denied(RaftosError):
     code = "denied"
     http_status = 403
     exit_code = 6
+    is_confirmed: bool | None = None
+    """Whether the member knew its state to be current. None if it has not tried to find out."""
+
+    def body(self) -> ErrorBody:
+        body = super().body()
+        return msgspec.structs.replace(body, unconfirmed=True) if self.is_confirmed is False else body
 
 
 class Unavailable(RaftosError):

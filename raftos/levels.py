@@ -92,6 +92,9 @@ released.
 TASKS_SINCE = 2
 """The feature level that introduced tasks."""
 
+ACCESS_CONDITIONS_SINCE = 11
+"""A request in the log can name the state of access that authorized it."""
+
 REPLICATED_SINCE = 10
 """The feature level that introduced the logs of replicated classes."""
 

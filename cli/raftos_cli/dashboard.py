@@ -162,8 +162,10 @@ class Relay:
         raise Unreachable("no member is reachable")
 
     async def _open(self, host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        from raftos.client.http.shared_names import open_connection
+
         reader, writer = await self._trust.connect(
-            host, port, lambda context: asyncio.open_connection(host, port, ssl=context, limit=MAX_HEAD_BYTES)
+            host, port, lambda context: open_connection(host, port, context, MAX_HEAD_BYTES)
         )
         try:
             await self._trust.refresh(host, port, writer.get_extra_info("peercert"))

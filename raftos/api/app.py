@@ -22,7 +22,7 @@ from raftos.api.cookies import BrowserLogins
 from raftos.api.fast_path import FastPath
 from raftos.api.http.connection import NODE_ROUTES, Request
 from raftos.api.http.requests import MEMBERS, deadline
-from raftos.api.http.responses import QUORUM_LOST, MethodNotAllowed, Response, error_response, time_headers
+from raftos.api.http.responses import MethodNotAllowed, Response, error_response
 from raftos.api.openapi import OpenApi
 from raftos.api.routes import dashboard, domains, rpc, swagger
 from raftos.api.routes.access import AuthorityRoute, KeysRoute, LinksRoute
@@ -32,7 +32,7 @@ from raftos.api.routes.bytes import byte_routes
 from raftos.api.routes.cluster import ClusterService
 from raftos.api.routes.discovery import DiscoveryViews
 from raftos.api.routes.domains import Handler
-from raftos.api.routes.health import Readyz, livez
+from raftos.api.routes.health import Readyz, livez, member_headers
 from raftos.api.routes.metrics import Metrics
 from raftos.api.routes.older_clients import sdk_of
 from raftos.api.routes.snapshots import SnapshotService
@@ -221,21 +221,21 @@ class App:
             if MEMBERS in request.headers and request.who.role:
                 response.headers += f"Raftos-Members: {' '.join(self._member.roster.endpoints())}\r\n"
         except RaftosError as error:
-            self._record_rejection(request, error)
-            response = self._error_response(error)
+            confirmed = await self._member.authorizer.confirmed(request.who, error, self._deadline(request))
+            self._record_rejection(request, confirmed)
+            response = self._error_response(confirmed)
             if isinstance(error, MethodNotAllowed):
                 response.headers = f"Allow: {', '.join(self.routes[pattern])}\r\n"
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
             _log.exception("internal error while serving a request", path=request.path)
             response = error_response(Fault(f"a bug in raftos: {type(error).__name__}; see the member's log"))
-        response.headers += time_headers(
-            self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms
-        )
-        if self._member.cut_off_reason():
-            response.headers += QUORUM_LOST
+        response.headers += member_headers(self._member)
         route = pattern if pattern in self.routes else "unknown"
         self._metrics.observe(route, response.status, time.perf_counter() - started)
         return response
+
+    def is_cut_off(self) -> bool:
+        return self._member.cut_off.has_lasted()
 
     def close(self) -> None:
         """End all event streams, which would otherwise stay open forever."""
@@ -296,14 +296,16 @@ class App:
         # Respond before the client times out, so that it knows that nothing was applied.
         return min(latest, deadline(request, self._member.config.request_timeout_ms))
 
-    async def _wait_for_turn(self, request: Request) -> None:
-        began_s = time.monotonic()
+    def _deadline(self, request: Request) -> float:
         default_ms = self._member.config.request_timeout_ms
         try:
-            until = deadline(request, default_ms)
+            return deadline(request, default_ms)
         except InvalidInput:  # The routes that use the header report this.
-            until = began_s + default_ms / 1000
-        await self._member.admission.start_request(request.who, len(request.body), until)
+            return time.monotonic() + default_ms / 1000
+
+    async def _wait_for_turn(self, request: Request) -> None:
+        began_s = time.monotonic()
+        await self._member.admission.start_request(request.who, len(request.body), self._deadline(request))
         request.queued_s += time.monotonic() - began_s
 
     def _error_response(self, error: RaftosError) -> Response:

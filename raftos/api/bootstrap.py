@@ -65,5 +65,8 @@ class BootstrapApp:
             return json_response(self._seed())
         raise NotReady(self._reason())
 
+    def is_cut_off(self) -> bool:
+        return True
+
     def close(self) -> None:
         """Do nothing: the bootstrap API has no streamed responses to end."""

@@ -33,8 +33,9 @@ import structlog
 
 from raftos.api.http.connection import Connection, Request
 from raftos.api.http.requests import timeout_ms
-from raftos.api.http.responses import QUORUM_LOST, Response, time_headers
+from raftos.api.http.responses import Response
 from raftos.api.routes.domains import command_response, path_of, read_write
+from raftos.api.routes.health import member_headers
 from raftos.errors import Fault, InvalidInput, RaftosError
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
@@ -173,9 +174,7 @@ class FastPath:
             _log.exception("internal error while serving a batch of commands")
             bug = Fault(f"a bug in raftos: {type(error).__name__}; see the member's log")
             responses = [self._render_error(bug) for _ in calls]
-        stamp = time_headers(self._member.consensus.cluster_time_ms(), self._member.machine.ahead_ms)
-        if self._member.cut_off_reason():
-            stamp += QUORUM_LOST
+        stamp = member_headers(self._member)
         now_s = time.perf_counter()
         self._expected = len(calls)
         for call, response in zip(calls, responses, strict=True):

@@ -55,6 +55,9 @@ class Site(Protocol):
     async def answer(self, request: Request) -> Response:
         """Serve one request. Never raises."""
 
+    def is_cut_off(self) -> bool:
+        """Whether clients that get an error for unavailability should dial again, to reach another member."""
+
     def close(self) -> None:
         """End all streamed responses."""
 
@@ -162,6 +165,7 @@ class Server:
     def _new_connection(self, protocol: Callable[[set[Connection]], Connection]) -> Connection:
         connection = protocol(self._connections)
         connection.bodies = self._app.bodies
+        connection.is_cut_off = self._app.is_cut_off
         return connection
 
     def start(self) -> None:

@@ -151,9 +151,10 @@ class Core:
             return await self.repeatable(step)
         self._enter()
         check(query)
+        follows_write = with_writes or self._default_batcher.has_new_write
         if stale:
             batcher = self._stale_batcher
-        elif self._default_batcher.has_slow_writes and not with_writes:
+        elif self._default_batcher.has_slow_writes and not follows_write:
             batcher = self._read_batcher
         else:  # Separate batches would be smaller, which costs up to a third of the rate.
             batcher = self._default_batcher
@@ -273,6 +274,8 @@ class Core:
                 is_cut_short = isinstance(error, Silent) and attempts.deadline - sent_at < timeout_s
                 if not (is_cut_short and attempts.maybe_applied):
                     attempts.record_failure(error)
+                if attempts.is_denied(self._pool):
+                    break
             else:
                 self._pool.record_outcome(endpoint, None)
                 return response

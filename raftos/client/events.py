@@ -278,6 +278,8 @@ class EventSource(Generic[Value]):
         pool.record_outcome(self._endpoint, error)
         self._was_rejected = not error.retryable
         search.record_failure(error)
+        if search.is_denied(pool):
+            raise search.final_error("in time", pool)
         self._failures += 1
         if self._failures == 1:
             self._report_at = time.monotonic() + self._core.timeout_s

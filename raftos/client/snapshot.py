@@ -15,7 +15,7 @@ from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.http.connection import Broken
 from raftos.client.http.endpoints import Endpoint
-from raftos.client.http.pool import Pool, Request, error_from
+from raftos.client.http.pool import Pool, Request, UnconfirmedDenial, error_from
 from raftos.client.http.streaming import Stream
 from raftos.common.durable import part_of
 from raftos.common.progress import OnPhase, Phase, ignore_phase
@@ -134,7 +134,7 @@ class SnapshotSource:
             self._last_url = endpoint.address.url
             try:
                 return await self._download_from(pool, endpoint, file, progress or _ignore_progress)
-            except Unavailable as error:
+            except (Unavailable, UnconfirmedDenial) as error:
                 last = error
                 failed.add(self._last_url)
         if last is not None and not self._damaged:

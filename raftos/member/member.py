@@ -17,7 +17,7 @@ import msgspec
 
 from raftos.config import Config
 from raftos.consensus.base import Consensus, Handler, Role
-from raftos.errors import InvalidInput, NotReady, RaftosError, Unavailable
+from raftos.errors import Denied, InvalidInput, NotReady, RaftosError, Unavailable
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.member.admission import AdmissionControl
 from raftos.member.agents import agent_calls, agent_relay
@@ -26,6 +26,7 @@ from raftos.member.auth.credentials import Credentials
 from raftos.member.handlers import beacons, upgrades
 from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.member.health import content_check, disk_guard, load_history
+from raftos.member.health.cut_off import CutOffTimer
 from raftos.member.health.maintenance import Placement, read_placement
 from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
 from raftos.member.health.notices import notices
@@ -56,6 +57,9 @@ from raftos.state.domains.access.domain import find
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import owners
 from raftos.state.machine import Machine
+
+OLD_TIME_MS = 5_000
+"""A joining member's cluster time is outdated if it lags this much. Busy clusters accept only recent ids."""
 
 
 async def _reject_upload(_commit: Command, _batch: Sequence[Write], _deadline: float) -> None:
@@ -104,10 +108,11 @@ class Member:
         self.reads = StateReads(consensus, machine, self.trust, self.admission)
         self.read_now = self.reads.read_now
         self.read_at_once = self.reads.read_at_once
+        self.cut_off = CutOffTimer(consensus, self.reads, self.cut_off_reason)
         self.roster = Roster(config, consensus, self.reads, avoids)
         self.rotation = RotationTracker(config, machine, self.reads, secrets)
         self.credentials = self._credentials(self.rotation.secrets)
-        self.authorizer = Authorizer(self.credentials, consensus, self.read_now)
+        self.authorizer = Authorizer(self.credentials, consensus, self.read_now, config.name)
         self.identify = self.authorizer.identify
         self.identify_signer = self.authorizer.identify_signer
         self.allow = self.authorizer.allow
@@ -219,6 +224,33 @@ class Member:
         A linearizable query sees every write acknowledged before this call, or fails with NoQuorum. With a
         `budget`, each result is encoded or `DEFERRED`.
         """
+        if who.is_holder and not who.old_secret:
+            return await self._answer(who, queries, consistency, deadline, budget)
+        left_bytes = budget.left_bytes if budget else 0
+        try:
+            who = self.authorizer.current(who)
+            while True:
+                results = await self._answer(who, queries, consistency, deadline, budget)
+                # The read barrier may have applied a change of the caller's access.
+                current = self.authorizer.current(who)
+                self.authorizer.require_unexpired(current)
+                if current == who:
+                    return results
+                who = current
+                if budget:
+                    budget.left_bytes = left_bytes
+        except RaftosError as error:
+            return [error] * len(queries)
+
+    async def _answer(
+        self,
+        who: Identity,
+        queries: Sequence[Query],
+        consistency: Consistency,
+        deadline: float,
+        budget: Budget | None,
+    ) -> list[Any | RaftosError]:
+        """Authorize queries by this identity, and run those that it may send."""
         admitted: list[Admitted] = []
         rejected: dict[int, RaftosError] = {}
         for index, original in enumerate(queries):
@@ -234,8 +266,15 @@ class Member:
                 admitted.append(checked if budget is None else Metered(checked, budget))
             except RaftosError as error:
                 rejected[index] = error
-        results = await self.reads.answer(who, admitted, consistency, deadline) if admitted else []
-        return in_order(rejected, results)
+        if rejected and consistency != "stale":
+            await self.authorizer.confirm_denials(who, rejected.values(), deadline)
+        answered = await self.reads.answer(who, admitted, consistency, deadline) if admitted else []
+        results = in_order(rejected, answered)
+        if consistency == "stale":  # It waits for no barrier, not even to be denied.
+            for result in results:
+                if isinstance(result, Denied):
+                    result.is_confirmed = not self.cut_off_reason()
+        return results
 
     async def query_one(
         self, who: Identity, query: Query, deadline: float, consistency: Consistency = "linearizable"
@@ -276,6 +315,12 @@ class Member:
         if self.reads.is_disk_hung():
             return "this member's disk hangs"
         return self.not_ready()
+
+    def knows_cluster_time(self) -> bool:
+        """Whether clients may take request ids from this member's time. Not while it replays an old log."""
+        if not self.config.joined or self.authorizer.has_caught_up:
+            return True
+        return wall_ms() - self.machine.ahead_ms - self.consensus.cluster_time_ms() < OLD_TIME_MS
 
     def report(self) -> Report:
         """Build this member's health report."""

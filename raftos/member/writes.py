@@ -8,7 +8,7 @@ import msgspec
 
 from raftos.consensus.base import Consensus
 from raftos.errors import Denied, InvalidInput, RaftosError, Unauthorized
-from raftos.levels import FIRST_LEVEL, LEVEL
+from raftos.levels import ACCESS_CONDITIONS_SINCE, FIRST_LEVEL, LEVEL
 from raftos.member.admission import AdmissionControl
 from raftos.member.auth import ownership
 from raftos.member.auth.authorizer import Authorizer
@@ -20,10 +20,10 @@ from raftos.member.policy.table import REQUESTS, UNDECLARED
 from raftos.member.reads import StateReads
 from raftos.member.requests.checked_writes import CheckedWrites, in_order
 from raftos.member.requests.feature_gate import not_enabled
-from raftos.member.requests.proposer import Outcome, Proposer, Settle, Write, settle_uploads
+from raftos.member.requests.proposer import Outcome, OutdatedAccess, Proposer, Settle, Write, settle_uploads
 from raftos.member.roster import Roster
 from raftos.rpc.base import MEMBER, Identity
-from raftos.state.command import REQUEST_ID_BYTES, Command, Query, tag_of
+from raftos.state.command import REQUEST_ID_BYTES, AccessCondition, Command, Query, tag_of
 from raftos.state.domains import access
 from raftos.state.features import required_level
 from raftos.state.machine import Machine
@@ -72,6 +72,8 @@ class WritePath:
         self.on_done: Done = lambda *_: None
         """Called for each request that the audit log records."""
         self._ensure_replicas = ensure_replicas
+        self._outdated_condition: AccessCondition | None = None
+        """The latest condition that the state machine has rejected."""
 
     async def submit(
         self, who: Identity, writes: Sequence[Write], deadline: float, claims: Sequence[Write] = ()
@@ -81,12 +83,55 @@ class WritePath:
         Each command comes with its request id, or with None to have one generated (`proposer.py`).
         `claims` are this member's own, for chunks that it has just stored. They precede the commands.
         """
-        if who.old_secret:
-            try:
+        has_conditions = self._machine.level >= ACCESS_CONDITIONS_SINCE
+        try:
+            if who.old_secret:
                 await self._authorizer.confirm_secret(who.old_secret, deadline)
-            except RaftosError as refusal:
-                return [refusal for _ in writes]
+            if who.is_holder:
+                return await self._commit(who, writes, deadline, claims)
+            # A member that replays its log may be at a lower level than the cluster.
+            if not has_conditions and not self._authorizer.has_caught_up:
+                await self._authorizer.catch_up(deadline)
+            who = self._authorizer.current(who)
+            condition = self._authorizer.condition_for(who) if has_conditions else None
+            if condition and condition == self._outdated_condition:  # Keep such writes out of the log.
+                return await self._commit_after_barrier(who, writes, deadline, claims)
+            outcomes = await self._commit(who, writes, deadline, claims, condition)
+        except RaftosError as error:
+            return [error] * len(writes)
+        outdated = [index for index, outcome in enumerate(outcomes) if isinstance(outcome, OutdatedAccess)]
+        if outdated:
+            self._outdated_condition = condition
+            again = [writes[index] for index in outdated]
+            retried = await self._commit_after_barrier(who, again, deadline, claims)
+            for index, outcome in zip(outdated, retried, strict=True):
+                outcomes[index] = outcome
+        return outcomes
+
+    async def _commit_after_barrier(
+        self, who: Identity, writes: Sequence[Write], deadline: float, claims: Sequence[Write]
+    ) -> list[Outcome]:
+        """Catch up, and commit without a condition: any later change is concurrent with the call."""
+        try:
+            await self._authorizer.catch_up(deadline)
+            return await self._commit(self._authorizer.current(who), writes, deadline, claims)
+        except RaftosError as error:
+            return [error] * len(writes)
+
+    async def _commit(
+        self,
+        who: Identity,
+        writes: Sequence[Write],
+        deadline: float,
+        claims: Sequence[Write],
+        condition: AccessCondition | None = None,
+    ) -> list[Outcome]:
+        """Authorize by this member's state, and propose. Raises RaftosError only before it proposes."""
         batch = await self._admit_all(who, writes, deadline)
+        if batch.refused and await self._authorizer.confirm_denials(who, batch.refused.values(), deadline):
+            who = self._authorizer.current(who)
+            condition = None
+            batch = await self._admit_all(who, writes, deadline)
         rejected = batch.refused  # Updated in place, so that `batch.accepted` omits these writes.
         others = batch.others
         if others:
@@ -104,13 +149,14 @@ class WritePath:
         accepted = batch.accepted()
         proposed: Sequence[Outcome] = ()
         if accepted or claims:
-            proposed = await self._proposer.propose(who, [*claims, *accepted], deadline)
+            proposed = await self._proposer.propose(who, [*claims, *accepted], deadline, condition)
         outcomes = in_order(rejected, proposed[len(claims) :])
         for index in sorted({*others, *rejected}):
             _, command = writes[index]
             outcome = outcomes[index]
             error = outcome if isinstance(outcome, RaftosError) else None
-            self.done(who, tag_of(type(command)), command, error)
+            if not isinstance(error, OutdatedAccess):
+                self.done(who, tag_of(type(command)), command, error)
         return outcomes
 
     async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> CheckedWrites:
@@ -138,6 +184,8 @@ class WritePath:
                     batch.lookups[index] = rule, command
                 if request.prepare:
                     batch.simple.clear()  # Drop cached authorizations: they may expire during the await.
+                    if request.audited and not who.is_holder:  # Its preparation writes without a condition.
+                        await self._authorizer.authorize(who, name, command, deadline)
                     await request.prepare(self, who, command, deadline)
                 batch.admit(index, (request_id, stamped), request, rule, self._machine.level)
             except RaftosError as error:

@@ -26,6 +26,7 @@ from raftos.member.auth.audit import Audit
 from raftos.member.auth.token_uses import record_token_uses
 from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
+from raftos.member.health import cut_off
 from raftos.member.health.alarm_log import AlarmLog
 from raftos.member.health.alarms import job_warnings
 from raftos.member.health.elections import ElectionCounter
@@ -128,6 +129,7 @@ class Background:
         jobs.every(WAL_CHECK_S, "writeback", self._on_change(writeback.run, writeback.is_busy))
         jobs.every(beacons.BEAT_S, "beacons", member.beacons.beat)
         jobs.every(member.config.down_after_ms / 1000 / REPORTS_PER_LEASE, "liveness", self._poll_members)
+        jobs.every(cut_off.OBSERVE_S, "cut-off timer", member.cut_off.observe)
         jobs.every(ALARMS_S, "alarms", self._follow_alarms)
         jobs.every(VERDICT_RETRY_S, "quarantine record", member.trust.persist)
         jobs.every(job_expiry.INTERVAL_S, "job file expiry", self.expire_job_files)

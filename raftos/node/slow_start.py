@@ -46,6 +46,9 @@ class _StartingSite:
             return response
         return error_response(NotReady("this member is starting: it is opening its data"))
 
+    def is_cut_off(self) -> bool:
+        return True
+
     def close(self) -> None:
         """It has no streams to end."""
 

@@ -61,6 +61,10 @@ class Identity(msgspec.Struct, frozen=True):
     """Identifies a connection that carries concurrent requests, which share one turn in queues."""
     old_secret: str = ""
     """The id of the cluster secret that the credential ends with, if that is the member's second."""
+    is_launcher_token: bool = False
+    """Whether a task credential is the launcher's own. The program's can have `launcher_permissions` too."""
+    invitation: str = ""
+    """The id of a join token that is derived from the cluster secret."""
 
     @property
     def is_delegated(self) -> bool:

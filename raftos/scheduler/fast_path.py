@@ -15,7 +15,7 @@ import msgspec
 from raftos.member.member import Member
 from raftos.scheduler import placement
 from raftos.scheduler.cache import SchedulerCache
-from raftos.state.command import RequestIds, encode_request, tag_filter
+from raftos.state.command import RequestIds, encode_request, split_request, tag_filter
 from raftos.state.domains.access import CHANGES
 from raftos.state.domains.tasks import Submit
 from raftos.state.domains.tasks.apply import with_isolation
@@ -33,7 +33,7 @@ _queueing = tag_filter(
     "tasks.settle", "sessions.open", "services.launch", "services.run_before", "transfers.advance",
     "triggers.advance", "triggers.fire",
 )  # fmt: skip
-_decode = msgspec.msgpack.Decoder(tuple[bytes, Submit]).decode
+_decode = msgspec.msgpack.Decoder(Submit).decode
 
 
 class FastPath:
@@ -87,7 +87,8 @@ class FastPath:
     def _read(self, db: sqlite3.Connection, submits: Sequence[bytes]) -> list[NewTask]:
         """Describe the tasks, and update their owners' limits. Empty unless all can take this path."""
         tasks = []
-        for _, submit in map(_decode, submits):
+        for _, body in map(split_request, submits):
+            submit = _decode(body)
             origin = submit.origin or None
             is_array = bool(submit.count or submit.items)
             spec = with_isolation(db, submit.spec, origin)

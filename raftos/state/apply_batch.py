@@ -4,7 +4,8 @@ For each request of an entry, in order:
 
 1. its id is looked up in the deduplication table: it is invalid, a retry (which gets the first result), or
    new;
-2. a new command is checked against its domain's limits and the space quota, then applied by its domain;
+2. a new command is checked against its access condition, its domain's limits and the space quota, then
+   applied by its domain;
 3. its result and its events are stored, in one row per log entry.
 
 Savepoints cost throughput and are rarely needed, so a batch is first applied without them. If domain code
@@ -27,12 +28,13 @@ import structlog
 
 from raftos.errors import InvalidInput
 from raftos.levels import ERROR_CODES_SINCE, FIRST_LEVEL, LOCK_KEYS_SINCE
-from raftos.state import clock, events, recovery
+from raftos.state import access_conditions, clock, events, recovery
 from raftos.state.command import (
     ENTRY_VERSION,
     REQUEST_ID_BYTES,
     Command,
     Failed,
+    LoggedRequest,
     Ok,
     Rejected,
     decode_result,
@@ -68,12 +70,8 @@ _NO_SPACE = encode_result(
     )
 )
 _encode = msgspec.msgpack.Encoder().encode
-_decode_entry = msgspec.msgpack.Decoder(tuple[int, int, int, list[tuple[bytes, msgspec.Raw]]]).decode
+_decode_entry = msgspec.msgpack.Decoder(tuple[int, int, int, list[LoggedRequest]]).decode
 _log = structlog.get_logger(__name__)
-
-Requests = list[tuple[bytes, msgspec.Raw]]
-"""A list of requests: each is a request id and its command, still encoded."""
-
 
 Stamp = tuple[int, bytes]
 """A log index, and the hash of the state after the entry at that index was applied."""
@@ -208,7 +206,7 @@ class ApplyBatch:
         self._update_hash(ids, encoded_results, body)
         return encoded_results
 
-    def _execute_requests(self, requests: Requests) -> tuple[list[bytes], bytes]:
+    def _execute_requests(self, requests: list[LoggedRequest]) -> tuple[list[bytes], bytes]:
         """Execute a log entry's requests. Returns every result, and the ids and checksums of non-retries."""
         time_ms = self._context.time_ms
         known = self._dedup.known
@@ -218,10 +216,17 @@ class ApplyBatch:
         encoded_results: list[bytes] = []
         new_checksums: dict[bytes, int] = {}
         results: dict[bytes, bytes] = {}
-        for request_id, body in requests:
+        # Changes within this entry do not count, so that a batch does not outdate itself.
+        changes = access_conditions.access_changes(self._context.counts)
+        for request in requests:
+            request_id = request.id
+            body = request.body
             is_timely = lowest <= request_id <= highest or self._dedup.check_id(request_id, time_ms) is None
             is_new = request_id not in known and request_id not in new_checksums
             if is_timely and is_new and len(request_id) == REQUEST_ID_BYTES:
+                if request.condition and not access_conditions.holds(request.condition, self._db, changes):
+                    encoded_results.append(access_conditions.OUTDATED)
+                    continue
                 try:
                     command = decode(body)
                 except msgspec.MsgspecError as error:
@@ -378,7 +383,7 @@ def _not_enabled(kind: type[Command]) -> Rejected:
     )
 
 
-def _parse_entry(index: int, payload: bytes) -> tuple[int, int, Requests]:
+def _parse_entry(index: int, payload: bytes) -> tuple[int, int, list[LoggedRequest]]:
     try:
         if payload[0] == first_release.ENTRY_MARK:
             version, time_ms, requests = first_release.decode_entry(payload)

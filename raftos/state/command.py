@@ -151,14 +151,38 @@ def encode_compact(value: object) -> bytes:
     return _encode(_decode(_encode(value)))
 
 
-def encode_request(request_id: bytes, command: Command) -> bytes:
+class AccessCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The state of access by which a member authorized a request (`access_conditions.py`)."""
+
+    changes: int
+    """The count of changes to users, tokens and policies."""
+    attempt: tuple[int, int] | None = None
+    """For a task credential: the task, and the fencing token of its attempt."""
+
+
+class LoggedRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A request of a log entry, with its command still encoded."""
+
+    id: bytes
+    body: msgspec.Raw
+    condition: AccessCondition | None = None
+
+
+def encode_request(request_id: bytes, command: Command, condition: AccessCondition | None = None) -> bytes:
+    request = (request_id, command) if condition is None else (request_id, command, condition)
     if hasattr(command, "spec"):  # A task's `Spec` has more than 15 fields.
-        return encode_compact((request_id, command))
-    return _encode((request_id, command))
+        return encode_compact(request)
+    return _encode(request)
 
 
-split_request = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
-"""Split an encoded request into its id and its encoded command."""
+_decode_request = msgspec.msgpack.Decoder(LoggedRequest).decode
+
+
+def split_request(encoded: bytes) -> tuple[bytes, msgspec.Raw]:
+    """Split an encoded request into its id and its encoded command."""
+    request = _decode_request(encoded)
+    return request.id, request.body
+
 
 RENEWALS = ("kv.renew", "kv.touch", "etcd.renew", "inodes.lock")
 """The commands that extend a lock or a lease. They overtake other writes, because a late one loses it."""

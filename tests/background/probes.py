@@ -22,6 +22,7 @@ WORK = {
     "cache eviction": "agent.programs:run",
     "certificate renewal": "security.certificates:Certificates.renew",
     "checkpoint": "node.checkpoints:checkpoint",
+    "cut-off timer": "member.health.cut_off:CutOffTimer.observe",
     "chunk demotion": "files.tiering:TierWorker._move",
     "chunk promotion": "files.tiering:TierWorker._move",
     "chunk repair": "files.repair:RepairWorker._fetch_large",

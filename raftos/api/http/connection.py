@@ -44,6 +44,9 @@ HEAD_S = 10.0
 BODY_S = 30.0
 IDLE_S = 75.0
 
+MIN_DISMISSED_AGE_S = 0.5
+"""A member that is cut off closes no younger connection, which paces the reconnections in an outage."""
+
 MAX_QUEUED_REQUESTS = 16
 """Maximum pipelined requests queued on one connection; beyond it, reading pauses."""
 NODE_ROUTES = ("/v1/agents/sync", "/v1/agents/return", "/v1/stores/")
@@ -114,6 +117,9 @@ class Connection(asyncio.Protocol):
         self._shortcut = shortcut
         self.bodies: FairQueue | None = None
         """The memory budget for large bodies."""
+        self.is_cut_off: Callable[[], bool] | None = None
+        """Tells whether the member wants its clients to leave."""
+        self._opened_s = time.monotonic()
         self._on_fast_path = False
         """Whether a request with cached headers (`fast_path.py`) is waiting for its response."""
         self._deferred_input = b""
@@ -241,6 +247,7 @@ class Connection(asyncio.Protocol):
         self._on_fast_path = False
         if self._transport.is_closing():
             return
+        self._dismiss_after(response)
         self._transport.write(render(response, last=self._ending, with_body=True))
         self._unsent = _Progress(0, 0.0)
         if self._ending:
@@ -249,6 +256,18 @@ class Connection(asyncio.Protocol):
             held, self._deferred_input = self._deferred_input, b""
             self._transport.resume_reading()
             self.data_received(held)
+
+    def _dismiss_after(self, response: Response) -> None:
+        """Make this response the last one, if the client should dial another member."""
+        if response.is_unavailable and self.should_dismiss():
+            has_next_request = self._queue or self._parsing or self._deferred_input
+            if not has_next_request:
+                self._ending = True
+
+    def should_dismiss(self) -> bool:
+        """Whether to close this connection after a response that says that the member is unavailable."""
+        is_young = time.monotonic() < self._opened_s + MIN_DISMISSED_AGE_S
+        return self.is_cut_off is not None and not is_young and self.is_cut_off()
 
     def reject_and_close(self, error: RaftosError) -> None:
         """Respond to the first request with `error`, whatever it asks for, and close the connection."""
@@ -434,6 +453,7 @@ class Connection(asyncio.Protocol):
                     response.close()
                 return
             unread = request.intake is not None and not request.intake.is_read
+            self._dismiss_after(response)
             keep_open = request.keep_alive and not unread and not (self._ending and not self._queue)
             if isinstance(response, StreamResponse) and request.method != "HEAD":
                 self._unsent = None

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from raftos.errors import InvalidInput, Overloaded, RaftosError, RateLimited
+from raftos.errors import Denied, InvalidInput, Overloaded, RaftosError, RateLimited, Unavailable
 from raftos.security.throttle import TooManyGuesses
 
 JSON = "application/json"
@@ -42,6 +42,8 @@ class Response(msgspec.Struct):
     headers: str = ""
     no_store: bool = True
     """Whether to add `Cache-Control: no-store`; ignored if `headers` already sets Cache-Control."""
+    is_unavailable: bool = False
+    """Whether it reports a failure that another member may not have (`calls_for_failover`)."""
 
 
 Block = bytes | bytearray | memoryview
@@ -89,7 +91,16 @@ def json_response(value: Any, status: int = 200) -> Response:
 def error_response(error: RaftosError, *, leader: str | None = None) -> Response:
     """Render an error as a JSON response. For retryable errors, `leader` hints where to retry."""
     body = encode_json({"error": error_body(error, leader)})
-    return Response(error.http_status, body, headers=retry_header(error))
+    return Response(
+        error.http_status, body, headers=retry_header(error), is_unavailable=calls_for_failover(error)
+    )
+
+
+def calls_for_failover(outcome: object) -> bool:
+    """Whether an outcome is an error that may be this member's alone. All members share an overload."""
+    if isinstance(outcome, Denied):
+        return outcome.is_confirmed is False
+    return isinstance(outcome, Unavailable) and not isinstance(outcome, Overloaded)
 
 
 def retry_header(error: RaftosError) -> str:

@@ -32,6 +32,7 @@ from raftos.api.http.responses import (
     Outlet,
     Response,
     StreamResponse,
+    calls_for_failover,
     encode_json,
     encode_msgpack,
     error_body,
@@ -114,7 +115,9 @@ class BatchRoute:
                 200, b"", kind, run=partial(self._stream, request.who, items, outcomes, kind, level)
             )
         head, separator, end = _framing(kind, len(items))
-        return Response(200, b"".join((head, separator.join(self._encode(outcomes, kind)), end)), kind)
+        body = b"".join((head, separator.join(self._encode(outcomes, kind)), end))
+        failures = [each for each in outcomes if type(each) is not bytes]
+        return Response(200, body, kind, is_unavailable=any(map(calls_for_failover, failures)))
 
     async def _completed(
         self, item: Item | RaftosError, who: Identity, level: int, until: float
@@ -125,7 +128,7 @@ class BatchRoute:
         try:
             command = await with_newer_options(self._member, who, item.command, level, until)
         except RaftosError as error:
-            return error
+            return await self._member.authorizer.confirmed(who, error, until)
         return msgspec.structs.replace(item, command=command)
 
     async def _run(

@@ -260,7 +260,7 @@ class Metrics(Collector):
             "raftos_in_trouble": ("1 while this member cannot write or apply.", status.trouble is not None),
             "raftos_ready": (
                 "1 while /readyz succeeds.",
-                not (self._member.not_ready() or self._member.is_starting),
+                not (self._member.cut_off_reason() or self._member.is_starting),
             ),
             "raftos_peers_connected": ("Voters connected to this member.", len(status.connected)),
             "raftos_encrypted": ("1 with encryption at rest.", "disk_encrypted" in self._member.load()),

@@ -13,12 +13,14 @@ from typing import Any
 from raftos.api.http import codec
 from raftos.api.http.connection import Request
 from raftos.api.http.requests import content_type, deadline
-from raftos.api.http.responses import JSON, MSGPACK, Response, encode_json, encode_msgpack
+from raftos.api.http.responses import JSON, MSGPACK, Response, StreamResponse, encode_json, encode_msgpack
 from raftos.api.routes.domains import Handler
 from raftos.api.routes.older_clients import sdk_of, with_newer_options
-from raftos.errors import RaftosError
+from raftos.errors import NotReady, RaftosError
+from raftos.member.auth.authorizer import ACCESS_CHANGED
 from raftos.member.member import Member
-from raftos.rpc.base import Served, Verb
+from raftos.member.policy import barriers
+from raftos.rpc.base import Identity, Served, Verb
 from raftos.rpc.definitions import CompareDefinition
 
 Finisher = Callable[[Request, Any, Any], tuple[Any, str]]
@@ -49,7 +51,7 @@ def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler
         arguments, kind = _read(request, verb)
         until = deadline(request, max(member.config.request_timeout_ms, verb.default_timeout_ms))
         if not verb.is_open:
-            await member.authorizer.authorize(request.who, verb.name, arguments, until)
+            request.who = await member.authorizer.authorize(request.who, verb.name, arguments, until)
         if isinstance(arguments, CompareDefinition) and kind == MSGPACK:
             level = sdk_of(request).level
             arguments = CompareDefinition(
@@ -57,6 +59,8 @@ def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler
             )
         try:
             result = await serve(arguments, request.who, until)
+            if verb.name in barriers.READS:
+                _authorize_again(member, request.who, verb.name, arguments, result)
         except RaftosError as error:
             member.writes.done(request.who, verb.name, arguments, error)
             raise
@@ -73,6 +77,19 @@ def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler
         return Response(200, body, JSON, headers)
 
     return handle
+
+
+def _authorize_again(member: Member, who: Identity, name: str, arguments: Any, result: object) -> None:
+    """Withhold a result if its read barrier has reduced the caller's access. Raises RaftosError."""
+    try:
+        current = member.still_allow(who, name, arguments)
+        # A handler may have made further checks with the former role and grants.
+        if current.role != who.role or not current.grants.reads_all_of(who.grants):
+            raise NotReady(ACCESS_CHANGED)
+    except RaftosError:
+        if isinstance(result, StreamResponse):
+            result.close()
+        raise
 
 
 def _read(request: Request, verb: Verb[Any, Any]) -> tuple[Any, str]:

@@ -35,6 +35,7 @@ from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
 from raftos.common.pipeline import MAX_DEPTH, PipelineDepth
 from raftos.errors import (
+    Denied,
     ErrorBody,
     Expired,
     Fault,
@@ -176,6 +177,8 @@ class Batcher:
         self._reads = PipelineDepth(FLIGHTS)
         self._stale_reads = PipelineDepth(FLIGHTS)
         self._slow_batches = 0
+        self.has_new_write = False
+        """Whether a command was queued in this iteration of the event loop."""
         self._launching = False
         self._closed = False
         self._deadline_timer: asyncio.TimerHandle | None = None
@@ -190,7 +193,13 @@ class Batcher:
         clock = self._pool.clock
         call = self._send(_COMMAND_HEAD + clock.mint() + _COMMAND_BODY + _encode(command), self._writes)
         call.needs_id = not clock.is_synchronized
+        if not self.has_new_write:
+            self.has_new_write = True
+            self._loop.call_soon(self._end_iteration)
         return call
+
+    def _end_iteration(self) -> None:
+        self.has_new_write = False
 
     def query(self, query: Query, *, stale: bool) -> Call:
         """Send a query. Raises TooLarge."""
@@ -307,7 +316,7 @@ class Batcher:
                 flight.task = self._loop.create_task(self._run_flight(flight, failures))
 
         flight.connection = self._pool.begin(
-            endpoint, _request(batch), self._timeout_for(endpoint, batch), on_response
+            endpoint, self._request(batch), self._timeout_for(endpoint, batch), on_response
         )
         flight.in_flight = flight.connection is not None
         return flight.in_flight
@@ -383,10 +392,17 @@ class Batcher:
         """Send the batch to one member. Returns False if any call got a retryable error."""
         sent_at = time.monotonic()
         try:
-            answer = await self._pool.send(endpoint, _request(batch), self._timeout_for(endpoint, batch))
+            answer = await self._pool.send(endpoint, self._request(batch), self._timeout_for(endpoint, batch))
         except RaftosError as error:
             return self._handle_response(endpoint, batch, error, sent_at)
         return self._handle_response(endpoint, batch, answer, sent_at)
+
+    def _request(self, batch: Sequence[Call]) -> Request:
+        head = _BATCH_HEAD + len(batch).to_bytes(4, "big")
+        body = b"".join((head, *[call.item for call in batch]))
+        return Request(
+            "POST", "/v1/batch?defer=true", body, MSGPACK, is_stale=batch[0].depth is self._stale_reads
+        )
 
     def _timeout_for(self, endpoint: Endpoint, batch: Sequence[Call]) -> float:
         """Return the timeout of one attempt, capped by the batch's latest deadline."""
@@ -467,6 +483,8 @@ class Batcher:
             call.record_failure(error)
             if call.maybe_applied:
                 call.needs_id = False
+            if call.is_denied(self._pool):
+                call.fail(self._timeout_error(call))
         else:
             call.fail(error)
 
@@ -490,7 +508,8 @@ class Batcher:
                 f"the request waited behind other calls, and was not started within "
                 f"{self._timeout_s:g} s; make fewer calls at a time, or omit `timeout_s`"
             )
-            call.record_failure(NotReady(error.message) if isinstance(error, OutcomeUnknown) else error)
+            is_about_that_call = isinstance(error, OutcomeUnknown | Denied)
+            call.record_failure(NotReady(error.message) if is_about_that_call else error)
         return call.final_error(f"within {self._timeout_s:g} s", self._pool, in_flight=in_flight)
 
     def _set_deadline_timer(self, deadline: float) -> None:
@@ -526,12 +545,6 @@ class Batcher:
 
 def _need_ids(batch: Sequence[Call]) -> list[Call]:
     return [call for call in batch if call.needs_id]
-
-
-def _request(batch: Sequence[Call]) -> Request:
-    head = _BATCH_HEAD + len(batch).to_bytes(4, "big")
-    items = [call.item for call in batch]
-    return Request("POST", "/v1/batch?defer=true", b"".join((head, *items)), MSGPACK)
 
 
 def _outcomes(answer: Answer | RaftosError, expected: int) -> list[Outcome]:

@@ -185,6 +185,11 @@ class Bulk:
             else:
                 connection.abort()
 
+    def drop(self, address: Address) -> None:
+        """Close the idle connections to a member that has failed."""
+        for connection in self._idle.pop(address, ()):
+            connection.abort()
+
     def _take(self, address: Address) -> BulkConnection | None:
         idle = self._idle[address]
         while idle:

@@ -25,8 +25,8 @@ from typing import TypeVar, cast
 import httptools
 import msgspec
 
+from raftos.client.http.shared_names import create_connection
 from raftos.client.http.trust import REMEDIES, Trust
-from raftos.common.lookup import wait_until_resolved
 from raftos.errors import Denied, OutcomeUnknown, RaftosError, Unreachable
 from raftos.security import tls
 
@@ -75,6 +75,8 @@ class Answer(msgspec.Struct, frozen=True):
     ahead_ms: int = 0
     members: str = ""
     has_quorum: bool = True
+    is_last: bool = False
+    """Whether the member closes the connection after this response."""
 
 
 def parse_simple_response(data: bytes) -> Answer | None:
@@ -216,6 +218,7 @@ class Connection(asyncio.Protocol):
             *_parse_times(stamp, self._headers.get(b"raftos-ahead-ms", b"")),
             self._headers.get(b"raftos-members", b"").decode("latin-1"),
             self._headers.get(b"raftos-quorum") != b"lost",
+            is_last=not self._parser.should_keep_alive(),
         )
 
 
@@ -232,7 +235,9 @@ class Address(msgspec.Struct, frozen=True):
 class Connections:
     """A pool of idle connections by address. It must be used from a single event loop."""
 
-    def __init__(self, dialling: Dialer) -> None:
+    def __init__(self, dialling: Dialer, lender: Connections | None = None) -> None:
+        """If this pool has no idle connection, it takes over one of `lender` before it dials."""
+        self._lender = lender
         self._dialer = dialling
         self._idle: defaultdict[Address, list[Connection]] = defaultdict(list)
 
@@ -241,7 +246,7 @@ class Connections:
     ) -> Answer:
         """Send one request, connecting if needed; return the response. Raises Unreachable, Silent, Broken."""
         deadline = time.monotonic() + timeout_s
-        if (connection := self._take(address)) is None:
+        if (connection := self.take(address)) is None:
             connection = await self._dialer.connect(address, timeout_s, Connection)
             if time.monotonic() >= deadline:
                 self._release(address, connection)
@@ -273,7 +278,7 @@ class Connections:
 
         `ended` is called once, with the response or the error that `exchange` would raise.
         """
-        connection = self._take(address)
+        connection = self.take(address)
         if connection is not None:
             self._begin(connection, address, request, timeout_s, ended)
         return connection
@@ -299,7 +304,7 @@ class Connections:
         connection.begin(request, timeout_s, end)
 
     def drop(self, address: Address) -> None:
-        """Close the idle connections to a member that timed out, because they would time out too."""
+        """Close the idle connections to a member that has failed, because they would fail too."""
         for connection in self._idle.pop(address, ()):
             connection.abort()
 
@@ -308,14 +313,15 @@ class Connections:
         self._idle.clear()
         await asyncio.gather(*(connection.close() for connection in idle))
 
-    def _take(self, address: Address) -> Connection | None:
+    def take(self, address: Address) -> Connection | None:
+        """Remove an idle connection from the pool, and return it."""
         idle = self._idle[address]
         while idle:
             connection = idle.pop()
             if connection.reusable and connection.used_at > time.monotonic() - IDLE_S:
                 return connection
             connection.abort()
-        return None
+        return self._lender.take(address) if self._lender else None
 
     def _release(self, address: Address, connection: Connection) -> None:
         if connection.reusable:
@@ -395,17 +401,15 @@ def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
 
 
 async def _open_verified(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
-    loop = asyncio.get_running_loop()
-    dial = partial(loop.create_connection, protocol, address.host, address.port)
+    dial = partial(create_connection, protocol, address.host, address.port)
     if address.trust is None:
         return await dial()
-    return await address.trust.connect(address.host, address.port, lambda context: dial(ssl=context))
+    return await address.trust.connect(address.host, address.port, dial)
 
 
 async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
     try:
         async with asyncio.timeout(MAX_HANDSHAKE_S):
-            await wait_until_resolved(address.host)
             transport, connection = await _open_verified(address, protocol)
     except TimeoutError as error:
         raise Unreachable(f"{address.url} accepted no connection within {MAX_HANDSHAKE_S:g} s") from error

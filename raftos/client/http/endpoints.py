@@ -59,6 +59,7 @@ class Endpoint:
         "failed_at",
         "has_quorum",
         "probe",
+        "was_dismissed",
     )
 
     def __init__(self, url: str, trust: Trust | None = None) -> None:
@@ -72,6 +73,8 @@ class Endpoint:
         self.failed_at = -math.inf
         self.has_quorum = True
         """False if its last response said so. Members before 0.9.0 never do."""
+        self.was_dismissed = False
+        """Whether a member without a quorum has closed a connection, and no better one has responded."""
         self.probe: asyncio.Task[None] | None = None
         self._latency_s = self._measured_at = 0.0
 

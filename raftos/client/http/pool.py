@@ -12,12 +12,13 @@ import math
 import random
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence, Sized
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
 import msgspec
 
+from raftos.client.http import shared_names
 from raftos.client.http.bulk import Block, Bulk, Reply
 from raftos.client.http.connection import (
     Address,
@@ -102,6 +103,12 @@ class OutdatedToken(Unauthorized, Denied):
     """A rejected token that names a former CA. Programs catch either class after a rotation."""
 
 
+class UnconfirmedDenial(Denied):
+    """A denial from a member that may have missed a grant. The request is tried at the other members."""
+
+    retryable = True
+
+
 class _ErrorAnswer(msgspec.Struct, frozen=True):
     error: ErrorBody
 
@@ -123,6 +130,8 @@ class Request(msgspec.Struct, frozen=True):
     has_id: bool = False
     """Whether the body has a request id, with which members deduplicate it."""
     is_read: bool = False
+    is_stale: bool = False
+    """Whether it has only stale reads."""
 
 
 class ClusterClock:
@@ -179,8 +188,15 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     rejection: RaftosError | None = None
     missing: str = ""
     """What a working member could not get, such as a chunk. It says more than other members' failures."""
+    denial: str = ""
+    """The message of an unconfirmed denial."""
+    failures_since_denial: int = 0
 
     def record_failure(self, error: RaftosError) -> None:
+        if self.denial:
+            self.failures_since_denial += 1
+        if isinstance(error, UnconfirmedDenial):
+            self.denial = error.message
         if isinstance(error, Foreign):
             self.rejection = error.rejection
         if not isinstance(error, Unreachable):
@@ -189,9 +205,13 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         if type(error) is Unavailable:
             self.missing = error.message
         self.reached |= not isinstance(error, Unreachable)
-        if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited):
+        if not isinstance(error, NoQuorum | NotReady | Unreachable | RateLimited | UnconfirmedDenial):
             self.maybe_applied = True
             self.last_doubt = error.message
+
+    def is_denied(self, endpoints: Sized) -> bool:
+        """Whether the other members were tried after an unconfirmed denial. One address gets a second try."""
+        return self.failures_since_denial >= max(1, len(endpoints) - 1)
 
     def doubt_after(self, error: RaftosError) -> OutcomeUnknown | None:
         """The outcome of a write whose retry was rejected before its request id was looked up, or None."""
@@ -210,7 +230,11 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         self, when: str, endpoints: Iterable[Endpoint] = (), *, in_flight: bool = False
     ) -> RaftosError:
         """Return the error for a request that ran out of time. `when` is a phrase such as "within 10 s"."""
-        if self.may_write and (self.maybe_applied or in_flight):
+        is_in_doubt = self.may_write and (self.maybe_applied or in_flight)
+        if self.denial:
+            doubt = "; another member did not respond, and may have allowed it" if is_in_doubt else ""
+            return Denied(self.denial + doubt)
+        if is_in_doubt:
             detail = _quoted(self.last_doubt)
             if self.is_read:
                 return OutcomeUnknown(f"the cluster did not serve the request {when}{detail}")
@@ -221,7 +245,9 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         if self.throttled is not None:
             return type(self.throttled)(self.throttled.message)
         last = _quoted(self.missing or self.last_trouble)
-        if self.reached or in_flight:
+        # Without a quorum no member is ready, so a balancer refuses the connections that they have closed.
+        was_dismissed = not self.rejection and any(each.was_dismissed for each in endpoints)
+        if self.reached or in_flight or was_dismissed:
             unchanged = "; nothing was changed" if self.may_write else ""
             return NoQuorum(f"the cluster did not serve the request {when}{last}{unchanged}")
         connect_errors = [each.connect_error for each in endpoints if each.connect_error]
@@ -267,6 +293,8 @@ class Pool:
         self._is_overloaded = False
         self._dialling = Dialer(self._endpoints.mark_foreign)
         self._connections = Connections(self._dialling)
+        self._stale_connections = Connections(self._dialling, lender=self._connections)
+        """Kept apart, because a failed write costs its connection, and in an outage no other may be had."""
         self._bulk = Bulk(self._dialling)
 
     def __len__(self) -> int:
@@ -320,8 +348,9 @@ class Pool:
         timer = request.slow_after_s and asyncio.get_running_loop().call_later(
             request.slow_after_s, self._endpoints.set_aside, endpoint, GONE_S
         )
+        connections = self._connections_for(request)
         try:
-            answer = await self._connections.exchange(endpoint.address, head + request.body, timeout_s, watch)
+            answer = await connections.exchange(endpoint.address, head + request.body, timeout_s, watch)
         finally:
             if timer:
                 timer.cancel()
@@ -353,10 +382,24 @@ class Pool:
             ended(self._process_response(outcome, endpoint, head) if isinstance(outcome, Answer) else outcome)
 
         head = self._head(endpoint.address, request, timeout_s)
-        return self._connections.begin(endpoint.address, head + request.body, timeout_s, end)
+        return self._connections_for(request).begin(endpoint.address, head + request.body, timeout_s, end)
+
+    def _connections_for(self, request: Request) -> Connections:
+        return self._stale_connections if request.is_stale else self._connections
+
+    def _note_quorum(self, endpoint: Endpoint, *, has_quorum: bool, is_last: bool) -> None:
+        """Record what a response says of its member. Behind one address, the next dial may reach another."""
+        endpoint.has_quorum = has_quorum
+        if is_last and not has_quorum:
+            endpoint.was_dismissed = True
+            self._connections.drop(endpoint.address)
+            self._bulk.drop(endpoint.address)
+        elif has_quorum and endpoint.was_dismissed:
+            endpoint.was_dismissed = False
+            self._stale_connections.drop(endpoint.address)
 
     def _process_response(self, answer: Answer, endpoint: Endpoint, head: bytes) -> Answer | RaftosError:
-        endpoint.has_quorum = answer.has_quorum
+        self._note_quorum(endpoint, has_quorum=answer.has_quorum, is_last=answer.is_last)
         # A member without a quorum may have missed any amount of cluster time.
         if answer.time_ms is not None and (answer.has_quorum or not self.clock.is_synchronized):
             self.clock.observe(answer.time_ms, answer.ahead_ms)
@@ -454,7 +497,11 @@ class Pool:
             f"Content-Length: {len(body)}\r\n{headers}\r\n"
         ).encode("ascii")
         async with self._bulk.exchange(address, head, body, patience_s, watch) as reply:
-            endpoint.has_quorum = reply.headers.get("raftos-quorum") != "lost"
+            self._note_quorum(
+                endpoint,
+                has_quorum=reply.headers.get("raftos-quorum") != "lost",
+                is_last=reply.headers.get("connection") == "close",
+            )
             if reply.status not in {200, 206}:
                 raise _retryable_if_stopping(self._error(await reply.answer(), endpoint, head), path)
             yield reply
@@ -467,6 +514,10 @@ class Pool:
             self._endpoints.mark_responsive(endpoint)
         elif trouble.retryable:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
+            if not isinstance(trouble, Unreachable):
+                shared_names.note_failure(endpoint.address.host, endpoint.address.port)
+            if isinstance(trouble, Silent):
+                self._bulk.drop(endpoint.address)
             is_cut_off = not endpoint.has_quorum and not isinstance(trouble, Unreachable)
             if is_cut_off or isinstance(trouble, Silent):
                 self._endpoints.start_survey(endpoint)
@@ -492,6 +543,7 @@ class Pool:
     async def close(self) -> None:
         await self._endpoints.close()
         await self._connections.close()
+        await self._stale_connections.close()
         await self._bulk.close()
         await self._dialling.close()
 
@@ -540,9 +592,11 @@ def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:
 
 
 def error_from(body: ErrorBody) -> RaftosError:
-    """Convert an error body to a typed error. A retryable one is an Unavailable or RateLimited."""
+    """Convert an error body to a typed error."""
     if body.retryable and body.code == RateLimited.code:
         return RateLimited(body.message)
+    if body.unconfirmed is True:
+        return UnconfirmedDenial(body.message)
     if body.overloaded is True:
         return Overloaded(body.message, leader=body.leader)
     if (pattern := _UNKNOWN_REQUEST.get(body.code)) and (unknown := pattern.match(body.message)):

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from raftos.client.http.shared_names import open_connection
 from raftos.client.http.task_token import TaskToken
 from raftos.errors import UNDECODABLE, Denied, InvalidInput
 from raftos.security import keys, links, tls
@@ -183,7 +184,7 @@ class Trust:
         context.check_hostname = True
         try:
             async with asyncio.timeout(NAME_CHECK_TIMEOUT_S):
-                _, writer = await asyncio.open_connection(host, port, ssl=context)
+                _, writer = await open_connection(host, port, context)
         except OSError as error:
             return not isinstance(error, ssl.SSLCertVerificationError)
         # An immediate abort would drop the handshake's last message, and the member would log a warning.
@@ -255,7 +256,7 @@ async def fetch_authorities(host: str, port: int, context: ssl.SSLContext | None
 
 async def _get(host: str, port: int, path: str, context: ssl.SSLContext, max_bytes: int) -> bytes:
     """Return a response with its headers, cut off after about `max_bytes`. Raises OSError."""
-    reader, writer = await asyncio.open_connection(host, port, ssl=context)
+    reader, writer = await open_connection(host, port, context)
     try:
         writer.write(f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
         received = bytearray()

@@ -40,7 +40,7 @@ import msgspec
 import structlog
 
 from raftos.common.backoff import backoff
-from raftos.common.lookup import wait_until_resolved
+from raftos.common.lookup import resolve
 from raftos.common.timers import coalesced
 from raftos.config import EVERYWHERE, split_address
 from raftos.consensus.configuration import MAX_ADDRESS_LENGTH, check_member_id
@@ -357,7 +357,7 @@ class Transport:
     async def _connect(self, address: str, owner: Owner, handshake: Dialling) -> Link:
         host, port = split_address(address)
         async with asyncio.timeout(self._settings.handshake_s):
-            await wait_until_resolved(host)
+            await resolve(host)
             _, link = await asyncio.get_running_loop().create_connection(
                 lambda: Link(owner, handshake, self._settings),
                 host,

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftos.api.http.responses import Response, retry_header
+from raftos.api.http.responses import Response, calls_for_failover, retry_header
 from raftos.errors import (
     Conflict,
     Denied,
@@ -107,5 +107,8 @@ def body_of(error: RaftosError) -> dict[str, str | int]:
 
 def refusal(error: RaftosError) -> Response:
     return Response(
-        _STATUS[_json_code(error)], msgspec.json.encode(body_of(error)), headers=retry_header(error)
+        _STATUS[_json_code(error)],
+        msgspec.json.encode(body_of(error)),
+        headers=retry_header(error),
+        is_unavailable=calls_for_failover(error),
     )

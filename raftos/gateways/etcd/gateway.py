@@ -95,6 +95,9 @@ class Gateway:
         ):
             self._routes[f"lease/{name}"] = self._routes[f"kv/lease/{name}"] = (wire.LeaseRequest, handler)
 
+    def is_cut_off(self) -> bool:
+        return self._member.cut_off.has_lasted()
+
     def close(self) -> None:
         self.service.watches.close()
 
@@ -104,7 +107,7 @@ class Gateway:
         except RaftosError as error:
             if isinstance(error, Unauthorized | Denied):
                 self.refusals.note("credential", request.remote, error.message)
-            return refusal(error)
+            return refusal(await self._member.authorizer.confirmed(request.who, error))
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
             _log.exception("internal error while serving an etcd request", path=request.path)
             return refusal(Fault(f"etcdserver: a bug in raftos: {type(error).__name__}"))

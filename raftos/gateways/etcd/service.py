@@ -184,15 +184,19 @@ class EtcdService:
         if any(isinstance(step, etcd.Put | etcd.Remove) for step in txn.steps):
             done = await self.commit(who, txn, etcd.Done, deadline)
         else:
-            self.member.allow(who, RANGE)
-            for part in (*txn.steps, *(each for branch in txn.branches for each in branch.compare)):
-                if not isinstance(part, etcd.Nested | etcd.Put):
-                    self.member.allow(who, RANGE, etcd.Range(part.key, part.range_end))
+            self._allow_reads(who, txn)
             txn.validate()
             await self.current_revision(deadline)
+            self._allow_reads(self.member.authorizer.current(who), txn)
             async with self.member.admission.scanning(who, deadline):
                 _, done = await self.member.read_at_once(partial(read_transaction, txn=txn))
         return responses.transaction(done, self.header(done.revision))
+
+    def _allow_reads(self, who: Identity, txn: etcd.Txn) -> None:
+        self.member.allow(who, RANGE)
+        for part in (*txn.steps, *(each for branch in txn.branches for each in branch.compare)):
+            if not isinstance(part, etcd.Nested | etcd.Put):
+                self.member.allow(who, RANGE, etcd.Range(part.key, part.range_end))
 
     async def compact(self, request: wire.CompactionRequest, who: Identity, deadline: float) -> Message:
         done = await self.commit(who, etcd.Compact(request.revision), etcd.Reached, deadline)
@@ -265,7 +269,7 @@ class EtcdService:
         return {"header": self.header(self.watches.latest)}
 
     async def move_leader(self, request: wire.MoveLeaderRequest, who: Identity, deadline: float) -> Message:
-        self.member.allow(who, TRANSFER.name)
+        await self.member.authorizer.authorize(who, TRANSFER.name, request, deadline)
         names = {_etcd_id(member_id): each.name for member_id, each in self.member.roster.records().items()}
         if (target := names.get(request.targetID)) is None:
             raise Conflict("etcdserver: bad leader transferee")

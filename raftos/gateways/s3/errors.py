@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftos.api.http.responses import Response, retry_header
+from raftos.api.http.responses import Response, calls_for_failover, retry_header
 from raftos.errors import (
     Conflict,
     Denied,
@@ -70,4 +70,6 @@ def refusal(error: RaftosError, resource: str, request_id: str) -> Response:
     converted = s3_error(error)
     fields = ("Code", converted.s3_code), ("Message", converted.message), ("Resource", resource)
     body = render("Error", [*fields, ("RequestId", request_id)], has_namespace=False)
-    return Response(converted.status, body, XML, retry_header(error))
+    return Response(
+        converted.status, body, XML, retry_header(error), is_unavailable=calls_for_failover(error)
+    )

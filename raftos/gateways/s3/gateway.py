@@ -211,9 +211,10 @@ class Gateway:
         except Malformed as error:
             response = refusal(S3Error("MalformedXML", f"invalid XML: {error}"), request.path, request_id)
         except RaftosError as error:
-            if isinstance(error, Denied):
-                self._refusals.note("permission", request.remote, error.message)
-            response = refusal(error, request.path, request_id)
+            confirmed = await self._member.authorizer.confirmed(request.who, error)
+            if isinstance(confirmed, Denied):
+                self._refusals.note("permission", request.remote, confirmed.message)
+            response = refusal(confirmed, request.path, request_id)
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
             _log.exception("internal error while serving an S3 request", path=request.path)
             response = refusal(Fault(f"a bug in raftos: {type(error).__name__}"), request.path, request_id)

@@ -1,24 +1,47 @@
-"""Authenticates credentials, and authorizes requests by role and then by policy, for all three APIs."""
+"""Authenticates credentials, and authorizes requests by role and then by policy, for all three APIs.
+
+This member's state may be behind, so a decision also needs evidence that access has not changed:
+
+| decision            | evidence                                                                    |
+|---------------------|-----------------------------------------------------------------------------|
+| a linearizable read | it is authorized again after its read barrier                               |
+| a write             | the state machine checks its condition (`state/access_conditions.py`)       |
+| an RPC              | a recent read barrier, unless it is exempt (`policy/barriers.py`)           |
+| a denial            | a read barrier; if that fails, the denial is sent as unconfirmed            |
+
+The administrator's token needs none, because no command can revoke it.
+"""
 
 from __future__ import annotations
 
+import math
 import sqlite3
-from collections.abc import Mapping
+import time
+from collections.abc import Iterable, Mapping
 from functools import partial
 
 import msgspec
 
 from raftos.consensus.base import Consensus
-from raftos.errors import Denied, RaftosError, Unauthorized
+from raftos.errors import Denied, NotReady, RaftosError, Unauthorized, Unavailable
 from raftos.levels import AUTHORITY_LINKS_SINCE
 from raftos.member.auth.credentials import Credentials
 from raftos.member.policy import roles
+from raftos.member.policy.barriers import needs_barrier
 from raftos.member.policy.events import Read
 from raftos.member.policy.rules import PUBLIC, Rule
 from raftos.rpc.base import MEMBER, Identity
 from raftos.security.keys import login_of
+from raftos.state.command import AccessCondition
+from raftos.state.domains.access import USER_ROLES
 from raftos.state.domains.tasks import owners
 from raftos.state.tally import enabled_level
+
+RECENT_BARRIER_S = 1.8
+"""Below the two seconds that docs/guarantees.md promises, because clocks run at different rates."""
+CONFIRM_DENIAL_S = 1.0
+"""How long a denial waits for its read barrier."""
+ACCESS_CHANGED = "the access of this login has just changed; retry"
 
 _GIVES_ACCESS = {
     *roles.AUDITED,
@@ -37,9 +60,12 @@ _GIVES_ACCESS = {
 
 
 class Authorizer:
-    """`read` reads a few rows of this member's state."""
+    """`read` reads a few rows of the state of this member, whose name is `node`."""
 
-    def __init__(self, credentials: Credentials, consensus: Consensus, read: Read) -> None:
+    def __init__(self, credentials: Credentials, consensus: Consensus, read: Read, node: str) -> None:
+        self._node = node
+        self._barrier_began_s = -math.inf
+        """This member has applied every write that was acknowledged before this time."""
         self._credentials = credentials
         self._consensus = consensus
         self._read = read
@@ -101,10 +127,7 @@ class Authorizer:
             return PUBLIC
         if who.role is None:
             raise Unauthorized("this request requires a token")
-        if who.expires_ms is not None and who.expires_ms <= self._consensus.cluster_time_ms():
-            raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
-        if who.attempt and not self._read(partial(owners.is_running, attempt=who.attempt)):
-            raise Unauthorized("this task credential is no longer valid: its attempt has ended")
+        self.require_unexpired(who)
         self.used_tokens.add(who.token)
         if internal:
             raise Denied("this command is internal: only members propose it")
@@ -121,23 +144,84 @@ class Authorizer:
             rule.check(who, request)
         return rule
 
-    def still_allow(self, who: Identity, name: str, request: msgspec.Struct | None = None) -> Identity:
-        """Recheck the caller of a stream, and return its current identity. Raises as `allow`, NotReady."""
+    def require_unexpired(self, who: Identity) -> None:
+        """Raise Unauthorized if the credential has expired, or its task's attempt has ended."""
+        if who.expires_ms is not None and who.expires_ms <= self._consensus.cluster_time_ms():
+            raise Unauthorized("this token has expired; log in again, or ask an admin for another one")
+        if who.attempt and not self._read(partial(owners.is_running, attempt=who.attempt)):
+            raise Unauthorized("this task credential is no longer valid: its attempt has ended")
+
+    def current(self, who: Identity) -> Identity:
+        """Return the caller with its latest role and grants. Raises Unauthorized, NotReady."""
+        if who.is_holder and not who.old_secret:
+            return who
         known = self._credentials.refresh(who)
         if known is None:
+            self.require_unexpired(who)  # That error is more precise.
             raise Unauthorized(
                 "this login is no longer valid; log in again, or ask an admin for another token"
             )
+        return known
+
+    def still_allow(self, who: Identity, name: str, request: msgspec.Struct | None = None) -> Identity:
+        """Check a caller again, and return its current identity. Raises as `allow`, NotReady."""
+        known = self.current(who)
         self.allow(known, name, request)
         return known
 
-    async def authorize(self, who: Identity, name: str, request: msgspec.Struct, deadline: float) -> None:
-        """Fully authorize an RPC, including its rule's lookup. Raises Unauthorized, Denied, Unavailable."""
+    def condition_for(self, who: Identity) -> AccessCondition:
+        """Return the condition for the writes of an identity that `current` has just returned."""
+        return AccessCondition(self._credentials.changes, who.attempt)
+
+    async def authorize(self, who: Identity, name: str, request: msgspec.Struct, deadline: float) -> Identity:
+        """Fully authorize an RPC, and return the current identity. Raises as `allow`, Unavailable."""
         rule = self.allow(who, name, request)
         if who.old_secret and name in _GIVES_ACCESS:
             await self.confirm_secret(who.old_secret, deadline)
+        if not who.is_holder and needs_barrier(name, request, self._node):
+            if time.monotonic() > self._barrier_began_s + RECENT_BARRIER_S:
+                await self.catch_up(deadline)
+            who = self.current(who)
+            rule = self.allow(who, name, request)
         if rule.lookup and (errors := await self.look_up(who, {0: (rule, request)}, deadline)):
             raise errors[0]
+        return who
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether `catch_up` has succeeded since this member started."""
+        return self._barrier_began_s > -math.inf
+
+    async def catch_up(self, deadline: float) -> None:
+        """Pass a read barrier, and remember when it began. Raises Unavailable."""
+        began_s = time.monotonic()
+        await self._consensus.read_barrier(deadline)
+        self._barrier_began_s = max(self._barrier_began_s, began_s)
+
+    async def confirm_denials(self, who: Identity, errors: Iterable[object], deadline: float) -> bool:
+        """Try to catch up, and mark the denials among `errors`. Return whether the caller's access changed.
+
+        It uses at most half of the time that is left, so that the rest of a batch can still be served.
+        """
+        denials = [error for error in errors if isinstance(error, Denied) and error.is_confirmed is None]
+        if not denials or who.is_holder or who.role not in USER_ROLES:
+            return False
+        now_s = time.monotonic()
+        is_confirmed = True
+        try:
+            await self.catch_up(now_s + min(CONFIRM_DENIAL_S, (deadline - now_s) / 2))
+            if self._credentials.refresh(who) != who:
+                return True
+        except Unavailable:
+            is_confirmed = False
+        for denial in denials:
+            denial.is_confirmed = is_confirmed
+        return False
+
+    async def confirmed(self, who: Identity, error: RaftosError, deadline: float = math.inf) -> RaftosError:
+        """Return the error to send for a failed request. An outdated denial becomes NotReady."""
+        has_changed = await self.confirm_denials(who, [error], deadline)
+        return NotReady(ACCESS_CHANGED) if has_changed else error
 
     async def confirm_secret(self, secret_id: str, deadline: float) -> None:
         """Catch up, and raise Unauthorized if that retires this cluster secret. Raises Unavailable."""
@@ -163,8 +247,8 @@ class Authorizer:
         if not requests:
             return errors
         try:
-            await self._consensus.read_barrier(deadline)
-            who = self._credentials.refresh(who) or who  # This member may just have applied a new grant.
+            await self.catch_up(deadline)
+            who = self.current(who)  # This member may just have applied a new grant.
             self._read(run)
         except RaftosError as error:
             return dict.fromkeys(requests, error)

@@ -75,7 +75,9 @@ class Credentials:
         self._identities: dict[str, Identity] = {}
         self._signers: dict[str, tuple[Identity, tuple[str, ...]]] = {}
         self._by_id: dict[str, Identity] = {}
-        self._changes = -1
+        self._refreshed: dict[Identity, Identity] = {}
+        self.changes = -1
+        """The state's count of access changes, which the cached identities reflect."""
         self._listeners: list[Callable[[], object]] = []
 
     def _derive_from(self, secrets: Sequence[bytes]) -> None:
@@ -138,13 +140,14 @@ class Credentials:
 
         `changes` is the state's running count of access changes.
         """
-        if changes != self._changes:
-            self._changes = changes
+        if changes != self.changes:
+            self.changes = changes
             self._invalidate()
 
     def _invalidate(self) -> None:
         self._identities.clear()
         self._by_id.clear()
+        self._refreshed.clear()
         self._grants.clear()
         self._signers.clear()
         for listener in self._listeners:
@@ -167,13 +170,27 @@ class Credentials:
 
     def refresh(self, who: Identity) -> Identity | None:
         """Return `who` with its current role and permissions, or None if its token expired or was revoked."""
+        current = self._refreshed.get(who)
+        if current is None:
+            current = self._read_again(who)
+            if len(self._refreshed) >= MAX_CACHED:
+                self._refreshed.clear()
+            if current is not None:
+                self._refreshed[who] = current
+        return current
+
+    def _read_again(self, who: Identity) -> Identity | None:
         if who.old_secret and who.old_secret not in self.secret_ids:
             return None
+        if who.invitation and self.find(who.invitation) is not None:
+            return None
         if who.attempt is not None:
-            current = self._task_identity(who.attempt[0], launcher=bool(who.launcher_permissions))
+            current = self._task_identity(who.attempt[0], launcher=who.is_launcher_token)
             if current is None or current.attempt != who.attempt:
                 return None
-            return msgspec.structs.replace(current, old_secret=who.old_secret)
+            return msgspec.structs.replace(
+                current, old_secret=who.old_secret, address=who.address, connection=who.connection
+            )
         if not who.token:
             return self.with_grants(who) if who.principal == ANONYMOUS or who.by_jwt else who
         if (found := self.find(who.token)) is None:
@@ -223,7 +240,9 @@ class Credentials:
         named = frozenset((*found.spec.secrets.values(), *found.spec.secret_files.values()))
         owner = self._identity(found.rights, "")
         who = self.with_grants(
-            msgspec.structs.replace(owner, attempt=(task, found.fencing_token), secrets=named)
+            msgspec.structs.replace(
+                owner, attempt=(task, found.fencing_token), secrets=named, is_launcher_token=launcher
+            )
         )
         if found.grants:
             return _as_launcher(msgspec.structs.replace(who, grants=found.grants), found.spec, task)
@@ -304,7 +323,8 @@ class Credentials:
                 # An invitation (join) token has a stored record only if it was revoked.
                 if self.find(credential.id) is not None:
                     return None
-                return Identity("invitation", "member", expires_ms=until_s * 1000 - self.ahead_ms())
+                expires_ms = until_s * 1000 - self.ahead_ms()
+                return Identity("invitation", "member", expires_ms=expires_ms, invitation=credential.id)
         found = self.find(credential.id)
         if found is None or not hmac.compare_digest(found.hash, keys.hashed(credential)):
             return self._verify_task_credential(credential)

@@ -51,13 +51,14 @@ class SecretService:
             rpc.EXPORT.by(self.export_keys),
         )
 
-    async def set(self, request: rpc.SetSecret, _who: Identity, deadline: float) -> Secret:
+    async def set(self, request: rpc.SetSecret, who: Identity, deadline: float) -> Secret:
         check_secret(request.name, request.value)
         try:
             request_id = None if request.request_id is None else parse_request_id(request.request_id)
         except ValueError:
             raise InvalidInput("`request_id` has to be a version 7 UUID, as text") from None
         await self._catch_up(deadline)
+        self._member.still_allow(who, rpc.SET.name, request)
         if not self._member.read_now(self._cipher.keys):
             await self._add_key(deadline)
         nonce = request_id or os.urandom(REQUEST_ID_BYTES)

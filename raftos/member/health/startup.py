@@ -61,7 +61,7 @@ class Startup:
     async def _obstacle(self, *, is_overdue: bool) -> str | None:
         member = self._member
         try:  # A state that is a few entries behind may lack the uploads, or even this member.
-            await member.consensus.read_barrier(time.monotonic() + CATCH_UP_S)
+            await member.authorizer.catch_up(time.monotonic() + CATCH_UP_S)
         except Unavailable as error:
             if self._is_new_disk or not is_overdue:
                 return f"this member is starting: {error.message}"

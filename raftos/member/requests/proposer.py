@@ -27,11 +27,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 from raftos.consensus.base import Consensus
-from raftos.errors import Expired, Fault, OutcomeUnknown, RaftosError, Unavailable, error_for
+from raftos.errors import Expired, Fault, NotReady, OutcomeUnknown, RaftosError, Unavailable, error_for
 from raftos.member.admission import WRITE_BYTES, AdmissionControl
 from raftos.member.requests.batcher import CallBatcher
 from raftos.rpc.base import MEMBER, Identity
+from raftos.state.access_conditions import OUTDATED
 from raftos.state.command import (
+    AccessCondition,
     Command,
     Failed,
     Rejected,
@@ -63,6 +65,10 @@ Raises RaftosError.
 """
 
 
+class OutdatedAccess(NotReady):
+    """A write was not applied, because its access condition no longer held."""
+
+
 class Proposer:
     """Proposes commands to consensus. All deadlines are `time.monotonic()` seconds."""
 
@@ -75,12 +81,18 @@ class Proposer:
         self._lone_write_in_flight = False
         self._ids = RequestIds()
 
-    async def propose(self, who: Identity, writes: Sequence[Write], deadline: float) -> list[Outcome]:
+    async def propose(
+        self,
+        who: Identity,
+        writes: Sequence[Write],
+        deadline: float,
+        condition: AccessCondition | None = None,
+    ) -> list[Outcome]:
         """Commit commands, and return one outcome for each, in order."""
         asked_at = time.monotonic()
         now_ms = self._consensus.cluster_time_ms()
         requests = [(client_id or self._ids.mint(now_ms), command) for client_id, command in writes]
-        outcomes = await self._propose(who, requests, deadline)
+        outcomes = await self._propose(who, requests, deadline, condition)
         if any(isinstance(outcome, RaftosError) for outcome in outcomes):
             generated = [index for index, (client_id, _) in enumerate(writes) if client_id is None]
             to_retry = await self._stale_id_indexes(requests, outcomes, generated, asked_at, deadline)
@@ -89,7 +101,9 @@ class Proposer:
                 _, command = requests[index]
                 requests[index] = (self._ids.mint(now_ms), command)
             if to_retry:
-                retried = await self._propose(who, [requests[index] for index in to_retry], deadline)
+                retried = await self._propose(
+                    who, [requests[index] for index in to_retry], deadline, condition
+                )
                 for index, outcome in zip(to_retry, retried, strict=True):
                     outcomes[index] = outcome
             for index in generated:
@@ -98,9 +112,13 @@ class Proposer:
         return outcomes
 
     async def _propose(
-        self, who: Identity, requests: Sequence[tuple[bytes, Command]], deadline: float
+        self,
+        who: Identity,
+        requests: Sequence[tuple[bytes, Command]],
+        deadline: float,
+        condition: AccessCondition | None,
     ) -> list[Outcome]:
-        encoded = [encode_request(*request) for request in requests]
+        encoded = [encode_request(request_id, command, condition) for request_id, command in requests]
         last_id, _ = requests[-1]
         is_retry = self._machine.has_result(last_id)
         try:
@@ -177,6 +195,8 @@ def _with_id(outcome: Outcome, request_id: bytes) -> Outcome:
 
 def error_of_result(result: bytes) -> RaftosError:
     """Convert an encoded result other than `Ok` to an error."""
+    if result == OUTDATED:
+        return OutdatedAccess("this member has not applied the latest changes of access; try another member")
     match decode_result(result):
         case Rejected(code=code, message=message):
             return error_for(code, message)

@@ -14,7 +14,7 @@ from functools import partial
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.state.command import Command, Event, Ok, Rejected, Result, tag_of
+from raftos.state.command import Command, Event, LoggedRequest, Ok, Rejected, Result, tag_of
 from raftos.state.compat.messages import released_text
 from raftos.state.domain import Apply, Context
 from raftos.state.domains import cluster, kv, members, quota
@@ -27,7 +27,7 @@ from raftos.state.tally import CLUSTER_LEVEL
 
 ENTRY_MARK = 0x93
 """The first byte of such an entry: a msgpack array of three."""
-decode_entry = msgspec.msgpack.Decoder(tuple[int, int, list[tuple[bytes, msgspec.Raw]]]).decode
+decode_entry = msgspec.msgpack.Decoder(tuple[int, int, list[LoggedRequest]]).decode
 
 _QUOTAS = ("chat.rooms", "kv.keys", "state.bytes")
 _MESSAGES = {

@@ -76,6 +76,8 @@ class Host:
         self.node_id = name
         self.boots = 0
         self.seeds = ()
+        self.given_endpoints = ()
+        """What an agent is started with, instead of the members' endpoints."""
         self.advertised = address
         self.may_be_rejected, self.rejection = False, None
         """Whether the daemon may exit as a copy, and the error with which it last did."""
@@ -112,7 +114,8 @@ class Cluster:
         return self.hosts[-1]
 
     def client(self, *members, **options):
-        return AsyncClient([host.endpoint for host in members or self.members], **{"token": TOKEN, **options})
+        endpoints = [host.endpoint for host in members or self.members]
+        return AsyncClient(**{"endpoints": endpoints, "token": TOKEN, **options})
 
     def spawn(self, name, coroutine):
         """Run a coroutine on a new host, and return the host."""
@@ -223,7 +226,7 @@ class Cluster:
                 await asyncio.shield(driver.failed)
 
     async def _run_agent(self, host, folder):
-        endpoints = tuple(member.endpoint for member in self.members)
+        endpoints = host.given_endpoints or tuple(member.endpoint for member in self.members)
         await serve_tasks(
             AgentConfig(**_identity(host, folder), endpoints=endpoints, token=TOKEN), folder / "agent.json"
         )

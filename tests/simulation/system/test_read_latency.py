@@ -28,8 +28,8 @@ def test_read_returns_before_earlier_writes_whose_sync_is_held(writes):
                 host.sync_s = HELD_SYNC_S
             held = []
             for _ in range(writes):
-                await asyncio.sleep(0.002)
                 held.append(asyncio.create_task(client.kv.put("written", "new")))
+                await asyncio.sleep(0.002)
 
             item = await asyncio.create_task(client.kv.get("read"))
 
@@ -37,6 +37,16 @@ def test_read_returns_before_earlier_writes_whose_sync_is_held(writes):
             assert not any(write.done() for write in held)
             await asyncio.gather(*held)
             assert (await client.kv.get("written")).version == writes
+
+    simulate(scenario)
+
+
+def test_get_sees_a_slow_put_of_the_same_loop_iteration():
+    async def scenario(cluster):
+        async with cluster.client(cluster.followers()[0]) as client:
+            await write_for_a_while(cluster, client, SLOW_SYNC_S)
+            _, item = await asyncio.gather(client.kv.put("read", "new"), client.kv.get("read"))
+        assert item.value == b"new"
 
     simulate(scenario)
 

@@ -67,7 +67,7 @@ async def test_every_form_of_a_token_follows_demotion_and_revocation(tmp_path):
 async def test_credential_limits_apply_even_to_an_admin(tmp_path, monkeypatch):
     async with Api(tmp_path) as api:
         monkeypatch.setattr(api.consensus, "cluster_time_ms", lambda: 1000)
-        authorizer = Authorizer(api.member.credentials, api.consensus, api.member.read_now)
+        authorizer = Authorizer(api.member.credentials, api.consensus, api.member.read_now, "n1")
         admin = replace(ANN, role="admin", expires_ms=1001)
         for limit, name, error in (
             ({"expires_ms": 1000}, "kv.get", Unauthorized),

@@ -101,7 +101,7 @@ def test_batch_is_resent_only_if_nothing_was_written(tmp_path, monkeypatch, faul
         async def without_batches(self, who, name, *rest):
             if (fault, name) == ("old member", "files.put_many"):
                 raise NotEnabled(fault)
-            await authorize(self, who, name, *rest)
+            return await authorize(self, who, name, *rest)
 
         monkeypatch.setattr(api.files.uploads, "receive", faulty)
         monkeypatch.setattr(Authorizer, "authorize", without_batches)

@@ -72,6 +72,8 @@ class Call:
         self.task: asyncio.Task[None]
         self.is_stream = False
         """Whether the call lasts until the client ends it."""
+        self.is_unavailable = False
+        """Whether another member may serve the call, even if its status is not UNAVAILABLE."""
         self.is_half_closed = False
         self.has_sent_headers = False
         self.status: tuple[int, str] | None = None

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
 from urllib.parse import quote
@@ -20,6 +21,7 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
+from hyperframe.frame import GoAwayFrame
 
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE
 from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, Slots, StatusError
@@ -96,7 +98,16 @@ class _Server(H2Connection):
 
 
 class Http2Connection:
-    def __init__(self, application: Application, transport: asyncio.Transport, remote: str) -> None:
+    def __init__(
+        self,
+        application: Application,
+        transport: asyncio.Transport,
+        remote: str,
+        should_dismiss: Callable[[], bool],
+    ) -> None:
+        self._should_dismiss = should_dismiss
+        self._last_stream_id: int | None = None
+        """Once a graceful GOAWAY was sent, the last stream that is served."""
         self.remote = remote
         self.certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
         """The client's verified certificate."""
@@ -268,6 +279,8 @@ class Http2Connection:
             self._control_frames = max(0, self._control_frames - 2)
         if call.status is not None:
             code, message = call.status
+            if (code == UNAVAILABLE or call.is_unavailable) and self._should_dismiss():
+                self._send_goaway()  # Before the status, so that the client's retry takes a new connection.
             trailers = [*(() if call.has_sent_headers else _RESPONSE), (b"grpc-status", b"%d" % code)]
             if message:
                 trailers.append((b"grpc-message", quote(message[:1_000], " :;,()").encode()))
@@ -277,6 +290,14 @@ class Http2Connection:
             h2.ended_streams += 1
             self._drop(call)
         return sent_bytes
+
+    def _send_goaway(self) -> None:
+        """Accept no further calls, and let the others finish. h2's own GOAWAY would end them."""
+        if not self._is_stopping:
+            self._is_stopping = True
+            self._last_stream_id = self._h2.highest_inbound_stream_id
+            self._output += self._h2.data_to_send()
+            self._output += GoAwayFrame(last_stream_id=self._last_stream_id).serialize()
 
     def pause_writing(self) -> None:
         self._is_writing_paused = True
@@ -300,6 +321,8 @@ class Http2Connection:
         self._control_frames = max(0, self._control_frames - CONTROL_FRAMES_PER_S)
         if now_s - self.input_s > SILENT_S:
             self._transport.abort()
+        elif self._last_stream_id is not None and not self._calls:
+            self._close(ErrorCodes.NO_ERROR)
         elif now_s - self.input_s > PING_AFTER_S and not self._has_pinged and not self._is_closed:
             self._has_pinged = True
             self._h2.ping(bytes(8))
@@ -325,7 +348,7 @@ class Http2Connection:
 
     def _close(self, code: ErrorCodes) -> None:
         if not self._is_closed:
-            self._h2.close_connection(code)
+            self._h2.close_connection(code, last_stream_id=self._last_stream_id)
             self._transport.write(self._output + self._h2.data_to_send())
             self._transport.close()
             self.connection_lost()

@@ -14,6 +14,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftos.api.http.buffered_body import SMALL_BYTES
+from raftos.api.http.responses import calls_for_failover
 from raftos.common.fair_queue import FairQueue, Ticket
 from raftos.errors import Denied, InvalidInput, RaftosError, TooLarge, Unauthorized
 from raftos.gateways.etcd import errors, wire
@@ -134,11 +135,11 @@ class GrpcGateway:
         if name in _READS:
             call.slots = call.connection.read_slots
         deadline = call.arrived_s + min(MAX_DEADLINE_S, _timeout_s(call, DEADLINE_S))
+        who = Identity("", address=call.connection.remote)
         try:
             if _requires_leader(call) and self._has_lost_leader():
                 raise NoLeader(errors.NO_LEADER)
             if name == "Auth/Authenticate":
-                who = Identity("", address=call.connection.remote)
                 await self._serve_unary(call, self.methods[name], who, deadline, MAX_LOGIN_BYTES)
                 return
             who = await self._identify(call, deadline)
@@ -152,7 +153,9 @@ class GrpcGateway:
         except RaftosError as error:
             if isinstance(error, Unauthorized | Denied):
                 self._service.refusals.note("credential", call.connection.remote, error.message)
-            raise StatusError(*errors.status_of(error)) from None
+            confirmed = await self._member.authorizer.confirmed(who, error, deadline)
+            call.is_unavailable = calls_for_failover(confirmed)
+            raise StatusError(*errors.status_of(confirmed)) from None
 
     def check(self, call: Call) -> None:
         if self._has_lost_leader():

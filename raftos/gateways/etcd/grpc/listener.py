@@ -33,7 +33,7 @@ class DualConnection(Connection):
                 return
             self._first_bytes = None
             if data.startswith(_PREFACE) and self._grpc is not None:
-                self._http2 = Http2Connection(self._grpc, self._transport, self.remote)
+                self._http2 = Http2Connection(self._grpc, self._transport, self.remote, self.should_dismiss)
         if self._http2:
             self._http2.data_received(data)
         else:

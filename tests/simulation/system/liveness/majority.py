@@ -7,8 +7,9 @@ import itertools
 from contextlib import asynccontextmanager, suppress
 
 from raftos.errors import Expired, RaftosError, Unavailable
-from tests.simulation.system import faults
+from tests.simulation.system import faults, one_address
 from tests.simulation.system.liveness import followers
+from tests.simulation.system.liveness.access_changes import AccessChanges
 from tests.simulation.system.replicas import Replicas
 from tests.simulation.system.workloads import FOREVER, LARGE_BYTES, Keys, durable_replicas
 
@@ -37,6 +38,10 @@ class WorkingMajority:
         self._broken = []
         self._replicas = Replicas(cluster) if has_replicas else None
         self._workloads = [Keys(cluster), self._replicas] if has_replicas else [Keys(cluster)]
+        self._access = AccessChanges(cluster)
+        self._balancer = one_address.Balancer(cluster)
+        self._name = one_address.shared_name(cluster)
+        self._token = None
         self._files = {}
         self._numbers = itertools.count()
         self._is_settled = False
@@ -44,8 +49,24 @@ class WorkingMajority:
 
     async def run(self):
         cluster = self._cluster
+        agent = cluster.agents[-1]
+        address = self._random.choice((self._balancer.endpoint, self._name))
+        cluster.kill(agent)
+        agent.given_endpoints = (address,)
+        cluster.boot(agent)
+        # An agent learns the members' own addresses. Behind the balancer, it cannot reach them.
+        hidden = cluster.members if address == self._balancer.endpoint else []
+        with cluster.network.delayed([agent], hidden):
+            await self._run_faults()
+
+    async def _run_faults(self):
+        cluster = self._cluster
         await self._prepare()
-        old_clients = [cluster.spawn(f"old{number}", self._run_old_client(number)) for number in range(2)]
+        routes = (self._listed_members(), [self._balancer.endpoint], [self._name])
+        old_clients = [
+            cluster.spawn(f"old{number}", self._run_old_client(number, endpoints))
+            for number, endpoints in enumerate(routes)
+        ]
         await asyncio.sleep(0.2)
         await faults.inject(cluster, [*cluster.nodes, *old_clients], RANDOM_FAULTS_S)
         await asyncio.sleep(self._random.choice((0.1, 0.1, 2)))
@@ -63,12 +84,15 @@ class WorkingMajority:
             async with self._new_client() as client:
                 for workload in self._workloads:
                     await workload.verify(client)
+                await self._access.verify(client)
 
     async def _prepare(self):
         async with self._cluster.client() as client:
             for workload in self._workloads:
                 await workload.prepare(client)
             await followers.prepare(client)
+            await self._access.prepare(client)
+            self._token = (await client.access.create_token("admin", name="old")).token
             for agent in self._cluster.agents:
                 await client.tasks.submit(FOREVER, cpu=0.1, where={"node": agent.name}, losses=9)
         for number, copies in enumerate((1, 2, 3, 3)):
@@ -89,11 +113,16 @@ class WorkingMajority:
     def _majority(self):
         return [member for member in self._cluster.members if member not in self._broken]
 
-    def _new_client(self, **options):
+    def _listed_members(self):
         members = self._random.sample(self._cluster.members, len(self._cluster.members))
         if self._random.random() < 0.7:
             members.sort(key=lambda member: member not in self._broken)
-        return self._cluster.client(*members, **options)
+        return [member.endpoint for member in members]
+
+    def _new_client(self, **options):
+        routes = (self._listed_members(), [self._balancer.endpoint], [self._name])
+        [endpoints] = self._random.choices(routes, weights=(2, 1, 1))
+        return self._cluster.client(endpoints=endpoints, **options)
 
     @asynccontextmanager
     async def _within(self, limit_s, what):
@@ -105,9 +134,9 @@ class WorkingMajority:
             self._require(False, f"not served within {limit_s} s while {cause}: {what}: {error!r}")
             raise
 
-    async def _run_old_client(self, number):
+    async def _run_old_client(self, number, endpoints):
         async with (
-            self._new_client() as client,
+            self._cluster.client(endpoints=endpoints, token=self._token) as client,
             followers.Followers(self._runtime).running(client) as following,
         ):
             while not self._is_settled:
@@ -137,6 +166,7 @@ class WorkingMajority:
             run(self._check_keys),
             run(self._check_keys_beside_stale_reads),
             run(self._check_lock),
+            run(self._check_access),
             run(self._check_new_followers),
             run(self._check_status),
             run(self._check_long_rpc),
@@ -153,6 +183,16 @@ class WorkingMajority:
         for workload in self._workloads:
             async with self._within(CALL_S, f"a read and a write of {type(workload).__name__}"):
                 await workload.step(client, f"client{next(self._numbers)}")
+
+    async def _check_access(self, admin):
+        async with self._within(CALL_S, "a change of access"):
+            await self._access.change(admin)
+        async with (
+            self._new_client(token=self._access.regranted.token) as client,
+            self._within(CALL_S, "a new grant"),
+        ):
+            await self._access.check_grant(client)
+        await self._access.check_refusals()
 
     async def _check_waiting_replica(self, client):
         async with self._new_client() as writer, self._within(CALL_S + DELIVERY_S, "a waiting replica"):

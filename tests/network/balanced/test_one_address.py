@@ -1,0 +1,89 @@
+"""Unmodified clients behind HAProxy, or at one DNS name, while each member in turn is cut off."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness.hosts import RAFTOS
+from tests.compat.releases import build
+from tests.network.balanced.hosts import CLIENTS, ETCD, balanced_site, count
+from tests.network.sites import MEMBERS
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
+
+HERE = Path(__file__).parent
+PROGRAMS = HERE / "programs.py"
+PASSWORD = "a password for etcd"
+ROUNDS = 32
+"""These take longer than the TTL of a lock or a lease."""
+PREPARE = f"""
+import pathlib, raftos
+with raftos.Client() as client:
+    client.files.mkdir("/shared")
+    client.access.put_user("app", "user", password="{PASSWORD}")
+    pathlib.Path("ca.pem").write_text(client.access.authority())
+    keys = client.access.s3_keys()
+    print(keys.access_key, keys.secret_key)
+"""
+
+
+@pytest.fixture
+def site(tmp_path):
+    with balanced_site(tmp_path) as made:
+        yield made
+
+
+def build_etcd_program(folder):
+    program = folder / "etcd_program"
+    variables = os.environ | {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode"}
+    subprocess.run(["go", "build", "-o", program, HERE / "etcd_program.go"], env=variables, check=True)
+    return program
+
+
+def wait_for_rounds(programs, rounds):
+    targets = {program: count(program, "served") + rounds for program in programs}
+    for program, target in targets.items():
+        wait_until(
+            f"{program.output.stem} is served", lambda p=program, t=target: count(p, "served") >= t, 90
+        )
+
+
+def test_programs_behind_haproxy_outlast_each_member(site, tmp_path):
+    released_python = build("dc556d9", tmp_path / "release").bin / "python"
+    etcd_program = build_etcd_program(tmp_path)
+    access_key, secret_key = site.output_of(sys.executable, "-c", PREPARE).split()
+    site.variables |= {
+        "ACCESS_KEY": access_key,
+        "SECRET_KEY": secret_key,
+        "SSL_CERT_FILE": str(tmp_path / "ca.pem"),
+    }
+    mounted = tmp_path / "mounted"
+    mounted.mkdir()
+    site.launch("mounting", RAFTOS, "fs", "mount", "/shared", mounted)
+    wait_until("it is mounted", mounted.is_mount, 60)
+    retrying = [
+        site.launch("sdk", sys.executable, PROGRAMS, "sdk", "current"),
+        site.launch("released-sdk", released_python, PROGRAMS, "sdk", "released"),
+        site.launch("boto3", sys.executable, PROGRAMS, "s3", "object"),
+        site.launch("mount", sys.executable, PROGRAMS, "mount", mounted),
+    ]
+    etcd = site.launch("etcd", etcd_program, ETCD, "app", PASSWORD, "key")
+    wait_for_rounds([*retrying, etcd], 2)
+    for name in MEMBERS:
+        with site.cut_off(name):
+            wait_for_rounds([*retrying, etcd], ROUNDS)
+        site.wait_until_healthy()
+    for program in retrying:
+        assert count(program, "failed") == 0, program.output.read_text()
+    # etcd's client repeats no write that may have been applied, as the one in flight at a cut.
+    assert count(etcd, "failed") <= 2 * len(MEMBERS), etcd.output.read_text()
+
+
+def test_name_works_while_its_first_address_is_silent_or_cut_off(site):
+    for others in ([CLIENTS], MEMBERS):
+        with site.cut_off("n1", others):
+            site.put_at_name()
