@@ -74,7 +74,7 @@ def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connecti
     for work in _active_work(db, owned):
         if reason := _refusal(db, work, heir):
             obstacles.append(
-                f"The {work.item} could not run: {reason}. Choose an admin instead, or first run "
+                f"The {work.item} could not run: {reason}. An admin must own it, or stop it with "
                 f"`{_HALT_COMMANDS[work.item.kind]} {work.item.name}`."
             )
         elif needed := _missing_grants(work, request.heir, grants):
@@ -169,4 +169,4 @@ def _grant_advice(db: sqlite3.Connection, principal: str, missing: Sequence[tupl
     attached = [listed.default, name] if principal in listed.with_default else [name]
     commands = [f"`raftos policy set {name} {options}`"]
     commands += [f"`raftos policy attach {each} {shlex.quote(principal)}`" for each in attached]
-    return f"To grant that, run {' and '.join(commands)}. Then repeat the transfer."
+    return f"To grant that, run {' and '.join(commands)}."
