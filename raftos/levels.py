@@ -64,6 +64,7 @@ never falls.
 |       |         | the logs and snapshots of replicated classes                                      |
 | 11    | 0.10.0  | a command is rejected if access has changed since a member authorized it          |
 |       |         | `tasks.retry` ends the wait of a pending retry                                    |
+|       |         | a chat room records the revision that created it                                  |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -195,6 +196,9 @@ expiry.
 
 SEARCH_TERMS_SINCE = 5
 """The feature level from which chat is indexed by raftos's own terms, which cover every script."""
+
+ROOM_REVISIONS_SINCE = 11
+"""The feature level from which a chat room records the revision that created it."""
 
 ROOM_CHANGES_SINCE = 5
 """The feature level from which a chat room can be deleted, and its retention changed."""

@@ -73,6 +73,9 @@ _TRIMMED = tag_of(RoomTrimmed)
 _POSTED = tag_of(MessagePosted)
 _CHANGED = (tag_of(MessageEdited), tag_of(MessageRedacted))
 _DELETED = tag_of(RoomDeleted)
+_MISSED_CHANGES = (
+    "%s: may have missed edits or redactions up to #%d while disconnected; read the history again"
+)
 _log = logging.getLogger(__name__)
 
 Heard: TypeAlias = News[Message]
@@ -97,6 +100,12 @@ def _report_gap(page: Messages, after: int, on_gap: OnGap, before: int | None = 
     last = min(page.first, before or MAX_INTEGER) - 1
     if last > after:
         (on_gap or _log.warning)(Gap(page.room, after + 1, last))
+
+
+def _require_same_room(page: Messages, created_revision: int | None) -> None:
+    """Raise NotFound if a page is from a newer room than the previous page, whose revision is given."""
+    if created_revision is not None and page.created_revision > created_revision:
+        raise NotFound(f"the room {page.room!r} was deleted, and a new room has its name")
 
 
 class _RoomBookmark(Bookmark, frozen=True):
@@ -229,11 +238,14 @@ class AsyncChat:
             after = await self._sequence_before_last(room, last, after, before, stale=stale)
         left = limit
         has_position = since is not None
+        created_revision = None
         while left is None or left > 0:
             size = MAX_ROWS if left is None else min(left, MAX_ROWS)
             page = await self.page(
                 room, since=after, before=before, since_ms=since_ms, limit=size, stale=stale
             )
+            _require_same_room(page, created_revision)
+            created_revision = page.created_revision
             if has_position:
                 _report_gap(page, after, on_gap, before)
             has_position = True
@@ -308,7 +320,7 @@ class AsyncChat:
         repeating messages, and retries indefinitely or until no member has been reachable for `give_up_s`
         seconds. `on_gap` is as for `history`. Raises NotFound, also when the room is deleted,
         InvalidInput if a restore has replaced delivered messages, and with `give_up_s`, NoQuorum and
-        Unreachable.
+        Unreachable. With `changes`, it logs a warning if it was disconnected for too long to learn of all.
         """
         source = RoomSource(
             self._core,
@@ -348,6 +360,8 @@ class RoomSource:
         """The sequence of the last delivered message; None until the starting point is known."""
         self._mark: Message | None = None
         """The message at `_last`, which reveals a restore that has reused its sequence."""
+        self._created_revision: int | None = None
+        """Identifies the room among those of the same name; None until it was read."""
         self._may_be_restored = False
         self._began = False
         self._behind = False
@@ -395,6 +409,8 @@ class RoomSource:
         try:
             updates = await self._events.step()
         except Compacted:
+            if self._wants_changes and self._was_read and self._last:
+                _log.warning(_MISSED_CHANGES, self._room, self._last)
             self._may_be_restored = True
             self._events = self._follow()
             self._began = False
@@ -484,6 +500,7 @@ class RoomSource:
         if page is not None:
             items += page.items
             self._mark = mark
+            self._created_revision = page.created_revision
             self._may_be_restored = False
             self._last = page.items[-1].sequence if page.more else page.last
             self._behind = page.more
@@ -510,10 +527,15 @@ class RoomSource:
             return marker
         return _RoomBookmark(self._last or 0, marker.member, marker.age_ms, marker.position)
 
+    async def _page(self, since: int, before: int | None = None) -> Messages:
+        page = await self._chat.page(self._room, since=since, before=before)
+        _require_same_room(page, self._created_revision)
+        return page
+
     async def _read_new(self) -> Messages:
         if self._last is None:
-            return await self._chat.page(self._room, since=MAX_INTEGER)
-        page = await self._chat.page(self._room, since=self._last)
+            return await self._page(since=MAX_INTEGER)
+        page = await self._page(since=self._last)
         if self._mark and (self._may_be_restored or page.last < self._last):
             found = await self._message(self._mark.sequence)
             if page.last < self._last or (found and found.sent_at != self._mark.sent_at):
@@ -531,7 +553,7 @@ class RoomSource:
         return self._mark if self._was_read or not page.last else await self._message(page.last)
 
     async def _message(self, sequence: int) -> Message | None:
-        page = await self._chat.page(self._room, since=sequence - 1, before=sequence + 1)
+        page = await self._page(since=sequence - 1, before=sequence + 1)
         return page.items[0] if page.items else None
 
     async def _read_changed(self) -> list[Message]:

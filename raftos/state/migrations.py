@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import format12, format13, level6, level7, level8, level9, level10
+from raftos.state import format12, format13, level6, level7, level8, level9, level10, level11
 from raftos.state.tally import enabled_level
 
 Action = str | Callable[[sqlite3.Connection], None]
@@ -61,6 +61,7 @@ MIGRATIONS: Sequence[Migration] = (
     Migration(13, 8, level8.ACTIONS),
     Migration(13, 9, level9.ACTIONS),
     Migration(13, 10, level10.ACTIONS),
+    Migration(13, 11, level11.ACTIONS),
 )
 
 FROM_FIRST_RELEASE = """

@@ -256,6 +256,36 @@ async def test_follow_resumes_without_a_gap_after_disconnect(
         assert await take(messages, 1) == [(140, "live again")]
 
 
+@pytest.mark.parametrize("changes", [False, True])
+async def test_follower_of_changes_warns_if_their_events_are_compacted(monkeypatch, caplog, changes):
+    monkeypatch.setattr(events, "KEEP_REVISIONS", 5)
+    async with client_of_room() as client, client.chat.follow("r", since=0, changes=changes) as messages:
+        await client.chat.send("r", "secret")
+        await take(messages, 1)
+        room_of(messages)._events._disconnect()
+        await client.chat.redact("r", 1)
+        await post_numbers(client, 138)
+        await take(messages, 138)
+    assert ("may have missed edits or redactions up to #1 " in caplog.text) == changes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reader", ["follow", "history"])
+@pytest.mark.parametrize("new_messages", [3, 1200])
+async def test_reader_never_continues_in_a_new_room_of_the_same_name(reader, new_messages):
+    async with client_of_room() as client:
+        await asyncio.gather(*(client.chat.send("r", "old") for _ in range(1100)))
+        messages = getattr(client.chat, reader)("r", since=0)
+        await anext(messages)
+        await client.chat.delete("r")
+        await client.chat.create("r")
+        await asyncio.gather(*(client.chat.send("r", "new") for _ in range(new_messages)))
+        for _ in range(999):
+            assert (await anext(messages)).text == "old"
+        with pytest.raises(NotFound):
+            await anext(messages)
+
+
 async def test_news_includes_bookmarks_and_interruptions() -> None:
     async with client_of_room() as client, client.chat.follow("r", since=0) as messages:
         await post_in_order(client, ["first"])

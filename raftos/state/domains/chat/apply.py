@@ -6,7 +6,13 @@ import sqlite3
 from itertools import takewhile
 from typing import Any, NamedTuple
 
-from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, SEARCH_TERMS_SINCE, SPELLINGS_SINCE
+from raftos.levels import (
+    POLICIES_SINCE,
+    ROOM_CHANGES_SINCE,
+    ROOM_REVISIONS_SINCE,
+    SEARCH_TERMS_SINCE,
+    SPELLINGS_SINCE,
+)
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -55,7 +61,11 @@ SPELLINGS = FoldedText("chat_spellings", _TEXTS, tally="chat.spellings", has_spe
 """Each index replaces the earlier ones, which are kept current until it has caught up, and then emptied."""
 ROOM_BY_NAME = "SELECT number, last, trimmed, archived, keep_messages, keep_ms FROM chat_rooms WHERE room = ?"
 
-_CREATE = "INSERT INTO chat_rooms VALUES (?, ?, 0, 0, 0, NULL, FALSE, ?, ?)"
+_CREATE = """
+    INSERT INTO chat_rooms (number, room, last, trimmed, oldest_ms, archived, keep_messages, keep_ms)
+    VALUES (?, ?, 0, 0, 0, FALSE, ?, ?)
+"""
+_SET_CREATED = "UPDATE chat_rooms SET created_revision = ? WHERE number = ?"
 _LAST_NUMBER = """
     SELECT max(
         ifnull((SELECT max(number) FROM chat_rooms), 0), ifnull((SELECT max(number) FROM chat_deleted), 0)
@@ -133,6 +143,8 @@ def apply_create(db: sqlite3.Connection, command: Create, context: Context) -> R
     context.counts[ROOMS] += 1
     context.counts[STATE_BYTES] += ROW_BYTES + len(command.room.encode())
     context.emit(RoomCreated(command.room))
+    if context.level >= ROOM_REVISIONS_SINCE:
+        context.run(_SET_CREATED, (context.revision, number))
     return Ok(RoomChanged(command.room, context.revision))
 
 

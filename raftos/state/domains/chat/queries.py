@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from raftos.errors import NotFound
-from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE
+from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, ROOM_REVISIONS_SINCE
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.command import Command
 from raftos.state.domains.chat.apply import ROOM_BY_NAME, indexes, missing
@@ -65,7 +65,7 @@ _OLDER = """
     ) SELECT max(low) FROM halves
 """
 _HISTORY = f"""
-    SELECT trimmed + 1, last, {_COLUMNS} FROM chat_rooms LEFT JOIN chat_messages
+    SELECT trimmed + 1, last, {{created}}, {_COLUMNS} FROM chat_rooms LEFT JOIN chat_messages
     ON chat_messages.room = number AND sequence > {{}} AND sequence < :before
     WHERE chat_rooms.room = :room ORDER BY sequence {{}} LIMIT :limit
 """  # noqa: S608 - constants only
@@ -114,15 +114,18 @@ def history(db: sqlite3.Connection, query: History) -> Messages:
         after = f"max(:since, ({_OLDER}))"
         conditions["since_ms"] = cluster_time_of(db, query.since_ms)
     order = "ASC" if query.last is None else "DESC"
-    rows = db.execute(_HISTORY.format(after, order, login=_login_column(db)), conditions)
+    created = "created_revision" if enabled_level(db) >= ROOM_REVISIONS_SINCE else "0"
+    rows = db.execute(_HISTORY.format(after, order, created=created, login=_login_column(db)), conditions)
     row = rows.fetchone()
     if row is None:
         raise NotFound(missing(query.room).message)
-    first, last, sequence, *_ = row
+    first, last, created_revision, sequence, *_ = row
     kept = [] if sequence is None else until(MAX_PAGE_BYTES, chain([row], islice(rows, limit - 1)))
-    items = [Message(**_fields(each[2:])) for each in kept]
+    items = [Message(**_fields(each[3:])) for each in kept]
     more = rows.fetchone() is not None
-    return Messages(query.room, items if query.last is None else items[::-1], more, first, last)
+    return Messages(
+        query.room, items if query.last is None else items[::-1], more, first, last, created_revision
+    )
 
 
 def message_of(db: sqlite3.Connection, posted: Mapping[str, Any], revision: int) -> bytes | None:

@@ -455,7 +455,7 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True):
         return "" if self.login == self.sender else f" (via {self.login})"
 
 
-class Messages(msgspec.Struct, frozen=True):
+class Messages(msgspec.Struct, frozen=True, omit_defaults=True):
     """A page of a room's messages, and the room's range of sequence numbers.
 
     `more` is true if further messages match: after the last item or, if the newest were requested, before the
@@ -467,6 +467,9 @@ class Messages(msgspec.Struct, frozen=True):
     more: bool
     first: int
     last: int
+    created_revision: Annotated[
+        int, described("Distinguishes rooms of the same name; absent for rooms from before feature level 11.")
+    ] = 0
 
 
 class Found(Message, frozen=True, omit_defaults=True, kw_only=True):
