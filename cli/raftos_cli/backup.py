@@ -352,7 +352,7 @@ def get(
 @target_argument
 @click.argument("path", type=Text())
 @id_option
-@click.option("--to", type=Text(), metavar="PATH", help="Restore to a different path.")
+@click.option("--to", type=Text(), metavar="PATH", help="The new path of the file or folder itself.")
 @click.option("--force", is_flag=True, help="Also replace files that differ, even newer ones.")
 @click.option("--dry-run", is_flag=True, help="Only list the changes.")
 @passphrase_option
@@ -371,7 +371,8 @@ def restore_files(
     """Send missing files from a backup into the running cluster.
 
     They keep their headers, modes and times. Existing files stay, and are listed as `keep` if they differ,
-    or as `same`. It exits 1 if some cannot be restored, and can be repeated.
+    as `repair` if their lost contents were sent again, or as `same`. It exits 1 if some cannot be restored,
+    and can be repeated.
     """
     backup_id = backup_id or _ask_for_backup(_open(run, target, passphrase))
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("restore") as progress:
@@ -379,7 +380,7 @@ def restore_files(
             target,
             path and "/" + path.strip("/"),
             backup_id,
-            to=to and "/" + to.strip("/"),
+            to=to and "/" + to.lstrip("/"),
             overwrite=force,
             dry_run=dry_run,
             passphrase=passphrase,
@@ -390,11 +391,12 @@ def restore_files(
         "mkdir": done.folders,
         "create": done.created,
         "replace": done.replaced,
+        "repair": done.repaired,
         "keep": done.kept,
     }
     lines = [f"{action} {one_line(each)}" for action, paths in actions.items() for each in paths]
     run.output.data([done] if run.format == "jsonl" else done, lambda: "\n".join(lines) or None)
-    restored = counted(len(done.created) + len(done.replaced), "file")
+    restored = counted(len(done.created) + len(done.replaced) + len(done.repaired), "file")
     run.output.say(f"{'Would restore' if dry_run else 'Restored'} {restored} from backup {done.id}.")
     if done.kept:
         run.output.say(f"Kept {counted(len(done.kept), 'changed file')}; to compare, restore with --to.")

@@ -27,6 +27,7 @@ from raftos.state.command import MAX_ROWS
 from raftos.state.domains import chat, files, kv
 from raftos.state.domains.chat.queries import history
 from raftos.state.domains.files import Found, Opened, queries, tree, walk
+from raftos.state.domains.files.buckets import all_rules
 from raftos.state.domains.files.contents import hashes_in
 from raftos.state.domains.files.losses import versions_with
 from raftos.state.domains.files.spec import check_path
@@ -130,6 +131,10 @@ class Catalog:
             if folder != StoredFolder():
                 found[tree.path_of(self._db, number)] = folder
         return found
+
+    def bucket_rules(self) -> dict[str, files.BucketRules]:
+        """Return the S3 rules of each bucket that has any, by its path."""
+        return all_rules(self._db)
 
     def folder_attributes(self, path: str) -> files.Attributes:
         return walk.walk(self._db, files.Walk(path, limit=1, deep=False)).attributes or files.Attributes()

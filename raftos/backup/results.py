@@ -111,6 +111,8 @@ class FilesFromBackup(msgspec.Struct, frozen=True):
     """The existing files that equal the backup."""
     skipped: dict[str, str] = {}
     """The paths that could not be restored, each with the reason."""
+    repaired: list[str] = []
+    """The existing files whose lost contents were sent again. They keep their versions."""
 
 
 class BackupPath(msgspec.Struct, frozen=True):

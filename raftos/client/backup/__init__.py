@@ -229,7 +229,8 @@ class AsyncBackup:
     ) -> FilesFromBackup:
         """Send a file or a folder from a backup into the cluster, with its headers, modes and times.
 
-        Without `overwrite`, only missing files are created. Check `skipped` in the result.
+        Without `overwrite`, only missing files are created, and lost contents repaired. `to` is the new
+        path of the file or folder itself. Check `skipped` in the result.
         An interrupted restore can be repeated. Raises NotFound, Denied, InvalidInput, Unavailable.
         """
         from raftos.client.backup.restore_files import Selection, restore_files
@@ -238,7 +239,11 @@ class AsyncBackup:
             raise InvalidInput("a path is empty; use / for the root folder")
         selection = Selection(path.rstrip("/") or "/", (to or path).rstrip("/") or "/", overwrite, dry_run)
         async with self._opened(target, passphrase) as repository:
-            return await restore_files(self._core, repository, backup_id, selection, progress or no_progress)
+            done = await restore_files(self._core, repository, backup_id, selection, progress or no_progress)
+        if to and to.endswith("/") and selection.to in done.created:
+            text = "%r names the restored file itself; to restore into a folder, append the file's name"
+            logging.getLogger(WARNINGS).warning(text, selection.to)
+        return done
 
     async def paths(
         self,

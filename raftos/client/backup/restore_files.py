@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, contextmanager, suppress
@@ -16,12 +17,15 @@ from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from raftos.backup.results import DamagedBackup, FilesFromBackup, Progress
+from raftos.client.backup import lost_contents
 from raftos.client.core import Core
 from raftos.client.files.attributes import Inherited
 from raftos.client.files.bundler import Chunk
+from raftos.client.files.salvage import CHUNKS_AT_ONCE, Extent
 from raftos.client.files.sender import Sender
 from raftos.client.files.trees import batches
 from raftos.client.files.upload import Upload, bytes_source, upload
+from raftos.common.textinput import WARNINGS
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotEnabled, NotFound, RateLimited
 from raftos.state.domains import files, inodes
 
@@ -37,6 +41,8 @@ BATCH_BYTES = 32 << 20
 
 Value = TypeVar("Value")
 Version = files.Found | files.Opened
+
+_warn = logging.getLogger(WARNINGS).warning
 
 
 class Selection(NamedTuple):
@@ -102,7 +108,7 @@ class _Restore:
     async def run(self) -> FilesFromBackup:
         selection = self._selection
         result = self._result
-        wanted = await self._plan()
+        wanted, equal = await self._plan()
         self._total_bytes = sum(file.stored.size_bytes for file in wanted)
         stored = await self._on_thread(
             partial(
@@ -125,20 +131,23 @@ class _Restore:
                     await self._send(file, None)
             for paths in batches(result.folders, BATCH):
                 await _all(self._set_time(path, folders[path]) for path in paths)
-        for listed in (result.created, result.replaced, result.folders, result.kept):
+        await self._repair_lost(equal)
+        await self._warn_of_missing_rules()
+        for listed in (result.created, result.replaced, result.repaired, result.folders, result.kept):
             listed.sort()
         return result
 
     async def _on_thread(self, read: Callable[[], Value]) -> Value:
         return await asyncio.wrap_future(self._thread.submit(read))
 
-    async def _plan(self) -> list[_File]:
-        """Return the files to send, and record the others."""
+    async def _plan(self) -> tuple[list[_File], dict[str, str]]:
+        """Return the files to send, and the source of each equal file by destination. Record the others."""
         selection = self._selection
         versions = await self._on_thread(lambda: list(self._source.catalog.versions(selection.path)))
         existing = await _existing(self._core, selection.to)
         folders = {above for path in existing for above in _ancestors(path)}
         wanted = []
+        equal = {}
         for path, stored in versions:
             to = selection.destination(path)
             current = existing.get(to)
@@ -147,12 +156,65 @@ class _Restore:
             elif current is None:
                 wanted.append(_File(path, to, stored, 0))
             elif _are_equal(stored, current):
-                self._result.same.append(to)
+                equal[to] = path
             elif selection.overwrite:
                 wanted.append(_File(path, to, stored, current.version))
             else:
                 self._result.kept.append(to)
-        return wanted
+        return wanted, equal
+
+    async def _repair_lost(self, equal: dict[str, str]) -> None:
+        """Send the lost contents of the files that equal the backup, and record the others as the same."""
+        result = self._result
+        try:
+            for paths in batches(list(equal), BATCH):
+                lacking = await lost_contents.lacking_by_file(self._core, paths)
+                for batch in batches(list(lacking), CHUNKS_AT_ONCE):
+                    await _all(self._repair(equal[to], to, lacking[to]) for to in batch)
+        except Denied:
+            _warn(
+                "your role or policy hides the chunks of files, so lost contents of existing files were "
+                "neither detected nor repaired; an operator can check with `raftos fs fsck`"
+            )
+        recorded = {*result.repaired, *result.skipped}
+        result.same.extend(to for to in equal if to not in recorded)
+
+    async def _repair(self, path: str, to: str, extents: list[Extent]) -> None:
+        with self._skipping(to):
+            if not await lost_contents.needs_backup(self._core, to):
+                return
+            if not self._selection.dry_run:
+                self._total_bytes += sum(extent.size_bytes for extent in extents)
+                chunks = lost_contents.cut(self._chunks(path), extents)
+                for extent in extents:
+                    chunk = await self._on_thread(lambda: next(chunks))
+                    await self._sender.store([chunk], [extent.group])
+                    self._advance(extent.size_bytes)
+            self._result.repaired.append(to)
+
+    async def _warn_of_missing_rules(self) -> None:
+        """Name the buckets without their S3 rules. Those are not restored, because they can delete files."""
+        selection = self._selection
+        if selection.to != selection.path:
+            return
+        for bucket, stored in (await self._on_thread(self._source.catalog.bucket_rules)).items():
+            if selection.path != "/" and not f"{selection.path}/".startswith(f"{bucket}/"):
+                continue
+            with suppress(Denied, NotEnabled):
+                current = await self._core.query(files.GetRules(bucket), files.BucketRules)
+                if stored.lifecycle and not current.lifecycle:
+                    _warn("the lifecycle rules of %r are not restored; set them with an S3 client", bucket)
+                if stored.cors and not current.cors:
+                    _warn("the CORS rules of %r are not restored; set them with an S3 client", bucket)
+
+    async def _warn_of_other_mode(self, path: str, folder: StoredFolder) -> None:
+        """Name an existing folder whose mode differs. Changing it could lock out a program that uses it."""
+        if folder.mode is None:
+            return
+        with suppress(Denied):
+            listing = await self._core.query(files.Walk(path, limit=1, deep=False), files.FoundFiles)
+            if listing.attributes is None or listing.attributes.mode != folder.mode:
+                _warn("the folder %r exists, so its mode is not restored; it was %04o", path, folder.mode)
 
     @contextmanager
     def _skipping(self, path: str) -> Iterator[None]:
@@ -172,6 +234,7 @@ class _Restore:
         with self._skipping(path):
             with suppress(NotFound):
                 if (await self._core.query(files.Stat(path), files.Status)).kind == "folder":
+                    await self._warn_of_other_mode(path, folder)
                     return
                 raise Conflict("a file is in the folder's way; move that, or use --to")
             if not self._selection.dry_run:

@@ -33,7 +33,7 @@ CHUNKS_AT_ONCE = 16
 DROPS_AT_ONCE = 100
 
 
-class _Extent(NamedTuple):
+class Extent(NamedTuple):
     """A chunk, and its position in a stored file."""
 
     path: str
@@ -52,7 +52,7 @@ async def resend(core: Core, sender: Sender, copies: Mapping[str, Path]) -> tupl
     repaired = set[str]()
     sent_bytes = 0
     for start in range(0, len(paths), FILES_AT_ONCE):
-        lacking = [each async for each in _lacking(core, paths[start : start + FILES_AT_ONCE])]
+        lacking = [each async for each in lacking_extents(core, paths[start : start + FILES_AT_ONCE])]
         repaired.update(each.path for each in lacking)
         for at in range(0, len(lacking), CHUNKS_AT_ONCE):
             batch = lacking[at : at + CHUNKS_AT_ONCE]
@@ -76,9 +76,17 @@ async def has_contents(core: Core, path: str, file: Path) -> bool:
     return True
 
 
-async def _lacking(core: Core, paths: Sequence[str]) -> AsyncIterator[_Extent]:
-    groups: defaultdict[int, list[_Extent]] = defaultdict(list)
-    for extents in await asyncio.gather(*(_extents(core, path) for path in paths)):
+async def lacking_extents(core: Core, paths: Sequence[str]) -> AsyncIterator[Extent]:
+    """Yield the chunks of these files that no majority of their replica nodes confirms."""
+
+    async def extents_of(path: str) -> list[Extent]:
+        try:
+            return await _extents(core, path)
+        except NotFound:  # Another client has just deleted the file.
+            return []
+
+    groups: defaultdict[int, list[Extent]] = defaultdict(list)
+    for extents in await asyncio.gather(*map(extents_of, paths)):
         for extent in extents:
             groups[extent.group].append(extent)
     for group, extents in groups.items():
@@ -90,18 +98,18 @@ async def _lacking(core: Core, paths: Sequence[str]) -> AsyncIterator[_Extent]:
                     yield extent
 
 
-async def _extents(core: Core, path: str) -> list[_Extent]:
-    found: list[_Extent] = []
+async def _extents(core: Core, path: str) -> list[Extent]:
+    found: list[Extent] = []
     at = 0
     for piece in (await core.query(Open(path), Opened)).segments:
         segment = await core.query(Segment(piece.content, piece.number), SegmentChunks)
         for name, group, size_bytes in segment.chunks():
-            found.append(_Extent(path, at, size_bytes, name, group))
+            found.append(Extent(path, at, size_bytes, name, group))
             at += size_bytes
     return found
 
 
-def _read(file: Path, extent: _Extent) -> Chunk:
+def _read(file: Path, extent: Extent) -> Chunk:
     with file.open("rb") as opened:
         opened.seek(extent.at)
         content = opened.read(extent.size_bytes)

@@ -1,14 +1,19 @@
 """Files return from a backup into a running cluster, beside newer work."""
 
+import asyncio
 import os
 
 import pytest
 
-from raftos import Client
-from raftos.client.backup import restore_files
+from raftos import AsyncClient, Client
+from raftos.chunks.content import name_of
+from raftos.chunks.disk import Disk
+from raftos.client.backup import lost_contents, restore_files
 from raftos.client.core import Core
-from raftos.errors import Denied, InvalidInput, NotFound
-from raftos.state.domains.files import CHUNK_BYTES
+from raftos.client.files.bundler import Chunk
+from raftos.client.files.salvage import Extent
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound
+from raftos.state.domains.files import CHUNK_BYTES, BucketRules, LifecycleRule, SetRules
 
 LARGE = os.urandom(CHUNK_BYTES + 1)
 
@@ -185,3 +190,91 @@ def test_folder_policy_that_a_user_cannot_set_is_a_failure(client, target):
         result = user.backup.restore_files(target, "/d")
     assert result.created == ["/d/a"]
     assert "quota of 1000 bytes" in result.skipped["/d"]
+
+
+@pytest.fixture
+def lost(client, target, monkeypatch):
+    """Two backed-up files whose chunks have vanished, beside an intact one."""
+    disks = set()
+    has = Disk.has
+
+    def note_disk(disk, names):
+        disks.add(disk)
+        return has(disk, names)
+
+    monkeypatch.setattr(Disk, "has", note_disk)
+    client.files.put_many([("/d/intact", b"intact"), ("/d/large", LARGE), ("/d/small", b"small")])
+    client.backup.create(target)
+    for disk in disks:
+        names = {name for part in range(256) for name in disk.names(part)}
+        disk.remove(names - {name_of(b"intact")})
+
+
+def test_lost_contents_are_repaired_in_the_same_version(client, target, lost):
+    before = client.files.status("/d/large")
+    preview = client.backup.restore_files(target, "/d", dry_run=True)
+    assert preview.repaired == ["/d/large", "/d/small"]
+    assert preview.same == ["/d/intact"]
+    assert client.backup.restore_files(target, "/d") == preview
+    assert client.files.cat("/d/large") == LARGE
+    assert client.files.cat("/d/small") == b"small"
+    assert client.files.status("/d/large") == before
+    assert not client.backup.restore_files(target, "/d").repaired
+
+
+@pytest.mark.slow
+def test_lost_contents_that_the_backup_lacks_are_a_failure(client, target, lost):
+    for pack in target.glob("packs/*"):
+        pack.write_bytes(pack.read_bytes().replace(LARGE[1000:1020], bytes(20)))
+    result = client.backup.restore_files(target, "/d")
+    assert list(result.skipped) == ["/d/large"]
+    assert result.repaired == ["/d/small"]
+    assert result.same == ["/d/intact"]
+
+
+@pytest.mark.slow
+def test_policy_that_hides_chunks_gives_a_warning(client, target, lost, caplog):
+    client.access.set_policy("team", write=["files:/d"])
+    with Client(token=client.access.create_token("user", name="ann", policies=["team"]).token) as ann:
+        result = ann.backup.restore_files(target, "/d")
+    assert len(result.same) == 3
+    assert not result.skipped
+    assert "hides the chunks" in caplog.text
+
+
+@pytest.mark.parametrize("source_bytes", [1, 7, 30, 100])
+def test_lost_chunks_are_cut_at_their_own_boundaries(source_bytes):
+    content = bytes(range(100))
+    source = [Chunk(b"", memoryview(content)[at : at + source_bytes]) for at in range(0, 100, source_bytes)]
+    pieces = [content[:3], content[3:40], content[70:72], content[72:]]
+    extents = [Extent("/a", piece[0], len(piece), name_of(piece), 0) for piece in pieces]
+    assert [chunk.data for chunk in lost_contents.cut(iter(source), extents)] == pieces
+    with pytest.raises(Conflict):
+        list(lost_contents.cut(iter(source[:-1]), extents))
+
+
+@pytest.mark.slow
+def test_mode_and_rules_that_do_not_return_are_named(client, target, tmp_path, caplog):
+    async def set_rules():
+        async with AsyncClient() as other:
+            rule = LifecycleRule(id="old", prefix="", days=30)
+            await other._core.command(SetRules("/bucket", lifecycle=(rule,)), BucketRules)
+
+    (tmp_path / "site").mkdir(0o700)
+    (tmp_path / "site/a").touch()
+    client.files.sync(tmp_path / "site", "/bucket")
+    asyncio.run(set_rules())
+    client.backup.create(target)
+    client.backup.restore_files(target, "/bucket")
+    assert "not restored" not in caplog.text
+    lose(client, "/bucket")
+    client.files.put("/bucket/new", b"new")
+    assert client.backup.restore_files(target, "/bucket").created == ["/bucket/a"]
+    assert "it was 0700" in caplog.text
+    assert "lifecycle rules of '/bucket'" in caplog.text
+
+
+@pytest.mark.slow
+def test_file_restored_to_a_path_with_a_trailing_slash_gives_a_warning(client, target, backed_up, caplog):
+    assert client.backup.restore_files(target, "/d/a", to="/new/").created == ["/new"]
+    assert "append the file's name" in caplog.text
