@@ -110,6 +110,15 @@ class ColdTier:
         is_full = self.free_bytes < CHUNK_BYTES and not self.is_draining
         self.problem = self._full_message() if is_full else ""
 
+    def detect_removal(self) -> bool:
+        """Return whether a directory of chunks was removed since the last call."""
+        with suppress(OSError):  # `refresh` reports a disk that is offline.
+            if self._online().detect_removal():
+                with self._counting:
+                    self._sizes.clear()
+                return True
+        return False
+
     def _full_message(self) -> str:
         message = f"the cold disk at {self.directory.parent} is full; enlarge it"
         with suppress(OSError):

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import Content, Full, HashMismatch, Missing, name_of
-from raftos.chunks.large import PACKED, Large, names_in, read_aside
+from raftos.chunks.large import PACKED, Large, make_folders, names_in, read_aside
 from raftos.chunks.small import Small
 from raftos.chunks.space import space_of
 from raftos.common.durable import make_folder
@@ -37,6 +37,7 @@ class Disk:
     def __init__(self, folder: Path, buffers: Buffers, floor_bytes: int | None = None) -> None:
         self._folder = folder
         self._aside = folder / "damaged"
+        self._directories = (folder, self._aside, folder / "drafts", folder / "chunks", folder / "small")
         self._buffers = buffers
         make_folder(self._aside)
         self._large = Large(folder, self._aside, buffers)
@@ -127,7 +128,20 @@ class Disk:
 
     def damaged(self) -> set[bytes]:
         """The large chunks that were set aside as damaged and have not been replaced."""
-        return names_in(self._aside)
+        try:
+            return names_in(self._aside)
+        except FileNotFoundError:
+            return set()
+
+    def detect_removal(self) -> bool:
+        """Return whether directories are missing, or were removed since the last call. Raises OSError."""
+        lost_large = self._large.detect_removal()
+        lost_small = self.small.detect_removal()
+        return lost_large or lost_small or not all(map(Path.is_dir, self._directories))
+
+    def create_directories(self) -> None:
+        """Create the missing directories, but none above the disk's own. Raises OSError."""
+        make_folders(*(each for each in self._directories if not each.is_dir()))
 
     def damage_count(self) -> int:
         """The number of damaged large chunks plus damaged files of small chunks."""
@@ -135,7 +149,11 @@ class Disk:
 
     def free_bytes(self) -> int:
         """The free space available for chunks, which excludes `floor_bytes`."""
-        return max(0, space_of(self._folder).available_bytes - self.floor_bytes)
+        try:
+            space = space_of(self._folder)
+        except FileNotFoundError:  # It was removed, and is about to be created again.
+            space = space_of(self._folder.parent)
+        return max(0, space.available_bytes - self.floor_bytes)
 
     def close(self) -> None:
         self.small.close()

@@ -67,9 +67,13 @@ class Large:
         """Chunks whose directory entry may not be durable yet."""
         self._synced_parts: set[int] = set()
         """The subdirectories fsynced since startup. A crash may have left any other one unsynced."""
-        _make_folders(self._drafts, self._folder)
+        make_folders(self._drafts, self._folder)
         for draft in self._drafts.iterdir():
             draft.unlink()
+        self._subdirectories = self._list_subdirectories()
+        """Those that should exist: raftos never removes one."""
+        self._has_recreated = False
+        """Whether a write has recreated one of them since the last `detect_removal`."""
 
     def keep(self, name: bytes, buffer: memoryview, size_bytes: int) -> None:
         """Store a chunk durably: the first `size_bytes` of a whole buffer. Raises OSError."""
@@ -89,7 +93,7 @@ class Large:
         try:
             write(draft, buffer, size_bytes, self._writing)
             if name[0] not in self._synced_parts or not path.parent.exists():
-                _make_folders(self._folder, path.parent)
+                self._make_subdirectory(path.parent)
             with self._naming:
                 self._unsynced.add(name)
                 draft.replace(path)
@@ -100,6 +104,30 @@ class Large:
         sync_folder(path.parent)  # On failure, `has` hides the chunk until it is stored again.
         self._synced_parts.add(name[0])
         self._unsynced.discard(name)
+
+    def _make_subdirectory(self, directory: Path) -> None:
+        with self._naming:
+            if directory.name in self._subdirectories and not directory.exists():
+                self._has_recreated = True
+        make_folders(self._folder, directory)
+        with self._naming:
+            self._subdirectories.add(directory.name)
+
+    def _list_subdirectories(self) -> set[str]:
+        try:
+            with os.scandir(self._folder) as entries:
+                return {entry.name for entry in entries if entry.is_dir()}
+        except FileNotFoundError:
+            return set()
+
+    def detect_removal(self) -> bool:
+        """Return whether a directory of chunks was removed since the last call. Raises OSError."""
+        with self._naming:
+            present = self._list_subdirectories()
+            was_removed = self._has_recreated or not present.issuperset(self._subdirectories)
+            self._subdirectories = present
+            self._has_recreated = False
+        return was_removed
 
     def has(self, name: bytes) -> bool:
         """Whether the chunk is durably stored."""
@@ -192,7 +220,7 @@ class Large:
         return None
 
 
-def _make_folders(*folders: Path) -> None:
+def make_folders(*folders: Path) -> None:
     """Create directories but not their parents, to avoid writing at an unmounted disk's mount point."""
     for folder in folders:
         folder.mkdir(0o700, exist_ok=True)

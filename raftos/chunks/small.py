@@ -60,6 +60,8 @@ class Small:
         self._reading = threading.Lock()
         """Guards lookups, and changes to `_files` and `_damaged`. Only `_thread` changes those."""
         self._files: list[SmallFile] = []
+        self._unlinked: frozenset[SmallFile] = frozenset()
+        """Files that were deleted from outside. Their chunks are readable, but durable only once copied."""
         self._damaged = [DamagedFile(each) for each in folder.glob(f"{DAMAGED_PREFIX}*")]
         self._last_number = max(self._numbers(), default=0)
         """Paths are not reused: a `check` of a file that was set aside would open the new file's log."""
@@ -84,6 +86,8 @@ class Small:
         """The subset of these chunks that is durably stored."""
 
         def in_file(file: SmallFile, found: set[bytes]) -> None:
+            if file in self._unlinked:
+                return
             with suppress(sqlite3.Error):  # Treat a disk error as missing chunks.
                 found.update(name for name in names if name not in found and file.has(name))
 
@@ -143,17 +147,25 @@ class Small:
                 self._thread.submit(self._retire, file, error).result()
             except sqlite3.Error as error:
                 with self._reading:
-                    if file in self._files:  # Otherwise another thread has just set it aside.
+                    # Otherwise another thread has just set it aside, or found it deleted.
+                    if file in self._files and file not in self._unlinked:
                         failure = error
         if failure is not None:
             raise failure
 
+    def detect_removal(self) -> bool:
+        """Return whether a file was deleted from outside since the last call. Raises OSError."""
+        with self._reading:
+            known = self._unlinked
+            self._unlinked = frozenset(file for file in self._files if not file.exists())
+            return not known.issuperset(self._unlinked)
+
     @property
     def needs_maintenance(self) -> bool:
-        return bool(self._damaged) or any(map(self._is_oversized, self._files))
+        return bool(self._damaged) or any(map(self._needs_moving, self._files))
 
     def maintain(self, free_bytes: int) -> bool:
-        """Copy a batch of chunks out of a damaged or oversized SQLite file, using at most `free_bytes`.
+        """Copy a batch of chunks out of a damaged, deleted or oversized file, using at most `free_bytes`.
 
         Returns whether to call this again. Raises sqlite3.Error, OSError.
         """
@@ -223,7 +235,8 @@ class Small:
 
     def _put(self, rows: Sequence[Row]) -> None:
         while rows:
-            file = next((each for each in self._files if each.size_bytes < self.file_bytes), None)
+            with_space = (each for each in self._files if each.size_bytes < self.file_bytes)
+            file = next(filter(SmallFile.exists, with_space), None)
             is_new = file is None
             file = file or self._add_file()
             try:
@@ -269,7 +282,8 @@ class Small:
             if file in self._files:
                 self._files.remove(file)
                 file.close()
-                self._set_aside(file.folder, error)
+                if file not in self._unlinked:
+                    self._set_aside(file.folder, error)
 
     def _set_aside(self, folder: Path, error: Damaged) -> None:
         with suppress(OSError):  # If the damaged file cannot be renamed, it is read at its old path.
@@ -298,18 +312,23 @@ class Small:
             return any(file.read(name) for file in self._files)
         return False
 
-    def _is_oversized(self, file: SmallFile) -> bool:
-        return file.size_bytes > 2 * self.file_bytes
+    def _needs_moving(self, file: SmallFile) -> bool:
+        """Whether a file was deleted from outside, or is an old release's oversized one."""
+        return file in self._unlinked or file.size_bytes > 2 * self.file_bytes
 
     def _split(self, free_bytes: int) -> bool:
-        """Move a batch of chunks out of an old release's oversized file; return whether to call again."""
-        file = next(filter(self._is_oversized, self._files), None)
+        """Move a batch of chunks out of a deleted or oversized file; return whether to call again."""
+        file = next(filter(self._needs_moving, self._files), None)
         if file is None:
             return False
         size_bytes = file.size_bytes
         try:
             with self._reading:
                 contents = {name: file.read(name) for name in file.names(0, 255, MOVED_ROWS)}
+                if not contents and file in self._unlinked:
+                    self._files.remove(file)
+                    file.close()
+                    return True
             rows = [row_of(name, content) for name, content in contents.items() if content]
             if 2 * sum(len(row[2]) for row in rows) > free_bytes:
                 return False

@@ -103,6 +103,10 @@ class SmallFile:
             self.size_bytes = self._pragma("page_count") * PAGE_BYTES
             stack.pop_all()
 
+    def exists(self) -> bool:
+        """Whether the database is still on disk. A deleted one stays usable until it is closed."""
+        return self._path.exists()
+
     def has(self, name: bytes) -> bool:
         return _is_found(self._lookup(self._has_query, name))
 

@@ -64,6 +64,8 @@ ENROLL_RETRY_S = 1.0
 ENROLL_CHECK_S = 2.0
 FOLLOW_RETRY_S = 1.0
 CATCH_UP_RETRY_S = 0.25
+DIRECTORY_CHECK_S = 2.0
+"""How often the store looks for directories that were removed from outside."""
 PEEKS_PER_TURN = 16
 """The most chunks that one request reads before it yields to the event loop."""
 COLD_OFFLINE = b"cold disk offline"
@@ -88,7 +90,9 @@ class Files:
         own_id = member.config.member_id
         make_folder(folder)
         self._unfilled = folder / "unfilled"
-        """A marker file that exists from a start with a new disk until the replicas are fetched."""
+        """A marker file that exists from finding a new or emptied disk until its replicas are fetched."""
+        self._is_refilling = False
+        """Whether it is fetching the chunks of directories that were removed while it ran."""
         if has_new_disk(folder, member.config.cold_dir):
             write_file(self._unfilled, b"")
         owner = ColdOwner(member.config.cluster_id, member.config.name, own_id)
@@ -97,8 +101,9 @@ class Files:
         tiered = self.store.tiered
         self._tiers = TierWorker(tiered, member.config.cold_after_s, self._on_damage) if tiered else None
         is_empty = self.store.is_empty
-        if is_empty and not (folder / "owner.json").exists():
+        if is_empty and (self.store.use_marker.exists() or not (folder / "owner.json").exists()):
             write_file(self._unfilled, b"")
+        self.store.use_marker.update()
         if cold.hides_chunks and not self._unfilled.exists():
             write_file(self._unfilled, COLD_OFFLINE)
         is_new_disk = self._unfilled.exists()
@@ -154,6 +159,7 @@ class Files:
             "placement groups", self._follow_placement, wake=self._placed, retry_s=FOLLOW_RETRY_S
         )
         self._jobs.every(POLL_S, "chunk salvage", self._salvage.run)
+        self._jobs.every(DIRECTORY_CHECK_S, "store directories", self._check_directories)
         for name in self.store.disk.damaged():
             self._on_damage(name)
         self._jobs.start("missed uploads", self._catch_up, wake=self._returned, retry_s=CATCH_UP_RETRY_S)
@@ -175,7 +181,7 @@ class Files:
     def _on_event(self, event: dict[str, Any]) -> None:
         match event["type"]:
             case "files.stored":
-                self.repair.check_new(event["groups"])
+                self.repair.note_stored(event["groups"])
             case "files.released":
                 self.gc.release(event["hashes"])
             case "files.purged":
@@ -195,10 +201,30 @@ class Files:
         self.repair.check_all(self.repair.assigned)
 
     def _recheck(self) -> None:
-        """Recheck all replicas after the cold tier's disk went offline or came back."""
+        """Recheck all replicas after the cold tier's disk went offline, came back or lost directories."""
         self.repair.check_all(self.repair.assigned)
         for name in self.store.disk.damaged():
             self._on_damage(name)
+
+    async def _check_directories(self) -> None:
+        """Refill the store if directories were removed. A restart before that ends finds a new disk."""
+        store = self.store
+        try:
+            if await store.run(store.disk.detect_removal):
+                _log.error("directories of the file store were removed; fetching their chunks again")
+                self.repair.check_all(self.repair.assigned)
+                self._is_refilling = True
+            if not self._is_refilling:
+                return
+            await store.run(store.disk.create_directories)
+            if self.repair.unchecked or self.startup.waits_for:
+                await store.run(self._unfilled.touch, 0o600)
+            else:
+                await store.run(store.use_marker.update)
+                await store.run(partial(self._unfilled.unlink, missing_ok=True))
+                self._is_refilling = False
+        except OSError as error:
+            raise RaftosError(f"cannot check the directories of the file store: {error}") from error
 
     def _on_chunk_missing(self, group: int) -> None:
         self.repair.check_all([group])

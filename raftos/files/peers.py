@@ -5,16 +5,19 @@ Chunks never use the consensus links, which are ordered, so Raft messages would 
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 
 import msgspec
 
 from raftos.chunks.content import Content, Damaged, name_of
 from raftos.chunks.disk import SMALL_BYTES
+from raftos.client.bulk_rpc import call_once
 from raftos.client.contexts import Target
+from raftos.client.http.bulk import Block, Reply
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.client.http.trust import Trust
 from raftos.client.http.watchdog import abort_if_hung
@@ -29,6 +32,8 @@ from raftos.state.domains import members
 
 TRANSFER_TIMEOUT_S = 10.0
 """How long a peer may be silent during a chunk transfer before it times out."""
+MAX_DRAIN_S = 120.0
+"""How long a request may take to leave the socket's buffers, if its bytes keep moving."""
 CLIENT_READ = "raftos-client-read"
 """The header that flags a chunk read as a client's, which counts as an access for hot/cold tiering.
 
@@ -95,7 +100,7 @@ class Peers:
         with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             body = buffer[:size_bytes]
-            async with pool.exchange(pool.pick(), "PUT", path, body, patience_s=TRANSFER_TIMEOUT_S) as reply:
+            async with _upload(pool, "PUT", path, body) as reply:
                 await reply.answer()
 
     async def keep_small(self, member: str, chunks: Sequence[Chunk]) -> None:
@@ -104,7 +109,9 @@ class Peers:
             await self._store.keep_small(chunks)
             return
         contents = [bytes(content) for _, content in chunks]
-        await self._ask(member, verbs.KEEP, verbs.Keep(contents), TRANSFER_TIMEOUT_S)
+        pool = await self._pool(member)
+        with self._track_failures(member):
+            await call_once(partial(_upload, pool), verbs.KEEP, verbs.Keep(contents))
 
     async def read(
         self, member: str, name: bytes, buffer: memoryview, *, for_client: bool = False
@@ -137,7 +144,10 @@ class Peers:
 
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
         """Read those of these small chunks that a member has, as many as fit in one response."""
-        response = await self._ask(member, verbs.READ, verbs.ReadStore(list(names)), TRANSFER_TIMEOUT_S)
+        pool = await self._pool(member)
+        exchange = partial(pool.exchange, pool.pick(), patience_s=TRANSFER_TIMEOUT_S)
+        with self._track_failures(member):
+            response = await call_once(exchange, verbs.READ, verbs.ReadStore(list(names)), TRANSFER_TIMEOUT_S)
         requested = set(names)
         return [(name, each) for each in response.contents if (name := name_of(each)) in requested]
 
@@ -213,3 +223,34 @@ class Peers:
                 self._avoided[member] = time.monotonic() + AVOID_S
             raise
         self._avoided.pop(member, None)
+
+
+@asynccontextmanager
+async def _upload(
+    pool: Pool, method: str, path: str, body: Block = b"", *, headers: str = ""
+) -> AsyncIterator[Reply]:
+    """Send a large body, and fail once the connection has moved no byte for about `TRANSFER_TIMEOUT_S`.
+
+    The pool's own timeout cannot see a body advance after it has entered the socket's buffers.
+    """
+    endpoint = pool.pick()
+    url = endpoint.address.url
+    connecting = asyncio.timeout(TRANSFER_TIMEOUT_S)
+
+    async def is_hung() -> bool:
+        await asyncio.sleep(TRANSFER_TIMEOUT_S)
+        return True
+
+    def watch(transport: asyncio.Transport) -> AbstractContextManager[None]:
+        if not connecting.expired():
+            connecting.reschedule(None)
+        return abort_if_hung(url, is_hung, ASK_S, transport)
+
+    request = pool.exchange(
+        endpoint, method, path, body, headers=headers, patience_s=MAX_DRAIN_S, watch=watch
+    )
+    try:
+        async with connecting, request as reply:
+            yield reply
+    except TimeoutError:
+        raise Unreachable(f"{url} accepted no connection within {TRANSFER_TIMEOUT_S:g} s") from None

@@ -10,7 +10,8 @@
 A group is **unchecked** from the event that puts its replica in doubt until it has all chunks that are
 available and fit on either tier. New chunks and the hourly recheck put none in doubt, unless the recheck
 finds a loss. A group whose chunks are unavailable or do not fit is **failed**, and a new store waits for that
-too, unless they are proved lost.
+too, unless they are proved lost. So is a group with a chunk that was stored `OVERDUE_S` ago, and still awaits
+its check.
 
 Scrubbing reads and verifies every chunk once in two weeks.
 
@@ -34,6 +35,7 @@ from raftos.chunks.content import Full
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.common.background import Jobs
 from raftos.errors import RaftosError
+from raftos.files.backlog import Backlog
 from raftos.files.download import Downloads
 from raftos.files.groups import Groups
 from raftos.files.lost import LostChunks
@@ -61,7 +63,9 @@ MAX_RETRY_S = 60.0
 ROOM_RETRY_S = 4.0
 """The longest delay while the cold tier makes room."""
 OVERDUE_S = 10.0
-"""A new chunk that is still missing after this long counts as a failed replica."""
+"""A chunk that is missing or still queued this long after it was stored counts as a failed replica."""
+URGENT_S = 2.0
+"""A new chunk that has been queued for this long goes first, so that a recheck does not make it overdue."""
 RECHECK_S = 3600.0
 """The interval of the routine recheck, which finds chunks that disappeared unnoticed."""
 SCRUB_S = 14 * 24 * 3600.0
@@ -119,6 +123,7 @@ class RepairWorker:
         """For each placement group assigned to this member, how far its chunk list has been checked."""
         self._due: dict[int, float] = {}
         """The placement groups to check for missing chunks, each with the earliest time of its next check."""
+        self._backlog = Backlog()
         self._backoffs: dict[int, _Backoff] = {}
         self._check_requests = 0
         self._busy: set[int] = set()
@@ -138,9 +143,10 @@ class RepairWorker:
 
     @property
     def missing_counts(self) -> dict[int, int]:
-        """The number of chunks missing from this disk, by placement group; 1 for an unchecked group."""
+        """The number of chunks missing from this disk, by placement group; 1 if they are not counted yet."""
         counts = {group: missing.chunks for group, missing in self._missing.items()}
-        return dict.fromkeys(self.unchecked, 1) | counts
+        uncounted = [*self.unchecked, *self._backlog.older_than(OVERDUE_S)]
+        return dict.fromkeys(uncounted, 1) | counts
 
     @property
     def failed(self) -> list[int]:
@@ -152,21 +158,26 @@ class RepairWorker:
             for group, backoff in self._backoffs.items()
             if self.lost.are_expendable(group, backoff.names)
         }
-        return sorted(overdue.union(self._backoffs) - expendable)
+        found_missing = overdue.union(self._backoffs) - expendable
+        return sorted(found_missing.union(self._backlog.older_than(OVERDUE_S)))
 
     @property
     def proved_lost(self) -> list[int]:
         """The placement groups that are missing only chunks that no member has."""
+        overdue = self._backlog.older_than(OVERDUE_S)
         return [
-            group for group, backoff in self._backoffs.items() if self.lost.are_proved(group, backoff.names)
+            group
+            for group, backoff in self._backoffs.items()
+            if group not in overdue and self.lost.are_proved(group, backoff.names)
         ]
 
     def missing_for_ms(self) -> int:
-        """How long the oldest chunk that was found missing, or a refill, has been waiting."""
+        """How long the oldest chunk that is missing or overdue, or a refill, has been waiting."""
         if not self.unchecked:
             self._refilling_since_s = None
         now_s = time.monotonic()
         times_s = [missing.since_s for missing in self._missing.values()]
+        times_s.extend(self._backlog.older_than(OVERDUE_S).values())
         times_s.append(self._refilling_since_s or now_s)
         return int((now_s - min(times_s)) * 1000)
 
@@ -221,6 +232,11 @@ class RepairWorker:
         """Mark these placement groups as unchecked until their new chunks have been checked."""
         self.check_new(groups)
         self.unchecked.update({group: self._check_requests for group in groups if group in self._positions})
+
+    def note_stored(self, groups: Collection[int]) -> None:
+        """Schedule a check of the chunks that were just stored, which is overdue after `OVERDUE_S`."""
+        self._backlog.add(group for group in groups if group in self._positions)
+        self.check_new(groups)
 
     def check_new(self, groups: Collection[int]) -> None:
         """Schedule a check for new chunks in these placement groups, if they are assigned to this member."""
@@ -295,7 +311,7 @@ class RepairWorker:
         return [group for group in due if group in used]
 
     async def _most_endangered(self, due: Sequence[int]) -> int:
-        """The placement group with the fewest live replica nodes."""
+        """The placement group with the fewest live replica nodes; among equals, an urgent one."""
         table = await self._groups.table()
         membership = await self._groups.ask(members.List())
         alive = {member.id for member in membership.items if member.state == "alive"}
@@ -305,10 +321,12 @@ class RepairWorker:
                 return 0
             return sum(member_id in alive for member_id in table[group].holders)
 
-        return min(due, key=live_replicas)
+        urgent = self._backlog.older_than(URGENT_S)
+        return min(due, key=lambda group: (live_replicas(group), group not in urgent))
 
     async def _catch_up(self, group: int) -> None:
         """Check a placement group from where its last check ended, and fetch chunks missing locally."""
+        self._backlog.begin_check(group)
         request = self.unchecked.get(group)
         backoff = self._backoffs.get(group, _Backoff())
         deferred = backoff.names if time.monotonic() < backoff.retry_s else frozenset()
@@ -323,6 +341,7 @@ class RepairWorker:
         is_settled = request is not None and not may_arrive
         if group not in self._positions:
             return
+        self._backlog.finish_check(group)
         self.sizes[group] = size_bytes
         # A request that arrived during this pass needs another pass.
         if is_settled and self.unchecked.get(group) == request:
@@ -395,6 +414,7 @@ class RepairWorker:
         """Drop a placement group's pending checks, and what is recorded about its missing chunks."""
         for by_group in (self._due, self._backoffs, self._missing, self.unchecked):
             by_group.pop(group, None)
+        self._backlog.discard(group)
         self.lost.forget(group)
 
     def _back_off(

@@ -28,6 +28,7 @@ from raftos.chunks.cold import ColdTier
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Missing, name_of
 from raftos.chunks.disk import Disk
 from raftos.chunks.tiered import DEMOTE_ABOVE, TieredDisk
+from raftos.chunks.use_marker import UseMarker
 from raftos.errors import NotReady
 from raftos.files.pools import BUFFERS, BufferPool
 
@@ -110,6 +111,7 @@ class Store:
         self.disk = self.tiered or Disk(folder, buffers, floor_bytes)
         self.is_empty = self.disk.is_empty()
         """Whether it has had no chunk since it was opened."""
+        self.use_marker = UseMarker(folder, self.disk)
         self.on_client_read: Callable[[bytes], None] = lambda _name: None
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
         self.is_closed = False
@@ -154,6 +156,7 @@ class Store:
             # The thread uses the buffer until it finishes, even if the caller is cancelled.
             keep = partial(self.disk.keep, is_verified=is_verified)
             await _run_to_completion(self.run(keep, name, buffer, size_bytes))
+        await self._mark_in_use()
 
     async def keep_small(self, chunks: Sequence[tuple[bytes, Content]]) -> None:
         """Durably store a batch of small chunks."""
@@ -162,6 +165,12 @@ class Store:
         self.is_empty &= not chunks
         with _disk_errors():
             await asyncio.wrap_future(await self.run(self.disk.keep_small, chunks))
+        if chunks:
+            await self._mark_in_use()
+
+    async def _mark_in_use(self) -> None:
+        if self.use_marker.sample is None:
+            await self.run(self.use_marker.update)
 
     async def has(self, names: Collection[bytes]) -> set[bytes]:
         """The subset of these chunks that is durably stored and not being garbage-collected."""
@@ -243,6 +252,9 @@ class Store:
         assert self._leaving.issuperset(names)
         # The chunks must stay hidden from uploads until the deletion ends, even if the caller is cancelled.
         await _run_to_completion(self.run(self.disk.remove, names))
+        sample = self.use_marker.sample
+        if names and (sample is None or sample in names):
+            _ = self.run(self.use_marker.update)  # Not awaited: uploads of these chunks wait for this call.
 
     @contextmanager
     def leaving(self, names: Collection[bytes]) -> Iterator[set[bytes]]:

@@ -55,7 +55,7 @@ class TierWorker:
         return time.monotonic() < self._demoting_until_s
 
     def start(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when the cold disk goes offline or comes back."""
+        """`on_change` is called when the cold disk goes offline, comes back or loses directories."""
         self._jobs.start("cold disk check", lambda: self._watch(on_change))
         self._jobs.start("chunk demotion", self._balance)
         self._jobs.every(0, "chunk promotion", self._promote)
@@ -99,12 +99,14 @@ class TierWorker:
         logged = ""
         while self._cold.is_in_use:
             was_online = self._cold.is_online
+            # First, because `refresh` attaches an emptied directory as if nothing had been in it.
+            has_lost_chunks = await self._run(self._cold.detect_removal)
             await self._run(self._cold.refresh)
             self._checked_s = time.monotonic()
             if self._cold.problem not in {"", logged}:
                 _log.warning("the cold tier takes no chunks", reason=self._cold.problem)
             logged = self._cold.problem
-            if was_online != self._cold.is_online:
+            if has_lost_chunks or was_online != self._cold.is_online:
                 on_change()
             await asyncio.sleep(CHECK_S)
 

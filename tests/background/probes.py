@@ -69,6 +69,7 @@ WORK = {
     "shutdown": "agent.agent:Agent.interrupt",
     "token uses": "member.writes:WritePath.submit",
     "state scan": "node.scan:Scanner.scan",
+    "store directories": "files.store:Store.run",
     "store enrollment": "files.manager:Files._enroll",
     "task address": "agent.heartbeats:find_address",
     "task cleanup": "agent.agent:Agent._clean_up_soon",

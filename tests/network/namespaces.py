@@ -146,6 +146,12 @@ class Switch:
         packets = f"ip daddr {self.address(receiver)} tcp sport {port}"
         self._nft(f"add rule bridge part drops {packets} limit rate over {bytes_per_s} bytes/second drop")
 
+    def shape(self, name: str, rate: str) -> None:
+        """Queue all that a host receives behind a link of this rate, such as `4mbit`."""
+        with inside(self.namespace("switch")):
+            bucket = ("tbf", "rate", rate, "burst", "32kb", "latency", "50ms")
+            _run("tc", "qdisc", "replace", "dev", f"port-{name}", "root", *bucket)
+
     def intercept(self, name: str, port: int, exchange: Exchange) -> Line:
         """Pass new connections from other hosts to this port through a proxy, which can delay them."""
         namespace = self.namespace(name)

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
-
-import msgspec
+from functools import partial
 
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
+from raftos.client.bulk_rpc import call_once, call_with_failover
 from raftos.client.core import Core
-from raftos.client.http.pool import MSGPACK, Pool, Request
+from raftos.client.http.pool import Pool, Request
 from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
 from raftos.rpc.chunks import PATIENCE_S, READ, Contained, ReadStore
 from raftos.state.domains import files, members
@@ -68,7 +68,7 @@ class ChunkReader:
                     if error.retryable:
                         self._reachable.pop(member, None)
         if len(rest := [name for name in names if name not in found]) > 1:
-            found |= _verified(await self._core.ask(READ, ReadStore(rest)), rest)
+            found |= _verified(await call_with_failover(self._core, READ, ReadStore(rest)), rest)
         for name in rest:
             if name not in found:
                 found |= await self._relay(group, name)
@@ -94,9 +94,8 @@ class ChunkReader:
 async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
     if len(names) == 1:
         return await _read_one(pool, names[0], "", PATIENCE_S)
-    request = Request("POST", READ.route, msgspec.msgpack.encode(ReadStore(names)), MSGPACK)
-    answer = await pool.send(pool.pick(), request, PATIENCE_S)
-    return _verified(msgspec.msgpack.decode(answer.body, type=Contained), names)
+    exchange = partial(pool.exchange, pool.pick(), patience_s=PATIENCE_S)
+    return _verified(await call_once(exchange, READ, ReadStore(names), PATIENCE_S), names)
 
 
 async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> dict[bytes, Content]:

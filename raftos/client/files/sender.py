@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from raftos.client.bulk_rpc import call_with_failover
 from raftos.client.core import Core, Exchange
 from raftos.client.files.bundler import Bundler, Chunk, Short
 from raftos.client.files.whole_file import WholeBundler, put_whole
@@ -234,8 +235,14 @@ class Sender:
         """Store small chunks, several per request."""
         batches = _batches(contents)
         for start in range(0, len(batches), FLIGHTS):
-            asks = [self._core.ask(STORE, Store(group, each)) for each in batches[start : start + FLIGHTS]]
-            await _run_all(asks)
+            await _run_all([self._store_batch(group, each) for each in batches[start : start + FLIGHTS]])
+
+    async def _store_batch(self, group: int, contents: list[bytes]) -> None:
+        request = Store(group, contents)
+        if sum(map(len, contents)) <= BUNDLED_BYTES:  # Too short to show progress, so the timeout applies.
+            await self._core.ask(STORE, request)
+        else:
+            await call_with_failover(self._core, STORE, request)
 
     def _dispatch(self) -> None:
         """Start requests for the queued chunks, up to FLIGHTS; the rest stay queued for a later batch."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from raftos.client.bulk_rpc import call_with_failover
 from raftos.client.core import Core
 from raftos.client.files.download import Downloaded, Progress
 from raftos.client.files.staging import Staging
@@ -64,7 +65,7 @@ async def download_small(
         with suppress(RaftosError, UnicodeError):  # Such as from a member older than 0.5.
             for start in starts:
                 batch = items[start : start + MAX_READ_FILES]
-                response = await core.ask(GET_MANY, GetMany([path for path, _ in batch]))
+                response = await call_with_failover(core, GET_MANY, GetMany([path for path, _ in batch]))
                 found = {each.path: each for each in response.items}
                 async with writing:  # More threads would only compete for the GIL.
                     written |= await asyncio.to_thread(write, staging, batch, found)

@@ -343,8 +343,8 @@ def _files(inputs: AlarmInputs) -> Iterable[Alarm]:
         if store.lacking and store.lacking_ms >= FEW_COPIES_AFTER_MS:
             yield Alarm(
                 FEW_COPIES,
-                f"{sum(store.lacking.values())} chunks are waiting to be replicated to it; `raftos fs fsck` "
-                "reports any that are lost",
+                f"at least {sum(store.lacking.values())} chunks are waiting to be replicated to it; "
+                "`raftos fs fsck` reports any that are lost",
                 name,
             )
     for name, store in stores:

@@ -1,4 +1,4 @@
-"""Simulated TCP: ordered byte streams that can be delayed, held back and reset. Buffers are unbounded."""
+"""Simulated TCP: ordered byte streams that can be delayed, throttled and reset. Buffers are unbounded."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from contextlib import contextmanager
 
 LATENCY_S = 0.0003
 RETRANSMIT_S = 0.1
+SEGMENT_BYTES = 16 * 1024
+"""A throttled link delivers a write in pieces of this size."""
 EOF, RESET = "eof", "reset"
 
 
@@ -21,6 +23,8 @@ class Network:
         self.connections = []
         """The client's host, the server's host and the port of every connection so far."""
         self._rules = []
+        self.slow_links = {}
+        """By receiving host and server port."""
 
     @contextmanager
     def delayed(self, senders, receivers, delay_s=math.inf, port=None):
@@ -31,6 +35,15 @@ class Network:
             yield
         finally:
             self._rules.remove(rule)
+
+    @contextmanager
+    def throttled(self, receiver, bytes_per_s, port):
+        """Limit what a host receives on all its connections with this server port together."""
+        self.slow_links[receiver, port] = SlowLink(bytes_per_s)
+        try:
+            yield
+        finally:
+            del self.slow_links[receiver, port]
 
     def delay_s(self, sender, receiver, port):
         return sum(
@@ -64,6 +77,23 @@ class Network:
         for endpoint in list(self.endpoints):
             if endpoint.process is process and port in {None, endpoint.port}:
                 endpoint.end(RESET, _reset_error())
+
+
+class SlowLink:
+    """A link on which the connections take turns, one segment at a time."""
+
+    def __init__(self, bytes_per_s):
+        self._bytes_per_s = bytes_per_s
+        self._free_s = 0.0
+
+    def reserve(self, now_s, size_bytes):
+        """Return when a segment will have arrived."""
+        self._free_s = max(self._free_s, now_s) + size_bytes / self._bytes_per_s
+        return self._free_s
+
+
+class Segment(bytes):
+    """Bytes that have had their turn on a slow link."""
 
 
 def _reset_error():
@@ -115,6 +145,8 @@ class Endpoint(asyncio.Transport):
         self.end(EOF)
 
     def abort(self):
+        if self.get_write_buffer_size() and not self._is_closed:
+            self.peer._incoming.clear()
         self.end(RESET)
 
     def end(self, signal, error=None):
@@ -153,7 +185,17 @@ class Endpoint(asyncio.Transport):
         self._timer = None
         self._schedule()
 
+    def _await_turn(self, link, due_s, data):
+        if len(data) > SEGMENT_BYTES:
+            self._incoming.appendleft((due_s, data[SEGMENT_BYTES:]))
+        segment = Segment(data[:SEGMENT_BYTES])
+        self._incoming.appendleft((link.reserve(self._network.runtime.now_s, len(segment)), segment))
+
     def _deliver(self, due_s, item):
+        link = self._network.slow_links.get((self.process.host, self.port))
+        if link and not isinstance(item, Segment | str):
+            self._await_turn(link, due_s, item)
+            return
         self.moved_bytes += len(item)
         self.peer.moved_bytes += len(item)
         if item is RESET:
@@ -197,7 +239,10 @@ class Endpoint(asyncio.Transport):
         return True
 
     def get_write_buffer_size(self):
-        return 0
+        """Return the bytes that wait for a slow link."""
+        if (self.peer.process.host, self.port) not in self._network.slow_links:
+            return 0
+        return sum(len(item) for _, item in self.peer._incoming)
 
     def get_write_buffer_limits(self):
         return 0, 0

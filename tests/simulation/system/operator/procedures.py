@@ -13,7 +13,7 @@ from raftos.host.rejoin import retire
 from raftos.host.retained import peers_of
 from raftos.rpc.cluster import JOIN, Join
 from tests.simulation.history import Violation
-from tests.simulation.system.cluster import PEER_PORT
+from tests.simulation.system.cluster import API_PORT, PEER_PORT
 from tests.simulation.system.operator.checks import check_members, readyz
 from tests.simulation.system.operator.storage import COLD, HOT, Storage, directories, used_slots
 from tests.simulation.system.operator.uploads import FIRST_FILES, Uploads
@@ -25,6 +25,12 @@ STOPPED_S = 4
 """For how long without faults a procedure must stay stopped if the files do not fit."""
 FIRST_POLLS_S = 2
 HOT_SLOTS = 5
+SLOW_LINK_BYTES_PER_S = (120_000, 150_000)
+"""A single large file arrives well within the check's ten seconds, but a bulk upload does not."""
+SETTLE_S = 20
+"""For the placement to stop changing. Each change makes the check wait for all queued replicas anyway."""
+EXCUSED_S = 11
+"""The check's ten seconds for a new chunk, and one for the event and the report to arrive."""
 
 
 class Site(NamedTuple):
@@ -106,6 +112,19 @@ class Operator:
         await self._repeat(lambda client: client.members.remove(host.node_id, timeout_s=30), others)
         self._discard(host)
         await self.wait(self._site.check, others[0])
+
+    async def upload_beside_slow_link(self, host):
+        """Upload faster than a member can fetch. The check must wait for the replicas in its queue."""
+        cluster = self._cluster
+        entry = cluster.random.choice([each for each in cluster.members if each is not host])
+        await asyncio.sleep(SETTLE_S)
+        earlier = set(self.uploads.stored)
+        with cluster.network.throttled(host, cluster.random.choice(SLOW_LINK_BYTES_PER_S), API_PORT):
+            await self.uploads.upload_in_bulk(entry)
+            paths = [path for path in self.uploads.stored if path not in earlier]
+            await asyncio.sleep(EXCUSED_S)
+            await self.wait(check_members, None)
+            self.uploads.require_replicas(paths, min(self._site.copies, len(cluster.members)))
 
     # Hosts.
 

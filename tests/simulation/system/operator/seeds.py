@@ -37,23 +37,23 @@ def run_seed(seed, *, trace=False):
         is_tiered=random.random() < 0.35,
         check=(readyz, check_members)[seed % 2],
     )
-    return run(site, random.choices(PROCEDURES, k=STEPS), seed, trace=trace)
+    return run(site, random.choices(PROCEDURES, k=STEPS), seed, has_slow_link=True, trace=trace)
 
 
-def run(site, procedures, seed=0, *, faults_s=FAULTS_S, trace=True):
+def run(site, procedures, seed=0, *, faults_s=FAULTS_S, has_slow_link=False, trace=True):
     """Apply each procedure to another of the first members."""
     operator = Operator(site)
-    scenario = partial(_operate, operator, site, procedures, faults_s)
+    scenario = partial(_operate, operator, site, procedures, faults_s, has_slow_link)
     return simulate(scenario, seed, members=site.members, trace=trace, prepare=operator.prepare)
 
 
-async def _operate(operator, site, procedures, faults_s, cluster):
+async def _operate(operator, site, procedures, faults_s, has_slow_link, cluster):
     async def inject():
         await faults.inject(cluster, cluster.members, faults_s, also=(slow_peer, slow_copying) * 2)
         operator.healed_s = cluster.runtime.now_s
 
     await operator.store_first_files()
-    cluster.spawn("uploader", operator.uploads.run())
+    uploader = cluster.spawn("uploader", operator.uploads.run())
     injector = cluster.spawn("faults", inject())
     await asyncio.sleep(cluster.random.uniform(0, faults_s / 4))
     hosts = cluster.random.sample(cluster.members, len(procedures))
@@ -62,5 +62,10 @@ async def _operate(operator, site, procedures, faults_s, cluster):
         await procedure(operator, host)
     await cluster.until("the end of the faults", injector.process.main.done, 2 * FAULTS_S)
     await operator.wait(check_members, None)
+    if has_slow_link:
+        cluster.kill(uploader)  # The link could not keep up with it.
+        host = cluster.random.choice(cluster.members)
+        cluster.runtime.note("OPERATOR", "upload_beside_slow_link", host)
+        await operator.upload_beside_slow_link(host)
     async with cluster.client(timeout_s=30) as client:
         await operator.uploads.verify(client)

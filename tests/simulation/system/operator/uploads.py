@@ -13,6 +13,8 @@ from tests.simulation.system.workloads import LARGE_BYTES
 
 FIRST_FILES = 10
 MAX_PAUSE_S = 3
+BULK_FILES = 12
+BULK_PAUSE_S = 0.2
 
 
 class Uploads:
@@ -36,6 +38,17 @@ class Uploads:
             async with self._cluster.client(random.choice(self._cluster.members), timeout_s=3) as client:
                 with suppress(Unavailable, Expired, NoSpace):
                     await self._upload(client, random.choice((2000, 2000, LARGE_BYTES)))
+
+    async def upload_in_bulk(self, host):
+        """Upload large files through one member, each with a new client, which picks a placement group."""
+
+        async def upload(delay_s):
+            await asyncio.sleep(delay_s)
+            async with self._cluster.client(host, timeout_s=30) as client:
+                with suppress(Unavailable, NoSpace):
+                    await self._upload(client, LARGE_BYTES)
+
+        await asyncio.gather(*(upload(number * BULK_PAUSE_S) for number in range(BULK_FILES)))
 
     async def _upload(self, client, size_bytes):
         path = f"/d/{next(self._numbers)}"
