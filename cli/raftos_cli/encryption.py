@@ -76,8 +76,15 @@ def enable(
     Needs ext4 or F2FS with the `encrypt` feature, and space for a second copy of the data. Repeat an
     interrupted conversion to resume it. Convert one member at a time.
     """
+    from raftos.agent.job_directories import release_all
+
     source = source_of(key_file, key_command)
-    done = convert.enable(_config_file(data_dir, config), source, new_data_key=new_data_key)
+    done = convert.enable(
+        _config_file(data_dir, config),
+        source,
+        new_data_key=new_data_key,
+        release_jobs=lambda work: release_all(work.parent, work),
+    )
     run.output.data(done, lambda: None)
     run.output.say(f"{done.data_dir} is {'now' if done.changed else 'already'} encrypted.")
     if done.changed and not new_data_key:

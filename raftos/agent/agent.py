@@ -30,7 +30,8 @@ from raftos.agent.exec import EXEC_PREFIX
 from raftos.agent.gpu_sampler import GpuSampler
 from raftos.agent.heartbeats import Cluster, Heartbeats, first_of
 from raftos.agent.instances import InstanceMonitor
-from raftos.agent.orders import OrderBuilder, is_job
+from raftos.agent.job_directories import JobDirectories, RootSettings
+from raftos.agent.orders import OrderBuilder, can_resume, is_job, with_scratch
 from raftos.agent.outcomes import ended_of
 from raftos.agent.output import Piece
 from raftos.agent.output_names import OutputNames, run_in
@@ -41,8 +42,9 @@ from raftos.agent.preparations import Preparations
 from raftos.agent.session import tmux
 from raftos.agent.session.monitor import CHECK_S, SessionMonitor
 from raftos.agent.settings import Settings
+from raftos.agent.supervisor.commands import is_own_folder
 from raftos.agent.supervisor.directory_locks import DirectoryLocks
-from raftos.agent.supervisor.run import boot_s
+from raftos.agent.supervisor.run import Order, boot_s
 from raftos.agent.supervisor_client import Ended, Running, SupervisorClient
 from raftos.agent.task_tokens import TaskTokens, tokens_digest
 from raftos.agent.volumes import VolumeStore
@@ -103,6 +105,8 @@ class Agent:
         self._tokens = TaskTokens(settings, cluster, [*rotation_steps, self._certificates.renew_all])
         self._volumes = VolumeStore(volumes)
         self._caches = CacheCleaner(settings)
+        job_root = settings.job_root or RootSettings(settings.work.parent)
+        self._job_directories = JobDirectories(job_root, settings.work, self._attempts.is_running)
         self._orders = OrderBuilder(
             settings,
             self._certificates,
@@ -209,11 +213,13 @@ class Agent:
             with suppress(OSError):  # The directory is not empty if a task is still running.
                 if self.heartbeats.registered.is_set():
                     self._settings.work.rmdir()
+                    self._job_directories.root(self.output_names.cluster_id).rmdir()
 
     async def _take_over(self) -> None:
         """Clean up once the cluster has admitted this agent: a local copy shares the original's files."""
         await self.heartbeats.registered.wait()
-        await asyncio.to_thread(remove_leftovers, self._settings.work, self._attempts.is_running)
+        await asyncio.to_thread(self._recover_directories, is_idle=not self.running)
+        self._lock_job_root()
         if self._settings.containers:
             self._jobs.start(
                 "container cleanup", partial(self._settings.containers.sweep, self._attempts.is_running)
@@ -224,6 +230,20 @@ class Agent:
         self._jobs.every(EVICT_S, "cache eviction", self._caches.run, first_s=FIRST_EVICT_S)
         self.heartbeats.accepts_work = True
         self._due.set()
+
+    def _recover_directories(self, *, is_idle: bool) -> None:
+        self._job_directories.recover()
+        remove_leftovers(self._settings.work, self._attempts.is_running)
+        if self._settings.jobs and is_idle:
+            self._settings.jobs.remove_archives()
+        if self._settings.user:
+            self._job_directories.reserve_root(self.output_names.cluster_id)
+
+    def _lock_job_root(self) -> None:
+        root = str(self._job_directories.root(self.output_names.cluster_id))
+        with suppress(OSError):  # It does not exist.
+            if is_own_folder(root) and self.locks.add(root):
+                self.supervisor.protect(self.locks.paths)
 
     # Starting and stopping task attempts: the `Executor` protocol, which `Attempts` calls.
 
@@ -252,8 +272,19 @@ class Agent:
         order = self._orders.build(run, assigned, allocation, variables, until_s)
         if self._orders.needs_preparation(assigned):
             self._preparations.start(order, partial(self._orders.prepare, assigned))
+        elif allocation.session:
+            self.supervisor.start(tmux.server_order(order, allocation))
+        elif can_resume(assigned) and self.output_names.cluster_id:
+            self._preparations.start(order, self._in_job_directory)
         else:
-            self.supervisor.start(tmux.server_order(order, allocation) if allocation.session else order)
+            self.supervisor.start(order)
+
+    async def _in_job_directory(self, order: Order) -> Order:
+        directory = await self._job_directories.claim(self.output_names.cluster_id, order.run)
+        if directory is None:
+            return order
+        self._lock_job_root()
+        return with_scratch(order, str(directory))
 
     def extend_leases(self, leases: dict[str, float]) -> None:
         self._preparations.extend_leases(leases)
@@ -319,7 +350,9 @@ class Agent:
         """Count ended tasks' output towards the disk limit and remove their files, in one thread call."""
 
         def clean_up(events: Sequence[Ended]) -> None:
-            remove_finished(self._settings.work, [event.run for event in events])
+            runs = [event.run for event in events]
+            self._job_directories.release(runs)
+            remove_finished(self._settings.work, runs)
             for event in events:
                 if event.end.output_bytes:
                     self.output_store.ended(self.output_names.of(event.run))

@@ -172,7 +172,8 @@ class Attempts:
         return self._held[run].taken.grace_s if run in self._held else GRACE_S
 
     def is_running(self, run: str) -> bool:
-        return run in self._held and self._held[run].state in {"running", "dropped"}
+        held = self._held.get(run)  # One lookup, because the cleanup's threads call this too.
+        return held is not None and held.state in {"running", "dropped"}
 
     def holds(self, run: str) -> bool:
         """Whether the attempt is assigned to this node and has not ended."""

@@ -26,7 +26,7 @@ def remove_finished(work: Path, runs: Iterable[str]) -> None:
     for run in runs:
         for left in (f"{work}/{run}{suffix}" for suffix in (*_SUFFIXES, "")):
             if os.access(left, os.F_OK):
-                _remove_tree(left)
+                remove_directory(left)
 
 
 def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
@@ -41,10 +41,11 @@ def remove_leftovers(work: Path, is_running: Callable[[str], bool]) -> None:
             return
         for folder in work.iterdir():
             if not is_running(folder.stem if folder.suffix in _SUFFIXES else folder.name):
-                _remove_tree(str(folder))
+                remove_directory(str(folder))
 
 
-def _remove_tree(folder: str) -> None:
+def remove_directory(folder: str) -> None:
+    """Remove a task's directory, or log why that is impossible."""
     with suppress(OSError):  # Most are empty, and need no search for mounts.
         Path(folder).rmdir()
         return

@@ -1,11 +1,13 @@
 """The Python and uv with which this node runs jobs, and the launcher's command line.
 
 An isolated task may be unable to read the daemon's installation. It then runs the launcher from an archive
-beside the scratch directories, with the first Python that the task user can execute.
+beside the scratch directories, with the first Python that the task user can execute. The archive is named
+after its contents, because a running launcher still imports from it after an upgrade.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import pwd
 import subprocess
@@ -73,6 +75,13 @@ class JobRuntime:
         program = _MAIN.format("eviction")
         return [self._python, "-IS", "-c", program, str(self._archive), str(cache), self._uv or ""]
 
+    def remove_archives(self) -> None:
+        """Delete the archives of all versions. No launcher may be running."""
+        with suppress(OSError):
+            if is_own_folder(str(self._archive.parent)):
+                for archive in self._archive.parent.glob("launcher*.zip"):
+                    archive.unlink()
+
     def _find(self, name: str, *probe: str) -> str | None:
         candidates = (f"{each}/{name}" for each in self._directories if each.startswith("/"))
         return next((each for each in candidates if self._can_run(each, probe)), None)
@@ -94,6 +103,7 @@ class JobRuntime:
     def _write_archive(self) -> None:
         if self._is_current and self._archive.exists() and is_own_folder(str(self._archive.parent)):
             return
+        import py_compile
         import zipfile
 
         work = self._archive.parent
@@ -102,10 +112,18 @@ class JobRuntime:
             raise PermissionError(f"{work} belongs to another user; remove it")
         work.chmod(0o711)
         part = self._archive.with_suffix(".part")
+        bytecode = self._archive.with_suffix(".pyc")
+        unchecked = py_compile.PycInvalidationMode.UNCHECKED_HASH
         with zipfile.ZipFile(part, "w") as archive:
             archive.writestr("raftos/__init__.py", "")
-            for source in Path(layout.__file__).parent.glob("*.py"):
+            for source in sorted(Path(layout.__file__).parent.glob("*.py")):
                 archive.writestr(f"raftos/launcher/{source.name}", source.read_bytes())
+                # Otherwise every job would compile it. Another version of Python uses the source.
+                py_compile.compile(str(source), str(bytecode), invalidation_mode=unchecked)
+                archive.writestr(f"raftos/launcher/{source.stem}.pyc", bytecode.read_bytes())
+        bytecode.unlink()
         part.chmod(0o644)
+        entries = [(each.filename, each.CRC, each.header_offset) for each in archive.infolist()]
+        self._archive = work / f"launcher-{hashlib.sha256(repr(entries).encode()).hexdigest()[:12]}.zip"
         part.replace(self._archive)
         self._is_current = True

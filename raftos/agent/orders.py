@@ -39,6 +39,17 @@ def is_job(spec: Spec) -> bool:
     return spec.argv[:1] == (layout.PROGRAM,) and (spec.image is None or spec.has_launcher_token)
 
 
+def can_resume(assigned: Assigned) -> bool:
+    """Whether it is a job whose next attempt gets its checkpoint."""
+    return is_job(assigned.spec) and not (assigned.spec.image or assigned.service)
+
+
+def with_scratch(order: Order, scratch: str) -> Order:
+    """Move a job's order, and the paths in its allocation, to another scratch directory."""
+    paths = {"folder": order.folder or scratch, "logs_marker": f"{scratch}/{layout.LOGS_MARKER}"}
+    return order._replace(scratch=scratch, note=order.note | paths)
+
+
 class OrderBuilder:
     """`output_of(run)` is the directory for an attempt's output."""
 
@@ -87,7 +98,7 @@ class OrderBuilder:
             grace_s=taken.grace_s if taken.grace_s != GRACE_S or taken.volumes else None,
             signals_main_only=spec.stop_target == "main",
             files=_files(assigned),
-            store_s=STORE_S if is_job(spec) and not (spec.image or assigned.service) else 0.0,
+            store_s=STORE_S if can_resume(assigned) else 0.0,
             max_pause_s=MAX_PAUSE_S if taken.pauses else 0.0,
         )  # fmt: skip
         return self._with_launcher(order) if spec.image is None and is_job(spec) else order

@@ -39,6 +39,11 @@ class OutputNames:
             _log.warning("earlier task output may be unavailable", file=str(file), reason=str(error))
             self._clusters = _Clusters(first="unknown")
 
+    @property
+    def cluster_id(self) -> str:
+        """The current cluster; empty if it is unknown."""
+        return self._clusters.current
+
     def switch_to(self, cluster_id: str) -> None:
         """Use this cluster's names. Older members send an empty id."""
         if cluster_id not in {"", self._clusters.current}:

@@ -9,6 +9,7 @@ import msgspec
 
 from raftos.agent.accounts import Accounts
 from raftos.agent.containers import ContainerEngine
+from raftos.agent.job_directories import RootSettings
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.supervisor.procfs import boot_id
 from raftos.client.contexts import Target
@@ -28,6 +29,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The system user that commands run as; None for the daemon's own user."""
     work: Path
     """The parent of the commands' working directories; `user` must be able to enter it."""
+    job_root: RootSettings | None = None
+    """Where jobs get their directories; by default beside `work`."""
     volumes: Path | None = None
     """The parent of the volumes, which `user` must be able to reach; by default in the agent's directory."""
     access: Target | None = None

@@ -229,6 +229,11 @@ class SupervisorClient:
         self._in_use.discard(run)
         self._replace_if_outdated()
 
+    def protect(self, directories: Sequence[str]) -> None:
+        """Replace the directories that the supervisor keeps locked."""
+        self._protected = directories
+        self._send({"do": "protect", "paths": directories})
+
     def set_exec_count(self, count: int) -> None:
         """Record how many `raftos exec` commands are running, each on its own supervisor connection."""
         self._exec_count = count

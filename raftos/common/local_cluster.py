@@ -10,6 +10,8 @@ import os
 ENDPOINTS_VARIABLE = "RAFTOS_DEV_ENDPOINTS"
 """In a local cluster's daemons and tasks: its members. Unlike `RAFTOS_CONTEXT`, it is harmless in a task
 that has no contexts, such as a container."""
+DIRECTORY_VARIABLE = "RAFTOS_DEV_DIRECTORY"
+"""In a local cluster's daemons: its directory, in which all nodes give a job the same path."""
 TEST_HOME_VARIABLE = "RAFTOS_TEST_HOME"
 """During a test: the `RAFTOS_HOME` of tasks, which has no context."""
 EMPTY_IN_TESTS = dict.fromkeys(

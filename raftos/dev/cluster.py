@@ -38,7 +38,7 @@ import psutil
 
 from raftos.client import contexts
 from raftos.common.durable import DRAFT, write_file, write_json
-from raftos.common.local_cluster import ENDPOINTS_VARIABLE
+from raftos.common.local_cluster import DIRECTORY_VARIABLE, ENDPOINTS_VARIABLE
 from raftos.common.mounts import require_no_mount
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
 from raftos.config import load
@@ -384,6 +384,7 @@ class DevCluster:
         # Tasks can read a member's environment in /proc, and `backup restore` has secrets there.
         variables = {name: value for name, value in os.environ.items() if not name.startswith(BACKUP_SECRETS)}
         variables[ENDPOINTS_VARIABLE] = ",".join(each.endpoint for each in self.members)
+        variables[DIRECTORY_VARIABLE] = str(self.directory.absolute())
         try:
             with home.private(home.log_file).open("ab") as log:
                 child = subprocess.Popen(
@@ -437,6 +438,13 @@ class DevCluster:
         with defer_signals():
             kill_node(self.home(node).data, daemon.pid if daemon else None)
         self.kill([node])
+        self._release_job_directories(node)
+
+    def _release_job_directories(self, node: Member) -> None:
+        """Free the paths of a dead node's jobs, so that they resume there as they would on another host."""
+        from raftos.agent.job_directories import release_all
+
+        release_all(self.directory, self.home(node).data / "agent" / "work")
 
     def partition(self, group: Sequence[Member], other: Sequence[Member] | None = None) -> Partition:
         """Drop all traffic between `group` and `other`, by default all other nodes. Earlier partitions stay.
@@ -491,6 +499,7 @@ class DevCluster:
 
             for member in chosen:
                 stop_tasks(self.home(member).data)
+                self._release_job_directories(member)
 
     def pause(self, member: Member) -> None:
         """Send SIGSTOP to a member, and wait until it has stopped. Raises Conflict if it is not running."""
@@ -532,7 +541,10 @@ class DevCluster:
 
     def purge(self) -> None:
         """Delete the cluster's own files, and no others. The caller must have stopped it. Raises OSError."""
+        from raftos.agent.job_directories import ROOT_PREFIX
+
         folders = [self.home(member).folder for member in self.machines]
+        folders += self.directory.glob(f"{ROOT_PREFIX}*")
         _delete_nodes(folders + [self.directory / name for name in self.record.left])
         for file in (self.directory / partitions.FILE, self.secret_file, self.directory / RECORD):
             file.unlink(missing_ok=True)

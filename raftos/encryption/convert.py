@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -35,8 +36,17 @@ class Converted(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-def enable(config_file: Path, source: KeySource | None = None, *, new_data_key: bool = False) -> Converted:
-    """Encrypt a stopped node, or resume doing so. Raises RaftosError."""
+def enable(
+    config_file: Path,
+    source: KeySource | None = None,
+    *,
+    new_data_key: bool = False,
+    release_jobs: Callable[[Path], None] | None = None,
+) -> Converted:
+    """Encrypt a stopped node, or resume doing so. Raises RaftosError.
+
+    `release_jobs(work)` moves the directories of its interrupted jobs into that task directory.
+    """
     storage = NodeStorage.of(config_file, source)
     with storage.reporting(), ExitStack() as stack:
         _take_over(storage, stack)
@@ -50,6 +60,8 @@ def enable(config_file: Path, source: KeySource | None = None, *, new_data_key: 
         key_id, *_ = [fscrypt.add_key(storage.data.parent, key) for key in keys]
         config = load_agent(config_file) or load(config_file)
         outside = outside_directories(config, keys[0])
+        if release_jobs:
+            release_jobs(task_directories(apply_overrides(config)).work)
         # Also if tasks are turned off now: the previous data key is about to be dropped.
         outside = outside or tuple(
             each for each in task_directories(apply_overrides(config)) if fscrypt.key_id_of(each)

@@ -1,9 +1,9 @@
-"""Chooses the spare checkpoints and copies of task output that give way in a full quota."""
+"""Chooses the spare checkpoints, stopped attempts' outputs and copies of logs that give way in a quota."""
 
 import sqlite3
 
-from raftos.files.spares import find_spares
-from raftos.launcher.layout import JOBS_FOLDER, LOGS_FOLDER
+from raftos.files.spares import find_spares, find_stopped_outputs
+from raftos.launcher.layout import JOBS_FOLDER, LOGS_FOLDER, OUTPUT_FOLDER, RESULT_FILE
 from raftos.state.domains.files import List, Policy, queries
 from raftos.state.domains.files.tree import find, rules_of
 
@@ -21,12 +21,25 @@ def to_evict(path: str, size_bytes: int, db: sqlite3.Connection) -> list[str] | 
         return []
     full_folder = _innermost_full_folder(db, path, size_bytes - room)
     spares = {name: size for name, size in find_spares(db, root).items() if name.startswith(full_folder)}
-    left = sum(spares.values())
-    if room + left < size_bytes:
-        copies = _oldest_copies(db, logs, size_bytes - left, room)
-        return None if copies is None else [*spares, *copies]
+    spare_bytes = sum(spares.values())
+    if room + spare_bytes >= size_bytes:
+        return _oldest(spares, size_bytes, room)
+    stopped = find_stopped_outputs(db, root, full_folder)
+    outputs = {attempt: size for attempt, size in stopped.items() if not path.startswith(f"{attempt}/")}
+    chosen = list(spares)
+    for attempt in _oldest(outputs, size_bytes, room + spare_bytes):
+        # A step's result goes first, because it says that the outputs are complete.
+        chosen += [f"{attempt}/{RESULT_FILE}", f"{attempt}/{OUTPUT_FOLDER}"]
+    needed_bytes = size_bytes - spare_bytes - sum(outputs.values())
+    copies = [] if room >= needed_bytes else _oldest_copies(db, logs, needed_bytes, room)
+    return None if copies is None else [*chosen, *copies]
+
+
+def _oldest(sizes: dict[str, int], size_bytes: int, room: int) -> list[str]:
+    """Choose paths from the end of `sizes` until an upload fits."""
+    left = sum(sizes.values())
     chosen = []
-    for name, size in reversed(spares.items()):
+    for name, size in reversed(sizes.items()):
         if room < size_bytes + left:  # Concurrent uploads need room too.
             chosen.append(name)
             room += size

@@ -1,31 +1,49 @@
-"""Finds the spare checkpoints of a user's jobs (`launcher/task_store.py`), which give way in a full quota."""
+"""Finds what a user's jobs can spare in a full quota: older checkpoints, and outputs of stopped attempts."""
 
 import sqlite3
 from collections import defaultdict
 
-from raftos.launcher.layout import CHECKPOINT_FILE, CHECKPOINT_FOLDER, REJECTED_FILE, SPARE_FILE
+from raftos.launcher.layout import (
+    CHECKPOINT_FILE,
+    CHECKPOINT_FOLDER,
+    INTERRUPTED_MARKER,
+    OUTPUT_FOLDER,
+    REJECTED_FILE,
+    SPARE_FILE,
+)
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.tree import find
 
 MAX_ATTEMPTS = 5_000
 """Only the newest jobs are searched, so that the search does not hold the event loop."""
-_ARCHIVES = """
-SELECT attempt.task, attempt.name, archive.name, archive.id FROM (
-    SELECT job.name || task.name AS task, attempt.name, attempt.id
-    FROM (SELECT name, id FROM file_entries WHERE parent = :runs ORDER BY id DESC LIMIT :limit) AS job
-    CROSS JOIN file_entries AS task ON task.parent = job.id
-    CROSS JOIN file_entries AS attempt ON attempt.parent = task.id LIMIT :limit
-) AS attempt
+MAX_OUTPUTS = 500
+"""For the same reason, only the oldest of their stopped attempts are measured."""
+_ATTEMPTS = """
+SELECT job.name || task.name AS task, attempt.name, attempt.id
+FROM (SELECT name, id FROM file_entries WHERE parent = :runs ORDER BY id DESC LIMIT :limit) AS job
+CROSS JOIN file_entries AS task ON task.parent = job.id
+CROSS JOIN file_entries AS attempt ON attempt.parent = task.id LIMIT :limit
+"""
+_OUTPUTS = f"""
+SELECT attempt.task, attempt.name,
+    EXISTS (SELECT 1 FROM file_entries WHERE parent = attempt.id AND name = :interrupted)
+FROM ({_ATTEMPTS}) AS attempt
+CROSS JOIN file_entries AS folder ON folder.parent = attempt.id AND folder.name = :output
+"""  # noqa: S608 - constants
+_ARCHIVES = f"""
+SELECT attempt.task, attempt.name, archive.name, archive.id FROM ({_ATTEMPTS}) AS attempt
 CROSS JOIN file_entries AS folder ON folder.parent = attempt.id AND folder.name = :folder
 CROSS JOIN file_entries AS archive
     ON archive.parent = folder.id AND archive.name IN (:newest, :spare, :rejected)
-"""
+"""  # noqa: S608 - constants
 _VALUES = {
     "limit": MAX_ATTEMPTS,
     "folder": f"{CHECKPOINT_FOLDER}/",
     "newest": CHECKPOINT_FILE,
     "spare": SPARE_FILE,
     "rejected": REJECTED_FILE,
+    "output": f"{OUTPUT_FOLDER}/",
+    "interrupted": f"{INTERRUPTED_MARKER}/",
 }
 
 
@@ -46,3 +64,27 @@ def find_spares(db: sqlite3.Connection, root: str) -> dict[str, int]:
         if has_newest:
             sizes.update({path: current(db, file).size_bytes for _, _, path, file in older})
     return sizes
+
+
+def find_stopped_outputs(db: sqlite3.Connection, root: str, within: str) -> dict[str, int]:
+    """Return the size of the outputs that are no task's result, by attempt's folder, newest job first.
+
+    Such an attempt was interrupted, or a later one has stored outputs. Its path starts with `within`.
+    """
+    runs = find(db, f"{root}/runs").folder
+    if runs is None:
+        return {}
+    by_task: dict[str, list[tuple[int, str, bool]]] = defaultdict(list)
+    for task, attempt, is_interrupted in db.execute(_OUTPUTS, {**_VALUES, "runs": runs.number}):
+        number = attempt.removesuffix("/")
+        path = f"{root}/runs/{task}{number}"
+        if number.isdecimal() and path.startswith(within):
+            by_task[task].append((int(number), path, is_interrupted))
+    stopped = []
+    for attempts in by_task.values():
+        (_, latest, is_interrupted), *earlier = sorted(attempts, reverse=True)
+        if is_interrupted:
+            stopped.append(latest)
+        stopped += [path for _, path, _ in earlier]
+    folders = {path: find(db, f"{path}/{OUTPUT_FOLDER}").folder for path in stopped[-MAX_OUTPUTS:]}
+    return {path: folder.size_bytes for path, folder in folders.items() if folder}

@@ -2,19 +2,24 @@
 
 The second archive has `output/`, a copy of `$RAFTOS_OUTPUT`, and `missing/` if any outputs were left out. One
 file makes the pair atomic, and launchers before 0.9.0 stop reading at the end of the first archive.
+Since 0.10.0, the first archive's pax comment is a `Header` in JSON.
 """
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import shutil
 import sys
 import tarfile
 import tempfile
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from decimal import Decimal
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 from raftos.launcher.api import JobError
 from raftos.launcher.files import listing_of
@@ -26,21 +31,54 @@ COPY_ROUNDS = 3
 """How often outputs that change are looked at again, before they are taken as they are."""
 
 
-def pack(directory: Path, archive: Path) -> None:
-    with tarfile.open(archive, "w") as tar:
+class Header(NamedTuple):
+    """The defaults describe an older launcher's checkpoint."""
+
+    id: str = ""
+    path: str = ""
+    """The real path under which all of it was written; empty if there were several."""
+    modified_ns: int = 0
+    """The modification time of the directory itself."""
+    inputs_ns: int = 0
+    """The modification time of the job's inputs."""
+
+
+def pack(directory: Path, archive: Path, header: Header) -> None:
+    def with_exact_time(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        _record_time(member, (directory / member.name).lstat())
+        return member
+
+    with tarfile.open(archive, "w", pax_headers={"comment": json.dumps(header._asdict())}) as tar:
         for entry in directory.iterdir():
-            tar.add(entry, entry.name)
+            tar.add(entry, entry.name, filter=with_exact_time)
 
 
-def append_outputs(archive: Path, output: Path | None, checkpoint: Path, *, are_missing: bool) -> None:
-    """Append the second archive, if it has any entry. The program may be changing `output`."""
+def read_header(archive: Path) -> Header:
+    """Return an archive's header, with the defaults for what is missing or invalid. Raises OSError."""
+    with suppress(tarfile.TarError, KeyError, TypeError, ValueError), tarfile.open(archive, "r:") as tar:
+        found = json.loads(tar.pax_headers["comment"])
+        return Header(
+            str(found["id"]), str(found["path"]), int(found["modified_ns"]), int(found["inputs_ns"])
+        )
+    return Header()
+
+
+def append_outputs(
+    archive: Path,
+    output: Path | None,
+    checkpoint: Path,
+    *,
+    are_missing: bool,
+    names: Iterable[str] | None = None,
+) -> None:
+    """Append the second archive, if it has any entry, with all outputs or `names`. They may be changing."""
     if not (output or are_missing):
         return
     with archive.open("ab") as file, tarfile.open(fileobj=file, mode="w") as tar:
         if are_missing:
-            _add_directory(tar, MISSING_ENTRY)
+            _add_directory(tar, checkpoint, MISSING_ENTRY)
         if output:
-            _add_outputs(tar, output, checkpoint)
+            _add_outputs(tar, output, checkpoint, names)
 
 
 def unpack(archive: Path, directory: Path, output: Path) -> bool:
@@ -58,21 +96,37 @@ def unpack(archive: Path, directory: Path, output: Path) -> bool:
         return (second / MISSING_ENTRY).exists()
 
 
-def _add_directory(tar: tarfile.TarFile, name: str) -> None:
-    member = tarfile.TarInfo(name)
+def _record_time(member: tarfile.TarInfo, stat: os.stat_result) -> None:
+    """Store nanoseconds, which build tools compare and tarfile's floats would round."""
+    member.mtime = stat.st_mtime
+    member.pax_headers = {"mtime": f"{Decimal(stat.st_mtime_ns).scaleb(-9):f}"}
+
+
+def _restore_time(member: tarfile.TarInfo, target: Path) -> None:
+    time_ns = int(Decimal(member.pax_headers.get("mtime", member.mtime)).scaleb(9))
+    os.utime(target, ns=(time_ns, time_ns), follow_symlinks=False)
+
+
+def _add_directory(tar: tarfile.TarFile, path: Path, entry: str) -> None:
+    member = tarfile.TarInfo(entry)
     member.type = tarfile.DIRTYPE
     member.mode = 0o755
+    with suppress(FileNotFoundError):
+        _record_time(member, path.stat())
     tar.addfile(member)
 
 
-def _add_outputs(tar: tarfile.TarFile, output: Path, checkpoint: Path) -> None:
-    _add_directory(tar, OUTPUT_ENTRY)
+def _add_outputs(tar: tarfile.TarFile, output: Path, checkpoint: Path, names: Iterable[str] | None) -> None:
+    def remaining() -> Iterator[str]:
+        for _ in range(COPY_ROUNDS):  # A later round finds what was renamed during the previous one.
+            yield from sorted(listing_of(output).keys() - added)
+
+    _add_directory(tar, output, OUTPUT_ENTRY)
     added: set[str] = set()
-    for _ in range(COPY_ROUNDS):  # A later round finds what was renamed during the previous one.
-        for name in sorted(listing_of(output).keys() - added):
-            with suppress(FileNotFoundError, NotADirectoryError):
-                _add_output(tar, output, checkpoint, name)
-                added.add(name)
+    for name in remaining() if names is None else names:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            _add_output(tar, output, checkpoint, name)
+            added.add(name)
 
 
 def _add_output(tar: tarfile.TarFile, output: Path, checkpoint: Path, name: str) -> None:
@@ -84,14 +138,15 @@ def _add_output(tar: tarfile.TarFile, output: Path, checkpoint: Path, name: str)
         is_inside = target.is_relative_to(output.resolve()) or target.is_relative_to(checkpoint.resolve())
         if is_inside or not target.is_file():
             member = tar.gettarinfo(path, entry)
-            if is_inside:  # The next attempt's directory has another path.
+            _record_time(member, path.lstat())
+            if is_inside:  # The next attempt's directory may have another path.
                 member.linkname = os.path.relpath(target, path.parent.resolve())
             tar.addfile(member)
             return
         _warn_of_copy(name)
     if path.is_dir():
         os.scandir(path).close()  # Raises OSError where `listing_of` has skipped its entries.
-        _add_directory(tar, entry)
+        _add_directory(tar, path, entry)
     elif path.is_file():
         _add_changing_file(tar, path, entry, output.parent)
 
@@ -119,7 +174,7 @@ def _add_changing_file(tar: tarfile.TarFile, path: Path, entry: str, scratch: Pa
             if is_intact and member.size == before.st_size:
                 break
         member.mode = before.st_mode
-        member.mtime = before.st_mtime
+        _record_time(member, before)
         copy.seek(0)
         tar.addfile(member, copy)
 
@@ -130,20 +185,25 @@ def _extract(archive: Path, offset: int, directory: Path) -> int:
         with archive.open("rb") as file:
             file.seek(offset)
             with tarfile.open(fileobj=file, mode="r:") as tar:
-                for member in tar:
-                    _extract_member(tar, member, directory)
+                extracted = [(member, _extract_member(tar, member, directory)) for member in tar]
+                for member, target in extracted:  # Last, because each new entry changes its directory's time.
+                    is_unknown = member.isdir() and not member.mtime
+                    if os.path.lexists(target) and not is_unknown:
+                        _restore_time(member, target)
                 # Two empty blocks end an archive, which is then padded to a whole record.
                 return (
                     math.ceil((tar.offset + 2 * tarfile.BLOCKSIZE) / tarfile.RECORDSIZE) * tarfile.RECORDSIZE
                 )
-    except tarfile.TarError as error:
+    except (tarfile.TarError, ArithmeticError, ValueError) as error:
         raise JobError(f"the stored checkpoint is damaged: {error}") from error
 
 
-def _extract_member(tar: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> None:
+def _extract_member(tar: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> Path:
+    """Create an entry, and return its real path."""
     # Other users may be able to write the archive, and early versions of Python 3.11 have no tar filters.
     target = directory / member.name
-    if not Path(os.path.realpath(target)).is_relative_to(directory.resolve()):
+    real = Path(os.path.realpath(target))
+    if not real.is_relative_to(directory.resolve()):
         raise JobError(f"the stored checkpoint has {member.name!r}, which is outside it")
     target.parent.mkdir(parents=True, exist_ok=True)
     if member.isdir():
@@ -154,4 +214,4 @@ def _extract_member(tar: tarfile.TarFile, member: tarfile.TarInfo, directory: Pa
         with target.open("xb") as file:
             shutil.copyfileobj(content, file)
         target.chmod(member.mode & 0o777)
-        os.utime(target, (member.mtime, member.mtime))
+    return real

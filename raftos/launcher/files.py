@@ -65,6 +65,13 @@ class StagedFiles:
             raise JobError(f"{name} was changed in the file store after it was staged; run the job again")
 
 
+def set_times(directory: Path, time_ns: int) -> None:
+    """Give a directory and all below it one modification time, without following links."""
+    for _, folders, files, descriptor in os.fwalk(directory):
+        for name in (".", *folders, *files):
+            os.utime(name, ns=(time_ns, time_ns), dir_fd=descriptor, follow_symlinks=False)
+
+
 def listing_of(directory: Path) -> Listing:
     """All entries below a directory, without following links. It tolerates concurrent changes."""
     found: Listing = {}

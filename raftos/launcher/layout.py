@@ -85,8 +85,18 @@ FINAL_MARKER = "final"
 """A folder, which needs no quota, in CHECKPOINT_FOLDER: the attempt has ended and left nothing unstored."""
 MISSING_MARKER = "outputs-missing"
 """Likewise: the attempt resumed from a checkpoint without the outputs that had been written by then."""
+MOVED_MARKER = "path-changed"
+"""Likewise: the attempt resumed from a checkpoint that was written under another path."""
 BUSY_MARKER = "busy"
 """Likewise. Its subfolder has the URL-encoded name of a file that prevents the periodic copy."""
+COPIED_FILE = "outputs-copied"
+"""In CHECKPOINT_FOLDER: the id of the checkpoint that has all outputs of this stopped attempt."""
+INTERRUPTED_MARKER = "interrupted"
+"""A folder beside OUTPUT_FOLDER: the node stopped the attempt, so its outputs give way in a full quota."""
+PATH_CHANGED = (
+    "the checkpoint resumed under another path, so absolute paths in it are stale; "
+    "check the result, and see 'Paths and times' in docs/howto/jobs.md"
+)
 OUTPUTS_MISSING = (
     "an earlier attempt's outputs were discarded, and are missing unless the job writes them again; "
     "--resume-outputs keeps them, if the quota has room"

@@ -11,7 +11,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from io import BytesIO
 from pathlib import Path
@@ -22,7 +22,7 @@ from raftos.launcher.api import NO_ROOM, Api, JobError
 from raftos.launcher.checkpoint import Checkpoint
 from raftos.launcher.environment import install_packages, is_met_by_node, virtual_environment
 from raftos.launcher.fallback import add_node_libraries, differences
-from raftos.launcher.files import StagedFiles, listing_of
+from raftos.launcher.files import StagedFiles, listing_of, set_times
 from raftos.launcher.outputs import store_logs, store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
 from raftos.launcher.project import extract_project, link_files
@@ -75,11 +75,11 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     store = TaskStore(api, layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"]))
     resumes_outputs = _is_enabled(layout.RESUME_OUTPUTS_VARIABLE, default=False)
     checkpoint = Checkpoint(store, result.with_name("checkpoint"), output, resumes_outputs=resumes_outputs)
+    project = _fetch_project(staged, manifest, tree)
+    if not in_container:
+        _resume(checkpoint, result.with_name("checkpoint"), tree)
     with ExitStack() as stack:
-        _prepare_environment(stack, staged, manifest, tree, work)
-        if not in_container:
-            env[layout.CHECKPOINT_VARIABLE] = str(result.with_name("checkpoint"))
-            checkpoint.start()
+        _prepare_environment(stack, staged, manifest, project, tree, work)
         before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
         code, was_stopped = run_program(argv, work, logs if has_plain_logs else None, checkpoint.ending)
@@ -89,7 +89,7 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     attempt = store.attempt_folder
     is_lost = was_stopped and result.with_name(layout.LOST_MARKER).exists()
     try:
-        if code == 0 and not is_lost:
+        if code == 0 and not (is_lost and checkpoint.id_with_outputs):
             warn_about_leftovers(work, before)
             upload = partial(
                 _store_outputs, api, result, attempt, is_step=bool(after), was_stopped=was_stopped
@@ -110,6 +110,14 @@ def _set_variables(root: str, output: Path) -> None:
         env.update(_group_of_one())
 
 
+def _resume(checkpoint: Checkpoint, directory: Path, inputs: Path) -> None:
+    """Restore the checkpoint, and give the inputs the time that they had then, or else the present one."""
+    os.environ[layout.CHECKPOINT_VARIABLE] = str(directory)
+    inputs.touch()  # The filesystem's clock lags the system's, and nothing that is built may look older.
+    inputs_ns = checkpoint.start(inputs.stat().st_mtime_ns)
+    set_times(inputs, inputs_ns)
+
+
 def _is_enabled(variable: str, *, default: bool) -> bool:
     value = os.environ.get(variable, str(default))
     if value.lower() not in {"true", "1", "false", "0"}:
@@ -121,8 +129,11 @@ def _finish(
     store: TaskStore, checkpoint: Checkpoint, upload: Callable[[], None], *, was_stopped: bool
 ) -> None:
     """Upload the outputs of a program that exited 0. If they do not fit, store its checkpoint and fail."""
-    store.delete_old_outputs()
     if was_stopped:  # The attempt may count as failed, so the spare stays if it can.
+        checkpoint_id = checkpoint.id_with_outputs
+        if checkpoint_id:
+            with suppress(JobError):  # The outputs then stay after they have resumed.
+                store.note_outputs_copied(checkpoint_id)
         store.with_room(upload)
         return
     try:
@@ -143,8 +154,10 @@ def _finish(
 def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_stopped: bool) -> None:
     follow_links = layout.CONTAINER_VARIABLE not in os.environ
     if was_stopped and listing_of(result.with_name(layout.OUTPUT_FOLDER)):
-        # The next attempt deletes them, which must free their space.
-        api.command("files/mkdir", path=f"{attempt}/output", keep_ms=0)
+        api.command("files/mkdir", path=f"{attempt}/output", keep_ms=0)  # Deleting them must free space.
+        # A program can also send the stop signal itself, and then succeed.
+        if any(result.with_name(name).exists() for name in (layout.RELAY_MARKER, layout.LOST_MARKER)):
+            api.command("files/mkdir", path=f"{attempt}/{layout.INTERRUPTED_MARKER}")
     store_tree(api, result.with_name(layout.OUTPUT_FOLDER), f"{attempt}/output", follow_links=follow_links)
     if is_step and was_stopped:
         api.upload(f"{attempt}/{layout.STOPPED_FILE}", BytesIO())
@@ -152,15 +165,24 @@ def _store_outputs(api: Api, result: Path, attempt: str, *, is_step: bool, was_s
         api.upload(f"{attempt}/{layout.RESULT_FILE}", BytesIO(_read_result(result, follow_link=follow_links)))
 
 
+def _fetch_project(staged: StagedFiles, manifest: layout.Manifest, tree: Path) -> layout.Project:
+    if "project" not in manifest:
+        return layout.Project(files={}, links={}, packages=[])
+    project: layout.Project = staged.read_json(manifest["project"])
+    extract_project(staged, project, tree)
+    return project
+
+
 def _prepare_environment(
-    stack: ExitStack, staged: StagedFiles, manifest: layout.Manifest, tree: Path, work: Path
+    stack: ExitStack,
+    staged: StagedFiles,
+    manifest: layout.Manifest,
+    project: layout.Project,
+    tree: Path,
+    work: Path,
 ) -> None:
     env = os.environ
     table = manifest["environment"]
-    project = layout.Project(files={}, links={}, packages=[])
-    if "project" in manifest:
-        project = staged.read_json(manifest["project"])
-        extract_project(staged, project, tree)
     env.setdefault("PYTHONUNBUFFERED", "1")  # A stop would lose buffered output, also behind a shell.
     if manifest["python"]:
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from contextlib import suppress
 from pathlib import Path
@@ -10,8 +11,9 @@ CHARGE_BYTES = 2**20
 """As in `agent/supervisor/cgroup_v1.py`, which decides the attempt's outcome by the same rule."""
 
 
-def has_exceeded_limit(run: str) -> bool:
-    """Whether the kernel has killed a process for the limit of this attempt, whose cgroup is named `run`."""
+def has_exceeded_limit() -> bool:
+    """Whether the kernel has killed a process for the limit of this attempt, which names its cgroup."""
+    run = f"{os.environ.get('RAFTOS_TASK_ID')}-{os.environ.get('RAFTOS_TASK_ATTEMPT')}"
     with suppress(OSError, ValueError):
         own = re.search(f":memory:(.*/{re.escape(run)})\n", Path("/proc/self/cgroup").read_text("utf-8"))
         if not own:

@@ -44,7 +44,7 @@ def run_program(argv: list[str], directory: Path, logs: Path | None, ending: End
         while not program.has_ended():
             output.copy(POLL_S if program.is_stopped else None, signals)
         code = process.returncode
-        if memory.has_exceeded_limit(Path(os.environ["RAFTOS_RESULT"]).parent.name):
+        if memory.has_exceeded_limit():
             ending.note_memory_kill()
             code = code or -signal.SIGKILL
         output.drain()
@@ -118,9 +118,8 @@ class _Program:
     def _stop(self) -> None:
         marker = Path(os.environ["RAFTOS_RESULT"]).with_name(layout.RELAY_MARKER)
         if not self.is_stopped:
-            handlers = {each.pid for each in descendants.find() if each.handles(self._stop_signal)}
             is_shell = descendants.is_shell(self._main.pid)
-            self._ending.note_stop(self._stop_signal, handlers, is_main_a_shell=is_shell)
+            self._ending.note_stop(self._stop_signal, descendants.find(), is_main_a_shell=is_shell)
         if self._is_main_only:
             if self._main.returncode is None:
                 self._send([self._main.pid])

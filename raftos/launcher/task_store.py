@@ -11,7 +11,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from io import BytesIO
 from pathlib import Path
+from typing import IO
 
 from raftos.launcher import layout
 from raftos.launcher.api import NO_ROOM, Api, JobError
@@ -26,12 +28,9 @@ class TaskStore:
         self._attempt = attempt
         self._newest: str | None = None
         self._spares: list[str] = []
-        # Deleted from the end: a step's result goes first, because it says that the outputs are complete.
-        self._old_outputs = [
-            f"{task_folder}/{each}/{name}"
-            for each in range(1, attempt)
-            for name in (layout.OUTPUT_FOLDER, layout.RESULT_FILE)
-        ]
+        self._resumed_attempt = attempt
+        self._old_outputs = [path for each in range(1, attempt) for path in self._outputs_of(each)]
+        self.is_first_attempt = attempt == 1
         self.attempt_folder = f"{task_folder}/{attempt}"
 
     def download_newest(self, archive: Path) -> bool:
@@ -42,15 +41,16 @@ class TaskStore:
                 if not self._api.download_if_any(path, file):
                     continue
             self._newest = path
+            self._resumed_attempt = attempt
             self._spares = [
                 *(self._path(each, layout.CHECKPOINT_FILE) for each in range(1, attempt)),
                 *(self._path(each, layout.SPARE_FILE) for each in range(1, attempt + 1)),
-                *(self._path(each, layout.REJECTED_FILE) for each in range(attempt, self._attempt)),
+                *(self._path(each, layout.REJECTED_FILE) for each in range(1, self._attempt)),
             ]
             return True
         return False
 
-    def upload(self, archive: Path, *, keep_spare: bool) -> None:
+    def upload(self, archive: IO[bytes], *, keep_spare: bool) -> None:
         """Store a checkpoint. Unless `keep_spare`, the newest one so far becomes the spare, if it fits."""
         path = self._path(self._attempt, layout.CHECKPOINT_FILE)
         self._make_folder()
@@ -61,15 +61,17 @@ class TaskStore:
             with suppress(JobError):  # The quota is full, or a member before 0.9.0 denies it.
                 self._api.command("files/copy", path=path, to=spare)
                 self._spares.append(spare)
-        with archive.open("rb", buffering=0) as file:
-            self.with_room(lambda: self._api.upload(path, file))
+        self.with_room(lambda: self._api.upload(path, archive))
         if self._newest and self._newest != path:
-            self._spares.append(self._newest)
+            previous = [self._newest]
+            if keep_spare:  # It has the same checkpoint, and would count as the spare.
+                self._delete(previous)
+            self._spares += previous
         self._newest = path
 
     def with_room(self, store: Callable[[], None]) -> None:
         """Call `store`. While the quota is full, delete what gives way, and call it again."""
-        for paths in filter(None, (self._old_outputs, self._spares)):
+        for paths in filter(None, (self._spares, self._old_outputs)):
             try:
                 return store()
             except JobError as error:
@@ -81,8 +83,18 @@ class TaskStore:
     def delete_spare(self) -> None:
         self._delete(self._spares)
 
-    def delete_old_outputs(self) -> None:
-        self._delete(self._old_outputs)
+    def note_outputs_copied(self, checkpoint_id: str) -> None:
+        """Record that a checkpoint has all of this attempt's outputs."""
+        self._api.upload(self._path(self._attempt, layout.COPIED_FILE), BytesIO(checkpoint_id.encode()))
+
+    def delete_resumed_outputs(self, checkpoint_id: str) -> None:
+        """Delete the outputs of the stopped attempts that this restored checkpoint has all of."""
+        for attempt in range(self._resumed_attempt, self._attempt):
+            noted = BytesIO()
+            with suppress(JobError):
+                self._api.download_if_any(self._path(attempt, layout.COPIED_FILE), noted)
+            if checkpoint_id and noted.getvalue() == checkpoint_id.encode():
+                self._delete(self._outputs_of(attempt))
 
     def delete_own_outputs(self) -> None:
         self._delete([f"{self.attempt_folder}/{layout.OUTPUT_FOLDER}"])
@@ -99,6 +111,12 @@ class TaskStore:
     def _make_folder(self) -> None:
         """Create this attempt's checkpoint folder, without old versions, which would fill the disks."""
         self._api.command("files/mkdir", path=f"{self.attempt_folder}/{layout.CHECKPOINT_FOLDER}", keep_ms=0)
+
+    def _outputs_of(self, attempt: int) -> list[str]:
+        # Deleted from the end: a step's result goes first, because it says that the outputs are complete.
+        return [
+            f"{self._task_folder}/{attempt}/{name}" for name in (layout.OUTPUT_FOLDER, layout.RESULT_FILE)
+        ]
 
     def _path(self, attempt: int, name: str) -> str:
         return f"{self._task_folder}/{attempt}/{layout.CHECKPOINT_FOLDER}/{name}"

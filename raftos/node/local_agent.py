@@ -25,6 +25,7 @@ from raftos.agent.agent import Agent
 from raftos.agent.containers import ContainerEngine
 from raftos.agent.gpus import check_declared, detect_gpus, inherited_variables
 from raftos.agent.heartbeats import RETRY_S
+from raftos.agent.job_directories import RootSettings
 from raftos.agent.job_runtime import JobRuntime
 from raftos.agent.load_sampler import LoadSampler
 from raftos.agent.router import CallAgent, NodeRouter, ReadCopy
@@ -34,7 +35,7 @@ from raftos.agent.supervisor import cgroup_v1, containment
 from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.common.background import Jobs
-from raftos.common.local_cluster import task_variables
+from raftos.common.local_cluster import DIRECTORY_VARIABLE, task_variables
 from raftos.config import AgentConfig, Config, storage_id, task_directories
 from raftos.encryption import fscrypt
 from raftos.errors import StartupError
@@ -154,6 +155,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         gpus=gpus,
         user=user,
         work=work,
+        job_root=_job_root(data, work, isolated=user is not None),
         volumes=volumes,
         task_env=inherited_variables(gpus) | task_variables(is_own_user=user is None) | config.task_env,
         memory_bytes=config.task_memory_bytes or None,
@@ -166,6 +168,13 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
         accounts=_accounts(config, isolated=user is not None),
         advertised=config.task_address or urlsplit(endpoint).hostname or "",
     )
+
+
+def _job_root(data: Path, work: Path, *, isolated: bool) -> RootSettings:
+    key_id = fscrypt.key_id_of(data)
+    if isolated:
+        return RootSettings(work.parent, 0o711, key_id)
+    return RootSettings(Path(os.environ.get(DIRECTORY_VARIABLE) or work.parent), 0o700, key_id)
 
 
 def _check_delegation(*, containers: bool) -> None:

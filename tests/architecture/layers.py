@@ -14,7 +14,7 @@ VOCABULARY = {"state.command", "state.domains", "state.features", "state.limits"
 MAY_IMPORT = {
     "cli": {
         "host", "dev", "agent.accounts", "agent.supervisor", "agent.teardown", "launcher.layout", "ledger",
-        "bundled.catalog", "mount",
+        "bundled.catalog", "mount", "agent.job_directories",
         "package", "encryption", "backup", "client", "rpc", "security", *VOCABULARY, *FOUNDATION,
     },
     "node": {
@@ -28,7 +28,7 @@ MAY_IMPORT = {
     "dev.daemon": {"__main__", "dev", "agent.supervisor", "agent.teardown", "errors"},
     "dev": {
         "host", "agent.supervisor", "agent.teardown", "client", "security", *FOUNDATION,
-        "state.db_files",
+        "state.db_files", "agent.job_directories",
     },
     "host": {
         "agent.accounts", "agent.teardown", "client", "encryption", "rpc", "security", *VOCABULARY,
@@ -41,7 +41,7 @@ MAY_IMPORT = {
         "common.timers", "probes", "launcher.api", "launcher.layout", "client", "rpc", "state",
         "security.keys",
         "common.durable", "levels", "config", "common.system", "errors", "backup.cipher", "launcher.eviction",
-        "common.mounts", "common.local_cluster",
+        "common.mounts", "common.local_cluster", "encryption.fscrypt",
     },
     "client": {
         "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.unused",

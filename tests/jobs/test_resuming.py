@@ -29,9 +29,19 @@ PROGRAMS = {
     "asyncio": "exec python3 event_loop.py",
     "sqlite": "exec python3 database.py",
     "torch": 'exec torchrun --master-addr 127.0.0.1 --master-port "$RAFTOS_TASK_PORT_TORCH" training.py',
+    "busy-log": "exec python3 busy_log.py",
+    "at-exit": "exec python3 busy_log.py --save-at-exit",
+    "raises-again": "exec python3 raises_again.py",
+    "parts": "exec python3 parts.py",
 }
 RESUMED_STEPS = {"preemption": 25, "crash": 20, "time-limit": 25, "memory": 20}
 """The programs save on the stop signal in step 25, and otherwise last in step 20."""
+EARLIER_STEPS = {
+    "busy-log": {"preemption": 20, "crash": 0, "time-limit": 20, "memory": 0},
+    "at-exit": RESUMED_STEPS | {"crash": 0, "memory": 0},
+}
+"""A busy log prevents the periodic copy, unless the host stalls its writer."""
+CAN_RESUME_OUTPUTS = not (RELEASE or "").startswith(("5eec7b5", "26b0ab0"))
 TIME_LIMIT_S = 150
 """It also limits the second attempt, and PyTorch can take over a minute to start on a busy host."""
 WAIT_S = 330
@@ -85,7 +95,8 @@ class Node:
             retries=1,
             lost_after_s=20,
             time_limit_s=TIME_LIMIT_S if event == "time-limit" else None,
-            resume_outputs=not RELEASE,
+            stop_signal="INT" if name == "at-exit" else None,
+            resume_outputs=CAN_RESUME_OUTPUTS and name != "parts",
         ).id
 
     def _disturb(self, event, directory):
@@ -105,7 +116,18 @@ class Node:
         log = b"".join(each.data for each in self._client.tasks.logs(job)).decode()
         assert done.state == "succeeded", log
         self._client.jobs.fetch(job, directory)
-        return Outcome(int(re.findall(r"start (\d+)", log)[-1]), done.result, read(directory))
+        outputs = self._collect_parts(job) if directory.name == "parts" else read(directory)
+        return Outcome(int(re.findall(r"start (\d+)", log)[-1]), done.result, outputs)
+
+    def _collect_parts(self, job):
+        """Return the outputs of all attempts, with those of one name concatenated."""
+        files = self._client.files
+        outputs = {}
+        for path in sorted(each.path for each in files.tree(self._client.jobs.folder(job))):
+            name = path.partition("/output/")[2]
+            if name:
+                outputs[name] = outputs.get(name, "") + files.cat(path).decode()
+        return outputs
 
 
 @pytest.fixture(scope="module")
@@ -143,11 +165,14 @@ def test_result_is_that_of_an_undisturbed_run(undisturbed, disturbed, program):
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_outputs_are_those_of_an_undisturbed_run(undisturbed, disturbed, program):
+def test_outputs_are_those_of_an_undisturbed_run(undisturbed, disturbed, event, program):
+    if program == "parts" and event in {"crash", "memory"}:
+        pytest.skip("a killed attempt stores no outputs")
     assert len(undisturbed[program].outputs) == 41
     assert disturbed[program].outputs == undisturbed[program].outputs
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_program_resumes_from_its_last_save(disturbed, event, program):
-    assert disturbed[program].first_step == RESUMED_STEPS[event]
+    earliest = EARLIER_STEPS.get(program, RESUMED_STEPS)[event]
+    assert earliest <= disturbed[program].first_step <= RESUMED_STEPS[event]

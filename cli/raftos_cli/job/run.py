@@ -180,6 +180,20 @@ def _deliver_outputs(
         with suppress(NotFound, InvalidInput):  # The job stored nothing, or is a plain task.
             folder = client.files.status(client.jobs.folder(job)).path
             output.say(f"Stored in {folder}; `raftos run --attach {job} --output-dir DIR` fetches outputs.")
+            _warn_of_changed_path(invocation, client, job)
+
+
+def _warn_of_changed_path(invocation: Invocation, client: Client, job: str) -> None:
+    """Name the first task that resumed under another path, as a fetch does."""
+    from raftos.launcher.layout import PATH_CHANGED
+
+    with suppress(RaftosError):  # The job's outcome stands, and its log has the warning too.
+        retried = [task.id for task in client.tasks.list(submission=job) if task.attempt > 1]
+        for task in retried:
+            checkpoint = client.jobs.checkpoint(task)
+            if checkpoint and checkpoint.path_changed:
+                invocation.output.warn(f"task {task}: {PATH_CHANGED}")
+                return
 
 
 def _list_bundled(invocation: Invocation) -> int:

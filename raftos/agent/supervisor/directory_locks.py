@@ -23,6 +23,17 @@ class DirectoryLocks:
                 self._descriptors[path] = descriptor
                 on_failure.pop_all()
 
+    def add(self, path: str) -> bool:
+        """Lock one more directory. Returns whether it is new, or has replaced a deleted one."""
+        if path in self._descriptors:
+            if os.fstat(self._descriptors[path]).st_nlink:
+                return False
+            os.close(self._descriptors.pop(path))
+        if path not in self.paths:
+            self.paths = [*self.paths, path]
+        self.acquire()
+        return True
+
     def release(self) -> None:
         while self._descriptors:
             _, descriptor = self._descriptors.popitem()

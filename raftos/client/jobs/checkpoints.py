@@ -25,7 +25,8 @@ class StoredCheckpoint(msgspec.Struct):
 
     `lost_attempts` ended without storing their last checkpoint, or on a node before 0.8.0. `spare_attempt`
     stored the previous checkpoint. In the latest attempt, `busy_file` prevents the periodic copy, and
-    `outputs_discarded` says that it resumed without the outputs of an earlier one.
+    `outputs_discarded` says that it resumed without the outputs of an earlier one. `path_changed` says
+    that the checkpoint has resumed under another path than it was written under.
     """
 
     attempt: int | None = None
@@ -35,6 +36,7 @@ class StoredCheckpoint(msgspec.Struct):
     spare_attempt: int | None = None
     busy_file: str | None = None
     outputs_discarded: bool = False
+    path_changed: bool = False
 
 
 class _Archive(NamedTuple):
@@ -59,6 +61,8 @@ async def find_checkpoint(files: AsyncFiles, task: TaskDetail) -> StoredCheckpoi
     found.lost_attempts = [each for each in range(min(folders), task.attempt + 1) if each not in complete]
     latest = max(folders)
     found.outputs_discarded = layout.MISSING_MARKER in folders[latest]
+    in_use = (entries for attempt, entries in folders.items() if attempt in {task.attempt, found.attempt})
+    found.path_changed = any(layout.MOVED_MARKER in entries for entries in in_use)
     if layout.BUSY_MARKER in folders[latest]:
         with suppress(NotFound):
             async for entry in files.ls(f"{_folder(root, task, latest)}/{layout.BUSY_MARKER}"):

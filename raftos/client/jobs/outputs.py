@@ -20,7 +20,9 @@ from raftos.launcher.layout import (
     FAILED,
     MISSING_MARKER,
     MODES_SUFFIX,
+    MOVED_MARKER,
     OUTPUTS_MISSING,
+    PATH_CHANGED,
     Modes,
 )
 from raftos.state.domains.tasks.types import Task
@@ -136,19 +138,20 @@ async def download_outputs(
             target.chmod((mode := target.stat().st_mode) | (mode & 0o444) >> 2)
         for name in empty:
             destinations.make_directory(name)
-    await _warn_of_discarded(files, attempts)
+    await _warn_of_marked(files, attempts, MISSING_MARKER, OUTPUTS_MISSING)
+    await _warn_of_marked(files, attempts, MOVED_MARKER, PATH_CHANGED)
     if problems:
         message = first_messages([problem.message for problem in problems], SHOWN_PROBLEMS)
         raise type(problems[0])(message)
     return fetched
 
 
-async def _warn_of_discarded(files: AsyncFiles, attempts: Mapping[str, str]) -> None:
-    """Warn of the tasks that resumed without the outputs of an earlier attempt."""
+async def _warn_of_marked(files: AsyncFiles, attempts: Mapping[str, str], marker: str, warning: str) -> None:
+    """Warn of the tasks whose launcher left a marker when it resumed."""
 
     async def if_marked(task: str) -> str | None:
         with suppress(NotFound):
-            await files.status(f"{attempts[task]}/{CHECKPOINT_FOLDER}/{MISSING_MARKER}")
+            await files.status(f"{attempts[task]}/{CHECKPOINT_FOLDER}/{marker}")
             return task
         return None
 
@@ -158,4 +161,4 @@ async def _warn_of_discarded(files: AsyncFiles, attempts: Mapping[str, str]) -> 
         marked += filter(None, await gather(map(if_marked, retried[at : at + WINDOW])))
     if marked:
         more = f" and {len(marked) - 1:,} more" if len(marked) > 1 else ""
-        warn(f"task {marked[0]}{more}: {OUTPUTS_MISSING}")
+        warn(f"task {marked[0]}{more}: {warning}")

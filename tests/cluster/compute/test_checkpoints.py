@@ -1,12 +1,14 @@
 """`$RAFTOS_CHECKPOINT` on real daemons."""
 
 import json
+import time
 from pathlib import Path
 
 import pytest
 
 from raftos.agent.supervisor import containment
 from raftos.errors import InvalidInput
+from raftos.launcher.ending import SETTLE_S
 from tests.trees import read, write
 from tests.waiting import wait_until
 
@@ -318,3 +320,86 @@ def test_spare_gives_way_to_another_tasks_outputs(node):
         Path("failed").touch()
         assert client.tasks.wait(f"{job}.2").state == "succeeded"
         assert client.jobs.checkpoint(f"{job}.1").attempt == 2
+
+
+PARTS = """
+echo $RAFTOS_TASK_ATTEMPT > $RAFTOS_CHECKPOINT/step
+head -c 300000 /dev/urandom > $RAFTOS_OUTPUT/part-$RAFTOS_TASK_ATTEMPT
+trap 'exit 0' TERM
+echo ready $RAFTOS_TASK_ATTEMPT
+[ $RAFTOS_TASK_ATTEMPT = 3 ] || { sleep 99 & wait; }
+"""
+
+
+def wait_until_ready(client, job, attempt):
+    line = f"ready {attempt}".encode()
+    wait_until("it is ready", lambda: any(line in each.data for each in client.tasks.logs(job)), 60)
+
+
+def stored_parts(client, job):
+    paths = (each.path for each in client.files.tree(client.jobs.folder(job)))
+    return sorted("/".join(path.split("/")[-3:]) for path in paths if "/part-" in path)
+
+
+@pytest.mark.parametrize(("resume_outputs", "attempts"), [(False, "123"), (True, "333")])
+def test_outputs_of_stopped_attempts_stay_unless_they_have_resumed(node, resume_outputs, attempts):
+    write({"job.sh": PARTS})
+    with node.client() as client:
+        job = client.jobs.submit(
+            "job.sh", access="none", priority=10, preemptible=True, resume_outputs=resume_outputs
+        ).id
+        wait_until_ready(client, job, 1)
+        client.tasks.cancel(job)
+        client.tasks.wait(job)
+        assert stored_parts(client, job) == ["1/output/part-1"]
+        client.tasks.retry(job)
+        wait_until_ready(client, job, 2)
+        client.tasks.submit(["true"], cpu=client.machines.show("n1").capacity["cpu"] / 1000)
+        client.tasks.wait(job)
+        assert stored_parts(client, job) == [
+            f"{each}/output/part-{at}" for at, each in enumerate(attempts, 1)
+        ]
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_outputs_give_way_to_another_task_only_if_the_node_stopped_them(node, is_cancelled):
+    script = f"""
+        head -c 600000 /dev/urandom > $RAFTOS_OUTPUT/part-$RAFTOS_TASK_INDEX
+        trap 'exit 0' TERM
+        echo ready 1
+        until [ -e {Path.cwd()}/$RAFTOS_TASK_INDEX ]; do sleep 0.1; done
+        kill 0
+    """
+    with node.client() as client:
+        job = submit_with_quota(client, script, 1_000_000, count=2, cpu=0.1)
+        wait_until_ready(client, f"{job}.1", 1)
+        if is_cancelled:
+            client.tasks.cancel(f"{job}.1")
+        else:
+            Path("0").touch()
+        client.tasks.wait(f"{job}.1")
+        assert stored_parts(client, job) == ["1/output/part-0"]
+        Path("1").touch()
+        client.tasks.wait(job)
+        assert stored_parts(client, job) == [f"1/output/part-{is_cancelled:d}"]
+
+
+def test_make_into_the_outputs_advances_beside_an_unchanged_checkpoint(node):
+    recipe = (
+        "exec 3> $@; [ $* -le $$RAFTOS_TASK_ATTEMPT ] || { echo ready $$RAFTOS_TASK_ATTEMPT; sleep 99; }; "
+        "echo $$RAFTOS_TASK_ATTEMPT >&3"
+    )
+    script = "mkdir -p $RAFTOS_CHECKPOINT/configured; make -s $(seq -f $RAFTOS_OUTPUT/%g 4); exit"
+    write({"job.sh": script, "Makefile": f"$(RAFTOS_OUTPUT)/%: Makefile\n\t{recipe}\n"})
+    with node.client() as client:
+        job = client.jobs.submit("job.sh", inputs=["Makefile"], resume_outputs=True).id
+        for attempt in (1, 2, 3):
+            wait_until_ready(client, job, attempt)
+            if attempt == 1:
+                time.sleep(SETTLE_S)
+            client.tasks.cancel(job)
+            client.tasks.wait(job)
+            client.tasks.retry(job)
+        client.tasks.wait(job)
+        client.jobs.fetch(job, "out")
+    assert read("out") == {name: f"{name}\n" for name in "1234"}

@@ -15,7 +15,10 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
+from raftos.agent.job_directories import JobDirectories, RootSettings
 from raftos.client import AsyncClient
+from raftos.config import task_directories
+from raftos.config.env import apply_overrides
 from raftos.encryption import fscrypt, tree
 from raftos.host import retained
 from raftos.host.home import Home
@@ -104,6 +107,19 @@ def store_markers():
     asyncio.run(store())
     script = "printf marker-%s-5f1c9e output; printf marker-%s-5f1c9e work | tee f $HOME/f >/dev/null; sync"
     cli("task", "submit", "--wait", "--", "sh", "-c", script, MARKERS["argv"])
+    with tempfile.NamedTemporaryFile("w", suffix=".sh") as job:
+        print(f"{script}; pwd | grep -q /raftos-jobs-", file=job, flush=True)
+        cli("run", job.name)
+
+
+def test_conversion_leaves_no_directory_of_an_interrupted_job(node, tmp_path):
+    work = task_directories(apply_overrides(node.config())).work
+    directories = JobDirectories(RootSettings(work.parent), work, lambda _run: True)
+    job = asyncio.run(directories.claim("cluster", "7-1"))
+    job.mkdir()
+    (job / "secret").touch()
+    cli("encryption", "enable", "--key-file", key_file(tmp_path))
+    assert not any(job.parent.iterdir())
 
 
 @pytest.mark.parametrize("encrypted", [True, False])

@@ -18,8 +18,8 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can run tas
 
 
 @contextmanager
-def isolated_agent(cluster, folder, name="agent", **variables):
-    """An agent as `raftos start --agent` sets it up. Yields its process."""
+def isolated_agent(cluster, folder, name="agent", wrapper=(), **variables):
+    """An agent as `raftos start --agent` sets it up, behind the command `wrapper`. Yields its process."""
     endpoint = cluster.members[0].endpoint
     arguments = ("--endpoint", endpoint, "--data-dir", str(folder), "--name", name)
     prepared = cluster.cli("start", "--agent", "--prepare", *arguments)
@@ -27,7 +27,7 @@ def isolated_agent(cluster, folder, name="agent", **variables):
     config = folder / "member.json"
     with (folder / "agent.log").open("ab") as log:
         process = subprocess.Popen(
-            [sys.executable, "-m", "raftos", "--config", config],
+            [*wrapper, sys.executable, "-m", "raftos", "--config", config],
             env=os.environ | variables,
             stdout=log,
             stderr=log,

@@ -63,3 +63,13 @@ class State:
     def save(self):
         (CHECKPOINT / "new").write_text(json.dumps([self.step, self.total]))
         (CHECKPOINT / "new").replace(self._file)
+
+    def run(self, on_tick=lambda: None):
+        """Take the remaining steps, and call `on_tick` often, also while held."""
+        while self.step < STEPS:
+            on_tick()
+            if is_held(self.step):
+                time.sleep(0.1)
+            else:
+                self.advance([self.step])
+        finish(self.total)

@@ -48,3 +48,21 @@ def test_spares_give_way_but_no_newest_checkpoint(tmp_path, full_folder, upload,
         feeder.ok(files.Set(runs + full_folder, quota_bytes=count * size_of("a")))
         chosen = to_evict(f"{runs}/7/7.4/1/output/a", size_of(upload), feeder.machine._db)
         assert sorted(chosen or []) == [f"{runs}/{name}" for name in evicted]
+
+
+@pytest.mark.parametrize(("upload", "attempts"), [("x", []), ("xyz", ["7/7/9", "8/8/1"]), ("wxyz", None)])
+def test_outputs_of_stopped_attempts_give_way_after_spares_but_no_result(tmp_path, upload, attempts):
+    runs = "/.jobs/ann/runs"
+    spare = f"{runs}/7/7/9/checkpoint/spare.tar"
+    with closing(Feeder(tmp_path)) as feeder:
+        enabled(feeder.machine)
+        put(feeder, spare, "a")
+        put(feeder, f"{runs}/7/7/9/checkpoint/files.tar", "a")
+        for attempt in ("7/7/9", "7/7/10", "8/8/1", "9/9/1"):
+            put(feeder, f"{runs}/{attempt}/output/part", "a")
+        for attempt in ("8/8/1", "9/9/1"):
+            feeder.ok(files.Mkdir(f"{runs}/{attempt}/interrupted"))
+        feeder.ok(files.Set(runs, quota_bytes=6 * size_of("a")))
+        chosen = to_evict(f"{runs}/9/9/1/output/more", size_of(upload), feeder.machine._db)
+    outputs = [f"{runs}/{each}/{name}" for each in attempts or () for name in ("result.json", "output")]
+    assert chosen == (None if attempts is None else [spare, *outputs])

@@ -2,7 +2,10 @@
 
 import errno
 import os
+import shutil
+import subprocess
 import tarfile
+import time
 from pathlib import Path
 
 import pytest
@@ -12,6 +15,7 @@ from raftos.launcher.api import NO_ROOM, JobError
 from raftos.launcher.checkpoint import Checkpoint
 from raftos.launcher.task_store import TaskStore
 from tests.trees import read, write
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("project")
 
@@ -54,7 +58,7 @@ def start_attempt(store, number, *, resumes_outputs=False):
     checkpoint = Checkpoint(
         TaskStore(store, "/task", number), directory, Path("out"), resumes_outputs=resumes_outputs
     )
-    checkpoint.start()
+    checkpoint.start(inputs_ns=0)
     return checkpoint
 
 
@@ -103,20 +107,33 @@ def test_new_outputs_alone_do_not_replace_the_spare():
 def test_step_does_not_look_complete_once_its_outputs_are_deleted():
     store = FileStore()
     store.files = {"/task/1/output": b"", "/task/1/result.json": b"null"}
-    TaskStore(store, "/task", 2).delete_old_outputs()
+    store.is_full = True
+    with pytest.raises(JobError):
+        TaskStore(store, "/task", 2).with_room(lambda: store.upload("/task/2/output", None))
     assert not store.files
+
+
+@pytest.mark.parametrize("resumed", ["newest", "spare", ""])
+def test_stopped_attempts_outputs_are_deleted_only_if_all_have_resumed(resumed):
+    store = FileStore()
+    store.files = {"/task/1/output": b"", "/task/1/checkpoint/files.tar": b"archive"}
+    TaskStore(store, "/task", 1).note_outputs_copied("newest")
+    second = TaskStore(store, "/task", 2)
+    second.download_newest(Path("files.tar"))
+    second.delete_resumed_outputs(resumed)
+    assert ("/task/1/output" in store.files) == (resumed != "newest")
 
 
 def pack_and_restore():
     """Copy `saved` and `out` through an archive to `saved2` and `out2`."""
-    archive.pack(Path("saved"), Path("files.tar"))
+    archive.pack(Path("saved"), Path("files.tar"), archive.Header())
     archive.append_outputs(Path("files.tar"), Path("out").absolute(), Path("saved"), are_missing=False)
     Path("out").rename("gone")
     Path("saved2").mkdir()
     archive.unpack(Path("files.tar"), Path("saved2"), Path("out2").absolute())
 
 
-@pytest.mark.parametrize("size_bytes", [0, 7168, 7680, 7681, 8704, 10240])
+@pytest.mark.parametrize("size_bytes", [0, 5120, 5121, 6656, 6657, 7680, 10240])
 def test_outputs_are_found_behind_a_checkpoint_of_any_size(size_bytes):
     write({"saved/state": "x" * size_bytes, "out/a/é b": "1", "out/missing": ""})
     os.link("saved/state", "saved/twin")
@@ -161,3 +178,115 @@ def test_outputs_that_shrink_or_move_during_the_copy_are_kept(monkeypatch):
     write({"saved/state": "1", "out/a": "old and long", "out/b": "2"})
     pack_and_restore()
     assert read("out2") == {"a": "new", "c": "2"}
+
+
+def test_files_directories_and_links_keep_their_exact_times():
+    write({"saved/step/state": "1", "out/step/state": "1"})
+    times_ns = {"step/link": 1_700_000_000_123_456_789, "step/state": 1, "step": 1_600_000_000_000_000_001}
+    for top in ("saved", "out"):
+        Path(top, "step/link").symlink_to("state")
+        for name, time_ns in times_ns.items():
+            os.utime(Path(top, name), ns=(0, time_ns), follow_symlinks=False)
+    pack_and_restore()
+    for top in ("saved2", "out2"):
+        assert {name: Path(top, name).lstat().st_mtime_ns for name in times_ns} == times_ns
+
+
+@pytest.mark.parametrize("headers", [{}, {"comment": "text"}, {"comment": "[]"}, {"comment": '{"id": 1}'}])
+def test_checkpoint_without_a_header_resumes_with_a_warning(headers, capsys):
+    write({"state": "1"})
+    with tarfile.open("files.tar", "w", pax_headers=headers) as tar:
+        tar.add("state")
+    store = FileStore()
+    store.files["/task/1/checkpoint/files.tar"] = Path("files.tar").read_bytes()
+    start_attempt(store, 2).stop(store=False)
+    assert read("2") == {"state": "1"}
+    assert "another path" in capsys.readouterr().err
+
+
+def stored(store, attempt):
+    """Return the files of an attempt's stored checkpoint, with its outputs."""
+    content = store.files.get(f"/task/{attempt}/checkpoint/files.tar")
+    if content is None:
+        return {}
+    Path("copy.tar").write_bytes(content)
+    shutil.rmtree("copy", ignore_errors=True)
+    archive.unpack(Path("copy.tar"), Path("copy"), Path("copy/out"))
+    return read("copy")
+
+
+def test_outputs_alone_advance_across_attempts_and_keep_the_spare():
+    store = FileStore()
+    for number, change in enumerate(({"1/state": "good"}, {"2/state": "damaged"}, {}, {}), 1):
+        checkpoint = start_attempt(store, number, resumes_outputs=True)
+        write({**change, f"out/{number}": ""})
+        checkpoint.stop(store=True)
+        shutil.rmtree("out")
+    assert set(store.files) == {f"/task/{each}/checkpoint/files.tar" for each in (1, 4)}
+    assert set(stored(store, 4)) == {"state", "out/1", "out/2", "out/3", "out/4"}
+
+
+def test_outputs_alone_are_not_stored_after_a_kill(capsys):
+    store = FileStore()
+    first = start_attempt(store, 1, resumes_outputs=True)
+    write({"1/state": "1"})
+    for name in ("1", "1/state"):
+        os.utime(name, (1, 1))
+    first.stop(store=True)
+    second = start_attempt(store, 2, resumes_outputs=True)
+    write({"out/a": "half"})
+    second.ending.note_memory_kill()
+    second.stop(store=True)
+    assert not stored(store, 2)
+    assert "cannot store the latest outputs" in capsys.readouterr().err
+
+
+def test_outputs_without_a_checkpoint_get_a_remedy(capsys):
+    store = FileStore()
+    checkpoint = start_attempt(store, 1, resumes_outputs=True)
+    write({"out/a": "1"})
+    checkpoint.stop(store=True)
+    assert not store.files
+    assert "touch" in capsys.readouterr().err
+
+
+@pytest.fixture
+def copying(monkeypatch):
+    """An attempt that has made its first periodic copy, and its file store."""
+    monkeypatch.setenv("RAFTOS_CHECKPOINT_INTERVAL_S", "0.1")
+    monkeypatch.setattr("raftos.launcher.checkpoint.SETTLE_S", 0.01)
+    store = FileStore()
+    Path("out").mkdir()
+    checkpoint = start_attempt(store, 1, resumes_outputs=True)
+    write({"1/state": "1"})
+    wait_until("it is stored", lambda: stored(store, 1) == {"state": "1"})
+    yield checkpoint, store
+    checkpoint.stop(store=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("redirection", [">", ">>"])
+def test_periodic_copy_takes_outputs_alone_once_they_are_closed(copying, redirection):
+    _, store = copying
+    with subprocess.Popen(["sh", "-c", f"exec cat {redirection} out/a"], stdin=subprocess.PIPE) as writer:
+        time.sleep(1)
+        assert stored(store, 1) == {"state": "1"}
+        write({"1/state": "2"})
+        wait_until("the checkpoint is stored", lambda: stored(store, 1)["state"] == "2")
+        writer.communicate(b"whole")
+    wait_until("the output is stored", lambda: stored(store, 1).get("out/a") == "whole")
+
+
+@pytest.mark.slow
+def test_slow_upload_of_outputs_gives_way_to_the_checkpoint(copying):
+    def upload_slowly(_path, file):
+        del store.upload
+        write({"1/state": "2"})
+        for _ in range(6_000):
+            file.read(1)
+            time.sleep(0.01)
+
+    _, store = copying
+    store.upload = upload_slowly
+    write({"out/a": "1"})
+    wait_until("it is stored", lambda: stored(store, 1)["state"] == "2", 30)

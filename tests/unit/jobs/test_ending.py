@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftos.launcher import ending
+from raftos.launcher.descendants import Descendant
 from raftos.launcher.layout import RELAY_MARKER
 
 LAUNCHER = """
@@ -19,9 +20,9 @@ from raftos.launcher.process import run_program
 
 ending.SETTLE_S = ending.REST_S = 600  # The directory counts as changing, however slow the host is.
 directory = pathlib.Path(sys.argv[1])
-ended = ending.Ending(directory)
+ended = ending.Ending(directory, directory)
 run_program(sys.argv[2:], directory, None, ended)
-print(ended.doubt() or "whole")
+print(ended.state().name, not ended.doubt(), ended.are_outputs_whole())
 """
 PROGRAM = """
 import os, signal, subprocess, sys, time
@@ -100,10 +101,70 @@ for _ in range(300):
     ],
 )
 def test_stop_keeps_a_saved_checkpoint_but_no_cut_one(tmp_path, line, is_whole):
+    state, is_stored, _ = stop(tmp_path, ["sh", "-c", line, "sh", sys.executable, "-Sc", PROGRAM])
+    assert is_stored == str(is_whole), state
+
+
+DIES = """
+import os, signal, sys, time
+
+def save():
+    with open("new", "w") as file:
+        file.write("2")
+    os.rename("new", "state")
+
+def rest():
+    for name in (".", *os.listdir()):
+        os.utime(name, (1, 1))
+
+def handle(number, _):
+    exec(sys.argv[2])
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+
+save()
+exec(sys.argv[1])
+if sys.argv[2]:
+    signal.signal(signal.SIGTERM, handle)
+print("ready", flush=True)
+for _ in range(300):
+    time.sleep(0.1)
+"""
+LOG = "log = open('log', 'ab', 0); rest(); log.write(b'1')"
+
+
+@pytest.mark.parametrize(
+    ("before", "handler", "state", "are_outputs_whole"),
+    [
+        ("rest()", "", "STOPPED_AT_REST", True),
+        ("", "", "STOPPED_WRITING", False),
+        (LOG, "", "STOPPED_AT_REST", False),
+        (f"{LOG}; tail = open('log')", "", "STOPPED_AT_REST", False),
+        (f"{LOG}; editor = open('log', 'r+')", "", "STOPPED_WRITING", False),
+        (f"{LOG}; save()", "", "STOPPED_WRITING", False),
+        (f"{LOG}; save()", "log.write(b'2')", "STOPPED_WRITING", False),
+        (f"{LOG}; save()", "save()", "SAVED_ON_STOP", False),
+        ("", "save()", "SAVED_ON_STOP", True),
+        ("", "pass", "STOPPED_WRITING", True),
+        ("shard = open('shard', 'w')", "save()", "STOPPED_WRITING", False),
+        ("shard = open('shard', 'w')", "os.remove('shard')", "STOPPED_WRITING", True),
+        ("shard = open('shard', 'w'); rest()", "save()", "STOPPED_AT_REST", False),
+        ("", "open('state', 'w')", "STOPPED_WRITING", True),
+    ],
+)
+def test_death_by_the_stop_signal_depends_on_the_open_files(
+    tmp_path, before, handler, state, are_outputs_whole
+):
+    found, _, as_outputs = stop(tmp_path, [sys.executable, "-Sc", DIES, before, handler])
+    assert found == state
+    assert as_outputs == str(are_outputs_whole)
+
+
+def stop(tmp_path, program):
+    """Stop a program. Returns its state, and whether its directory is whole as checkpoint and as outputs."""
     directory = tmp_path / "checkpoint"
     directory.mkdir()
     (tmp_path / RELAY_MARKER).mkdir()
-    program = ["sh", "-c", line, "sh", sys.executable, "-Sc", PROGRAM]
     with subprocess.Popen(
         [sys.executable, "-c", LAUNCHER, directory, *program],
         env=os.environ | {"RAFTOS_RESULT": str(tmp_path / "result")},
@@ -113,8 +174,7 @@ def test_stop_keeps_a_saved_checkpoint_but_no_cut_one(tmp_path, line, is_whole):
     ) as launcher:
         assert launcher.stdout.readline() == "ready\n"
         launcher.terminate()
-        verdict = launcher.communicate(timeout=30)[0]
-    assert (verdict == "whole\n") == is_whole, verdict
+        return launcher.communicate(timeout=30)[0].split()
 
 
 MAIN = 1
@@ -157,7 +217,8 @@ def test_rule_follows_the_exits_and_the_last_change(tmp_path, monkeypatch, main,
                 now_s += 0.01
                 os.utime(tmp_path, (now_s, now_s))
             case "stop":
-                ended.note_stop(signal.SIGTERM, {HANDLER}, is_main_a_shell=main == "shell")
+                handler = Descendant(HANDLER, MAIN, MAIN, is_alive=False, caught_signals=-1)
+                ended.note_stop(signal.SIGTERM, [handler], is_main_a_shell=main == "shell")
             case (pid, code):
                 ended.note_exit(pid, code, is_main=pid == MAIN)
             case rest_s:
