@@ -23,6 +23,7 @@ if __name__ == "__main__":
         signal.signal(signal.SIGTERM, save)
         while state.step < STEPS:
             while is_held(state.step):
-                pool.map(time.sleep, [0.5, 0.5])
+                # If a thread of the pool takes the signal, Python runs the handler only after this wait.
+                pool.map_async(time.sleep, [0.5, 0.5]).wait(1)
             state.advance(pool.map(math.factorial, range(state.step)))
     finish(state.total)
