@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from raftos.launcher.layout import BUSY_FILE, OUTPUTS_MISSING
+from raftos.launcher.layout import BUSY_FILE, OUTPUTS_MISSING, PATH_CHANGED
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sanitizer import one_line, sanitize_json
 from raftos_cli.common.sizes import amount_text, readable_size
@@ -124,6 +124,7 @@ def description(
         "preemptible": "yes" if found.preemptible else "no",
         "checkpoint": checkpoint and _checkpoint_text(checkpoint),
         "outputs": OUTPUTS_MISSING if checkpoint and checkpoint.outputs_discarded else None,
+        "warning": PATH_CHANGED if checkpoint and checkpoint.path_changed else None,
         "not on": " ".join(found.exclude_nodes or ()) or None,
         "ports": " ".join(f"{name}={port}" for name, port in found.ports.items()) or None,
         "environment": " ".join(found.env) or None,

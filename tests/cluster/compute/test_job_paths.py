@@ -1,6 +1,5 @@
 """The paths and times that a job finds when it resumes on a local cluster."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -59,8 +58,7 @@ def test_job_keeps_its_path_on_another_node_unless_the_lost_attempt_holds_it(tmp
             ran = cluster.cli("run", "--attach", job, "--need", "1", *words)
             assert ("another path" in ran.stderr) == is_held
         assert (read("out")["1"] != read("out")["2"]) == is_held
-        shown = json.loads(cluster.cli("task", "show", job, "-o", "json").stdout)
-        assert shown["checkpoint"]["path_changed"] == is_held
+        assert ("another path" in cluster.cli("task", "show", job).stdout) == is_held
         work = Path(read("out")["1"].splitlines()[0])
         if is_held:
             assert work.exists()
