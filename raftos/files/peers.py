@@ -5,10 +5,9 @@ Chunks never use the consensus links, which are ordered, so Raft messages would 
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 
 import msgspec
@@ -17,7 +16,6 @@ from raftos.chunks.content import Content, Damaged, name_of
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.client.bulk_rpc import call_once
 from raftos.client.contexts import Target
-from raftos.client.http.bulk import Block, Reply
 from raftos.client.http.pool import MSGPACK, Pool, Request
 from raftos.client.http.trust import Trust
 from raftos.client.http.watchdog import abort_if_hung
@@ -32,8 +30,6 @@ from raftos.state.domains import members
 
 TRANSFER_TIMEOUT_S = 10.0
 """How long a peer may be silent during a chunk transfer before it times out."""
-MAX_DRAIN_S = 120.0
-"""How long a request may take to leave the socket's buffers, if its bytes keep moving."""
 CLIENT_READ = "raftos-client-read"
 """The header that flags a chunk read as a client's, which counts as an access for hot/cold tiering.
 
@@ -100,7 +96,7 @@ class Peers:
         with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             body = buffer[:size_bytes]
-            async with _upload(pool, "PUT", path, body) as reply:
+            async with pool.exchange(pool.pick(), "PUT", path, body, patience_s=TRANSFER_TIMEOUT_S) as reply:
                 await reply.answer()
 
     async def keep_small(self, member: str, chunks: Sequence[Chunk]) -> None:
@@ -111,7 +107,8 @@ class Peers:
         contents = [bytes(content) for _, content in chunks]
         pool = await self._pool(member)
         with self._track_failures(member):
-            await call_once(partial(_upload, pool), verbs.KEEP, verbs.Keep(contents))
+            exchange = partial(pool.exchange, pool.pick(), patience_s=TRANSFER_TIMEOUT_S)
+            await call_once(exchange, verbs.KEEP, verbs.Keep(contents))
 
     async def read(
         self, member: str, name: bytes, buffer: memoryview, *, for_client: bool = False
@@ -223,34 +220,3 @@ class Peers:
                 self._avoided[member] = time.monotonic() + AVOID_S
             raise
         self._avoided.pop(member, None)
-
-
-@asynccontextmanager
-async def _upload(
-    pool: Pool, method: str, path: str, body: Block = b"", *, headers: str = ""
-) -> AsyncIterator[Reply]:
-    """Send a large body, and fail once the connection has moved no byte for about `TRANSFER_TIMEOUT_S`.
-
-    The pool's own timeout cannot see a body advance after it has entered the socket's buffers.
-    """
-    endpoint = pool.pick()
-    url = endpoint.address.url
-    connecting = asyncio.timeout(TRANSFER_TIMEOUT_S)
-
-    async def is_hung() -> bool:
-        await asyncio.sleep(TRANSFER_TIMEOUT_S)
-        return True
-
-    def watch(transport: asyncio.Transport) -> AbstractContextManager[None]:
-        if not connecting.expired():
-            connecting.reschedule(None)
-        return abort_if_hung(url, is_hung, ASK_S, transport)
-
-    request = pool.exchange(
-        endpoint, method, path, body, headers=headers, patience_s=MAX_DRAIN_S, watch=watch
-    )
-    try:
-        async with connecting, request as reply:
-            yield reply
-    except TimeoutError:
-        raise Unreachable(f"{url} accepted no connection within {TRANSFER_TIMEOUT_S:g} s") from None

@@ -13,11 +13,14 @@ from contextlib import asynccontextmanager, nullcontext
 from mmap import mmap
 from typing import Any, cast
 
+from raftos.client.http import watchdog
 from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent, Watch
 from raftos.common.body_reader import PATIENCE_S, Inflow
 
 Block = bytes | bytearray | memoryview | mmap
 PIECE_BYTES = 1024 * 1024
+PROGRESS_CHECKS = 10
+"""How often a transfer is checked for progress within its timeout."""
 MAX_HEAD_BYTES = 32 * 1024
 MAX_ERROR_BYTES = 64 * 1024
 
@@ -74,14 +77,12 @@ class BulkConnection(asyncio.Protocol):
         self._answered = asyncio.get_running_loop().create_future()
         self.transport.write(head)
         self.transport.resume_reading()
-        unsent = -1
         try:
             if isinstance(body, mmap):
                 await self._write_pieces(body, self._answered, patience_s)
             elif body:
                 self.transport.write(body)
-            while not self._answered.done() and unsent != (unsent := self.transport.get_write_buffer_size()):
-                await asyncio.wait([self._answered], timeout=patience_s)
+            await self._wait_while_moving([self._answered], patience_s)
         finally:
             # Stop waiting for the response headers; this has no effect if they have arrived.
             self._answered.cancel()
@@ -92,13 +93,27 @@ class BulkConnection(asyncio.Protocol):
         except (ConnectionResetError, ValueError) as error:
             raise Broken(f"lost the connection to {url}: {error}") from error
 
+    async def _wait_while_moving(self, futures: list[asyncio.Future[Any]], patience_s: float) -> bool:
+        """Wait for one of the futures. Return False once no byte has moved for `patience_s`."""
+        position = None
+        idle_checks = 0
+        while idle_checks < PROGRESS_CHECKS:
+            step_s = patience_s / PROGRESS_CHECKS
+            done, _ = await asyncio.wait(futures, timeout=step_s, return_when=asyncio.FIRST_COMPLETED)
+            if done:
+                return True
+            # Only the kernel's counters show a body advance after it has entered the socket's buffers.
+            latest = (self.transport.get_write_buffer_size(), watchdog.traffic(self.transport))
+            idle_checks = idle_checks + 1 if position in {None, latest} else 0
+            position = latest
+        return False
+
     async def _write_pieces(self, body: mmap, answered: asyncio.Future[bytes], patience_s: float) -> None:
         """Send a mapped file without buffering it. A stall cancels `answered`."""
         for start in range(0, len(body), PIECE_BYTES):
             if self._drained is not None:
-                waits: list[asyncio.Future[Any]] = [answered, self._drained]
-                done, _ = await asyncio.wait(waits, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
-                if not done:
+                is_done = await self._wait_while_moving([answered, self._drained], patience_s)
+                if not is_done:
                     answered.cancel()
             if answered.done() or not self.is_open:
                 return

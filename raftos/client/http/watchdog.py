@@ -19,7 +19,7 @@ _COUNTERS = {"linux": (11, slice(120, 136)), "darwin": (0x106, slice(56, 96))}
 """The socket option (TCP_INFO, TCP_CONNECTION_INFO), and where it counts the bytes sent and received."""
 
 
-def _traffic(transport: asyncio.Transport) -> bytes:
+def traffic(transport: asyncio.Transport) -> bytes:
     """Return the kernel's counters, or b"" if it has none. Buffers hide progress from the transport."""
     with suppress(KeyError, OSError):
         option, counters = _COUNTERS[sys.platform]
@@ -36,11 +36,11 @@ def abort_if_hung(
 
     async def watch() -> bool:
         await asyncio.sleep(probe_s / 4)
-        while any(before := _traffic(transport)):
+        while any(before := traffic(transport)):
             await asyncio.sleep(probe_s / 4)
-            if _traffic(transport) == before:
+            if traffic(transport) == before:
                 has_hung, _ = await asyncio.gather(is_hung(), asyncio.sleep(probe_s))
-                if has_hung and _traffic(transport) == before:
+                if has_hung and traffic(transport) == before:
                     transport.abort()
                     return True
         return False

@@ -144,7 +144,7 @@ def _host(runtime):
     yield os, "fdatasync", sync
     yield os, "statvfs", lambda _path: FULL_FILESYSTEM if runtime.current.host.disk.is_full else FILESYSTEM
     yield os, "pwrite", write_unless_full
-    yield watchdog, "_traffic", lambda endpoint: b"%d" % endpoint.moved_bytes
+    yield watchdog, "traffic", lambda endpoint: b"%d" % endpoint.moved_bytes
     yield transport, "bind", runtime.network.bind
     yield SupervisorClient, "_connect", supervisor.connect
     yield PortReservations, "reserve", lambda _, names: {name: random.choice(PORTS) for name in names}

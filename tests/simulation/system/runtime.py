@@ -12,6 +12,7 @@ import math
 import sys
 import traceback
 from collections import deque
+from contextlib import suppress
 from hashlib import blake2b
 from random import Random
 from types import SimpleNamespace
@@ -221,6 +222,11 @@ class Process(asyncio.BaseEventLoop):
 
     async def create_connection(self, protocol_factory, host, port, *, ssl=None):
         assert not ssl, "TLS is not simulated"
+        if not host[0].isdigit():  # As asyncio does, try the addresses of a name in order.
+            *others, host = [address[0] for *_, address in await self.getaddrinfo(host, port)]
+            for other in others:
+                with suppress(OSError):
+                    return await self.create_connection(protocol_factory, other, port)
         return await self.runtime.network.connect(self, protocol_factory, (host, port))
 
     async def sock_accept(self, listener):

@@ -34,12 +34,16 @@ def test_clients_of_a_balancer_leave_a_broken_member(fault):
         balancer = Balancer(cluster)
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(cluster.client(balancer)) for _ in cluster.members]
+            for client in clients:
+                await client.kv.put("a", "x")
+            assert dials(cluster, balancer.host) == len(clients), "each member has one client"
             locks = [await client.lock(f"l{number}").acquire() for number, client in enumerate(clients)]
             with fault(cluster, cluster.followers()[:1]):
-                await asyncio.sleep(12)
-                for client in clients:
-                    await client.kv.put("a", "x")
-                    await client.kv.get("a")
+                for _ in range(4):
+                    await asyncio.sleep(3)
+                    for client in clients:
+                        await client.kv.put("a", "x")
+                        await client.kv.get("a")
                 assert not any(lock.lost for lock in locks)
 
     simulate(scenario)
