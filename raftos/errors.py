@@ -171,6 +171,7 @@ class Denied(RaftosError):
     exit_code = 6
     is_confirmed: bool | None = None
     """Whether the member knew its state to be current. None if it has not tried to find out."""
+    is_of_stale_read = False
 
     def body(self) -> ErrorBody:
         body = super().body()

@@ -293,7 +293,7 @@ class Core:
     async def ask(self, verb: Verb[Wanted, Given], wanted: Wanted) -> Given:
         """Call an RPC on any member, with failover. Raises RaftosError."""
         if verb.method == "GET":
-            request = Request("GET", verb.route + _query_string(wanted))
+            request = Request("GET", verb.route + _query_string(wanted), is_stale=verb.name == "status")
             return await self.request(
                 request,
                 lambda body: msgspec.json.decode(body, type=verb.answer),

@@ -274,6 +274,7 @@ class Member:
             for result in results:
                 if isinstance(result, Denied):
                     result.is_confirmed = not self.cut_off_reason()
+                    result.is_of_stale_read = True
         return results
 
     async def query_one(

@@ -89,8 +89,7 @@ class WritePath:
                 await self._authorizer.confirm_secret(who.old_secret, deadline)
             if who.is_holder:
                 return await self._commit(who, writes, deadline, claims)
-            # A member that replays its log may be at a lower level than the cluster.
-            if not has_conditions and not self._authorizer.has_caught_up:
+            if not has_conditions and self._is_replaying():  # The cluster may be at a higher level.
                 await self._authorizer.catch_up(deadline)
             who = self._authorizer.current(who)
             condition = self._authorizer.condition_for(who) if has_conditions else None
@@ -107,6 +106,10 @@ class WritePath:
             for index, outcome in zip(outdated, retried, strict=True):
                 outcomes[index] = outcome
         return outcomes
+
+    def _is_replaying(self) -> bool:
+        """Whether this member has not caught up since its start, but can. With a full disk it cannot."""
+        return not self._authorizer.has_caught_up and not self._consensus.status().trouble
 
     async def _commit_after_barrier(
         self, who: Identity, writes: Sequence[Write], deadline: float, claims: Sequence[Write]

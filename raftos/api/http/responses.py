@@ -99,7 +99,7 @@ def error_response(error: RaftosError, *, leader: str | None = None) -> Response
 def calls_for_failover(outcome: object) -> bool:
     """Whether an outcome is an error that may be this member's alone. All members share an overload."""
     if isinstance(outcome, Denied):
-        return outcome.is_confirmed is False
+        return outcome.is_confirmed is False and not outcome.is_of_stale_read
     return isinstance(outcome, Unavailable) and not isinstance(outcome, Overloaded)
 
 

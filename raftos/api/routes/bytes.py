@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from raftos.api.http.connection import Request
+from raftos.api.http.requests import deadline
 from raftos.api.http.responses import RequestTimeout, Response
 from raftos.api.routes import content
 from raftos.api.routes.chunks import ChunkRoutes
@@ -53,6 +54,9 @@ def byte_routes(member: Member, files: Files) -> dict[str, dict[str, Handler]]:
 def _with_permission_check(member: Member, name: str, handler: Handler) -> Handler:
     async def answer(request: Request) -> Response:
         member.allow(request.who, name)
+        if name == "chunks.store":  # No read or write follows that would be authorized again.
+            until = deadline(request, member.config.request_timeout_ms)
+            await member.authorizer.authorize(request.who, name, request, until)
         try:
             return await handler(request)
         except ConnectionResetError as error:

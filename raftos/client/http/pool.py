@@ -131,7 +131,7 @@ class Request(msgspec.Struct, frozen=True):
     """Whether the body has a request id, with which members deduplicate it."""
     is_read: bool = False
     is_stale: bool = False
-    """Whether it has only stale reads."""
+    """Whether it has only stale reads, or asks for the status."""
 
 
 class ClusterClock:
@@ -211,6 +211,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
 
     def is_denied(self, endpoints: Sized) -> bool:
         """Whether the other members were tried after an unconfirmed denial. One address gets a second try."""
+        if self.may_write and self.maybe_applied and not self.is_read:
+            return False
         return self.failures_since_denial >= max(1, len(endpoints) - 1)
 
     def doubt_after(self, error: RaftosError) -> OutcomeUnknown | None:
@@ -231,9 +233,8 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     ) -> RaftosError:
         """Return the error for a request that ran out of time. `when` is a phrase such as "within 10 s"."""
         is_in_doubt = self.may_write and (self.maybe_applied or in_flight)
-        if self.denial:
-            doubt = "; another member did not respond, and may have allowed it" if is_in_doubt else ""
-            return Denied(self.denial + doubt)
+        if self.denial and (self.is_read or not is_in_doubt):  # Callers take a denied write as not applied.
+            return Denied(self.denial)
         if is_in_doubt:
             detail = _quoted(self.last_doubt)
             if self.is_read:
@@ -389,14 +390,16 @@ class Pool:
 
     def _note_quorum(self, endpoint: Endpoint, *, has_quorum: bool, is_last: bool) -> None:
         """Record what a response says of its member. Behind one address, the next dial may reach another."""
+        if has_quorum and not endpoint.has_quorum:
+            # Only now is it known that a new connection can do better than those that serve stale reads.
+            self._stale_connections.drop(endpoint.address)
+            self._bulk.drop(endpoint.address)
         endpoint.has_quorum = has_quorum
-        if is_last and not has_quorum:
+        if has_quorum:
+            endpoint.was_dismissed = False
+        elif is_last:
             endpoint.was_dismissed = True
             self._connections.drop(endpoint.address)
-            self._bulk.drop(endpoint.address)
-        elif has_quorum and endpoint.was_dismissed:
-            endpoint.was_dismissed = False
-            self._stale_connections.drop(endpoint.address)
 
     def _process_response(self, answer: Answer, endpoint: Endpoint, head: bytes) -> Answer | RaftosError:
         self._note_quorum(endpoint, has_quorum=answer.has_quorum, is_last=answer.is_last)

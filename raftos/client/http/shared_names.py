@@ -22,6 +22,10 @@ from raftos.common.lookup import resolve
 
 STAGGER_S = 0.25
 """The delay that RFC 8305 recommends between connection attempts."""
+QUORUM_WAIT_S = 0.5
+"""How long a member without a quorum is held in reserve while slower addresses are still tried."""
+RETRY_QUORUM_WAIT_S = 3.0
+"""The same after a request has failed, because the majority may be far away."""
 MAX_PROBE_BYTES = 64 * 1024
 
 Made = TypeVar("Made", bound=asyncio.BaseProtocol)
@@ -33,6 +37,7 @@ class _History:
     def __init__(self) -> None:
         self.failed_s: dict[str, float] = {}
         self.winner = ""
+        self.quorum_wait_s = QUORUM_WAIT_S
 
 
 _histories: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[tuple[str, int], _History]] = (
@@ -117,6 +122,7 @@ def note_failure(host: str, port: int) -> None:
     history = _histories.get(asyncio.get_running_loop(), {}).get((host, port))
     if history:
         history.failed_s[history.winner] = time.monotonic()
+        history.quorum_wait_s = RETRY_QUORUM_WAIT_S
 
 
 async def _dial(
@@ -164,6 +170,7 @@ async def _race(
             history.failed_s[ip] = time.monotonic()
         while min(map(_rank, attempts)) == _PENDING:
             await _wait_for_any(attempts, None)
+        await _wait_for_quorum(attempts, history.quorum_wait_s)
         best = min(attempts, key=_rank)
         history.winner = attempts.pop(best)
         return best.result().transport
@@ -173,12 +180,22 @@ async def _race(
             loser.add_done_callback(_close)
 
 
+async def _wait_for_quorum(attempts: dict[_Attempt, str], timeout_s: float) -> None:
+    """Wait until an attempt has reached a member with a quorum, or all have ended."""
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        ranks = set(map(_rank, attempts))
+        if _WITH_QUORUM in ranks or _PENDING not in ranks:
+            return
+        await _wait_for_any(attempts, deadline - time.monotonic())
+
+
 async def _wait_for_any(attempts: dict[_Attempt, str], timeout_s: float | None) -> None:
     pending = [attempt for attempt in attempts if not attempt.done()]
     await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
 
-# The states of an attempt, best first. An unknown certificate does not wait for a silent address, because
+# The states of an attempt, best first. An unknown certificate outranks a silent address, because
 # the caller may then follow a rotation of the CA.
 _WITH_QUORUM, _WITHOUT_QUORUM, _UNVERIFIED, _PENDING, _FAILED = range(5)
 

@@ -9,7 +9,7 @@ WITHOUT_QUORUM = frozenset({
     "cluster.compact", "beacons", "beacons.announce", "access.hash_password",
     "login.certificate", "login.code", "login.draft_token", "login.grants", "login.jwt", "login.s3",
     "services.prometheus", "services.traefik", "services.sign_client", "services.sign_instance",
-    "stores.has", "stores.inspect", "stores.keep", "stores.promote", "stores.read",
+    "stores.has", "stores.keep", "stores.promote", "stores.read",
     "agents.sync", "agents.return",
 })  # fmt: skip
 """These must work in an outage, so the member's own state authorizes them (docs/security.md)."""
@@ -22,14 +22,11 @@ ON_OWN_NODE = frozenset(
 READS = frozenset({
     "access.belongings", "access.plan_handover", "agents.renew_tokens", "cluster.members",
     "definitions.compare", "login.dependents", "login.tokens", "secrets.export_keys", "secrets.get",
-    "snapshot",
+    "snapshot", "chunks.group", "chunks.lacking", "stores.inspect",
 })  # fmt: skip
-"""These pass a barrier of their own, unless they ask for a stale read. They are authorized again after it."""
+"""These pass a barrier of their own where they need current data, and are authorized again after it."""
 
-CHECKED_LATER = frozenset({
-    "files.get_many", "files.put_many", "inodes.write", "secrets.set",
-    "chunks.group", "chunks.lacking", "chunks.store", "logout",
-})  # fmt: skip
+CHECKED_LATER = frozenset({"files.get_many", "files.put_many", "inodes.write", "secrets.set", "logout"})
 """These take effect only through a read or write that is authorized again, or only end their own login."""
 
 _EXEMPT = WITHOUT_QUORUM | READS | CHECKED_LATER

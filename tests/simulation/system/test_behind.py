@@ -179,3 +179,22 @@ def test_writes_are_applied_once_and_locks_are_kept_while_access_keeps_changing(
                 assert not lock.lost
 
     simulate(scenario)
+
+
+@slow
+def test_write_that_another_member_may_have_applied_is_not_reported_as_denied():
+    async def scenario(cluster):
+        behind, other = cluster.followers()
+        here = asyncio.get_running_loop().host
+        async with cluster.client(cluster.leader()) as admin:
+            token = await restricted_token(admin)
+            with lasting_faults.cut_singly(cluster, [behind]):
+                await admin.access.set_policy("app", write=["kv:new"])
+                async with cluster.client(behind, other, token=token) as client:
+                    with cluster.network.delayed([other], [here], 5):
+                        write = asyncio.create_task(client.kv.increment("new"))
+                        await asyncio.sleep(2)
+                        assert (await admin.kv.get("new")).value == b"1"
+                    assert await write == 1
+
+    simulate(scenario)

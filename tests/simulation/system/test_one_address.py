@@ -70,13 +70,17 @@ def test_outage_behind_a_balancer_raises_no_quorum_and_keeps_stale_reads():
         async with cluster.client(Balancer(cluster), timeout_s=2) as client:
             await client.kv.get("a", default=None, stale=True)
             await client.kv.put("a", "x")
+            await client.files.put("/a", b"x")
             await asyncio.sleep(1)
+            await client.files.cat("/a", stale=True)
             with lasting_faults.cut_singly(cluster, cluster.members):
                 await asyncio.sleep(5)
                 for _ in range(2):
                     with pytest.raises(NoQuorum):
                         await client.kv.put("a", "y")
                     assert (await client.kv.get("a", stale=True)).value == b"x"
+                    assert await client.files.cat("/a", stale=True) == b"x"
+                    assert (await client.status()).leader is None
 
     simulate(scenario)
 
@@ -124,5 +128,18 @@ def test_name_serves_stale_reads_in_an_outage():
             await asyncio.sleep(3)
             async with cluster.client(endpoints=[shared_name(cluster)]) as client:
                 assert await client.kv.get("a", default=None, stale=True) is None
+
+    simulate(scenario)
+
+
+@slow
+def test_name_leads_to_a_distant_majority():
+    async def scenario(cluster):
+        near, *distant = cluster.members
+        here = asyncio.get_running_loop().host
+        with lasting_faults.cut_singly(cluster, [near]), cluster.network.delayed([here], distant, 1.2):
+            await asyncio.sleep(3)
+            async with cluster.client(endpoints=[shared_name(cluster)], attempt_timeout_s=2) as client:
+                assert await client.kv.increment("a") == 1
 
     simulate(scenario)

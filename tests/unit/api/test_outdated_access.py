@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from raftos.api.http import connection
+from raftos.chunks.content import name_of
 from raftos.errors import Denied, Unauthorized
 from raftos.member.auth import authorizer
 from raftos.member.health import cut_off
@@ -86,6 +87,9 @@ REQUESTS = DATA_REQUESTS | {
     "transfer": post("/v1/leader/transfer"),
     "exec_elsewhere": post("/v1/exec", node="n2", argv=["true"]),
     "set_secret": post("/v1/secrets/set", name="a", value="x"),
+    "chunk": lambda api, token: api.request(
+        "PUT", f"/v1/chunks/{name_of(b'z').hex()}?group=1", b"z", {"authorization": f"Bearer {token}"}
+    ),
     "export_keys": post("/v1/secrets/export_keys"),
 }
 
@@ -172,6 +176,10 @@ async def test_denial_is_marked_only_if_it_is_unconfirmed(tmp_path):
         assert error["code"] == Denied.code
         assert error["unconfirmed"] is True
         assert error["retryable"] is False
+        await asyncio.sleep(cut_off.LASTING_S)
+        stale = await get("/v1/kv/get?key=a&consistency=stale")(api, token.token)
+        assert stale.json["error"]["unconfirmed"] is True
+        assert "connection" not in stale.headers
 
 
 async def test_only_unavailable_responses_close_a_connection_and_only_after_two_seconds(tmp_path):

@@ -6,6 +6,7 @@ import asyncio
 import itertools
 from contextlib import asynccontextmanager, suppress
 
+from raftos.client.cluster_status import has_cut_links
 from raftos.errors import Expired, RaftosError, Unavailable
 from tests.simulation.system import faults, one_address
 from tests.simulation.system.liveness import followers
@@ -242,7 +243,9 @@ class WorkingMajority:
         self._require(status.leader in alive, f"the status shows no leader among {alive}")
         self._require("NO_QUORUM" not in alarms, "the status reports a lost quorum")
         # Through a bridge, a leader on the other side can have a majority of its own.
-        if status.leader in majority:
+        # At one address, the client cannot ask the leader instead of a member that misses some of its peers.
+        has_partial_view = len(client._core.open_pool()) == 1 and has_cut_links(status)
+        if status.leader in majority and not has_partial_view:
             self._require(majority <= alive, f"the status shows {majority - alive} as failed")
 
     async def _check_long_rpc(self, client):
