@@ -8,11 +8,10 @@ from raftos.agent.attempts import attempt_of
 from raftos.agent.supervisor_client import End, Ended
 from raftos.rpc import agents
 from raftos.state.domains.tasks import MAX_REASON_BYTES, RESULT_DROPPED, WAS_PAUSED, Usage
+from raftos.state.domains.tasks.causes import NODE_OOM, OVER_MEMORY, TIME_LIMIT_CODE
 
-TIME_LIMIT_CODE = 124
 KILLED_CODE = 137
 DISCONNECTED = "the node lost contact with the cluster"
-NODE_OOM = "the node ran out of memory, and the kernel killed a process of this task"
 
 
 def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
@@ -52,7 +51,7 @@ def _outcome(end: End) -> tuple[int | None, str]:
         case _ if end.exit_code == 0 and end.result_error:
             return 0, f"{RESULT_DROPPED}: {end.result_error}"
         case "memory_limit":
-            return end.exit_code or KILLED_CODE, "it used more memory than it requested"
+            return end.exit_code or KILLED_CODE, OVER_MEMORY
         case "exited" if end.exit_code == 0:
             return 0, f"{WAS_PAUSED} for {end.paused_s} s" if end.paused_s else ""
         case "exited" if end.node_oom and end.exit_code == KILLED_CODE:
