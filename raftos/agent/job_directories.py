@@ -116,6 +116,8 @@ class JobDirectories:
     @contextmanager
     def _fit_root(self, root: Path) -> Iterator[Path]:
         """Create a root if needed, and open it if it is private and has this node's key. Raises OSError."""
+        if self._work.is_mount():  # The parent's filesystem may be smaller, or unencrypted.
+            raise OSError(f"jobs stay on the filesystem at {self._work}; mount it at its parent instead")
         key_id = self._settings.key_id or fscrypt.key_id_of(self._parent)
         if fscrypt.key_id_of(root) not in {None, key_id}:
             with suppress(OSError):  # A directory's key cannot change. It stays if another node uses it.

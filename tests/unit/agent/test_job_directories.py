@@ -130,6 +130,12 @@ async def test_root_is_used_only_under_the_nodes_own_key(tmp_path, before, after
         assert fscrypt.key_id_of(await start(second, "7-2")) == keys[1]
 
 
+@pytest.mark.root
+async def test_job_stays_on_a_filesystem_that_is_mounted_for_tasks(tmp_path):
+    with Image(tmp_path / "disk") as image:
+        assert await start(node(image.folder.parent, image.folder.name), "7-1") is None
+
+
 def test_replaced_root_is_locked_again(tmp_path):
     locks = DirectoryLocks()
     assert locks.add(str(tmp_path))
