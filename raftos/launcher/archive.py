@@ -41,6 +41,8 @@ class Header(NamedTuple):
     """The modification time of the directory itself."""
     inputs_ns: int = 0
     """The modification time of the job's inputs."""
+    mode: int = 0
+    """The mode of the directory itself."""
 
 
 def pack(directory: Path, archive: Path, header: Header) -> None:
@@ -58,7 +60,11 @@ def read_header(archive: Path) -> Header:
     with suppress(tarfile.TarError, KeyError, TypeError, ValueError), tarfile.open(archive, "r:") as tar:
         found = json.loads(tar.pax_headers["comment"])
         return Header(
-            str(found["id"]), str(found["path"]), int(found["modified_ns"]), int(found["inputs_ns"])
+            id=str(found["id"]),
+            path=str(found["path"]),
+            modified_ns=int(found["modified_ns"]),
+            inputs_ns=int(found["inputs_ns"]),
+            mode=int(found.get("mode", 0)),
         )
     return Header()
 
@@ -96,6 +102,11 @@ def unpack(archive: Path, directory: Path, output: Path) -> bool:
         return (second / MISSING_ENTRY).exists()
 
 
+def restore_mode(directory: Path, mode: int) -> None:
+    """Set a directory's permissions. Its owner gets all, because the launcher must fill and move it."""
+    directory.chmod((mode & 0o777) | 0o700)
+
+
 def _record_time(member: tarfile.TarInfo, stat: os.stat_result) -> None:
     """Store nanoseconds, which build tools compare and tarfile's floats would round."""
     member.mtime = stat.st_mtime
@@ -112,7 +123,9 @@ def _add_directory(tar: tarfile.TarFile, path: Path, entry: str) -> None:
     member.type = tarfile.DIRTYPE
     member.mode = 0o755
     with suppress(FileNotFoundError):
-        _record_time(member, path.stat())
+        stat = path.stat()
+        member.mode = stat.st_mode
+        _record_time(member, stat)
     tar.addfile(member)
 
 
@@ -208,6 +221,7 @@ def _extract_member(tar: tarfile.TarFile, member: tarfile.TarInfo, directory: Pa
     target.parent.mkdir(parents=True, exist_ok=True)
     if member.isdir():
         target.mkdir(exist_ok=True)
+        restore_mode(target, member.mode)
     elif member.issym():
         target.symlink_to(member.linkname)
     elif content := tar.extractfile(member):

@@ -32,7 +32,7 @@ OUTPUT_LOOKS = 20
 """At most this often per interval, changed outputs are checked for being at rest."""
 NEEDS_CHECKPOINT = (
     "outputs resume only with a checkpoint; if the job needs none, start it with "
-    '`touch "$RAFTOS_CHECKPOINT/started"`'
+    '`touch "$RAFTOS_CHECKPOINT/started"`, and write each output under another name and rename it'
 )
 
 
@@ -150,6 +150,8 @@ class Checkpoint:
 
         self._are_outputs_missing = archive.unpack(self._archive, self._directory, self._output)
         header = archive.read_header(self._archive)
+        if header.mode:
+            archive.restore_mode(self._directory, header.mode)
         if header.modified_ns:
             os.utime(self._directory, ns=(header.modified_ns, header.modified_ns))
         self._inputs_ns = header.inputs_ns or self._inputs_ns
@@ -294,6 +296,7 @@ class Checkpoint:
                 path=self._path,
                 modified_ns=snapshot.stat().st_mtime_ns,
                 inputs_ns=self._inputs_ns,
+                mode=snapshot.stat().st_mode,
             )
             try:
                 archive.pack(snapshot, self._archive, header)
@@ -301,13 +304,21 @@ class Checkpoint:
                 _require_unchanged(snapshot, listing)
             return header.id
         finally:
-            shutil.rmtree(snapshot, ignore_errors=True)
+            _remove_snapshot(snapshot)
 
     def _mark(self, marker: str | None) -> None:
         try:
             self._store.mark(marker)
         except JobError as error:
             _report(f"cannot record the state of the checkpoint: {error}")
+
+
+def _remove_snapshot(snapshot: Path) -> None:
+    """Delete a snapshot, even if it has read-only directories, as Go's module cache does."""
+    for directory, _, _ in os.walk(snapshot):
+        with suppress(OSError):
+            Path(directory).chmod(0o700)
+    shutil.rmtree(snapshot, ignore_errors=True)
 
 
 def _require_unchanged(directory: Path, listing: Listing) -> None:

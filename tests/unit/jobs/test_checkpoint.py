@@ -5,7 +5,9 @@ import os
 import shutil
 import subprocess
 import tarfile
+import tempfile
 import time
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -192,6 +194,43 @@ def test_files_directories_and_links_keep_their_exact_times():
         assert {name: Path(top, name).lstat().st_mtime_ns for name in times_ns} == times_ns
 
 
+@pytest.mark.parametrize(("mode", "restored"), [(0o700, 0o700), (0o770, 0o770), (0o550, 0o750)])
+def test_directories_keep_their_permissions_but_are_writable(mode, restored):
+    store = FileStore()
+    first = start_attempt(store, 1, resumes_outputs=True)
+    write({"1/data/state": "1", "out/data/state": "1"})
+    for name in ("1", "1/data", "out/data"):
+        Path(name).chmod(mode)
+    first.stop(store=True)
+    Path("out").rename("old")
+    start_attempt(store, 2, resumes_outputs=True).stop(store=False)
+    for name in ("2", "2/data", "out/data"):
+        assert Path(name).stat().st_mode & 0o777 == restored, name
+
+
+@pytest.fixture
+def _unprivileged(project):
+    """Work in a new directory, as a user to whom permissions apply."""
+    uid = os.geteuid()
+    user = uid or 65534
+    # Only its owner can enter pytest's temporary directory.
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory, chdir(directory):
+        os.chown(directory, user, -1)
+        os.seteuid(user)
+        yield
+        os.seteuid(uid)
+
+
+@pytest.mark.usefixtures("_unprivileged")
+def test_read_only_directory_does_not_prevent_later_copies():
+    checkpoint = start_attempt(FileStore(), 1)
+    write({"1/modules/source": "1"})
+    Path("1/modules").chmod(0o555)
+    checkpoint.stop(store=True)
+    write({"1/state": "2"})
+    assert checkpoint.store_last()
+
+
 @pytest.mark.parametrize("headers", [{}, {"comment": "text"}, {"comment": "[]"}, {"comment": '{"id": 1}'}])
 def test_checkpoint_without_a_header_resumes_with_a_warning(headers, capsys):
     write({"state": "1"})
@@ -247,7 +286,9 @@ def test_outputs_without_a_checkpoint_get_a_remedy(capsys):
     write({"out/a": "1"})
     checkpoint.stop(store=True)
     assert not store.files
-    assert "touch" in capsys.readouterr().err
+    remedy = capsys.readouterr().err
+    assert "touch" in remedy
+    assert "rename" in remedy
 
 
 @pytest.fixture
