@@ -519,7 +519,9 @@ class Pool:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
             if not isinstance(trouble, Unreachable):
                 shared_names.note_failure(endpoint.address.host, endpoint.address.port)
-            if isinstance(trouble, Silent):
+            # Behind one address, a new connection may lead to a member that reaches the missing replica.
+            misses_replica = type(trouble) is Unavailable and endpoint.has_quorum
+            if misses_replica or isinstance(trouble, Silent):
                 self._bulk.drop(endpoint.address)
             is_cut_off = not endpoint.has_quorum and not isinstance(trouble, Unreachable)
             if is_cut_off or isinstance(trouble, Silent):

@@ -10,6 +10,7 @@ from raftos.errors import NoQuorum
 from tests.simulation.system.cluster import simulate
 from tests.simulation.system.liveness import lasting_faults
 from tests.simulation.system.one_address import Balancer, shared_name
+from tests.simulation.system.workloads import LARGE_BYTES, durable_replicas
 
 slow = pytest.mark.slow
 
@@ -141,5 +142,23 @@ def test_name_leads_to_a_distant_majority():
             await asyncio.sleep(3)
             async with cluster.client(endpoints=[shared_name(cluster)], attempt_timeout_s=2) as client:
                 assert await client.kv.increment("a") == 1
+
+    simulate(scenario)
+
+
+@slow
+def test_download_dials_again_if_its_member_reaches_no_replica():
+    async def scenario(cluster):
+        near, leader, far = cluster.members
+        content = cluster.random.randbytes(LARGE_BYTES)
+        async with cluster.client(far) as writer, cluster.client(endpoints=[shared_name(cluster)]) as reader:
+            await writer.leader.transfer(leader.name)
+            await writer.files.mkdir("/d")
+            await writer.files.set("/d", copies=1)
+            await writer.files.put("/d/a", content)
+            assert durable_replicas(cluster, content) == [far]
+            with cluster.network.delayed([near], [far]), cluster.network.delayed([far], [near]):
+                await asyncio.sleep(10)
+                assert await reader.files.cat("/d/a") == content
 
     simulate(scenario)
