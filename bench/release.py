@@ -233,6 +233,7 @@ def main() -> None:
     parser.add_argument("commit", nargs="?", default=RELEASED[-1])
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--only", action="append", choices=MEASURES, help="run only these measures")
+    parser.add_argument("--role", help="use a stored token of this role, instead of the administrator's")
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name, clusters(Path(name), arguments.commit) as (release, old, new):
         for words in (("kv", "get", "first"), ("status",), ("task", "ls")):
@@ -240,6 +241,9 @@ def main() -> None:
             before = partial(release.cli, *words, home=old.folder)
             starts = [timed(now) / timed(before) for _ in range(4 * arguments.rounds)]
             print(f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {arguments.commit}")
+        if arguments.role:
+            old.log_in(arguments.role)
+            new.log_in(arguments.role)
         for what in arguments.only or MEASURES:
             ratios = [ours / peer for ours, peer in in_turns(what, old, new, arguments.rounds)]
             spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
