@@ -65,6 +65,7 @@ never falls.
 | 11    | 0.10.0  | a command is rejected if access has changed since a member authorized it          |
 |       |         | `tasks.retry` ends the wait of a pending retry                                    |
 |       |         | a chat room records the revision that created it                                  |
+|       |         | the replicated instances of a removed user or token are withheld                  |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -92,6 +93,9 @@ released.
 
 TASKS_SINCE = 2
 """The feature level that introduced tasks."""
+
+WITHHELD_INSTANCES_SINCE = 11
+"""A replicated instance counts as data that the former holder of a name has left."""
 
 ACCESS_CONDITIONS_SINCE = 11
 """A request in the log can name the state of access that authorized it."""

@@ -11,14 +11,16 @@ from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
 from raftos.client.kv import AsyncKv
 from raftos.client.ledger import AsyncLedger
+from raftos.client.replicated import AsyncReplicated
 from raftos.client.secrets import AsyncSecrets
 from raftos.client.services import AsyncServices
 from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
 from raftos.client.volumes import AsyncVolumes
 from raftos.errors import Conflict, NotFound
+from raftos.levels import REPLICATED_SINCE
 from raftos.rpc.users import Belonging
-from raftos.state.domains import etcd
+from raftos.state.domains import cluster, etcd
 from raftos.state.domains.triggers import ChownTrigger
 from raftos.state.domains.volumes import ChownVolume
 
@@ -64,6 +66,16 @@ async def _delete_files(core: Core, path: str) -> None:
     await AsyncFiles(core).purge(path)
 
 
+async def _delete_keys_and_instances(core: Core, prefix: str) -> None:
+    replicated = AsyncReplicated(core)
+    enabled = await core.query(cluster.Show(), cluster.Level)
+    if enabled.level >= REPLICATED_SINCE:
+        for instance in await replicated.list(prefix):
+            with suppress(NotFound):
+                await replicated.remove(instance.name)
+    await AsyncKv(core).delete_prefix(prefix)
+
+
 async def _delete_secrets(core: Core, prefix: str) -> None:
     for secret in await AsyncSecrets(core).list(prefix):
         await AsyncSecrets(core).remove(secret.name)
@@ -100,7 +112,7 @@ _DELETE: dict[str, Callable[[Core, str], Awaitable[object]]] = {
     "chat": _delete_rooms,
     "etcd": _delete_etcd_keys,
     "volume": _delete_volume,
-    "kv": lambda core, prefix: AsyncKv(core).delete_prefix(prefix),
+    "kv": _delete_keys_and_instances,
     "service": lambda core, name: AsyncServices(core).remove(name),
     "trigger": lambda core, name: AsyncTriggers(core).remove(name),
 }

@@ -82,7 +82,7 @@ def remember_name(db: sqlite3.Connection, token_id: str, context: Context) -> No
     if subject is None or subject.name is None or subject.role not in POLICY_ROLES:
         return
     attached = sorted({*policies.effective(db, principal), *policies_of_name(db, subject.name)})
-    if any(names.count_under(db, each, 1) for each in policies.name_prefixes(db, subject.name, attached)):
+    if any(names.has_data(db, each) for each in policies.name_prefixes(db, subject.name, attached)):
         row = (subject.name, " ".join(attached), context.revision)
         db.execute("REPLACE INTO former_token_names VALUES (?, ?, ?)", row)
         if db.execute("SELECT count(*) FROM former_token_names").fetchone()[0] > MAX_TOKENS:

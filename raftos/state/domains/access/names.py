@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import TEAMS_SINCE
+from raftos.levels import REPLICATED_SINCE, TEAMS_SINCE, WITHHELD_INSTANCES_SINCE
 from raftos.state.domains.files import tree
 from raftos.state.tally import enabled_level
 
@@ -88,8 +88,18 @@ def overlaps(prefix: str, others: Iterable[str]) -> bool:
     return any(prefix.startswith(each) or each.startswith(prefix) for each in others)
 
 
-def count_under(db: sqlite3.Connection, prefix: str, limit: int) -> int:
-    """How many items a compiled prefix covers, up to `limit`. Restorable files count as one."""
+def has_data(db: sqlite3.Connection, prefix: str) -> bool:
+    """Whether a compiled prefix covers data that the next holder of a name must not get."""
+    return count_under(db, prefix, 1, instances_since=WITHHELD_INSTANCES_SINCE) > 0
+
+
+def count_under(
+    db: sqlite3.Connection, prefix: str, limit: int, *, instances_since: int = REPLICATED_SINCE
+) -> int:
+    """How many items a compiled prefix covers, up to `limit`. Restorable files count as one.
+
+    Replicated instances share the grants of keys, and count from the level `instances_since`.
+    """
     kind, _, start = prefix.partition(":")
     if kind == "files":
         spot = tree.find(db, start.removesuffix("/") or "/")
@@ -100,6 +110,14 @@ def count_under(db: sqlite3.Connection, prefix: str, limit: int) -> int:
         bounds = (start.encode("latin-1"), start.encode("latin-1") + b"\xff" * 8)
     elif start.endswith("\0"):
         bounds = (start[:-1], start[:-1])
-    table, column = _COLUMNS[kind]
+    total = _count_between(db, *_COLUMNS[kind], bounds, limit)
+    if kind == "kv" and enabled_level(db) >= instances_since:
+        total += _count_between(db, "replicated_instances", "name", bounds, limit - total)
+    return total
+
+
+def _count_between(
+    db: sqlite3.Connection, table: str, column: str, bounds: Iterable[str | bytes], limit: int
+) -> int:
     found = f"SELECT DISTINCT {column} FROM {table} WHERE {column} BETWEEN ? AND ? LIMIT ?"  # noqa: S608
     return int(db.execute(f"SELECT count(*) FROM ({found})", (*bounds, limit)).fetchone()[0])  # noqa: S608

@@ -68,9 +68,7 @@ def _withheld(
     """Those of a reused name's prefixes that an heir can access or, unless inherited, that hold data."""
     given = policies.transferred(db, name)
     return tuple(
-        each
-        for each in prefixes
-        if names.overlaps(each, given) or (not inherit and names.count_under(db, each, 1))
+        each for each in prefixes if names.overlaps(each, given) or (not inherit and names.has_data(db, each))
     )
 
 
