@@ -185,8 +185,16 @@ class _Executor(ThreadPoolExecutor):
     """Runs work inline once Python is exiting and rejects it, so that open files can still be stored."""
 
     def submit(self, work: Callable[..., Value], /, *args: Any, **kwargs: Any) -> Future[Value]:
-        if threading.main_thread().is_alive():
-            return super().submit(work, *args, **kwargs)
+        claim = threading.Lock()  # If only a thread could not start, rejected work is queued all the same.
+
+        def run_unless_claimed() -> Any:
+            return work(*args, **kwargs) if claim.acquire(blocking=False) else None
+
+        try:
+            return super().submit(run_unless_claimed)
+        except RuntimeError:
+            if not claim.acquire(blocking=False):
+                raise
         (future := Future[Value]()).set_result(work(*args, **kwargs))
         return future
 
