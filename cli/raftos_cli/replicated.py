@@ -73,7 +73,7 @@ def show(run: Invocation, name: str) -> None:
 def rewind(run: Invocation, name: str, to: int, *, dry_run: bool, yes: bool) -> None:
     """List the calls after a record, and permanently drop them.
 
-    This frees an instance that is stuck or has diverged. Its open replicas load it again.
+    This is the last resort for a record that cannot be applied. Open replicas load the instance again.
     """
     with run.client() as client:
         plan = client.replicated.plan_rewind(name, to)

@@ -48,10 +48,10 @@ def unpack_calls(name: str, record: LogRecord, decode: Callable[[bytes], list[An
 
 
 def stuck(name: str, number: int, problem: str) -> Fault:
-    return Fault(
-        f"record {number} of the instance {name!r} {problem}; if that lasts, `raftos replicated rewind` can "
-        f"return to record {number - 1}"
-    )
+    remedy = "try again, with the program that wrote it and enough memory"
+    if number > 0:
+        remedy += f"; as a last resort, `raftos replicated rewind` drops the calls after record {number - 1}"
+    return Fault(f"record {number} of the instance {name!r} {problem}; {remedy}")
 
 
 def compress(state: bytes) -> bytes:

@@ -18,6 +18,10 @@ from raftos.state.domains.replicated import LogRecord, SnapshotPart
 Reader = Callable[[Replicated], Any]
 
 
+class TypeMismatch(Diverged):
+    """The state would not return unchanged from a snapshot. A replay of the log still gives it."""
+
+
 class Outcome(NamedTuple):
     """A method's result or exception. Futures would change some exceptions, such as StopIteration."""
 
@@ -118,18 +122,22 @@ class Replica:
 
     def encode_verified(self, replayed: Replica) -> bytes:
         """Encode the state, if a replica that has replayed it from a snapshot agrees. Raises Diverged."""
+        subject = f"the state of {self._name!r} at record {self.position}"
         with self.lock:
             try:
                 state = self.schema.encode_checked(self._state)
+            except UNENCODABLE as error:
+                self.is_intact = False  # A query may have stored the value, in this replica only.
+                raise TypeMismatch(
+                    f"{subject} does not fit its types: {error}; correct it with a command or an upgrade"
+                ) from None
+            with suppress(*UNENCODABLE):
                 if state == self.schema.encode(replayed._state):
                     return state
-                problem = "a replay gave another state, as when a command uses a clock or random numbers"
-            except UNENCODABLE as error:
-                problem = f"its state does not fit its types: {error}"
             self.is_intact = False
         raise Diverged(
-            f"the instance {self._name!r} gets no snapshot at record {self.position}, because {problem}; "
-            "correct the class, and then rewind or upgrade the instance"
+            f"{subject} gets no snapshot, because a replay gave another state; if a query changed it, "
+            "try again; if a command uses a clock or random numbers, upgrade to a corrected version"
         )
 
     def _schema_for(self, version: int, layout: str) -> Schema:

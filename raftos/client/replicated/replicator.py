@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from raftos.client.core import Core
 from raftos.client.replicated.log import Log, compress, pack_calls, stuck
-from raftos.client.replicated.replica import Outcome, Replica
+from raftos.client.replicated.replica import Outcome, Replica, TypeMismatch
 from raftos.client.replicated.schema import Schema
 from raftos.errors import (
     Conflict,
@@ -160,14 +160,14 @@ class Replicator:
         return await asyncio.to_thread(Replica, self._name, self._versions, snapshot)
 
     async def snapshot_if_due(self) -> None:
-        """Make a snapshot if the log is long. If there is no room for it, warn, and try again later."""
+        """Make a snapshot if the log is long. If the state cannot be stored, warn, and try again later."""
         if not self._is_snapshot_due():
             return
         await self.catch_up()  # Another writer may have made one.
         try:
             if self._is_snapshot_due():
                 await self.snapshot()
-        except (TooLarge, LimitReached, NoSpace, Conflict) as error:
+        except (TooLarge, LimitReached, NoSpace, Conflict, TypeMismatch) as error:
             self._failed_log_bytes = self._instance.log_bytes
             _log.warning("the instance %r got no snapshot, so its log grows: %s", self._name, error.message)
 

@@ -99,12 +99,47 @@ async def test_unfinished_snapshot_trims_nothing_and_is_freed(tmp_path, monkeypa
         assert await (await other.open("s", Seats)).get("note") == note
 
 
-@pytest.mark.parametrize("how", ["random", "tuple", "alias", "object"])
-async def test_divergence_stops_commands_until_an_upgrade_repairs_it(tmp_path, monkeypatch, how):
+@pytest.mark.parametrize("how", ["tuple", "alias", "object"])
+async def test_command_can_correct_a_state_that_does_not_fit(tmp_path, monkeypatch, caplog, how):
     monkeypatch.setattr(replicator, "MIN_LOG_BYTES", 1)
+    async with two_processes(tmp_path) as (_, one, other):
+        seats = await one.open("s", Seats)
+        await seats.misbehave(how)
+        assert await seats.book("1")
+        assert "does not fit its types" in caplog.text
+        assert "rewind" not in caplog.text
+        with pytest.raises(Diverged, match="'s'"):
+            await one.snapshot(seats)
+        assert (await one.list())[0].snapshot == 0
+        await (await other.open("s", Seats)).write(None)
+        assert (await one.snapshot(seats)).snapshot == 3
+        assert list(await seats.get("taken")) == ["before", "1"]
+
+
+@pytest.mark.parametrize("how", ["tuple", "alias", "object"])
+async def test_upgrade_can_correct_a_state_that_does_not_fit(tmp_path, how):
     async with two_processes(tmp_path) as (_, one, _):
         seats = await one.open("s", Seats)
         await seats.misbehave(how)
+        assert (await one.upgrade(await one.open("s", CountedSeats))).snapshot == 2
+
+
+async def test_query_that_changed_the_state_needs_only_a_retry(tmp_path):
+    async with two_processes(tmp_path) as (_, one, _):
+        seats = await one.open("s", Seats)
+        await seats.book("1")
+        await seats.run(lambda state: state.taken.setdefault("2", "bob"))
+        with pytest.raises(Diverged, match="try again") as raised:
+            await one.snapshot(seats)
+        assert "rewind" not in raised.value.message
+        assert (await one.snapshot(seats)).snapshot == 1
+
+
+async def test_divergence_stops_commands_until_an_upgrade_repairs_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(replicator, "MIN_LOG_BYTES", 1)
+    async with two_processes(tmp_path) as (_, one, _):
+        seats = await one.open("s", Seats)
+        await seats.misbehave("random")
         with pytest.raises(Diverged, match="'s'"):
             await seats.book("1")
         assert (await one.list())[0].snapshot == 0
