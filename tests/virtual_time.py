@@ -66,11 +66,14 @@ def using(clock):
 
 @contextmanager
 def virtual_time():
+    from raftos.client.replicated.threads import DaemonPool
+
     clock = VirtualClock()
     with using(clock), pytest.MonkeyPatch.context() as patch:
         for owner, name, wrapper in (
             (asyncio.SelectorEventLoop, "run_forever", clock.run_loop),
             (ThreadPoolExecutor, "submit", clock.submit),
+            (DaemonPool, "submit", clock.submit),
             (subprocess.Popen, "__init__", clock.start_process),
         ):
             patch.setattr(owner, name, _as_method(partial(wrapper, getattr(owner, name))))
@@ -80,6 +83,12 @@ def virtual_time():
 
 def _as_method(function):
     return lambda self, /, *arguments, **options: function(self, *arguments, **options)
+
+
+def _threads_of(pool):
+    if isinstance(pool, ThreadPoolExecutor):
+        return pool._threads
+    return {thread for thread in threading.enumerate() if thread.name == pool.THREAD_NAME}
 
 
 class VirtualClock:
@@ -128,7 +137,7 @@ class VirtualClock:
     def submit(self, submit, pool, /, *arguments, **options):
         future = submit(pool, *arguments, **options)
         with self._lock:
-            self._known_threads |= pool._threads
+            self._known_threads |= _threads_of(pool)
             self._jobs[id(future)] = 0
         future.add_done_callback(self._finish_job)
         return future

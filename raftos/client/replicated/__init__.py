@@ -5,7 +5,6 @@ A call goes from `handle.py` through `instance.py` and `replicator.py` to `log.p
 
 from __future__ import annotations
 
-import asyncio
 import builtins
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
@@ -21,6 +20,7 @@ from raftos.client.replicated.handle import Binding, binding_of, handle_for
 from raftos.client.replicated.instance import OpenInstance
 from raftos.client.replicated.log import Log, decompress, unpack_calls
 from raftos.client.replicated.schema import schema_of
+from raftos.client.replicated.threads import in_thread
 from raftos.client.replicated.work_queue import ItemLease, QueueCounts, WorkQueue
 from raftos.errors import UNDECODABLE, Conflict, Fault
 from raftos.state.domains import replicated
@@ -121,7 +121,7 @@ class AsyncReplicated:
     async def show(self, name: str) -> InstanceSnapshot:
         """Read an instance's newest snapshot, without its class or the later records. Raises NotFound."""
         snapshot = await Log(self._core, name).read_snapshot()
-        encoded = await asyncio.to_thread(decompress, name, snapshot)
+        encoded = await in_thread(decompress, name, snapshot)
         try:
             state = msgspec.msgpack.decode(encoded, type=dict[str, Any])
         except (TypeError, *UNDECODABLE) as error:

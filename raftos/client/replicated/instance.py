@@ -47,7 +47,7 @@ class OpenInstance:
     def _reset(self) -> None:
         self._turn = asyncio.Lock()
         self._stale_read = asyncio.Lock()
-        """Keeps the readers behind a slow method from occupying all of the loop's worker threads."""
+        """Limits stale queries to one thread, also if their callers are cancelled behind a slow method."""
         self._waiting_steps: dict[Step, asyncio.Task[Any]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._commands: deque[_Command] = deque()
@@ -62,8 +62,10 @@ class OpenInstance:
         self._reset()
         self.replicator.after_fork()
 
-    def _spawn(self, work: Coroutine[Any, Any, Value]) -> asyncio.Task[Value]:
-        task = asyncio.create_task(work, context=contextvars.Context())
+    def _spawn(
+        self, work: Coroutine[Any, Any, Value], context: contextvars.Context | None = None
+    ) -> asyncio.Task[Value]:
+        task = asyncio.create_task(work, context=context or contextvars.Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
@@ -165,7 +167,8 @@ class OpenInstance:
             replica = self.replicator.replica
             if replica is None or not is_current:
                 replica = await self.replicator.catch_up()
-            outcomes = await asyncio.to_thread(replica.read, [reader for reader, _ in queries])
+            readers = [reader for reader, _ in queries]
+            outcomes = await self.replicator.watchdog.run(replica, replica.read, readers)
         except Exception as error:  # noqa: BLE001 - the callers raise it
             outcomes = [Outcome(error=error)] * len(queries)
         for (_, future), outcome in zip(queries, outcomes, strict=True):
@@ -209,8 +212,11 @@ class OpenInstance:
             if self._follower is None or self._follower.done():
                 self._follower = self._spawn(self._follow())
         replica = self.replicator.replica or await self._catch_up()
-        async with self._stale_read:
-            [outcome] = await asyncio.to_thread(replica.read, [reader])
+        await self._stale_read.acquire()
+        work = self.replicator.watchdog.run(replica, replica.read, [reader])
+        reading = self._spawn(work, contextvars.copy_context())
+        reading.add_done_callback(lambda _: self._stale_read.release())
+        [outcome] = await asyncio.shield(reading)
         return outcome
 
     async def _follow(self) -> None:

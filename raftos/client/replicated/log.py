@@ -5,7 +5,6 @@ A record is a CRC-32 and then a MessagePack array of calls. A snapshot is an lz4
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import zlib
 from collections.abc import Callable, Sequence
@@ -15,6 +14,7 @@ import lz4.frame
 import msgspec
 
 from raftos.client.core import Core
+from raftos.client.replicated.threads import in_thread
 from raftos.errors import UNDECODABLE, Conflict, Fault, TooLarge
 from raftos.state.domains import replicated
 from raftos.state.domains.replicated import (
@@ -95,10 +95,10 @@ class Log:
         return msgspec.structs.replace(first, data=b"".join(pieces))
 
     async def store_snapshot(self, epoch: int, number: int, state: bytes) -> ReplicatedInstance:
-        packed = await asyncio.to_thread(compress, state)
+        packed = await in_thread(compress, state)
         if max(len(state), len(packed)) > MAX_STATE_BYTES:
             raise TooLarge(f"its state has {len(state):,} bytes, and a snapshot at most {MAX_STATE_BYTES:,}")
-        digest = (await asyncio.to_thread(hashlib.sha256, packed)).hexdigest()
+        digest = (await in_thread(hashlib.sha256, packed)).hexdigest()
         offsets = range(0, len(packed), MAX_DATA_BYTES)
         for index, offset in enumerate(offsets):
             piece = packed[offset : offset + MAX_DATA_BYTES]

@@ -43,6 +43,8 @@ class Replica:
         self.lock = threading.Lock()
         self.is_intact = True
         """False once a record could not be applied completely."""
+        self.activity = "the snapshot"
+        """What holds the lock, or last held it."""
         self.epoch = snapshot.epoch
         self.position = snapshot.number
         self.schema = self._schema_for(snapshot.version, snapshot.layout)
@@ -57,6 +59,7 @@ class Replica:
         with self.lock:
             try:
                 for record in records:
+                    self.activity = f"record {record.number}"
                     self._apply(record, outcomes if record.number == own_number else None)
                     self.position = record.number
             except BaseException:
@@ -97,6 +100,7 @@ class Replica:
         with self.lock:
             if not self.is_intact:
                 raise NotReady(f"this process has discarded its replica of {self._name!r}; try again")
+            self.activity = "a query"
             return [self._read(reader) for reader in readers]
 
     def _read(self, reader: Reader) -> Outcome:
@@ -111,6 +115,7 @@ class Replica:
     def try_migration(self, schema: Schema) -> Outcome:
         """Migrate a copy of the state."""
         with self.lock:
+            self.activity = "the trial of a migration"
             running.time_ms = 0
             try:
                 schema.migrate(copy.deepcopy(self._state))
@@ -124,6 +129,7 @@ class Replica:
         """Encode the state, if a replica that has replayed it from a snapshot agrees. Raises Diverged."""
         subject = f"the state of {self._name!r} at record {self.position}"
         with self.lock:
+            self.activity = "the snapshot"
             try:
                 state = self.schema.encode_checked(self._state)
             except UNENCODABLE as error:

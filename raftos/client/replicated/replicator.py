@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import random
 from collections.abc import Sequence
@@ -12,6 +11,8 @@ from raftos.client.core import Core
 from raftos.client.replicated.log import Log, compress, pack_calls, stuck
 from raftos.client.replicated.replica import Outcome, Replica, TypeMismatch
 from raftos.client.replicated.schema import Schema
+from raftos.client.replicated.threads import in_thread
+from raftos.client.replicated.watchdog import Watchdog
 from raftos.errors import (
     Conflict,
     Denied,
@@ -43,6 +44,7 @@ class Replicator:
         self._newest = schema
         self._versions = schema.versions()
         self._log = Log(core, name)
+        self.watchdog = Watchdog(core, name)
         self._replica: Replica | None = None
         self._instance: ReplicatedInstance
         """As the cluster last described it."""
@@ -94,7 +96,8 @@ class Replicator:
         if replica is None or replica.epoch != epoch or records[0].number > replica.position + 1:
             await self.catch_up()
         elif records[-1].number > replica.position:
-            await asyncio.to_thread(replica.apply, records[replica.position + 1 - records[0].number :])
+            new_records = records[replica.position + 1 - records[0].number :]
+            await self.watchdog.run(replica, replica.apply, new_records)
 
     async def append(self, schema: Schema, calls: Sequence[bytes]) -> list[Outcome]:
         """Append calls as one record, and apply it. Only after OutcomeUnknown can it be in the log."""
@@ -106,7 +109,7 @@ class Replicator:
         try:
             if replica and replica.epoch == instance.epoch and replica.position == instance.last - 1:
                 record = LogRecord(instance.last, appended.time_ms, schema.version, schema.layout, data)
-                return await asyncio.to_thread(replica.apply, [record], record.number)
+                return await self.watchdog.run(replica, replica.apply, [record], record.number)
             _, outcomes = await self._advance(own=instance)
         except RaftosError as error:
             message = f"the call is record {instance.last}, but its result is unknown: {error.message}"
@@ -144,7 +147,7 @@ class Replicator:
         records = [record for record in page.items if record.number <= last]
         if not records:
             raise stuck(self._name, replica.position + 1, "is missing")
-        return await asyncio.to_thread(replica.apply, records, own)
+        return await self.watchdog.run(replica, replica.apply, records, own)
 
     async def _read(self, replica: Replica) -> LogRecords:
         try:
@@ -157,7 +160,7 @@ class Replicator:
 
     async def _load(self, at_most: int) -> Replica:
         snapshot = await self._log.read_snapshot(at_most)
-        return await asyncio.to_thread(Replica, self._name, self._versions, snapshot)
+        return await in_thread(Replica, self._name, self._versions, snapshot)
 
     async def snapshot_if_due(self) -> None:
         """Make a snapshot if the log is long. If the state cannot be stored, warn, and try again later."""
@@ -189,7 +192,7 @@ class Replicator:
             await self._apply_page(replayed, page, replica.position)
         if replayed.epoch != replica.epoch:
             raise Conflict(f"the instance {self._name!r} was rewound while its snapshot was made; try again")
-        state = await asyncio.to_thread(replica.encode_verified, replayed)
+        state = await self.watchdog.run(replica, replica.encode_verified, replayed)
         if len(state) > LARGE_STATE_BYTES:
             _log.warning("the instance %r has %d MiB; snapshots end at 64 MiB", self._name, len(state) >> 20)
         if replica.position > self._instance.snapshot:
@@ -202,7 +205,7 @@ class Replicator:
         while replica.schema is not self._newest:
             old = replica.schema
             new = self._versions[old.version + 1]
-            trial = await asyncio.to_thread(replica.try_migration, new)
+            trial = await self.watchdog.run(replica, replica.try_migration, new)
             if trial.error is not None:
                 message = (
                     f"{self._name!r} stays at version {old.version}: its migration raised {trial.error!r}"

@@ -28,6 +28,7 @@ from raftos.api.http.connection import Connection
 from raftos.api.routes.watch import Watcher
 from raftos.client.http import watchdog
 from raftos.client.http.batcher import _Flight
+from raftos.client.replicated.threads import DaemonPool
 from raftos.consensus import disk, driver
 from raftos.consensus.links import transport
 from raftos.node import agent, local_agent
@@ -102,6 +103,7 @@ def _threads(runtime):
 
     yield ThreadPoolExecutor, "submit", staticmethod(submit)
     yield ThreadPoolExecutor, "shutdown", finish_jobs
+    yield DaemonPool, "submit", staticmethod(submit)
     yield Future, "result", wait
     yield threading.Thread, "start", forbid
     yield subprocess, "Popen", forbid

@@ -1,4 +1,4 @@
-"""Programs that use a replicated class while Python exits."""
+"""Programs that use a replicated class while Python exits or forks."""
 
 import subprocess
 import sys
@@ -28,6 +28,46 @@ pool = ThreadPoolExecutor()
 pool.submit(consume)
 """
 
+ENDLESS_COMMAND = """
+import asyncio, threading
+import raftos
+from raftos.client.replicated import watchdog
+
+class Stuck(raftos.Replicated):
+    @raftos.command
+    def hang(self) -> None:
+        has_begun.set()
+        threading.Event().wait()
+
+def call_blocking():
+    stuck = raftos.Client().replicated.open("stuck", Stuck)
+    threading.Thread(target=stuck.hang, daemon=True).start()
+    has_begun.wait()
+
+async def call_async():
+    async with raftos.AsyncClient() as client:
+        stuck = await client.replicated.open("stuck", Stuck)
+        call = asyncio.create_task(stuck.hang())
+        await asyncio.to_thread(has_begun.wait)
+        call.cancel()
+
+watchdog.SLOW_S = 0.2
+has_begun = threading.Event()
+"""
+
+FORKED_CONSUMER = """
+import os, signal
+import raftos
+
+queue = raftos.Client().replicated.open("mail", raftos.WorkQueue)
+queue.put("letter")
+if os.fork():
+    os.wait()
+else:
+    signal.alarm(25)
+    print(queue.take().item)
+"""
+
 
 def run(program):
     return subprocess.run(
@@ -37,3 +77,12 @@ def run(program):
 
 def test_calls_work_after_the_main_module_has_ended(cluster):
     assert run(LATE_CONSUMER).stdout.splitlines() == ["letter", "other work"]
+
+
+@pytest.mark.parametrize("call", ["call_blocking()", "asyncio.run(call_async())"])
+def test_process_exits_during_an_endless_command(cluster, call):
+    assert run(f"{ENDLESS_COMMAND}{call}; print('done')").stdout == "done\n"
+
+
+def test_forked_child_does_not_wait_for_its_parents_threads(cluster):
+    assert run(FORKED_CONSUMER).stdout == "letter\n"

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 import raftos
-from raftos.client.replicated import QueueCounts, log
+from raftos.client.replicated import QueueCounts, log, watchdog
 from raftos.client.replicated.schema import schema_of
 from raftos.errors import Conflict, Diverged, InvalidInput, NoQuorum, OutcomeUnknown
 from tests.unit.replicated.classes import MISTAKES, Seats, two_processes
@@ -184,13 +184,51 @@ async def test_callers_share_one_timeout_in_an_outage(tmp_path, monkeypatch):
 
 
 @pytest.mark.real_time
-async def test_stale_queries_behind_a_slow_method_leave_threads_for_others(tmp_path):
-    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(3))
+async def test_cancelled_stale_queries_behind_a_slow_method_start_no_threads(tmp_path):
     may_end = threading.Event()
     async with two_processes(tmp_path) as (_, one, _):
         cached = one.stale(await one.open("s", Seats))
         await cached.get("taken")
-        slow = asyncio.gather(*(cached.run(lambda _: may_end.wait(10)) for _ in range(3)))
-        await asyncio.sleep(0)
-        await asyncio.to_thread(may_end.set)
-        assert all(await slow)
+        threads_before = threading.active_count()
+        for _ in range(20):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(cached.run(lambda _: may_end.wait(60)), 0.005)
+        assert threading.active_count() < threads_before + 10
+        may_end.set()
+        assert await cached.get("taken") == {}
+
+
+@pytest.mark.real_time
+async def test_calls_work_while_the_applications_pool_is_busy(tmp_path):
+    loop = asyncio.get_running_loop()
+    may_end = threading.Event()
+    async with two_processes(tmp_path) as (_, one, _):
+        await one.list()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        job = loop.run_in_executor(None, may_end.wait, 10)
+        seats = await one.open("s", Seats)
+        await seats.book("1")
+        await one.snapshot(seats)
+        await seats.get("taken")
+        await one.stale(seats).get("taken")
+        may_end.set()
+        assert await job
+
+
+@pytest.mark.real_time
+async def test_long_record_is_named_and_still_returns(tmp_path, monkeypatch, caplog):
+    may_end = threading.Event()
+    monkeypatch.setitem(MISTAKES, "slow", lambda _: may_end.wait(60))
+    monkeypatch.setattr(watchdog, "SLOW_S", 0.05)
+    async with two_processes(tmp_path) as (_, one, _):
+        seats = await one.open("s", Seats)
+        await seats.book("1")
+        call = asyncio.create_task(seats.misbehave("slow"))
+        await asyncio.wait([call], timeout=0.2)
+        for _ in range(100):
+            if "record 2" in caplog.text:
+                break
+            await asyncio.sleep(0.1)
+        may_end.set()
+        await call
+        assert caplog.text.count("record 2 of the instance 's' has run") == 1
