@@ -1,4 +1,4 @@
-"""Warnings about a token or a quota that will soon stop work, and about damaged backups.
+"""Warnings about a token or a quota that will soon stop work, damaged backups and overdue snapshots.
 
 The member that serves a status or a scrape computes them from its own state, through indexes, so they cost
 nothing in between. Each caller gets only what it may read.
@@ -12,8 +12,20 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from raftos.common.wording import first_names
-from raftos.levels import NOTICES_SINCE, OWN_PURGE_SINCE, SERVICES_SINCE, TOKEN_ROTATION_SINCE
-from raftos.member.health.alarms import BACKUP_DAMAGED, LOW_PERCENT, QUOTA_LOW, TOKEN_EXPIRING
+from raftos.levels import (
+    NOTICES_SINCE,
+    OWN_PURGE_SINCE,
+    REPLICATED_SINCE,
+    SERVICES_SINCE,
+    TOKEN_ROTATION_SINCE,
+)
+from raftos.member.health.alarms import (
+    BACKUP_DAMAGED,
+    LOW_PERCENT,
+    QUOTA_LOW,
+    SNAPSHOT_OVERDUE,
+    TOKEN_EXPIRING,
+)
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Alarm
 from raftos.state.clock import LAST_DATE_MS
@@ -27,6 +39,7 @@ from raftos.state.tally import CLOCK_AHEAD, SCHEDULING, STATE_BYTES, UNLIMITED, 
 
 NOTICE_MS = 14 * 86_400_000
 MAX_NAMED = 5
+OVERDUE_LOG_BYTES = 1 << 20
 
 _REJECTED = {
     "access.tokens": "logins, joins and new tokens",
@@ -66,6 +79,12 @@ WHERE source IS NOT NULL AND secret = 'current' AND role = 'agent'
 _NEWER_CREDENTIAL = """
 SELECT 1 FROM tokens WHERE name = ? AND role = 'agent' AND created > (SELECT created FROM tokens WHERE id = ?)
 """
+_OVERDUE_SNAPSHOTS = """
+SELECT i.name FROM replicated_instances i
+CROSS JOIN replicated_snapshots s ON s.name = i.name AND s.number = i.snapshot
+WHERE stored_bytes > ?1 AND i.total_bytes - s.total_bytes > max(?1, 2 * state_bytes) ORDER BY i.name
+"""
+"""The instances whose log is well past the size at which writers make a snapshot."""
 
 
 def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
@@ -78,6 +97,8 @@ def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
         found += _tokens(db, who, now_ms, level)
     if level >= TOKEN_ROTATION_SINCE and not who.grants.restricted:
         found += _outdated_agents(db)
+    if level >= REPLICATED_SINCE:
+        found += _overdue_snapshots(db, who)
     if backups.show(db, ShowBackup()).damaged:
         remedy = "`raftos backup create` repairs what it can, and `raftos backup verify` names the rest"
         found.append(Alarm(BACKUP_DAMAGED, f"a backup target is damaged; {remedy}"))
@@ -117,6 +138,17 @@ def _folder_quotas(db: sqlite3.Connection, who: Identity, level: int) -> Iterato
                 f"the folder {path!r} retains {used} of {limit} bytes of deleted files and old versions, and "
                 "at its quota writes there are rejected; run `raftos fs purge` on it",
             )
+
+
+def _overdue_snapshots(db: sqlite3.Connection, who: Identity) -> Iterator[Alarm]:
+    rows = db.execute(_OVERDUE_SNAPSHOTS, (OVERDUE_LOG_BYTES,))
+    names = [repr(name) for (name,) in rows if who.grants.allows("read", "kv", name)]
+    if names:
+        yield Alarm(
+            SNAPSHOT_OVERDUE,
+            "these replicated instances have a long log since their last snapshot: "
+            f"{first_names(names, MAX_NAMED)}; `client.replicated.snapshot` makes one, or says why it cannot",
+        )
 
 
 def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> Iterator[Alarm]:

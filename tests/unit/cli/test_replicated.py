@@ -47,3 +47,25 @@ def test_rm_needs_consent(raftos, seats):
     assert raftos("replicated", "rm", "shop/seats", "--yes").exit_code == 0
     with pytest.raises(NotFound):
         seats.book("1")
+
+
+def test_status_warns_readers_of_an_overdue_snapshot(raftos, seats):
+    for _ in range(6):
+        seats.book("12A", "x" * 200_000)
+    assert "SNAPSHOT_OVERDUE" not in raftos("status").stderr
+    seats.misbehave("tuple")
+    for _ in range(6):
+        seats.book("12A", "x" * 200_000)
+    checked = raftos("status", "--check")
+    assert "Warning: SNAPSHOT_OVERDUE" in checked.stderr
+    assert "'shop/seats'" in checked.stderr
+    assert checked.exit_code == 0
+    with Client() as admin:
+        admin.access.set_policy("other", read=["kv:other/"])
+        token = admin.access.create_token("user", name="bot", policies=["other"]).token
+        with Client(token=token) as restricted:
+            assert "shop/seats" not in str(restricted.status().warnings)
+        handle = admin.replicated.open("shop/seats", Seats)
+        handle.write(None)
+        admin.replicated.snapshot(handle)
+    assert "SNAPSHOT_OVERDUE" not in raftos("status").stderr
