@@ -44,6 +44,7 @@ class CommandMethod:
         self._types = {parameter.name: hints[parameter.name] for parameter in parameters}
         self._keywords = [each.name for each in parameters if each.kind == each.KEYWORD_ONLY]
         shapes = [_describe(f"{parameter} of {name}", hint) for parameter, hint in self._types.items()]
+        self._shapes = dict(zip(self._types, shapes, strict=True))
         self.shape = f"{name}({','.join(shapes)})"
         self.call_type = msgspec.defstruct(
             name, list(self._types.items()), array_like=True, tag=name, tag_field=""
@@ -58,6 +59,9 @@ class CommandMethod:
                 bound.apply_defaults()
                 args = tuple(bound.arguments.values())[1:]
             decoded = self._decode(_encode((self._name, *args)))
+            if values.DATETIME in self.shape:
+                _check_zones(self._shapes, dict(zip(self._types, args, strict=True)))
+                _check_zones(self._shapes, msgspec.structs.asdict(decoded))  # From text, or from a default.
             call = _encode(decoded)  # With the defaults of its structs, whose factories may read a clock.
             if len(call) > MAX_CALL_BYTES:
                 raise TooLarge(f"this call of {self._name} has {len(call):,} bytes, over {MAX_CALL_BYTES:,}")
@@ -150,6 +154,7 @@ class Schema:
         difference = values.find_difference({name: getattr(state, name) for name in decoded}, decoded)
         if difference:
             raise TypeError(difference)
+        _check_zones(self._shapes, vars(state))
         return _encode(decoded)
 
 
@@ -163,6 +168,12 @@ def schema_of(cls: object) -> Schema:
         except (NameError, *UNENCODABLE) as error:
             raise WrongType(f"{cls.__name__} cannot be replicated: {error}") from None
     return _schemas[cls]
+
+
+def _check_zones(shapes: dict[str, str], named_values: dict[str, Any]) -> None:
+    for name, shape in shapes.items():
+        if values.DATETIME in shape and values.has_local_time(named_values[name]):
+            raise TypeError(f"{name} holds a local time that would not return unchanged; use astimezone(UTC)")
 
 
 def _carry_over(value: Any, annotation: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+from datetime import datetime, timedelta
 from typing import Any
 
 import msgspec
@@ -12,6 +13,8 @@ from msgspec import inspect
 MAX_DEPTH = 64
 """Of an argument, so that no replica comes near Python's recursion limit when it decodes one."""
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+DATETIME = "<datetime>"
+"""Marks the shapes whose values need `has_local_time`. In `Any`, every zone is accepted, and becomes UTC."""
 
 _SIMPLE_NAMES = {
     inspect.AnyType: "any",
@@ -21,16 +24,19 @@ _SIMPLE_NAMES = {
     inspect.FloatType: "float",
     inspect.StrType: "str",
     inspect.BytesType: "bytes",
+    inspect.UUIDType: "uuid",
+    inspect.DecimalType: "decimal",
+    inspect.DateType: "date",
+    inspect.DateTimeType: DATETIME,
 }
 _SUBSTITUTES = {
     "set": "a dict with None as its values, which keeps its order",
     "frozenset": "a tuple",
     "deque": "a list",
     "bytearray": "bytes",
-    "decimal": "an int of the smallest unit",
     **dict.fromkeys(("defaultdict", "ordereddict", "counter"), "a dict"),
-    **dict.fromkeys(("datetime", "timedelta"), "an int of milliseconds"),
-    **dict.fromkeys(("date", "time", "uuid"), "a str"),
+    "timedelta": "an int of milliseconds",
+    "time": "a str",
 }
 
 
@@ -98,6 +104,23 @@ def is_too_deep(call: msgspec.Struct) -> bool:
         if not level:
             return False
     return True
+
+
+def has_local_time(root: Any) -> bool:
+    """Whether an encodable value holds a datetime that would lose its zone, or its `fold`."""
+    pending = [root]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, datetime):
+            # Without a date, only a zone whose offset never changes reports one.
+            has_other_zone = value.tzinfo is not None and value.tzinfo.utcoffset(None) != timedelta(0)
+            if has_other_zone or value.fold:
+                return True
+        elif isinstance(value, set | frozenset):  # An argument can give one for a list.
+            pending += value
+        elif type(value) not in SCALARS:
+            pending += _children(value)
+    return False
 
 
 def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:

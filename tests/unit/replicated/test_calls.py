@@ -5,7 +5,7 @@ import random
 import threading
 import time
 from collections import deque
-from datetime import datetime
+from datetime import timedelta
 from functools import reduce
 
 import pytest
@@ -271,7 +271,7 @@ async def test_slow_method_blocks_no_other_request(tmp_path):
     [
         ({"__annotations__": {"a": dict[str, set[int]]}, "a": {}}, "use a dict with None"),
         ({"__annotations__": {"a": deque[int]}, "a": deque()}, "use a list"),
-        ({"__annotations__": {"a": datetime | None}, "a": None}, "use an int"),
+        ({"__annotations__": {"a": timedelta | None}, "a": None}, "use an int"),
         ({"__annotations__": {"a": int}}, "needs a default"),
         ({"__annotations__": {"a": int}, "a": "text"}, "Expected `int`"),
         ({"a": []}, "declare it"),
