@@ -1,14 +1,18 @@
-"""`raftos replicated`: the instances of replicated classes, without their code."""
+"""`raftos replicated`: the instances of replicated classes."""
 
 from __future__ import annotations
 
 import json
+import pkgutil
+import sys
 from base64 import b64encode
+from contextlib import redirect_stdout
 from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
 
+from raftos.errors import InvalidInput
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.output import Column, print_table
@@ -49,14 +53,22 @@ def ls(run: Invocation, prefix: str) -> None:
 
 @replicated.command("show", examples="raftos replicated show seats")
 @click.argument("name", type=Text())
+@click.option(
+    "--class",
+    "class_path",
+    type=Text(),
+    metavar="MODULE:CLASS",
+    help="Import this class, and print the current state.",
+)
 @pass_invocation
-def show(run: Invocation, name: str) -> None:
+def show(run: Invocation, name: str, class_path: str | None) -> None:
     """Print an instance's newest snapshot as JSON.
 
-    Later records are not included, because only the class can apply them. Bytes appear as base64.
+    Later records need --class, because only the class can apply them. Bytes appear as base64.
     """
-    with run.client() as client:
-        snapshot = client.replicated.show(name)
+    with run.client() as client, redirect_stdout(sys.stderr):  # The user's code may print.
+        cls = None if class_path is None else _import_class(class_path)
+        snapshot = client.replicated.show(name, cls)
         last = max((item.last for item in client.replicated.list(name) if item.name == name), default=0)
     shown = _as_json(snapshot)
     run.output.data(shown, lambda: json.dumps(shown["state"], indent=2))
@@ -98,6 +110,15 @@ def rm(run: Invocation, name: str, *, yes: bool) -> None:
     with run.client() as client:
         run.output.data(client.replicated.remove(name), lambda: None)
     run.output.say(f"Deleted {name}.")
+
+
+def _import_class(path: str) -> Any:
+    """Import MODULE:CLASS, looking in the working directory first. Raises InvalidInput."""
+    sys.path.insert(0, "")
+    try:
+        return pkgutil.resolve_name(path)
+    except Exception as error:
+        raise InvalidInput(f"cannot import {path!r} as MODULE:CLASS: {error!r}") from error
 
 
 def _described(record: DecodedRecord) -> list[str]:

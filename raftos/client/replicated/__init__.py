@@ -19,6 +19,7 @@ from raftos.client.replicated.base import Replicated, command, migration, query,
 from raftos.client.replicated.handle import Binding, binding_of, handle_for
 from raftos.client.replicated.instance import OpenInstance
 from raftos.client.replicated.log import Log, decompress, unpack_calls
+from raftos.client.replicated.replicator import Replicator
 from raftos.client.replicated.schema import schema_of
 from raftos.client.replicated.threads import in_thread
 from raftos.client.replicated.work_queue import ItemLease, QueueCounts, WorkQueue
@@ -118,8 +119,13 @@ class AsyncReplicated:
             items += page.items
         return items
 
-    async def show(self, name: str) -> InstanceSnapshot:
-        """Read an instance's newest snapshot, without its class or the later records. Raises NotFound."""
+    async def show(self, name: str, cls: type[Replicated] | None = None) -> InstanceSnapshot:
+        """Read an instance's newest snapshot or, given its class, its current state. Writes nothing.
+
+        Raises NotFound, and Conflict if the instance has another class.
+        """
+        if cls is not None:
+            return await self._show_current(name, cls)
         snapshot = await Log(self._core, name).read_snapshot()
         encoded = await in_thread(decompress, name, snapshot)
         try:
@@ -127,6 +133,13 @@ class AsyncReplicated:
         except (TypeError, *UNDECODABLE) as error:
             raise Fault(f"the snapshot of {name!r} cannot be shown without its class: {error}") from None
         return InstanceSnapshot(name, snapshot.version, snapshot.number, state)
+
+    async def _show_current(self, name: str, cls: type[Replicated]) -> InstanceSnapshot:
+        replica = await Replicator(self._core, name, schema_of(cls)).catch_up()
+        [outcome] = await in_thread(replica.read, [_plain_fields])
+        if outcome.error is not None:
+            raise Fault(f"the state of {name!r} cannot be shown as plain data: {outcome.error}")
+        return InstanceSnapshot(name, replica.schema.version, replica.position, outcome.value)
 
     async def plan_rewind(self, name: str, to: int) -> RewindPlan:
         """List the records after the record `to`. Raises Conflict if it is not kept, NotFound."""
@@ -176,6 +189,11 @@ class BlockingReplicated(Blocking):
     plan_rewind = blocking(AsyncReplicated.plan_rewind)
     rewind = blocking(AsyncReplicated.rewind)
     remove = blocking(AsyncReplicated.remove)
+
+
+def _plain_fields(state: Replicated) -> Any:
+    """Convert the fields as a snapshot does, but show an object that it cannot hold by its `repr`."""
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(vars(state), enc_hook=repr))
 
 
 def _decoded(name: str, record: LogRecord) -> DecodedRecord:

@@ -1,6 +1,7 @@
-"""`raftos replicated` inspects and repairs an instance without its class."""
+"""`raftos replicated` inspects and repairs an instance."""
 
 import json
+import sys
 
 import pytest
 
@@ -69,3 +70,17 @@ def test_status_warns_readers_of_an_overdue_snapshot(raftos, seats):
         handle.write(None)
         admin.replicated.snapshot(handle)
     assert "SNAPSHOT_OVERDUE" not in raftos("status").stderr
+
+
+def test_show_prints_the_current_state_given_the_class(raftos, seats, tmp_path, monkeypatch):
+    (tmp_path / "noisy_shop.py").write_text(f"from {Seats.__module__} import Seats\nprint('imported')\n")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    show = ("replicated", "show", "--class")
+    assert json.loads(raftos(*show, "noisy_shop:Seats", "shop/seats").stdout)["taken"] == {"12A": "ada"}
+    seats.misbehave("object")
+    assert "<object" in raftos(*show, "noisy_shop:Seats", "shop/seats").stdout
+    assert raftos(*show, "noisy_shop:Seats", "missing").exit_code == NotFound.exit_code
+    assert "cannot import" in raftos(*show, "noisy_shop:Typo", "shop/seats").stderr
+    assert "not a subclass" in raftos(*show, "noisy_shop", "shop/seats").stderr
+    assert "other fields" in raftos(*show, "raftos:WorkQueue", "shop/seats").stderr
