@@ -63,6 +63,8 @@ def fill_journals(cluster: Cluster) -> None:
     """Delete keys until a majority cannot write. Unlike puts, deletes reach the journal of a full disk."""
 
     def has_failed() -> bool:
+        for member in cluster.members:  # A snapshot that was in progress frees its temporary copy.
+            fill(cluster.dev.home(member).data / "filler")
         with suppress(RaftosError):
             client.kv.delete("x" * 500)
         return sum(not cluster.is_ready(member) for member in cluster.members) >= 2
