@@ -26,4 +26,5 @@ def test_key_of_another_token_is_named_only_if_its_task_is_visible(tmp_path):
         assert not stderr_of(old, "k")
         assert "of 'old' also has the key 'k'" in stderr_of(new, "k")
         assert "also has the key" not in stderr_of(old, "k")
-    assert not stderr_of(new, "k2") + stderr_of(restricted, "k")
+        assert not stderr_of(new, "k2")
+        assert not stderr_of(restricted, "k")

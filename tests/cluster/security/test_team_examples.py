@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -21,6 +22,7 @@ PAGES = {page.stem: page for page in sorted((ROOT / "docs/howto").glob("*.md"))}
 NOT_RUN = {
     "team": "the fixture runs it",
     "gateway": "it has its own test",
+    "replicated": "it has its own test",
     "from-other-tools": "it has no example",
     "containers": "only for admins",
     "discovery": "DNS has no users",
@@ -41,6 +43,7 @@ GRANTS = {
     "kv#Watch": "kv:config/ kv:app.yaml",
     "ledger": "ledger:lab ledger:shop",
     "locks": "kv:lock/backup",
+    "replicated": "kv:seats",
     "secrets": "secret:db/ secret:tls/",
     "service-examples": "service:shop",
     "services": "service:web",
@@ -104,6 +107,15 @@ def test_first_example(team, bob, name):
         cwd=bob.folder, input="value\n", capture_output=True, text=True, check=False, timeout=120,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
+
+
+def test_replicated_example(team, bob):
+    grant(team, "replicated")
+    (bob.folder / "seats.py").write_text(next(blocks(PAGES["replicated"], "python")).text)
+    printed = subprocess.check_output(
+        [sys.executable, "seats.py"], env=bob.environment, cwd=bob.folder, text=True, timeout=120
+    )
+    assert printed.split() == ["True", "False", "ada"]
 
 
 def test_gateway_warns_unless_it_has_the_documented_token(team, bob, capfd):
