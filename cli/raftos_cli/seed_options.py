@@ -16,7 +16,7 @@ from typing import Any
 import click
 import msgspec
 
-from raftos.config import API_PORT, Restore, Start, next_port, split_address, with_port
+from raftos.config import API_PORT, Restore, Start, is_host, next_port, split_address, with_port
 from raftos.config.env import ADDRESSES, read_overrides, variable_of
 from raftos.errors import InvalidInput, StartupError
 from raftos_cli.common.base import Text
@@ -55,7 +55,14 @@ _OPTIONS = {
 
 
 def seeds_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options in VARIABLES, `--paused` and `--tasks` to a command."""
+    """Add the options in VARIABLES, `--bootstrap`, `--paused` and `--tasks` to a command."""
+    command = click.option(
+        "--bootstrap/--no-bootstrap",
+        default=True,
+        envvar="RAFTOS_BOOTSTRAP",
+        show_envvar=True,
+        help="With --seeds: whether empty seeds may create or restore a cluster.  [default: they may]",
+    )(command)
     command = click.option(
         "--paused",
         is_flag=True,
@@ -97,6 +104,8 @@ def start_of(
     tasks: bool | None,
     given: Mapping[str, str | None],
     restore: Restore | None = None,
+    *,
+    may_bootstrap: bool = True,
 ) -> str:
     """Validate the options and encode them as JSON for the daemon's `--start`. Raises InvalidInput."""
     if not given["secret_file"]:
@@ -127,8 +136,17 @@ def start_of(
         cluster=given["cluster"] or "main",
         tasks=tasks,
         restore=restore,
+        may_bootstrap=may_bootstrap,
     )
     return msgspec.json.encode(start).decode()
+
+
+def task_address_of(advertise: str | None) -> str | None:
+    """Return the host of an agent's `--advertise`. Raises InvalidInput."""
+    address = split_address(with_port(advertise, API_PORT))[0] if advertise else None
+    if address is not None and not is_host(address):
+        raise InvalidInput(f"--advertise {advertise!r} is not a host name or IP address")
+    return address
 
 
 def peer_seeds_of(given: Mapping[str, str | None]) -> str:

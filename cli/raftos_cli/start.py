@@ -24,7 +24,6 @@ import msgspec
 from raftos.common.durable import write_file
 from raftos.common.home import home
 from raftos.config import (
-    API_PORT,
     EVERYWHERE,
     MAX_PORT,
     AgentConfig,
@@ -44,7 +43,8 @@ from raftos.host.retained import CONFIG_RESTORED, REQUEST_FILE, SEAT, VOLUMES, r
 from raftos_cli.common.base import Command, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.compat import require_joinable
 from raftos_cli.common.connect import plan_join, renew_admin_contexts
-from raftos_cli.seed_options import peer_seeds_of, restore_of, seeds_options, start_of
+from raftos_cli.seed_options import peer_seeds_of, restore_of, seeds_options, start_of, task_address_of
+from raftos_cli.start_check import Options, report_settings
 
 if TYPE_CHECKING:
     from raftos.client.contexts import Target
@@ -62,6 +62,7 @@ CREDENTIAL_CHECK_S = 2.0
         raftos start --join http://127.0.0.1:4001 --agent
         raftos start --advertise db1       announce another address
         raftos start --rejoin              rejoin after data damage
+        raftos start --check               validate the settings
         raftos start --seeds db1,db2,db3 --secret-file /etc/raftos/secret
         raftos start --seeds a,b,c --secret-file F --restore-from /mnt/backup
     """,
@@ -96,6 +97,7 @@ CREDENTIAL_CHECK_S = 2.0
     "--offline", is_flag=True, help="With --rejoin, for a member with seeds: rejoin at its next start."
 )
 @click.option("--prepare", is_flag=True, help="Join without starting the daemon.")
+@click.option("--check", is_flag=True, help="Only check the settings; exit 1 if one is invalid or unknown.")
 @pass_invocation
 def start(
     run: Invocation,
@@ -110,6 +112,8 @@ def start(
     purge: bool,
     offline: bool,
     prepare: bool,
+    check: bool,
+    bootstrap: bool,
     paused: bool,
     tasks: bool | None,
     **place: str | None,
@@ -120,9 +124,12 @@ def start(
     created by `raftos init` or `raftos join`. With --seeds, running the same command on every host bootstraps
     the cluster.
     """
-    read_overrides()  # Reject a malformed environment variable before anything changes.
     home = Home(data_dir or default_folder())
     has_seeds = bool(place["seeds"]) and not (through or agent or _pass_peer_seeds(home, place))
+    if check:
+        options = Options(is_agent=agent, has_seeds=has_seeds, name=name, tasks=tasks, paused=paused)
+        click.get_current_context().exit(report_settings(run, home, options, place))
+    read_overrides()  # Reject a malformed environment variable before anything changes.
     restore = restore_of(place, has_seeds=has_seeds, paused=paused)
     if offline:
         _request_rejoin(run, home, is_valid=rejoin and not (purge or learner or through or port))
@@ -133,7 +140,7 @@ def start(
                 "--learner, --port, --rejoin and --prepare cannot be combined with --seeds; to rejoin, use "
                 "--rejoin --offline"
             )
-        run_process("--start", start_of(home.folder, name, tasks, place, restore))
+        run_process("--start", start_of(home.folder, name, tasks, place, restore, may_bootstrap=bootstrap))
     home.unlock()
     if agent or home.agent() is not None:
         _prepare_agent(run, home, through, name, place["advertise"], waits=not prepare)
@@ -151,10 +158,7 @@ def start(
         if rejoin:
             _begin_rejoin(run, through, home, role, port, purge=purge)
         elif home.plan() is None and home.config() is None:
-            if not through:
-                raise _without_member(home)
-            first = host and split_address(with_port(host, 0))[0]
-            plan_join(home, _endpoint(run, through), name or host_name(), role, first, port)
+            _begin_join(run, through, home, role, port, name=name, host=host)
         config = _finish(run, home, through) if home.plan() else home.config()
         assert config is not None
         config = _update_config(run, home, config, port, tasks, host)
@@ -223,12 +227,9 @@ def _prepare_agent(
     """
     from raftos.host.rotated_credential import adopt_credential
 
-    address = split_address(with_port(host, API_PORT))[0] if host else None
-    if address is not None and not is_host(address):
-        raise InvalidInput(f"--advertise {host!r} is not a host name or IP address")
+    address = task_address_of(host)
     with home.exclusively():
-        if home.agent() is None and home.config_file.exists():
-            raise InvalidInput(f"{home.folder} contains a member; choose another directory with --data-dir")
+        home.require_no_member()
         adopt_credential(home, CREDENTIAL_CHECK_S)
         known = _redirected(home, through, name) or _enrolled(run, home, through, name, waits=waits)
         if address not in {None, known.task_address}:
@@ -390,6 +391,22 @@ def _check_member(run: Invocation, home: Home, name: str | None) -> None:
     known = home.plan() or home.config()
     if known is not None and name not in {None, known.name}:
         raise InvalidInput(f"{home.folder} contains the member {known.name}, not {name}; omit --name")
+
+
+def _begin_join(
+    run: Invocation,
+    through: tuple[str, ...],
+    home: Home,
+    role: Role,
+    port: int | None,
+    *,
+    name: str | None,
+    host: str | None,
+) -> None:
+    if not through:
+        raise _without_member(home)
+    bare_host = host and split_address(with_port(host, 0))[0]
+    plan_join(home, _endpoint(run, through), name or host_name(), role, bare_host, port)
 
 
 def _begin_rejoin(

@@ -183,6 +183,9 @@ def _unreachable(run: Invocation) -> Value:
         "warnings": [],
         "blockers": [{"kind": "member", "message": "no member responds", "node": None}],
         "member": None,
+        "cluster_id": None,
+        "rotation": None,
+        "restore": None,
     }
 
 

@@ -251,6 +251,8 @@ class Start(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         return next_port(self.advertise)
 
     restore: Restore | None = None
+    may_bootstrap: bool = True
+    """False if this member may only join a cluster. The other seeds then create none either."""
 
 
 class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag="agent"):

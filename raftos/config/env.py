@@ -41,6 +41,11 @@ def variable_of(setting: str) -> str:
     return f"RAFTOS_{setting.upper()}"
 
 
+def variables_of(kind: type[Config | AgentConfig]) -> set[str]:
+    """Return the variables that override the settings of a member, or of an agent."""
+    return {variable_of(setting) for setting in kind.__struct_fields__ if setting in _TYPES}
+
+
 def read_overrides(environment: Mapping[str, str] = os.environ) -> dict[str, Any]:
     """Return the values of the non-empty variables, by setting. Raises StartupError naming the variable."""
     found = {}

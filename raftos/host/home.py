@@ -168,6 +168,11 @@ class Home:
         except StartupError as error:
             raise InvalidInput(error.message) from error
 
+    def require_no_member(self) -> None:
+        """Raise InvalidInput if an agent cannot use this directory, because a member does."""
+        if self.agent() is None and self.config_file.exists():
+            raise InvalidInput(f"{self.folder} contains a member; choose another directory with --data-dir")
+
     def configure(
         self,
         member: MemberAddress,

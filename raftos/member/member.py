@@ -87,6 +87,7 @@ class Member:
         ensure_replicas: Settle = _reject_upload,
         avoids: Callable[[str, str], bool] = lambda _id, _peer_address: False,
         restore_problem: Callable[[], str | None] = lambda: None,
+        is_restoring: Callable[[], bool] = lambda: False,
     ) -> None:
         self.config = config
         self.consensus = consensus
@@ -95,6 +96,7 @@ class Member:
         self.endpoint = endpoint or config.told_endpoint
         self.load = load
         self.restore_problem = restore_problem
+        self._is_restoring = is_restoring
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
         self.is_starting = False
@@ -349,6 +351,7 @@ class Member:
             slow_sync_ms=self.consensus.sync_times().slow_ms(),
             syncing_ms=int(1000 * self.consensus.sync_times().running_s()),
             restore_problem=self.restore_problem(),
+            is_restoring=self._is_restoring(),
             machines=self._machines(is_leader=status.role == Role.LEADER),
             secret_key=self._secret_key_problem(),
             digests=list(self.content_check.digests),
@@ -427,7 +430,8 @@ class Member:
             return listed if isinstance(listed, agents.Agents) else agents.Agents([])
 
         listed_agents = await agents.list_all(read)
-        return await self.monitor.status(listed_agents, with_blockers=is_complete)
+        rotation = self.rotation.stage(self.monitor.member_ids())
+        return await self.monitor.status(listed_agents, with_blockers=is_complete, rotation=rotation)
 
     def notices(self, who: Identity) -> list[Alarm]:
         """Return the warnings about tokens and quotas that the caller may see."""

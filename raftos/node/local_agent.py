@@ -188,9 +188,21 @@ def _check_delegation(*, containers: bool) -> None:
         _log.warning(f"systemd stops this unit if one of its tasks runs out of memory; {remedy}")
 
 
-def _container_engine(node_id: str, data: Path) -> ContainerEngine:
+def check_task_settings(config: Config | AgentConfig) -> None:
+    """Raise StartupError if the accounts for tasks are unusable, or podman is needed and missing."""
+    _accounts(config, isolated=user_of(config) is not None)
+    if config.containers:
+        _find_podman()
+
+
+def _find_podman() -> str:
     if (podman := shutil.which("podman")) is None:
         raise StartupError("the setting `containers` needs podman; install it (apt install podman)")
+    return podman
+
+
+def _container_engine(node_id: str, data: Path) -> ContainerEngine:
+    podman = _find_podman()
     if os.geteuid() != 0 or containment.writable_cgroup() is None:
         raise StartupError(
             "the setting `containers` needs a daemon that runs as root and can write to cgroup v2"

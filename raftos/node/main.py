@@ -312,6 +312,7 @@ async def running(
             ensure_replicas=lambda *upload: files.ensure_replicas(*upload),  # noqa: PLW0108 - built below
             avoids=driver.takeover.avoids,
             restore_problem=lambda: folder.restore_problem if folder else None,
+            is_restoring=lambda: folder is not None and folder.is_restoring,
         )
         _attach(stack, member, driver, member_tls)
         renew = member_tls.renew if member_tls else None
@@ -325,9 +326,7 @@ async def running(
         gate = Gate(*listener.getsockname()[:2], tls=config.tls)
         s3 = Gateway(member, files, refusals)
         app = App(member, gate, own.served, refusals=refusals, files=files, foreign=s3)
-        server = Server(app, listener, member_tls.api_context if member_tls else None)
-        server.start()
-        stack.push_async_callback(server.close)
+        _serve_api(stack, app, listener, member_tls)
         files.start()
         stack.push_async_callback(files.stop)
         await stack.enter_async_context(etcd.served(member, foreign, refusals, member_tls))
@@ -339,6 +338,14 @@ async def running(
         stack.callback(asyncio.create_task(_announce(config, member.endpoint, member.credentials.pin)).cancel)
         stack.push_async_callback(_step_down, member)
         yield driver
+
+
+def _serve_api(
+    stack: AsyncExitStack, app: App, listener: socket.socket, member_tls: MemberTls | None
+) -> None:
+    server = Server(app, listener, member_tls.api_context if member_tls else None)
+    server.start()
+    stack.push_async_callback(server.close)
 
 
 def _access_of(member: Member) -> Target:

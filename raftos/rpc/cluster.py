@@ -148,6 +148,20 @@ class Status(msgspec.Struct, frozen=True):
     member: Annotated[
         str | None, described("The name of the member whose view this is. Null from versions before 0.9.0.")
     ] = None
+    cluster_id: Annotated[
+        str | None,
+        described("Generated at a cluster's creation or restore. Null from versions before 0.10.0."),
+    ] = None
+    rotation: Annotated[
+        str | None,
+        described(
+            "The stage of the cluster secret's rotation: `none`, `round1`, `round1_done`, `round2`, "
+            "`round2_done` or `round3`. Null if unknown."
+        ),
+    ] = None
+    restore: Annotated[
+        str | None, described("The state of a restore: `none`, `running` or `paused`. Null if unknown.")
+    ] = None
 
 
 STATUS = Verb(name="status", request=ShowStatus, answer=Status, method="GET")
@@ -434,6 +448,7 @@ class Seed(msgspec.Struct, frozen=True, kw_only=True):
     restores: Annotated[bool, described("In the `waiting` state: whether it has a backup to restore.")] = (
         False
     )
+    may_bootstrap: Annotated[bool, described("In the `waiting` state: false with `--no-bootstrap`.")] = True
 
 
 _CHANGING = (NotFound, Conflict, Busy, LimitReached, NoQuorum, OutcomeUnknown)

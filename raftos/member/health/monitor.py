@@ -40,6 +40,7 @@ from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Blocker, Node, Status
 from raftos.state.domains.agents import ENCRYPTED, Agent
 from raftos.state.machine import Machine
+from raftos.state.tally import SCHEDULING
 
 ASK_TIMEOUT_S = 0.3
 PROOF_TIMEOUT_S = 2.0
@@ -150,7 +151,9 @@ class ClusterMonitor:
 
     # Status and alarms.
 
-    async def status(self, agents: Iterable[Agent], *, with_blockers: bool = True) -> Status:
+    async def status(
+        self, agents: Iterable[Agent], *, with_blockers: bool = True, rotation: str | None = None
+    ) -> Status:
         """Poll all members and return the cluster status, in about 300 ms at most."""
         readings = await self.readings()
         placement = await self.placement() if with_blockers else None
@@ -202,7 +205,21 @@ class ClusterMonitor:
             level=self._machine.level,
             blockers=blockers(inputs, self.member_ids(), placement) if with_blockers else None,
             member=self._config.name,
+            cluster_id=self._config.cluster_id,
+            rotation=rotation,
+            restore=self._restore_state(reports),
         )
+
+    def _restore_state(self, reports: Mapping[str, Report]) -> str | None:
+        """Return `Status.restore`. It is unknown if a member that may be restoring does not report."""
+        if any(report.is_restoring for report in reports.values()):
+            return "running"
+        if self._machine.level == 0:  # This member has yet to receive the state.
+            return None
+        if self._machine.limits.get(SCHEDULING) != 0:
+            return "none"
+        idle = {member_id for member_id, report in reports.items() if report.is_restoring is False}
+        return "paused" if idle.issuperset(self.member_ids()) else None
 
     def temporary_blockers(self, poll: Poll) -> list[Blocker]:
         """Return the blockers, apart from chunks that may be lost or do not fit."""

@@ -103,6 +103,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it still waits for its links and file replicas before it reports ready."""
     expected_voters: int = 0
     """How many voters there were before the dead one that it has just removed."""
+    is_restoring: bool | None = None
+    """Whether `start --restore-from` has file contents left to send. Older versions do not report it."""
 
     @property
     def is_independent(self) -> bool:

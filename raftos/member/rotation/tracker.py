@@ -6,7 +6,7 @@ The member reports the secrets of its file, and gives up one that the record has
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import permutations
 
 from raftos.config import Config
@@ -18,6 +18,7 @@ from raftos.rpc.cluster import Alarm
 from raftos.security.keys import secret_id
 from raftos.state.domains.authority import CHANGES, AuthorityLink, ReportSecrets, RotationRecord
 from raftos.state.domains.authority.domain import load, preview
+from raftos.state.domains.authority.stages import stage_of
 from raftos.state.machine import Machine
 
 REFUSED_CLIENTS = (
@@ -58,6 +59,14 @@ class RotationTracker:
             return True
         was_read = self._seen_changes is not None
         return was_read and not self.record.has_started
+
+    def stage(self, member_ids: Collection[str]) -> str | None:
+        """Return `Status.rotation`. It is unknown without a record, or while that lacks a second secret."""
+        self.refresh()
+        is_unreported = len(self.secrets) > 1 and not self.record.is_rotating
+        if is_unreported or not self.record.has_started:
+            return None
+        return stage_of(self.record, member_ids)
 
     def mark_caught_up(self) -> None:
         self.refresh()

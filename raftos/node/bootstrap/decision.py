@@ -5,6 +5,7 @@
 | some are in a cluster that lists this member as a founder  | `Follow`: start with the same founders       |
 | some are in a cluster                                      | `Join` it                                    |
 | they are in several clusters                               | `Wait` for an operator to stop all but one   |
+| none is in a cluster, and one has `--no-bootstrap`         | `Wait` for a member to start                 |
 | all seeds respond, and all hosts found are empty           | the first seed: `Begin`; the others: `Wait`  |
 | some have another secret, and none has this one            | `End`                                        |
 | anything else                                              | `Wait`, with the reason                      |
@@ -88,6 +89,12 @@ def other_secret(answers: Answers, own_id: str) -> str | None:
 
 def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
     """The next step when no responding host belongs to a cluster."""
+    for seed in (own, *answers.values()):
+        if isinstance(seed, Seed) and not seed.may_bootstrap:
+            return Wait(
+                f"no seed responds as a member, and {seed.name} has --no-bootstrap (RAFTOS_BOOTSTRAP=false); "
+                "start a seed that has data, or allow a new cluster on all seeds"
+            )
     missing = {host: each for host, each in answers.items() if not isinstance(each, Seed)}
     if missing:
         # Report unresponsive hosts by their seed names if possible, because the IP addresses found through

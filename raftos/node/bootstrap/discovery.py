@@ -180,6 +180,7 @@ class Bootstrapper:
             endpoint=start.endpoint,
             seeds=start.seeds,
             restores=start.restore is not None,
+            may_bootstrap=start.may_bootstrap,
         )
 
     async def close(self) -> None:

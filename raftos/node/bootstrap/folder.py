@@ -49,6 +49,8 @@ class Folder:
         self.stopped_id: str | None = None
         """The former id whose tasks this start has stopped."""
         self._restore_file = self._path / "restore.json"
+        self.is_restoring = False
+        """Whether this process has file contents left to restore."""
         self.restore_problem: str | None = None
         """Why the last attempt to restore the file contents failed."""
 
@@ -139,9 +141,11 @@ class Folder:
 
     def preview(self) -> Config:
         """The settings that this member will run with; ids are empty before bootstrap. Writes nothing."""
-        return self.effective(
-            self._with_options(self.config() or self.new_config("", "", "", (), joined=True))
-        )
+        return self.effective(self.with_options(self.config() or self.empty_config()))
+
+    def empty_config(self) -> Config:
+        """Return the settings of a member that belongs to no cluster yet."""
+        return self.new_config("", "", "", (), joined=True)
 
     def effective(self, config: Config) -> Config:
         """Return `config` plus unsaved settings: the environment and service name. Raises StartupError."""
@@ -174,7 +178,7 @@ class Folder:
 
     def update_addresses(self, config: Config) -> Config:
         """Apply this start's addresses and paths to the configuration, and save it if it changed."""
-        updated = self._with_options(config)
+        updated = self.with_options(config)
         with self._writing():  # With seeds, the address is always a given one.
             if (origin := self.config_file.with_suffix(SUFFIX)).exists():
                 origin.unlink()
@@ -183,7 +187,8 @@ class Folder:
                 save(self.config_file, updated)
         return updated
 
-    def _with_options(self, config: Config) -> Config:
+    def with_options(self, config: Config) -> Config:
+        """Return `config` with this start's name, addresses and paths."""
         start = self._start
         return msgspec.structs.replace(
             config,

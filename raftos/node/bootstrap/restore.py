@@ -83,9 +83,11 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
                 return
             else:
                 folder.restore_problem = None
+                folder.is_restoring = False
                 _log.info("the restore is finished", paused=restore.paused)
                 return
 
+    folder.is_restoring = True
     threading.Thread(target=run, name="raftos-restore", daemon=True).start()
 
 

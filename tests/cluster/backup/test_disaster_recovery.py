@@ -188,3 +188,46 @@ def test_majority_returns_once_an_unacknowledged_record_is_discarded(tmp_path):
             assert client.kv.get("acknowledged").value == b"1"
             hosts.start(1)  # With a majority, it repairs itself.
             hosts.wait_for_voters(3)
+
+
+def test_wiped_seeds_wait_until_a_restore_is_allowed_and_the_status_follows_it(tmp_path):
+    target = tmp_path / "target"
+
+    def status(number=0):
+        with hosts.client(number) as client:
+            return client.status()
+
+    with Hosts(tmp_path, 2) as hosts:
+        hosts.start(0)
+        hosts.start(1)
+        hosts.wait_for_voters(2)
+        with hosts.client() as client:
+            client.files.put("/file", os.urandom(100_000))
+            client.backup.create(target)
+        original = status()
+        assert original.cluster_id in (hosts.directory(1) / "member.json").read_text()
+        assert original.restore == "none"
+        assert original.rotation == "none"
+
+        hosts.kill(0, 1)
+        shutil.rmtree(hosts.directory(0))
+        shutil.rmtree(hosts.directory(1))
+        restore = ("--restore-from", target, "--paused")
+        hosts.start(0, *restore)
+        hosts.start(1, *restore, "--no-bootstrap")
+        wait_until("n0 waits", lambda: "n1 has --no-bootstrap" in (tmp_path / "n0.log").read_text(), 60)
+        assert not (hosts.directory(0) / "member.json").exists()
+
+        hosts.kill(1)
+        hosts.start(1, *restore)
+        wait_until("the state is restored", (hosts.directory(0) / "member.json").exists, 60)
+        unmounted = target.rename(tmp_path / "unmounted")
+        target.touch()
+        hosts.wait_for_voters(2)
+        wait_until("n1 reports the restore", lambda: status(1).restore == "running", 60)
+        target.unlink()
+        unmounted.rename(target)
+        wait_until("the contents are restored", lambda: status(1).restore == "paused", 120)
+        assert status().cluster_id != original.cluster_id
+        hosts.kill(0)
+        assert status(1).restore is None

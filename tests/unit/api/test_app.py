@@ -276,6 +276,9 @@ def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> Non
             "warnings",
             "blockers",
             "member",
+            "cluster_id",
+            "rotation",
+            "restore",
         ]
         assert [(each["kind"], each["node"]) for each in status["blockers"]] == [("member", "n3")]
         assert [alarm["alarm"] for alarm in status["alarms"]] == ["NO_SPARE"]

@@ -50,6 +50,9 @@ def test_status_json_lists_endpoints_as_unreachable(raftos: Raftos, dead_context
         "warnings",
         "blockers",
         "member",
+        "cluster_id",
+        "rotation",
+        "restore",
     }
     assert [(node["state"], node["endpoint"]) for node in value["nodes"]] == [("unreachable", dead_context)]
     assert json.loads(shown.stderr)["error"]["code"] == "unreachable"

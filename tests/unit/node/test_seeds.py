@@ -48,6 +48,7 @@ OLD = seed("c", "member", cluster_id="1", founders=(founder("c"),))
         ("a", [seed("a"), seed("b"), seed("c", "removed")], Wait),
         ("a", [seed("a"), seed("b"), seed("c", seeds=("c:4001",))], Wait),
         ("a", [seed("a"), seed("b"), seed("b")], Wait),
+        ("a", [seed("a"), seed("b"), seed("c", may_bootstrap=False)], Wait),
         ("a", [seed("a"), OTHER_SECRET, UNREACHABLE], End),
         ("a", [seed("a"), OTHER_SECRET, seed("c")], Wait),
     ],
@@ -58,6 +59,11 @@ def test_bootstrap_step_follows_from_the_seeds_responses(
     """Covers each row of the table in `decision.py`, and each case in which bootstrap must wait."""
     found = decide(seed(own), dict(zip(HOSTS, answers, strict=True)))
     assert found == step if not isinstance(step, type) else isinstance(found, step)
+
+
+def test_member_that_may_not_bootstrap_still_joins():
+    own = seed("a", may_bootstrap=False)
+    assert decide(own, dict(zip(HOSTS, (own, seed("b"), OLD), strict=True))) == Join(("c:4001",))
 
 
 def test_cluster_found_through_the_service_prevents_bootstrap() -> None:

@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 
 from raftos.state.domains.authority import AuthorityLink, ReportSecrets, RotationRecord
-from raftos.state.domains.authority.stages import after_report, after_restore
+from raftos.state.domains.authority.stages import after_report, after_restore, stage_of
 
 ROUND_1 = "1A 1AB 2AB 3AB"
 ROUND_2 = f"{ROUND_1} 1BA 2BA 3BA"
@@ -49,6 +49,25 @@ def test_stages(script, current, retired, links, is_rotating):
     assert record.retired == tuple(retired)
     assert [each.old_id + each.new_id for each in record.published_links] == links.split()
     assert record.is_rotating is is_rotating
+
+
+@pytest.mark.parametrize(
+    ("script", "stage"),
+    [
+        ("1A", "none"),
+        ("1A 1AB 2AB", "round1"),
+        (ROUND_1, "round1_done"),
+        (f"{ROUND_1} 1BA 2BA", "round2"),
+        (f"{ROUND_1} 1BA 2BA 1B", "round2"),
+        (ROUND_2, "round2_done"),
+        (f"{ROUND_2} 1B 2B", "round3"),
+        (ROUND_3, "none"),
+        (f"{ROUND_2} 1AB 2AB 3AB", "round1_done"),
+        (f"{ROUND_1} 1A 2A 3A", "none"),
+    ],
+)
+def test_stage_in_the_status(script, stage):
+    assert stage_of(record_after(script), "123") == stage
 
 
 def test_removed_member_delays_nothing():

@@ -37,6 +37,17 @@ def after_report(record: RotationRecord, report: ReportSecrets, members: Collect
     return record
 
 
+def stage_of(record: RotationRecord, members: Collection[str]) -> str:
+    """Return the latest round that a member has done, with `_done` if all have."""
+    if not record.incoming:
+        return "round3" if record.is_rotating else "none"
+    files = [record.reports.get(member, (record.current,)) for member in members]
+    switched = [secret_ids[0] == record.incoming for secret_ids in files]
+    if any(switched):
+        return "round2_done" if all(switched) else "round2"
+    return "round1_done" if all(record.incoming in secret_ids for secret_ids in files) else "round1"
+
+
 def after_restore(record: RotationRecord) -> RotationRecord:
     """Drop the link back to the old CA, which a copy that is given only the old secret would publish."""
     return replace(record, pending=tuple(link for link in record.pending if link.old_id == record.current))
