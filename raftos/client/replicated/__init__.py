@@ -6,7 +6,7 @@ A call goes from `handle.py` through `instance.py` and `replicator.py` to `log.p
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -16,6 +16,7 @@ from raftos.client.arguments import Duration, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.replicated.base import Replicated, command, migration, query, record_time_ms
+from raftos.client.replicated.consumer import Consumer, StopEvent
 from raftos.client.replicated.handle import Binding, binding_of, handle_for
 from raftos.client.replicated.instance import OpenInstance
 from raftos.client.replicated.log import Log, decompress, unpack_calls
@@ -23,15 +24,19 @@ from raftos.client.replicated.replicator import Replicator
 from raftos.client.replicated.schema import schema_of
 from raftos.client.replicated.threads import in_thread
 from raftos.client.replicated.work_queue import ItemLease, QueueCounts, WorkQueue
+from raftos.client.replicated.work_queue_v2 import FailedItem, QueueCountsV2, WorkQueueV2
 from raftos.errors import UNDECODABLE, Conflict, Fault
 from raftos.state.domains import replicated
 from raftos.state.domains.replicated import LogRecord, ReplicatedInstance, ReplicatedInstances
 
 __all__ = [
+    "FailedItem",
     "ItemLease",
     "QueueCounts",
+    "QueueCountsV2",
     "Replicated",
     "WorkQueue",
+    "WorkQueueV2",
     "command",
     "migration",
     "query",
@@ -97,6 +102,23 @@ class AsyncReplicated:
         """
         limit_s = optional_seconds("timeout_s", timeout_s)
         return (await binding_of(handle).instance.wait(condition, limit_s)).unwrap()
+
+    async def consume(
+        self,
+        queue: Any,
+        handler: Callable[[ItemLease], Awaitable[object]],
+        *,
+        lease_s: Duration = 30,
+        backoff_s: Duration = 10,
+        stop: StopEvent | None = None,
+    ) -> None:
+        """Call `handler(lease)` for one item of a `WorkQueueV2` after another, until the event `stop` is set.
+
+        The lease is renewed meanwhile. If the handler returns, the item is acknowledged. If it raises, the
+        item is retried after `backoff_s`, which doubles with each attempt. The loop outlasts outages of the
+        cluster. Raises Conflict if the queue is not upgraded, NotFound if it is removed.
+        """
+        await Consumer(queue, handler, lease_s=lease_s, backoff_s=backoff_s, stop=stop).run()
 
     async def upgrade(self, handle: Any) -> ReplicatedInstance:
         """Migrate the instance to the handle's version, unless it has it. Raises Conflict if that fails."""
@@ -180,6 +202,23 @@ class BlockingReplicated(Blocking):
     def stale(self, handle: Class) -> Class:
         """Return a handle whose queries read this process's replica, also without a quorum."""
         return self._verbs.stale(handle)
+
+    def consume(
+        self,
+        queue: WorkQueueV2,
+        handler: Callable[[ItemLease], object],
+        *,
+        lease_s: Duration = 30,
+        backoff_s: Duration = 10,
+        stop: StopEvent | None = None,
+    ) -> None:
+        """Call `handler(lease)` in this thread for one item after another, until the event `stop` is set.
+
+        The lease is renewed meanwhile. If the handler returns, the item is acknowledged. If it raises, the
+        item is retried after `backoff_s`, which doubles with each attempt.
+        """
+        consumer = Consumer(queue, handler, lease_s=lease_s, backoff_s=backoff_s, stop=stop)
+        consumer.run_blocking(self._background)
 
     wait = blocking(AsyncReplicated.wait)
     upgrade = blocking(AsyncReplicated.upgrade)

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from raftos.client import at_fork
-from raftos.client.core import Core
+from raftos.client.core import Closable, Core
 from raftos.client.replicated.base import Replicated
 from raftos.client.replicated.follower import Step, follow
 from raftos.client.replicated.replica import Outcome, Reader, Replica
@@ -94,6 +94,14 @@ class OpenInstance:
 
     async def _catch_up(self) -> Replica:
         return await self.in_turn(self.replicator.catch_up)
+
+    def close_with_client(self, resource: Closable) -> None:
+        self._core.closes(resource)
+
+    @property
+    def turn_ended(self) -> asyncio.Event:
+        """An event that is set when the replica may next have changed."""
+        return self._turn_ended
 
     def _wake_waiters(self) -> None:
         self._turn_ended.set()
