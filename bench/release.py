@@ -134,6 +134,11 @@ def move_rate(cluster: Raftos) -> float:
     return float(cluster.run_script(Path(__file__).parent / "harness" / "move_rate.py"))
 
 
+def replicated_rate(in_flight: int, cluster: Raftos) -> float:
+    """Calls per second of a replicated class, with each version's own SDK."""
+    return float(cluster.run_script(Path(__file__).parent / "harness" / "replicated_rate.py", str(in_flight)))
+
+
 def upload_rate(cluster: Raftos) -> float:
     """Files per second of `fs put -r`, with new contents in each round."""
     with tempfile.TemporaryDirectory(dir=cluster.folder) as tree:
@@ -172,6 +177,7 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "mirror delay": mirror_delay_s,
     "restart to ready": restart_s,
     "restart under load": restart_under_load_s,
+    **{f"replicated calls, {count} in flight": partial(replicated_rate, count) for count in (1, 256)},
     "moves": move_rate,
     "upload of small files": upload_rate,
     "writes of 2 KiB": larger_values,  # Last, because it leaves the keys large.

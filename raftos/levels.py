@@ -66,6 +66,7 @@ never falls.
 |       |         | `tasks.retry` ends the wait of a pending retry                                    |
 |       |         | a chat room records the revision that created it                                  |
 |       |         | the replicated instances of a removed user or token are withheld                  |
+|       |         | the checksums and the history of replicated instances                             |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -96,6 +97,12 @@ TASKS_SINCE = 2
 
 WITHHELD_INSTANCES_SINCE = 11
 """A replicated instance counts as data that the former holder of a name has left."""
+
+CHECKSUMS_SINCE = 11
+"""A replicated instance stores a checksum of each version's code."""
+
+INSTANCE_HISTORY_SINCE = 11
+"""A replicated instance retains older snapshots, and the records since."""
 
 ACCESS_CONDITIONS_SINCE = 11
 """A request in the log can name the state of access that authorized it."""

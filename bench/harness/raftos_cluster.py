@@ -52,9 +52,11 @@ class Raftos:
             raise RuntimeError(f"{' '.join(command)} failed with {done.returncode}: {done.stderr}")
         return done.stdout
 
-    def run_script(self, script: Path) -> str:
+    def run_script(self, script: Path, *arguments: str) -> str:
         """Run a script with this cluster's version of the SDK, and return its stdout."""
-        return subprocess.check_output([self.python, "-P", script], text=True, env=self._environment)
+        return subprocess.check_output(
+            [self.python, "-P", script, *arguments], text=True, env=self._environment
+        )
 
     def start(self, *more: str) -> None:
         """Start three members and return after the first acknowledged write."""

@@ -15,11 +15,15 @@ import msgspec
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, yes_option
+from raftos_cli.common.follow import local_time
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import counted, readable_size
 
 if TYPE_CHECKING:
-    from raftos.client.replicated import DecodedRecord
+    from raftos.client.replicated import DecodedRecord, RewindPlan
+    from raftos.state.domains.replicated import InstanceHistory
+
+_PROTECTED = {"conflict": "yes", "warning": "warns"}
 
 replicated = Group(
     "replicated",
@@ -37,17 +41,23 @@ replicated = Group(
 def ls(run: Invocation, prefix: str) -> None:
     """List the instances with their sizes.
 
-    FIRST and SNAPSHOT are the records of the oldest and the newest snapshot. STATE is the size of the newest,
-    LOG that of the records after it, and STORED all that counts towards the cluster's quota.
+    FIRST and SNAPSHOT are the records of the oldest and the newest snapshot in use. STATE is the size of the
+    newest, LOG that of the records after it, and STORED all that counts towards the cluster's quota.
+
+    PROTECTED says whether a program with changed code is rejected. HISTORY is the earliest record that
+    `rewind --keep-records` can reach, and its time.
     """
     with run.client() as client:
         items = client.replicated.list(prefix)
     titles = ("VERSION", "FIRST", "SNAPSHOT", "LAST", "STATE", "LOG", "STORED")
     columns = [Column("NAME", wraps=True), *(Column(title, number=True) for title in titles)]
+    columns += [Column("PROTECTED"), Column("HISTORY")]
     rows = []
     for item in items:
         sizes = map(readable_size, (item.state_bytes, item.log_bytes, item.stored_bytes))
-        rows.append([item.name, item.version, item.first, item.snapshot, item.last, *sizes])
+        numbers = [item.version, item.first, item.snapshot, item.last]
+        protected = _PROTECTED.get(item.protection or "", "no")
+        rows.append([item.name, *numbers, *sizes, protected, _reach(item.history)])
     run.output.data({"items": items}, lambda: print_table(columns, rows))
 
 
@@ -78,26 +88,33 @@ def show(run: Invocation, name: str, class_path: str | None) -> None:
 
 @replicated.command("rewind", examples="raftos replicated rewind seats --to 0 --dry-run")
 @click.argument("name", type=Text())
-@click.option("--to", type=WholeNumber(0), required=True, metavar="RECORD", help="The last record to keep.")
-@click.option("--dry-run", is_flag=True, help="Only list the calls that would be dropped.")
+@click.option(
+    "--to", type=WholeNumber(0), required=True, metavar="RECORD", help="Drop what follows this record."
+)
+@click.option(
+    "--keep-records", is_flag=True, help="Drop only the later snapshots, so that the calls run again."
+)
+@click.option("--dry-run", is_flag=True, help="Only list what would be dropped.")
 @yes_option
 @pass_invocation
-def rewind(run: Invocation, name: str, to: int, *, dry_run: bool, yes: bool) -> None:
+def rewind(
+    run: Invocation, name: str, to: int, *, keep_records: bool = False, dry_run: bool, yes: bool
+) -> None:
     """List the calls after a record, and permanently drop them.
 
     This is the last resort for a record that cannot be applied. Open replicas load the instance again.
+
+    With --keep-records, no call is dropped: the next program rebuilds the state from an older snapshot. That
+    undoes a broken helper or library. Stop the wrong program first.
     """
     with run.client() as client:
-        plan = client.replicated.plan_rewind(name, to)
-        rows = [[record.number, text] for record in plan.dropped for text in _described(record)]
-        columns = [Column("RECORD", number=True), Column("CALL", wraps=True)]
-        run.output.data({"items": _as_json(plan.dropped)}, lambda: print_table(columns, rows))
+        plan = client.replicated.plan_rewind(name, to, keep_records=keep_records)
+        dropped = _print_snapshots(run, plan) if keep_records else _print_calls(run, plan)
         if dry_run:
             return
-        records = counted(len(plan.dropped), "record")
-        confirm_in_cluster(run, f"Drop {records} of {name}?", yes=yes)
+        confirm_in_cluster(run, f"Drop {dropped} of {name}?", yes=yes)
         client.replicated.rewind(plan)
-    run.output.say(f"Dropped {records}.")
+    run.output.say(f"Dropped {dropped}.")
 
 
 @replicated.command("rm", examples="raftos replicated rm seats")
@@ -105,11 +122,39 @@ def rewind(run: Invocation, name: str, to: int, *, dry_run: bool, yes: bool) -> 
 @yes_option
 @pass_invocation
 def rm(run: Invocation, name: str, *, yes: bool) -> None:
-    """Permanently delete an instance."""
+    """Permanently delete an instance, with its history."""
     confirm_in_cluster(run, f"Delete the instance {name}?", yes=yes)
     with run.client() as client:
         run.output.data(client.replicated.remove(name), lambda: None)
     run.output.say(f"Deleted {name}.")
+
+
+def _reach(history: InstanceHistory | None) -> str | None:
+    return f"{history.first} ({local_time(history.time_ms)})" if history else None
+
+
+def _print_calls(run: Invocation, plan: RewindPlan) -> str:
+    """Print the calls that a rewind drops, and return the number of their records in words."""
+    rows = [[record.number, text] for record in plan.dropped for text in _described(record)]
+    columns = [Column("RECORD", number=True), Column("CALL", wraps=True)]
+    run.output.data({"items": _as_json(plan.dropped)}, lambda: print_table(columns, rows))
+    return counted(len(plan.dropped), "record")
+
+
+def _print_snapshots(run: Invocation, plan: RewindPlan) -> str:
+    """Print which snapshots a rewind keeps and drops, and return the number of the latter in words."""
+    items = [
+        _as_json(each) | {"action": "drop" if each.number > plan.to else "keep"} for each in plan.snapshots
+    ]
+    rows = [[item["number"], item["version"], local_time(item["time_ms"]), item["action"]] for item in items]
+    columns = [
+        Column("RECORD", number=True),
+        Column("VERSION", number=True),
+        Column("TIME"),
+        Column("ACTION"),
+    ]
+    run.output.data({"items": items}, lambda: print_table(columns, rows))
+    return counted(sum(each.number > plan.to for each in plan.snapshots), "snapshot")
 
 
 def _import_class(path: str) -> Any:

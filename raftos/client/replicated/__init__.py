@@ -27,7 +27,13 @@ from raftos.client.replicated.work_queue import ItemLease, QueueCounts, WorkQueu
 from raftos.client.replicated.work_queue_v2 import FailedItem, QueueCountsV2, WorkQueueV2
 from raftos.errors import UNDECODABLE, Conflict, Fault
 from raftos.state.domains import replicated
-from raftos.state.domains.replicated import LogRecord, ReplicatedInstance, ReplicatedInstances
+from raftos.state.domains.replicated import (
+    LogRecord,
+    ReplicatedInstance,
+    ReplicatedInstances,
+    StoredSnapshot,
+    StoredSnapshots,
+)
 
 __all__ = [
     "FailedItem",
@@ -69,6 +75,10 @@ class RewindPlan(msgspec.Struct, frozen=True):
     instance: ReplicatedInstance
     to: int
     dropped: list[DecodedRecord]
+    keep_records: bool = False
+    """If true, it deletes only the snapshots after `to`."""
+    snapshots: list[StoredSnapshot] = []
+    """With `keep_records`, the instance's snapshots, the oldest first."""
 
 
 class AsyncReplicated:
@@ -81,8 +91,8 @@ class AsyncReplicated:
     async def open(self, name: str, cls: type[Replicated]) -> Any:
         """Open or create an instance, and return a handle with the class's commands and queries.
 
-        Raises InvalidInput if the class cannot be replicated, Conflict if the instance has another class or
-        version, and NotFound if the caller may not create it.
+        Raises InvalidInput if the class cannot be replicated, Conflict if the instance has other code or
+        another version, and NotFound if the caller may not create it.
         """
         instance = self._open.get((name, cls)) or OpenInstance(self._core, name, schema_of(cls))
         self._open[name, cls] = instance
@@ -163,15 +173,20 @@ class AsyncReplicated:
             raise Fault(f"the state of {name!r} cannot be shown as plain data: {outcome.error}")
         return InstanceSnapshot(name, replica.schema.version, replica.position, outcome.value)
 
-    async def plan_rewind(self, name: str, to: int) -> RewindPlan:
-        """List the records after the record `to`. Raises Conflict if it is not kept, NotFound."""
+    async def plan_rewind(self, name: str, to: int, *, keep_records: bool = False) -> RewindPlan:
+        """List what a rewind deletes after the record `to`. Raises Conflict if that is not kept, NotFound.
+
+        With `keep_records`, it deletes only snapshots, and can reach into the history. Replicas then run all
+        calls since the newest remaining snapshot again.
+        """
+        if keep_records:
+            stored = await self._core.query(replicated.ListSnapshots(name), StoredSnapshots)
+            _check_reach(stored.instance, stored.items[0].number, to)
+            return RewindPlan(stored.instance, to, [], keep_records=True, snapshots=stored.items)
         log = Log(self._core, name)
         page = await log.read(to)
         instance = page.instance
-        if not instance.first <= to <= instance.last:
-            raise Conflict(
-                f"{name!r} can be rewound only to a record from {instance.first} to {instance.last}"
-            )
+        _check_reach(instance, instance.first, to)
         dropped: builtins.list[DecodedRecord] = []
         while records := [record for record in page.items if record.number <= instance.last]:
             dropped += [_decoded(name, record) for record in records]
@@ -179,13 +194,15 @@ class AsyncReplicated:
         return RewindPlan(instance, to, dropped)
 
     async def rewind(self, plan: RewindPlan) -> ReplicatedInstance:
-        """Permanently delete the records of a plan. Raises Conflict if the instance has changed since."""
+        """Permanently delete what a plan lists. Raises Conflict if the instance has changed since."""
         instance = plan.instance
         request = replicated.RewindInstance(instance.name, instance.epoch, plan.to, instance.last)
+        if plan.keep_records:
+            request = msgspec.structs.replace(request, keep_records=True)
         return await self._core.command(request, ReplicatedInstance)
 
     async def remove(self, name: str) -> ReplicatedInstance:
-        """Permanently delete an instance. Raises NotFound."""
+        """Permanently delete an instance, with its history. Raises NotFound."""
         return await self._core.command(replicated.RemoveInstance(name), ReplicatedInstance)
 
 
@@ -228,6 +245,11 @@ class BlockingReplicated(Blocking):
     plan_rewind = blocking(AsyncReplicated.plan_rewind)
     rewind = blocking(AsyncReplicated.rewind)
     remove = blocking(AsyncReplicated.remove)
+
+
+def _check_reach(instance: ReplicatedInstance, first: int, to: int) -> None:
+    if not first <= to <= instance.last:
+        raise Conflict(f"{instance.name!r} can be rewound only to a record from {first} to {instance.last}")
 
 
 def _plain_fields(state: Replicated) -> Any:

@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast, get_origin, get_type_hints
 
+from raftos.client.replicated import sources
 from raftos.errors import InvalidInput
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -42,6 +43,7 @@ class Replicated:
         super().__init_subclass__()
         cls.__raftos_version__ = version
         cls.__raftos_previous__ = previous
+        sources.capture(cls)
 
     def __init__(self) -> None:
         """Create a local object with the fields' defaults, as for a unit test."""

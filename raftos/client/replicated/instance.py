@@ -32,7 +32,7 @@ class _Command:
     schema: Schema
     call: bytes
     outcome: asyncio.Future[Outcome | None]
-    """None if it was not appended, because the instance has another version."""
+    """None if it was not appended, because the instance has another version or epoch."""
 
 
 class OpenInstance:
@@ -200,10 +200,12 @@ class OpenInstance:
         """Resolve the commands, and return whether they were appended."""
         schema = commands[0].schema
         await self.replicator.snapshot_if_due()  # First, so that its failure means that nothing was appended.
+        previous = self.replicator.replica
         try:
             outcomes = await self.replicator.append(schema, [command.call for command in commands])
         except Conflict:
-            if (await self.replicator.catch_up()).schema is schema:
+            replica = await self.replicator.catch_up()
+            if replica is previous and replica.schema is schema:
                 raise
             for command in commands:
                 _resolve(command.outcome, None)

@@ -9,11 +9,12 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raftos.client.replicated.base import Replicated, running
+from raftos.client.replicated.code_guard import CodeGuard
 from raftos.client.replicated.log import decompress, stuck, unpack_calls
 from raftos.client.replicated.schema import UNENCODABLE, Schema
 from raftos.client.replicated.values import SCALARS
 from raftos.errors import UNDECODABLE, Conflict, Diverged, NotReady
-from raftos.state.domains.replicated import LogRecord, SnapshotPart
+from raftos.state.domains.replicated import LogRecord, SnapshotPart, StoredChecksum
 
 Reader = Callable[[Replicated], Any]
 
@@ -35,11 +36,18 @@ class Outcome(NamedTuple):
 
 
 class Replica:
-    """The state as of the record `position`. Raises Conflict for a version that is not in `versions`."""
+    """The state as of the record `position`. Raises Conflict for an unknown or changed version."""
 
-    def __init__(self, name: str, versions: Mapping[int, Schema], snapshot: SnapshotPart) -> None:
+    def __init__(
+        self, name: str, versions: Mapping[int, Schema], guard: CodeGuard, snapshot: SnapshotPart
+    ) -> None:
         self._name = name
         self._versions = versions
+        self._guard = guard
+        self.checksums: dict[int, StoredChecksum] = {}
+        """By version. That of an upgrade must be added before its record is applied."""
+        if snapshot.checksum:
+            self.checksums[snapshot.version] = snapshot.checksum
         self.lock = threading.Lock()
         self.is_intact = True
         """False once a record could not be applied completely."""
@@ -48,6 +56,7 @@ class Replica:
         self.epoch = snapshot.epoch
         self.position = snapshot.number
         self.schema = self._schema_for(snapshot.version, snapshot.layout)
+        self._check_code(self.schema)
         try:
             self._state = self.schema.decode(decompress(name, snapshot))
         except UNDECODABLE as error:
@@ -71,6 +80,8 @@ class Replica:
         if record.number != self.position + 1:
             raise stuck(self._name, self.position + 1, "is missing")
         schema = self._schema_for(record.version, record.layout)
+        if schema is not self.schema:
+            self._check_code(schema)
         calls = unpack_calls(self._name, record, schema.decode_calls)
         running.time_ms = record.time_ms
         try:
@@ -145,6 +156,10 @@ class Replica:
             f"{subject} gets no snapshot, because a replay gave another state; if a query changed it, "
             "try again; if a command uses a clock or random numbers, upgrade to a corrected version"
         )
+
+    def _check_code(self, schema: Schema) -> None:
+        if schema.version in self.checksums:
+            self._guard.check(schema, self.checksums[schema.version])
 
     def _schema_for(self, version: int, layout: str) -> Schema:
         newest = self._versions[max(self._versions)]

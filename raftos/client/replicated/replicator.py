@@ -7,7 +7,11 @@ import random
 from collections.abc import Sequence
 from contextlib import suppress
 
+import msgspec
+from msgspec import UNSET, UnsetType
+
 from raftos.client.core import Core
+from raftos.client.replicated.code_guard import CodeGuard
 from raftos.client.replicated.log import Log, compress, pack_calls, stuck
 from raftos.client.replicated.replica import Outcome, Replica, TypeMismatch
 from raftos.client.replicated.schema import Schema
@@ -24,7 +28,13 @@ from raftos.errors import (
     TooLarge,
 )
 from raftos.state.domains import replicated
-from raftos.state.domains.replicated import AppendedRecord, LogRecord, LogRecords, ReplicatedInstance
+from raftos.state.domains.replicated import (
+    AppendedRecord,
+    LogRecord,
+    LogRecords,
+    ReplicatedInstance,
+    StoredChecksum,
+)
 from raftos.state.limits import MAX_INTEGER
 
 MIN_LOG_BYTES = 64 * 1024
@@ -44,6 +54,7 @@ class Replicator:
         self._newest = schema
         self._versions = schema.versions()
         self._log = Log(core, name)
+        self._guard = CodeGuard(name)
         self.watchdog = Watchdog(core, name)
         self._replica: Replica | None = None
         self._instance: ReplicatedInstance
@@ -74,16 +85,24 @@ class Replicator:
         try:
             await self.catch_up()
         except NotFound as missing:
-            schema = self._newest
-            state = schema.initial_state
-            command = replicated.CreateInstance(
-                self._name, schema.version, schema.layout, len(state), compress(state)
-            )
             try:
-                await self._core.command(command, ReplicatedInstance)
+                await self._create()
             except Denied as denied:
                 raise missing from denied
             await self.catch_up()
+
+    async def _create(self) -> None:
+        schema = self._newest
+        state = schema.initial_state
+        command = replicated.CreateInstance(
+            self._name, schema.version, schema.layout, len(state), compress(state)
+        )
+        listing = await self._core.query(
+            replicated.ListInstances(self._name, limit=1), replicated.ReplicatedInstances
+        )
+        if schema.checksum and listing.stores_checksums:
+            command = msgspec.structs.replace(command, checksum=schema.checksum)
+        await self._core.command(command, ReplicatedInstance)
 
     async def catch_up(self) -> Replica:
         """Apply every record that was appended before this call."""
@@ -93,7 +112,12 @@ class Replicator:
     async def apply_pushed(self, epoch: int, records: Sequence[LogRecord]) -> None:
         """Apply consecutive records that came with their events, or catch up if they do not come next."""
         replica = self.replica
-        if replica is None or replica.epoch != epoch or records[0].number > replica.position + 1:
+        if (
+            replica is None
+            or replica.epoch != epoch
+            or records[0].number > replica.position + 1
+            or records[-1].version > replica.schema.version
+        ):
             await self.catch_up()
         elif records[-1].number > replica.position:
             new_records = records[replica.position + 1 - records[0].number :]
@@ -101,8 +125,11 @@ class Replicator:
 
     async def append(self, schema: Schema, calls: Sequence[bytes]) -> list[Outcome]:
         """Append calls as one record, and apply it. Only after OutcomeUnknown can it be in the log."""
+        expected = await self._accepted_checksum(schema)
         data = pack_calls(calls)
-        command = replicated.AppendRecord(self._name, schema.version, schema.layout, data)
+        command = replicated.AppendRecord(
+            self._name, schema.version, schema.layout, data, expect_checksum=expected
+        )
         appended = await self._core.command(command, AppendedRecord)
         self._instance = instance = appended.instance
         replica = self.replica
@@ -115,6 +142,18 @@ class Replicator:
             message = f"the call is record {instance.last}, but its result is unknown: {error.message}"
             raise OutcomeUnknown(message) from error
         return outcomes
+
+    async def _accepted_checksum(self, schema: Schema) -> str | UnsetType:
+        """Return the stored checksum that this program has passed. A version without one adopts ours."""
+        if schema.checksum is None or self._instance.protection is None:
+            return UNSET
+        replica = self.replica or await self.catch_up()
+        if schema.version not in replica.checksums:
+            command = replicated.AdoptChecksum(self._name, replica.epoch, schema.version, schema.checksum)
+            stored = await self._core.command(command, StoredChecksum)
+            self._guard.check(schema, stored)
+            replica.checksums[schema.version] = stored
+        return replica.checksums[schema.version].checksum.value
 
     async def _advance(self, own: ReplicatedInstance | None = None) -> tuple[Replica, list[Outcome]]:
         """Apply the log to its end, or to the last record of `own`, whose outcomes are then returned."""
@@ -147,6 +186,7 @@ class Replicator:
         records = [record for record in page.items if record.number <= last]
         if not records:
             raise stuck(self._name, replica.position + 1, "is missing")
+        replica.checksums.update((stored.version, stored) for stored in page.checksums)
         return await self.watchdog.run(replica, replica.apply, records, own)
 
     async def _read(self, replica: Replica) -> LogRecords:
@@ -160,7 +200,7 @@ class Replicator:
 
     async def _load(self, at_most: int) -> Replica:
         snapshot = await self._log.read_snapshot(at_most)
-        return await in_thread(Replica, self._name, self._versions, snapshot)
+        return await in_thread(Replica, self._name, self._versions, self._guard, snapshot)
 
     async def snapshot_if_due(self) -> None:
         """Make a snapshot if the log is long. If the state cannot be stored, warn, and try again later."""
@@ -214,6 +254,8 @@ class Replicator:
             command = replicated.UpgradeInstance(
                 self._name, old.version, old.layout, pack_calls([]), new.layout
             )
+            if new.checksum and self._instance.protection is not None:
+                command = msgspec.structs.replace(command, checksum=new.checksum)
             with suppress(Conflict):  # Another process was faster.
                 await self._core.command(command, AppendedRecord)
             replica = await self.catch_up()

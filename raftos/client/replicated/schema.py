@@ -10,6 +10,7 @@ import dataclasses
 import functools
 import hashlib
 import inspect
+import logging
 from collections.abc import Callable, Hashable
 from operator import or_
 from typing import Any, get_type_hints
@@ -19,12 +20,16 @@ import msgspec
 from raftos.client.arguments import WrongType
 from raftos.client.replicated import values
 from raftos.client.replicated.base import KIND, Replicated, fields_of
+from raftos.client.replicated.checksum import compute_checksum
+from raftos.client.replicated.sources import MissingSource
 from raftos.errors import UNDECODABLE, TooLarge
+from raftos.state.domains.replicated import CodeChecksum
 
 MAX_CALL_BYTES = 256 * 1024
 LAYOUT_CHARACTERS = 16
 UNENCODABLE = (TypeError, ValueError, OverflowError, *UNDECODABLE)
 
+_log = logging.getLogger("raftos.replicated")
 _encode = msgspec.msgpack.encode
 _schemas: dict[type, Schema] = {}
 
@@ -41,26 +46,26 @@ class CommandMethod:
                 raise TypeError(f"the command {name} cannot take {parameter}; use a list or a dict")
             if parameter.name not in hints:
                 raise TypeError(f"annotate the parameter {parameter.name} of {name} with a type, or with Any")
-        self._types = {parameter.name: hints[parameter.name] for parameter in parameters}
+        self.types = {parameter.name: hints[parameter.name] for parameter in parameters}
         self._keywords = [each.name for each in parameters if each.kind == each.KEYWORD_ONLY]
-        shapes = [_describe(f"{parameter} of {name}", hint) for parameter, hint in self._types.items()]
-        self._shapes = dict(zip(self._types, shapes, strict=True))
+        shapes = [_describe(f"{parameter} of {name}", hint) for parameter, hint in self.types.items()]
+        self._shapes = dict(zip(self.types, shapes, strict=True))
         self.shape = f"{name}({','.join(shapes)})"
         self.call_type = msgspec.defstruct(
-            name, list(self._types.items()), array_like=True, tag=name, tag_field=""
+            name, list(self.types.items()), array_like=True, tag=name, tag_field=""
         )
         self._decode = msgspec.msgpack.Decoder(self.call_type).decode
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call, and check that replicas can decode it. Raises InvalidInput, TooLarge."""
         try:
-            if kwargs or self._keywords or len(args) != len(self._types):
+            if kwargs or self._keywords or len(args) != len(self.types):
                 bound = self._signature.bind(None, *args, **kwargs)
                 bound.apply_defaults()
                 args = tuple(bound.arguments.values())[1:]
             decoded = self._decode(_encode((self._name, *args)))
             if values.DATETIME in self.shape:
-                _check_zones(self._shapes, dict(zip(self._types, args, strict=True)))
+                _check_zones(self._shapes, dict(zip(self.types, args, strict=True)))
                 _check_zones(self._shapes, msgspec.structs.asdict(decoded))  # From text, or from a default.
             call = _encode(decoded)  # With the defaults of its structs, whose factories may read a clock.
             if len(call) > MAX_CALL_BYTES:
@@ -73,7 +78,7 @@ class CommandMethod:
         return call
 
     def _with_names(self, message: str) -> str:
-        for position, parameter in enumerate(self._types, 1):
+        for position, parameter in enumerate(self.types, 1):
             message = message.replace(f"$[{position}]", parameter)
         return message
 
@@ -108,6 +113,21 @@ class Schema:
         call_type: Any = functools.reduce(or_, self.command_of) if self.commands else None
         self.decode_calls = msgspec.msgpack.Decoder(list[call_type]).decode
         self.initial_state = self.encode_checked(cls())
+        self.checksum = self._compute_checksum()
+        """None if the code cannot be checked."""
+
+    def _compute_checksum(self) -> CodeChecksum | None:
+        annotations = dict(fields_of(self.cls))
+        for name, method in self.commands.items():
+            annotations |= {f"{name}({parameter})": hint for parameter, hint in method.types.items()}
+        try:
+            return compute_checksum(self.cls, self.commands, values.label_classes(annotations))
+        except MissingSource as missing:
+            reason = f"the source of {missing} is not available"
+        except (RecursionError, ValueError) as error:
+            reason = f"its source cannot be read ({error})"
+        _log.warning("changes to the code of %s are not detected, because %s", self.cls.__name__, reason)
+        return None
 
     def _check_version(self) -> None:
         if type(self.version) is not int or self.version < 1:

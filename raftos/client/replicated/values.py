@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -95,6 +95,44 @@ def _describe_simple(kind: inspect.Type) -> str:
         name = kind.cls.__name__
     substitute = _SUBSTITUTES.get(name.lower(), "a dataclass or a msgspec.Struct")
     raise TypeError(f"a {name} would not return unchanged from a snapshot; use {substitute}")
+
+
+def label_classes(annotations: dict[str, Any]) -> dict[type, str]:
+    """Label each struct and enum in these types by where it first appears, as in `orders.status`."""
+    labels: dict[type, str] = {}
+
+    def visit(kind: inspect.Type, path: str) -> None:
+        cls = getattr(kind, "cls", None)
+        if cls in labels:
+            return
+        if cls is not None:
+            labels[cls] = path
+        for suffix, inner in _inner_types(kind):
+            visit(inner, path + suffix)
+
+    for name in sorted(annotations):
+        visit(inspect.type_info(annotations[name]), name)
+    return {get_origin(kind) or kind: label for kind, label in labels.items()}
+
+
+def _inner_types(kind: inspect.Type) -> list[tuple[str, inspect.Type]]:
+    """List the types directly inside a type, each with what it adds to a label."""
+    inner = []
+    match kind:
+        case inspect.StructType() | inspect.DataclassType() | inspect.NamedTupleType():
+            inner = [(f".{field.encode_name}", field.type) for field in kind.fields]
+        case inspect.Metadata():
+            inner = [("", kind.type)]
+        case inspect.ListType() | inspect.VarTupleType():
+            inner = [("", kind.item_type)]
+        case inspect.DictType():
+            inner = [("[key]", kind.key_type), ("", kind.value_type)]
+        case inspect.TupleType():
+            inner = [(f"[{index}]", item) for index, item in enumerate(kind.item_types)]
+        case inspect.UnionType():
+            choices = sorted(kind.types, key=lambda each: _describe(each, ()))
+            inner = [(f"|{index}" if index else "", item) for index, item in enumerate(choices)]
+    return inner
 
 
 def is_too_deep(call: msgspec.Struct) -> bool:

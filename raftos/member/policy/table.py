@@ -74,10 +74,10 @@ _TABLE: dict[str, Request] = {
     "kv.txn": user(Rule(kv.check_txn), simple=True),
     "kv.list": viewer(Rule(answer=kv.list_keys)),
     # Replicated classes
-    "replicated.records replicated.snapshot": viewer(needs("read", "kv", "name")),
+    "replicated.records replicated.snapshot replicated.snapshots": viewer(needs("read", "kv", "name")),
     "replicated.list": viewer(Rule(answer=replicated.list_readable)),
     "replicated.create replicated.append replicated.store_snapshot": user(needs("write", "kv", "name")),
-    "replicated.upgrade": user(needs("write", "kv", "name")),
+    "replicated.upgrade replicated.adopt_checksum": user(needs("write", "kv", "name")),
     "replicated.rewind replicated.remove": user(needs("write", "kv", "name"), audited=True),
     # Chat
     "chat.history chat.markers": viewer(needs("read", "chat", "room")),

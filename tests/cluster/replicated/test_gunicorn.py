@@ -6,8 +6,6 @@ import json
 import os
 import signal
 import socket
-import subprocess
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -114,15 +112,6 @@ class Site:
         self.start_server(2)
         self.make_progress()
         stop(self.servers.pop(0))
-
-
-@pytest.fixture(scope="module")
-def libraries(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("libraries")
-    subprocess.run(
-        [sys.executable, "-m", "pip", "install", "-q", "--target", folder, "gunicorn>=23,<24"], check=True
-    )
-    return folder
 
 
 def test_no_seat_is_sold_twice_through_faults_and_a_deploy(libraries):

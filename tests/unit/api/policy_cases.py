@@ -221,6 +221,8 @@ CASES = [
     denied("replicated.remove", name=KEY),
     denied("replicated.records", name=KEY),
     denied("replicated.snapshot", name=KEY),
+    denied("replicated.snapshots", name=KEY),
+    denied("replicated.adopt_checksum", name=KEY, epoch=1, version=1, checksum={"value": "1:a", "parts": {}}),
     filtered("replicated.list"),
     # Secrets
     denied("triggers.put", name="hidden", spec=SPEC, source={"cron": "@yearly"}),

@@ -91,8 +91,8 @@ async def two_processes(folder):
         yield api, one.replicated, other.replicated
 
 
-async def trim(api):
-    """Do what the leader would do a minute from now."""
-    later_ms = api.consensus.cluster_time_ms() + KEEP_MS + 1000
+async def trim(api, days=0):
+    """Do what the leader would do a minute, and some days, from now."""
+    later_ms = api.consensus.cluster_time_ms() + KEEP_MS + 1000 + int(days * 86_400_000)
     while commands := api.member.read_now(lambda db: due(db, later_ms)):
         await api.member.submit_own(commands[0], time.monotonic() + 60)

@@ -5,17 +5,20 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-from raftos.levels import REPLICATED_SINCE
+from raftos.levels import INSTANCE_HISTORY_SINCE, REPLICATED_SINCE
 from raftos.state.domain import Domain, rejecting
-from raftos.state.domains.replicated import apply, queries
+from raftos.state.domains.replicated import apply, checksums, history, queries
 from raftos.state.domains.replicated.types import (
     ANSWERS,
     COUNT,
+    HISTORY_BYTES,
     MAX_INSTANCES,
+    AdoptChecksum,
     AppendRecord,
     CreateInstance,
     InstanceReset,
     ListInstances,
+    ListSnapshots,
     ReadRecords,
     ReadSnapshotPart,
     RecordAppended,
@@ -26,7 +29,7 @@ from raftos.state.domains.replicated.types import (
     UpgradeInstance,
 )
 from raftos.state.limits import shown
-from raftos.state.tally import ROW_BYTES, Tally
+from raftos.state.tally import ROW_BYTES, Tally, enabled_level
 
 KEEP_MS = 60_000
 """How long superseded records stay, because their callers need them to compute their results."""
@@ -38,9 +41,11 @@ SELECT total(? + length(CAST(name AS BLOB)) + size) FROM (
     UNION ALL SELECT name, length(data) FROM replicated_parts
 )
 """
+_CHECKSUM_BYTES = "SELECT total(? + length(CAST(name AS BLOB)) + length(parts)) FROM replicated_checksums"
 _WITH_GAPS = """
 SELECT name FROM replicated_instances i
-WHERE last - first != (SELECT count(*) FROM replicated_records WHERE name = i.name AND number > first)
+LEFT JOIN (SELECT name, min(number) AS oldest FROM replicated_snapshots GROUP BY name) USING (name)
+WHERE last - oldest != (SELECT count(*) FROM replicated_records WHERE name = i.name AND number > oldest)
     OR NOT EXISTS (SELECT 1 FROM replicated_snapshots WHERE name = i.name AND number = first)
 UNION SELECT name FROM replicated_snapshots s WHERE parts != (
     SELECT count(*) FROM replicated_parts WHERE name = s.name AND number = s.number AND digest = s.digest
@@ -51,11 +56,19 @@ UNION SELECT name FROM replicated_snapshots s WHERE parts != (
 def due(db: sqlite3.Connection, now_ms: int) -> list[TrimInstance]:
     before_ms = now_ms - KEEP_MS
     query = "SELECT name FROM replicated_instances WHERE trim_ms <= ? ORDER BY trim_ms LIMIT ?"
-    return [TrimInstance(name, before_ms) for (name,) in db.execute(query, (before_ms, TRIMS_PER_ROUND))]
+    names = [name for (name,) in db.execute(query, (before_ms, TRIMS_PER_ROUND))]
+    if enabled_level(db) >= INSTANCE_HISTORY_SINCE:
+        names += history.over_limits(db, before_ms, TRIMS_PER_ROUND)
+    return [TrimInstance(name, before_ms) for name in dict.fromkeys(names)]
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
-    return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0])
+    [(size_bytes,)] = db.execute(_KEPT_BYTES, (ROW_BYTES,))
+    if enabled_level(db) >= INSTANCE_HISTORY_SINCE:
+        [(checksum_bytes,)] = db.execute(_CHECKSUM_BYTES, (ROW_BYTES,))
+        [(history_bytes,)] = db.execute("SELECT total(history_bytes) FROM replicated_instances")
+        size_bytes += checksum_bytes - history_bytes
+    return int(size_bytes)
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
@@ -70,6 +83,7 @@ DOMAIN = Domain(
         CreateInstance: rejecting(apply.apply_create),
         AppendRecord: rejecting(apply.apply_append),
         UpgradeInstance: rejecting(apply.apply_append),
+        AdoptChecksum: rejecting(checksums.apply_adopt),
         StoreSnapshotPart: rejecting(apply.apply_store_snapshot),
         RewindInstance: rejecting(apply.apply_rewind),
         RemoveInstance: rejecting(apply.apply_remove),
@@ -78,14 +92,20 @@ DOMAIN = Domain(
     queries={
         ReadRecords: queries.read_records,
         ReadSnapshotPart: queries.read_snapshot_part,
+        ListSnapshots: queries.list_snapshots,
         ListInstances: queries.list_instances,
     },
     answers=ANSWERS,
     events=(RecordAppended, InstanceReset),
     contents={RecordAppended: queries.data_of},
-    tallies={COUNT: Tally(MAX_INSTANCES, REPLICATED_SINCE)},
+    tallies={
+        COUNT: Tally(MAX_INSTANCES, REPLICATED_SINCE),
+        HISTORY_BYTES: Tally(since=INSTANCE_HISTORY_SINCE),
+    },
     kept_bytes=kept_bytes,
-    grows=dict.fromkeys((CreateInstance, AppendRecord, UpgradeInstance, StoreSnapshotPart), lambda _: True),
+    grows=dict.fromkeys(
+        (CreateInstance, AppendRecord, UpgradeInstance, AdoptChecksum, StoreSnapshotPart), lambda _: True
+    ),
     due=due,
     check=check,
 )

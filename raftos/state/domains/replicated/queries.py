@@ -5,14 +5,21 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from itertools import starmap
 from typing import Any
 
+import msgspec
+
 from raftos.errors import Conflict
+from raftos.levels import CHECKSUMS_SINCE
 from raftos.state.command import MAX_ROWS
-from raftos.state.domains.replicated.rows import INSTANCES, instance_of
+from raftos.state.domains.replicated import checksums
+from raftos.state.domains.replicated.rows import instance_of, select_instances
 from raftos.state.domains.replicated.types import (
+    MAX_CHECKSUM_BYTES,
     MAX_DATA_BYTES,
     ListInstances,
+    ListSnapshots,
     LogRecord,
     LogRecords,
     ReadRecords,
@@ -20,17 +27,26 @@ from raftos.state.domains.replicated.types import (
     ReplicatedInstance,
     ReplicatedInstances,
     SnapshotPart,
+    StoredSnapshot,
+    StoredSnapshots,
 )
 from raftos.state.limits import shown
-from raftos.state.tally import EVENTS_RESUMED
+from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, EVENTS_RESUMED
 
-_INSTANCE_PAGE = f"""{INSTANCES}
+_INSTANCE_PAGE = """
 WHERE i.name >= :prefix AND i.name < :prefix || x'ff' AND i.name > :after ORDER BY i.name LIMIT :limit
 """
 _RECORDS = """
 SELECT number, time_ms, version, layout, data FROM replicated_records
 WHERE name = ? AND number > ? ORDER BY number LIMIT ?
 """
+_VERSION = """
+SELECT version FROM replicated_records WHERE name = :name AND number = :number
+UNION ALL SELECT version FROM replicated_snapshots WHERE name = :name AND number = :number LIMIT 1
+"""
+_SNAPSHOTS = (
+    "SELECT number, version, time_ms + ? FROM replicated_snapshots WHERE name = ? ORDER BY number LIMIT ?"
+)
 _SNAPSHOT_PART = """
 SELECT number, version, layout, parts, data FROM replicated_parts JOIN (
     SELECT * FROM replicated_snapshots WHERE name = ? AND number <= ? ORDER BY number DESC LIMIT 1
@@ -40,25 +56,48 @@ SELECT number, version, layout, parts, data FROM replicated_parts JOIN (
 
 def read_records(db: sqlite3.Connection, query: ReadRecords) -> LogRecords:
     records = []
+    new_checksums = []
     size_bytes = 0
     with _one_state(db):
-        instance = instance_of(db, query.name, _resumed_revision(db))
-        with closing(db.execute(_RECORDS, (query.name, max(query.after, instance.first), MAX_ROWS))) as rows:
-            for row in rows:
-                records.append(LogRecord(*row))
-                size_bytes += len(records[-1].data)
+        tallies = _read_tallies(db)
+        instance = instance_of(db, query.name, tallies)
+        after = max(query.after, instance.first)
+        if after >= instance.last:
+            return LogRecords(instance, [])
+        (version,) = db.execute(_VERSION, {"name": query.name, "number": after}).fetchone() or (None,)
+        with closing(db.execute(_RECORDS, (query.name, after, MAX_ROWS))) as rows:
+            for record in starmap(LogRecord, rows):
+                records.append(record)
+                size_bytes += len(record.data)
+                if record.version != version and tallies[CLUSTER_LEVEL] >= CHECKSUMS_SINCE:
+                    version = record.version
+                    if checksum := checksums.read(db, query.name, version):
+                        new_checksums.append(checksum)
+                        size_bytes += MAX_CHECKSUM_BYTES
                 if size_bytes >= MAX_DATA_BYTES:
                     break
-    return LogRecords(instance, records)
+    return LogRecords(instance, records, new_checksums)
 
 
 def read_snapshot_part(db: sqlite3.Connection, query: ReadSnapshotPart) -> SnapshotPart:
     with _one_state(db):
-        instance = instance_of(db, query.name, _resumed_revision(db))
+        tallies = _read_tallies(db)
+        instance = instance_of(db, query.name, tallies)
         row = db.execute(_SNAPSHOT_PART, (query.name, query.at_most, query.part)).fetchone()
-    if row is None:
-        raise Conflict(f"{shown(query.name)} no longer has that snapshot")
-    return SnapshotPart(instance.epoch, *row)
+        if row is None or query.at_most < instance.first:
+            raise Conflict(f"{shown(query.name)} no longer has that snapshot")
+        part = SnapshotPart(instance.epoch, *row)
+        if tallies[CLUSTER_LEVEL] < CHECKSUMS_SINCE:
+            return part
+        return msgspec.structs.replace(part, checksum=checksums.read(db, query.name, part.version))
+
+
+def list_snapshots(db: sqlite3.Connection, query: ListSnapshots) -> StoredSnapshots:
+    with _one_state(db):
+        tallies = _read_tallies(db)
+        instance = instance_of(db, query.name, tallies)
+        rows = db.execute(_SNAPSHOTS, (tallies[CLOCK_AHEAD], query.name, MAX_ROWS))
+        return StoredSnapshots(instance, [StoredSnapshot(*row) for row in rows])
 
 
 def list_instances(
@@ -66,11 +105,12 @@ def list_instances(
 ) -> ReplicatedInstances:
     """List a page. `prefixes`, sorted and disjoint, replace that of the query."""
     items: list[ReplicatedInstance] = []
-    shared = {"after": query.after, "resumed": _resumed_revision(db)}
+    tallies = _read_tallies(db)
     for prefix in [query.prefix] if prefixes is None else prefixes:
-        rows = db.execute(_INSTANCE_PAGE, {**shared, "prefix": prefix, "limit": query.limit + 1 - len(items)})
-        items += [ReplicatedInstance(*row) for row in rows]
-    return ReplicatedInstances(items[: query.limit], len(items) > query.limit)
+        limit = query.limit + 1 - len(items)
+        items += select_instances(db, tallies, _INSTANCE_PAGE, prefix=prefix, after=query.after, limit=limit)
+    stores_checksums = tallies[CLUSTER_LEVEL] >= CHECKSUMS_SINCE
+    return ReplicatedInstances(items[: query.limit], len(items) > query.limit, stores_checksums)
 
 
 def data_of(db: sqlite3.Connection, event: Mapping[str, Any], revision: int) -> bytes | None:
@@ -83,9 +123,11 @@ def data_of(db: sqlite3.Connection, event: Mapping[str, Any], revision: int) -> 
     return row[0] if row else None
 
 
-def _resumed_revision(db: sqlite3.Connection) -> int:
-    row = db.execute("SELECT value FROM tallies WHERE name = ?", (EVENTS_RESUMED,)).fetchone()
-    return row[0] if row else 0
+def _read_tallies(db: sqlite3.Connection) -> dict[str, int]:
+    """Read the tallies that an instance's description depends on."""
+    names = (EVENTS_RESUMED, CLUSTER_LEVEL, CLOCK_AHEAD)
+    rows = db.execute("SELECT name, value FROM tallies WHERE name IN (?, ?, ?)", names)
+    return dict.fromkeys(names, 0) | dict(rows)
 
 
 @contextmanager

@@ -1,32 +1,82 @@
-"""An instance's row.
+"""An instance's row, and the accounting of its size.
 
-`total_bytes` is the size of all records so far, trimmed or not. A snapshot is complete once it has a row in
-`replicated_snapshots`.
+`total_bytes` is the size of all records so far, trimmed or not. `stored_bytes` is the size of all its rows,
+including `history_bytes`. A snapshot is complete once it has a row in `replicated_snapshots`.
 """
 
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Mapping
+from typing import Any
 
 from raftos.errors import NotFound
-from raftos.state.domains.replicated.types import ReplicatedInstance
+from raftos.levels import INSTANCE_HISTORY_SINCE
+from raftos.state.domain import Context
+from raftos.state.domains.replicated.types import InstanceHistory, ReplicatedInstance
 from raftos.state.limits import shown
+from raftos.state.tally import CLOCK_AHEAD, CLUSTER_LEVEL, EVENTS_RESUMED, ROW_BYTES, STATE_BYTES
 
-INSTANCES = """
-SELECT i.name, max(epoch, :resumed), i.version, first, snapshot, last, state_bytes,
-    i.total_bytes - s.total_bytes, stored_bytes
-FROM replicated_instances i JOIN replicated_snapshots s ON s.name = i.name AND s.number = i.snapshot
+_COLUMNS = """
+i.name, max(epoch, :resumed), i.version, first, snapshot, last, s.state_bytes, i.total_bytes - s.total_bytes
 """
-_ONE_INSTANCE = f"{INSTANCES} WHERE i.name = :name"
+_TABLES = (
+    "replicated_instances i CROSS JOIN replicated_snapshots s ON s.name = i.name AND s.number = i.snapshot"
+)
+_WITHOUT_HISTORY = f"SELECT {_COLUMNS}, stored_bytes FROM {_TABLES} "  # noqa: S608
+_WITH_HISTORY = f"""
+SELECT {_COLUMNS}, stored_bytes - history_bytes,
+    CASE c.is_enforced WHEN 1 THEN 'conflict' WHEN 0 THEN 'warning' ELSE 'none' END,
+    oldest.number, oldest.time_ms, history_bytes
+FROM {_TABLES}
+CROSS JOIN replicated_snapshots oldest ON oldest.name = i.name
+    AND oldest.number = (SELECT min(number) FROM replicated_snapshots WHERE name = i.name)
+LEFT JOIN replicated_checksums c ON c.name = i.name AND c.version = i.version
+"""  # noqa: S608
 
 
 def missing(name: str) -> NotFound:
     return NotFound(f"there is no replicated instance {shown(name)}; see `raftos replicated ls`")
 
 
-def instance_of(db: sqlite3.Connection, name: str, resumed_revision: int) -> ReplicatedInstance:
-    """Read an instance, given the revision of the last restore or recovery. Raises NotFound."""
-    row = db.execute(_ONE_INSTANCE, {"name": name, "resumed": resumed_revision}).fetchone()
-    if row is None:
+def select_instances(
+    db: sqlite3.Connection, tallies: Mapping[str, int], clause: str, **parameters: Any
+) -> list[ReplicatedInstance]:
+    """Read the instances that a WHERE clause on the table `i` selects."""
+    parameters["resumed"] = tallies[EVENTS_RESUMED]
+    if tallies[CLUSTER_LEVEL] < INSTANCE_HISTORY_SINCE:
+        return [ReplicatedInstance(*row) for row in db.execute(_WITHOUT_HISTORY + clause, parameters)]
+    instances = []
+    for *fields, oldest, time_ms, size_bytes in db.execute(_WITH_HISTORY + clause, parameters):
+        fields.append(InstanceHistory(oldest, time_ms + tallies[CLOCK_AHEAD], size_bytes))
+        instances.append(ReplicatedInstance(*fields))
+    return instances
+
+
+def instance_of(db: sqlite3.Connection, name: str, tallies: Mapping[str, int]) -> ReplicatedInstance:
+    """Read an instance. Raises NotFound."""
+    instances = select_instances(db, tallies, "WHERE i.name = :name", name=name)
+    if not instances:
         raise missing(name)
-    return ReplicatedInstance(*row)
+    return instances[0]
+
+
+def row_bytes(name: str) -> int:
+    """Return what a record, a part or a checksum counts beside its data."""
+    return ROW_BYTES + len(name.encode())
+
+
+def count_bytes(db: sqlite3.Connection, name: str, added_bytes: int, context: Context) -> None:
+    """Add to the size of an instance, and to that of the state."""
+    db.execute(
+        "UPDATE replicated_instances SET stored_bytes = stored_bytes + ? WHERE name = ?", (added_bytes, name)
+    )
+    context.counts[STATE_BYTES] += added_bytes
+
+
+def delete_rows(
+    db: sqlite3.Connection, name: str, context: Context, statement: str, **parameters: Any
+) -> None:
+    """Run a DELETE that returns the size of each row's data, and subtract those rows from the sizes."""
+    sizes = db.execute(statement, {"name": name, **parameters}).fetchall()
+    count_bytes(db, name, -sum(row_bytes(name) + size for (size,) in sizes), context)

@@ -9,10 +9,12 @@ from __future__ import annotations
 from typing import Annotated, ClassVar
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from raftos.errors import TooLarge
-from raftos.levels import REPLICATED_SINCE
+from raftos.levels import CHECKSUMS_SINCE, INSTANCE_HISTORY_SINCE, REPLICATED_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.features import since
 from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
 
 MAX_NAME_BYTES = 200
@@ -21,8 +23,11 @@ MAX_DATA_BYTES = 512 * 1024
 """Of a record, and of one part of a snapshot."""
 MAX_PARTS = 128
 MAX_INSTANCES = 10_000
+MAX_CHECKSUM_BYTES = 64 * 1024
+"""Of the encoded parts of a checksum."""
 
 COUNT = "replicated.instances"
+HISTORY_BYTES = "replicated.history.bytes"
 
 Name = Annotated[str, described("The instance.", minLength=1, maxLength=MAX_NAME_BYTES)]
 Number = Annotated[int, described("The number of a record.", minimum=0, maximum=MAX_INTEGER)]
@@ -41,6 +46,23 @@ def _check_class(version: int, layout: str) -> None:
 def _check_data(data: bytes) -> None:
     if len(data) > MAX_DATA_BYTES:
         raise TooLarge(f"the data has {len(data):,} bytes, at most {MAX_DATA_BYTES:,} are allowed")
+
+
+class CodeChecksum(msgspec.Struct, frozen=True):
+    """A checksum of one version's code. Clients compute and compare it."""
+
+    value: Annotated[str, described("The algorithm's number, a colon and a digest.")]
+    parts: Annotated[dict[str, str], described("A digest of each method and constant, for error messages.")]
+
+    def validate(self) -> None:
+        check_name("checksum", self.value, MAX_DIGEST_BYTES)
+        if len(msgspec.msgpack.encode(self.parts)) > MAX_CHECKSUM_BYTES:
+            raise TooLarge(f"the parts of a checksum have at most {MAX_CHECKSUM_BYTES:,} bytes")
+
+
+NewChecksum = Annotated[
+    CodeChecksum | UnsetType, since(CHECKSUMS_SINCE), described("Of the new version's code.")
+]
 
 
 # Commands
@@ -62,17 +84,18 @@ class CreateInstance(_OnInstance, frozen=True, tag="replicated.create"):
     layout: Layout
     state_bytes: StateBytes
     data: Data
+    checksum: NewChecksum = UNSET
 
     def validate(self) -> None:
         super().validate()
+        if self.checksum is not UNSET:
+            self.checksum.validate()
         _check_class(self.version, self.layout)
         check_number("state's size", self.state_bytes, 0, MAX_INTEGER)
         _check_data(self.data)
 
 
-class AppendRecord(_OnInstance, frozen=True, tag="replicated.append"):
-    """Append a record. Rejected with `conflict` unless the instance has this version and layout."""
-
+class _NewRecord(_OnInstance, frozen=True):
     version: Version
     layout: Layout
     data: Data
@@ -83,14 +106,46 @@ class AppendRecord(_OnInstance, frozen=True, tag="replicated.append"):
         _check_data(self.data)
 
 
+class AppendRecord(_NewRecord, frozen=True, kw_only=True, tag="replicated.append"):
+    """Append a record. Rejected with `conflict` unless the instance has this version and layout."""
+
+    expect_checksum: Annotated[
+        str | UnsetType, since(CHECKSUMS_SINCE), described("Also require that this is the stored checksum.")
+    ] = UNSET
+
+    def validate(self) -> None:
+        super().validate()
+        if self.expect_checksum is not UNSET:
+            check_name("checksum", self.expect_checksum, MAX_DIGEST_BYTES)
+
+
 class UpgradeInstance(AppendRecord, frozen=True, tag="replicated.upgrade"):
     """Append the record that begins the version after this one."""
 
     next_layout: Layout
+    checksum: NewChecksum = UNSET
 
     def validate(self) -> None:
         super().validate()
         _check_class(self.version + 1, self.next_layout)
+        if self.checksum is not UNSET:
+            self.checksum.validate()
+
+
+class AdoptChecksum(_OnInstance, frozen=True, tag="replicated.adopt_checksum"):
+    """Give the current version a checksum that is not enforced, unless it has one. Returns the stored one."""
+
+    since: ClassVar[int] = CHECKSUMS_SINCE
+
+    epoch: Epoch
+    version: Version
+    checksum: CodeChecksum
+
+    def validate(self) -> None:
+        super().validate()
+        check_number("epoch", self.epoch, 0, MAX_INTEGER)
+        check_number("version", self.version, 1, MAX_INTEGER)
+        self.checksum.validate()
 
 
 class StoreSnapshotPart(_OnInstance, frozen=True, tag="replicated.store_snapshot"):
@@ -121,6 +176,11 @@ class RewindInstance(_OnInstance, frozen=True, tag="replicated.rewind"):
     epoch: Epoch
     number: Number
     last: Number
+    keep_records: Annotated[
+        bool | UnsetType,
+        since(INSTANCE_HISTORY_SINCE),
+        described("Delete only the snapshots, so that replicas run the records again."),
+    ] = UNSET
 
     def validate(self) -> None:
         super().validate()
@@ -178,6 +238,17 @@ class ReadSnapshotPart(Query, frozen=True, tag="replicated.snapshot"):
         check_number("part", self.part, 0, MAX_PARTS - 1)
 
 
+class ListSnapshots(Query, frozen=True, tag="replicated.snapshots"):
+    """List up to 1,000 snapshots of an instance, the oldest first, including its history."""
+
+    min_level: ClassVar[int] = INSTANCE_HISTORY_SINCE
+
+    name: Name
+
+    def validate(self) -> None:
+        check_name("instance's name", self.name, MAX_NAME_BYTES)
+
+
 class ListInstances(Query, frozen=True, tag="replicated.list"):
     """List the instances that the caller may read, by name."""
 
@@ -196,23 +267,56 @@ class ListInstances(Query, frozen=True, tag="replicated.list"):
 # Answers and events
 
 
-class ReplicatedInstance(msgspec.Struct, frozen=True):
+class InstanceHistory(msgspec.Struct, frozen=True):
+    """How far back a rewind that keeps the records can go."""
+
+    first: Annotated[int, described("The record of the oldest snapshot.")]
+    time_ms: Annotated[int, described("About when it was made, in wall-clock time.")]
+    size_bytes: Annotated[int, described("The size of the history, which counts towards no quota.")]
+
+
+class ReplicatedInstance(msgspec.Struct, frozen=True, omit_defaults=True):
     """An instance of a replicated class."""
 
     name: str
     epoch: int
     version: int
-    first: Annotated[int, described("The record of the oldest snapshot, to which it can be rewound.")]
+    first: Annotated[int, described("The record of the oldest snapshot outside the history.")]
     snapshot: Annotated[int, described("The record of the newest snapshot.")]
     last: Annotated[int, described("The last record.")]
     state_bytes: Annotated[int, described("The newest snapshot's size before compression.")]
     log_bytes: Annotated[int, described("The size of the records after it.")]
-    stored_bytes: Annotated[int, described("The size of all records and snapshots that are kept.")]
+    stored_bytes: Annotated[int, described("The size of the records and snapshots outside the history.")]
+    protection: Annotated[
+        str | None,
+        described("What a program with other code gets: `conflict`, `warning` or `none`. From level 11."),
+    ] = None
+    history: Annotated[InstanceHistory | None, described("From level 11.")] = None
+
+
+class StoredChecksum(msgspec.Struct, frozen=True):
+    """The checksum of a version. It is enforced if the version began with it."""
+
+    version: int
+    is_enforced: bool
+    checksum: CodeChecksum
+
+
+class StoredSnapshot(msgspec.Struct, frozen=True):
+    number: int
+    version: int
+    time_ms: Annotated[int, described("About when it was made, in wall-clock time.")]
+
+
+class StoredSnapshots(msgspec.Struct, frozen=True):
+    instance: ReplicatedInstance
+    items: list[StoredSnapshot]
 
 
 class ReplicatedInstances(msgspec.Struct, frozen=True):
     items: list[ReplicatedInstance]
     more: bool = False
+    stores_checksums: Annotated[bool, described("Whether a new instance can have a checksum.")] = False
 
 
 class AppendedRecord(msgspec.Struct, frozen=True):
@@ -233,6 +337,7 @@ class LogRecord(msgspec.Struct, frozen=True):
 class LogRecords(msgspec.Struct, frozen=True):
     instance: ReplicatedInstance
     items: list[LogRecord]
+    checksums: Annotated[list[StoredChecksum], described("Of the versions that these records begin.")] = []
 
 
 class SnapshotPart(msgspec.Struct, frozen=True):
@@ -242,6 +347,7 @@ class SnapshotPart(msgspec.Struct, frozen=True):
     layout: str
     parts: int
     data: bytes
+    checksum: StoredChecksum | None = None
 
 
 class RecordAppended(Event, frozen=True, tag="replicated.appended"):
@@ -268,6 +374,8 @@ ANSWERS: Answers = {
     StoreSnapshotPart: ReplicatedInstance,
     RewindInstance: ReplicatedInstance,
     RemoveInstance: ReplicatedInstance,
+    AdoptChecksum: StoredChecksum,
+    ListSnapshots: StoredSnapshots,
     TrimInstance: ReplicatedInstance,
     ReadRecords: LogRecords,
     ReadSnapshotPart: SnapshotPart,

@@ -1,0 +1,62 @@
+"""The stored checksums of an instance's code. One never changes while its version is in the log."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import msgspec
+
+from raftos.errors import Conflict
+from raftos.state.command import Ok, Result
+from raftos.state.domain import Context
+from raftos.state.domains.replicated.rows import count_bytes, delete_rows, instance_of, row_bytes
+from raftos.state.domains.replicated.types import AdoptChecksum, CodeChecksum, StoredChecksum
+from raftos.state.limits import shown
+
+_DELETE_UNUSED = """
+DELETE FROM replicated_checksums WHERE name = :name AND version NOT BETWEEN
+    (SELECT min(version) FROM replicated_snapshots WHERE name = :name)
+    AND (SELECT version FROM replicated_instances WHERE name = :name)
+RETURNING length(parts)
+"""
+
+
+def read(db: sqlite3.Connection, name: str, version: int) -> StoredChecksum | None:
+    query = "SELECT is_enforced, value, parts FROM replicated_checksums WHERE name = ? AND version = ?"
+    row = db.execute(query, (name, version)).fetchone()
+    if row is None:
+        return None
+    is_enforced, value, parts = row
+    return StoredChecksum(version, bool(is_enforced), CodeChecksum(value, msgspec.msgpack.decode(parts)))
+
+
+def require(db: sqlite3.Connection, name: str, version: int, value: str) -> None:
+    """Raise Conflict unless this is the version's checksum."""
+    query = "SELECT 1 FROM replicated_checksums WHERE name = ? AND version = ? AND value = ?"
+    if db.execute(query, (name, version, value)).fetchone() is None:
+        raise Conflict(f"version {version} of {shown(name)} has another checksum than this record expects")
+
+
+def store(db: sqlite3.Connection, name: str, stored: StoredChecksum, context: Context) -> None:
+    parts = msgspec.msgpack.encode(stored.checksum.parts)
+    db.execute(
+        "INSERT INTO replicated_checksums (name, version, is_enforced, value, parts) VALUES (?, ?, ?, ?, ?)",
+        (name, stored.version, stored.is_enforced, stored.checksum.value, parts),
+    )
+    count_bytes(db, name, row_bytes(name) + len(parts), context)
+
+
+def delete_unused(db: sqlite3.Connection, name: str, context: Context) -> None:
+    """Delete the checksums of the versions that a trim or a rewind has removed."""
+    delete_rows(db, name, context, _DELETE_UNUSED)
+
+
+def apply_adopt(db: sqlite3.Connection, command: AdoptChecksum, context: Context) -> Result:
+    instance = instance_of(db, command.name, context.counts)
+    if (instance.epoch, instance.version) != (command.epoch, command.version):
+        raise Conflict(f"{shown(command.name)} was upgraded, rewound or restored meanwhile")
+    stored = read(db, command.name, command.version)
+    if stored is None:
+        stored = StoredChecksum(command.version, is_enforced=False, checksum=command.checksum)
+        store(db, command.name, stored, context)
+    return Ok(stored)
