@@ -116,7 +116,7 @@ class Replicator:
             replica is None
             or replica.epoch != epoch
             or records[0].number > replica.position + 1
-            or records[-1].version > replica.schema.version
+            or records[-1].version > replica.schema.version  # Only a read brings the new checksum.
         ):
             await self.catch_up()
         elif records[-1].number > replica.position:
