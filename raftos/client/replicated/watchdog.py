@@ -43,6 +43,7 @@ class Watchdog:
         job = in_thread(function, *args)
         try:
             while True:
+                is_last_period = self._is_closed
                 await asyncio.wait([job], timeout=SLOW_S)
                 if job.done():
                     return job.result()
@@ -52,7 +53,7 @@ class Watchdog:
                     _log.warning(text, current, self._name, SLOW_S)
                     reported = current
                 previous = current
-                if self._is_closed:
+                if is_last_period:
                     self._has_abandoned = True
                     raise self._closed_error()
         finally:

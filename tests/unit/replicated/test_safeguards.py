@@ -5,6 +5,7 @@ import dataclasses
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -232,3 +233,16 @@ async def test_long_record_is_named_and_still_returns(tmp_path, monkeypatch, cap
         may_end.set()
         await call
         assert caplog.text.count("record 2 of the instance 's' has run") == 1
+
+
+async def test_method_gets_a_whole_period_after_its_client_is_closed(monkeypatch):
+    job = asyncio.get_running_loop().create_future()
+    monkeypatch.setattr(watchdog, "in_thread", lambda _: job)
+    guard = watchdog.Watchdog(Mock(), "s")
+    call = asyncio.create_task(guard.run(Mock(), print))
+    await asyncio.sleep(0.9 * watchdog.SLOW_S)
+    await guard.aclose()
+    await asyncio.sleep(0.9 * watchdog.SLOW_S)
+    assert not call.done()
+    job.set_result("sold")
+    assert await call == "sold"
