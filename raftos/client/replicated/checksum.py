@@ -13,7 +13,7 @@ import enum
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import ModuleType
 from typing import TypeGuard
@@ -29,6 +29,7 @@ ALGORITHM = 1
 DIGEST_CHARACTERS = 16
 
 _ITEM_METHODS = {ast.Load: "__getitem__", ast.Store: "__setitem__", ast.Del: "__delitem__"}
+_ITERATING = {"all", "any", "enumerate", "iter", "list", "max", "min", "set", "sorted", "sum", "tuple"}
 
 
 def compute_checksum(cls: type, commands: Iterable[str], stored_types: Mapping[type, str]) -> CodeChecksum:
@@ -83,12 +84,20 @@ class _Reader:
         nodes = list(ast.walk(self._node))
         functions = [node for node in nodes if isinstance(node, (*FUNCTIONS, ast.Lambda))]
         self._in_function = {inner for function in functions for inner in _body_nodes(function)}
-        self._locals = {node.arg for node in nodes if isinstance(node, ast.arg)}
-        self._locals |= {
-            node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
-        }
+        self._locals = set(_variables(self._node))
+        self._visible_members = set(definition.visible_members)
+        for node in nodes:
+            if isinstance(node, ast.comprehension) and node not in self._in_function:
+                self._visible_members -= set(_variables(node.target))
         self._receivers = {_receiver_of(each) for each in functions if each not in self._in_function}
-        """The parameters that hold the instance or its class: usually `self` or `cls`."""
+        """The variables that hold the instance or its class: usually `self` or `cls`."""
+        for node in nodes:
+            match node:
+                case (
+                    ast.Assign(targets=[ast.Name(id=name)], value=value)
+                    | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr() as value)
+                ) if self._implicit_order(value) == reach.cls.__mro__:
+                    self._receivers.add(name)
 
     def read(self) -> object:
         node = copy.copy(self._node)
@@ -111,7 +120,7 @@ class _Reader:
         if _is_data_type(value):
             return f"type {self._reach.stored_types.get(value, '')}"
         match node:
-            case ast.Name(id=name, ctx=ast.Load()) if node not in self._in_function:
+            case ast.Name(id=name, ctx=ast.Load()) if self._is_member(node):
                 self._reach.add([self._owner], self._mangle(name), name)
             case ast.Attribute(value=base, attr=name):
                 self._use(base, name)
@@ -119,6 +128,8 @@ class _Reader:
                 self._use(base, name)
             case ast.Call(func=ast.Name(id="len"), args=[base]):
                 self._use(base, "__len__")
+            case ast.Call(func=ast.Name(id=name), args=[base, *_]) if name in _ITERATING:
+                self._use(base, "__iter__")
             case ast.Subscript(value=base):
                 self._use(base, _ITEM_METHODS[type(node.ctx)])
             case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[base]):
@@ -131,6 +142,10 @@ class _Reader:
         attribute = self._mangle(name)
         if not (self._is_receiver(base) and attribute in fields_of(self._reach.cls)):
             self._reach.add(self._search_order(base), attribute, name)
+
+    def _is_member(self, node: ast.Name) -> bool:
+        """Whether a plain name means a member, as it can in a constant, a decorator or a default."""
+        return node not in self._in_function and self._mangle(node.id) in self._visible_members
 
     def _is_receiver(self, node: ast.expr) -> bool:
         return isinstance(node, ast.Name) and node.id in self._receivers
@@ -159,7 +174,7 @@ class _Reader:
     def _value_of(self, node: ast.AST) -> object:
         """Return what a dotted name means, as far as modules and our classes tell; otherwise None."""
         match node:
-            case ast.Name(id=name) if node not in self._in_function and name in vars(self._owner):
+            case ast.Name(id=name) if self._is_member(node):
                 return self._attribute_in([self._owner], name)
             case ast.Name(id=name) if name not in self._locals:
                 return self._scope.get(name)
@@ -185,6 +200,16 @@ class _Reader:
 
 def _owner_of(classes: Sequence[type], attribute: str) -> type | None:
     return next((cls for cls in classes if attribute in vars(cls)), None)
+
+
+def _variables(tree: ast.AST) -> Iterator[str]:
+    """Yield the names that a tree binds as parameters, by assignment or by import."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.arg(arg=name) | ast.Name(id=name, ctx=ast.Store()):
+                yield name
+            case ast.alias():
+                yield node.asname or node.name.partition(".")[0]
 
 
 def _body_nodes(function: ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda) -> list[ast.AST]:

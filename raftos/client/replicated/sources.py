@@ -29,6 +29,8 @@ class Definition(NamedTuple):
 
     node: ast.stmt
     scope: dict[str, Any]
+    visible_members: frozenset[str]
+    """The attributes that the class body has by this statement. They hide the outer names."""
 
 
 class _Location(NamedTuple):
@@ -68,7 +70,16 @@ class ClassSource:
         if is_wrapper or (in_body and code.co_name == "<lambda>"):
             return in_body
         assignments = [each for each in in_body if isinstance(each.node, ast.Assign | ast.AnnAssign)]
-        return [*assignments, Definition(self._find_function(code), _scope_of(function))]
+        definition = Definition(self._find_function(code), _scope_of(function), self._visible_to(code))
+        return [*assignments, definition]
+
+    def _visible_to(self, code: CodeType) -> frozenset[str]:
+        """Return the attributes that a function's decorators and defaults can name."""
+        if self._is_in_body(code):
+            for each in self._body:
+                if code.co_firstlineno <= (each.node.end_lineno or 0):
+                    return each.visible_members
+        return frozenset()
 
     def _is_in_body(self, code: CodeType) -> bool:
         return code.co_qualname.split(".")[-2:-1] == [self._name]
@@ -85,14 +96,21 @@ class ClassSource:
 
     @functools.cached_property
     def _body(self) -> list[Definition]:
-        if self._location is None:  # No class statement made it.
-            return []
+        if self._location is None:  # No class statement made it, as when it was pickled by value.
+            raise MissingSource(self._name)
         filename, line, scope = self._location
         classes = [node for node in _definitions_in(self._texts[filename]) if isinstance(node, ast.ClassDef)]
         matches = [node for node in classes if node.name == self._name and (not line or line in _lines(node))]
         if not matches:
             raise MissingSource(self._name)
-        return [Definition(statement, scope) for node in matches for statement in node.body]
+        bound = {each: set(map(self.mangle, _bound_names(each))) for node in matches for each in node.body}
+        members = frozenset(vars(self._cls))
+        later = members & set().union(*bound.values())
+        definitions = []
+        for statement, names in bound.items():
+            later -= names
+            definitions.append(Definition(statement, scope, members - later))
+        return definitions
 
 
 _sources: dict[type, ClassSource] = {}
@@ -192,14 +210,28 @@ def _lines(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> range
 
 
 def _bound_names(node: ast.AST) -> Iterator[str]:
-    """Yield the names that a statement of a class body assigns, or assigns an item of."""
+    """Yield the names that a statement of a class body assigns, or whose values it modifies."""
     match node:
         case ast.FunctionDef() | ast.AsyncFunctionDef():
             yield node.name
-        case ast.Name(id=name, ctx=ast.Store()) | ast.Subscript(value=ast.Name(id=name), ctx=ast.Store()):
-            yield name
+            for decorator in node.decorator_list:
+                called = decorator.func if isinstance(decorator, ast.Call) else decorator
+                if isinstance(called, ast.Attribute) and called.attr == "register":  # Single dispatch.
+                    yield from _root_name(called)
+        case ast.Name(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
+            yield from _root_name(node)
+        case ast.Expr(value=ast.Call(func=ast.Attribute() as method)):
+            yield from _root_name(method)
         case ast.ClassDef() | ast.Lambda() | ast.comprehension() | ast.AnnAssign(value=None):
             pass
         case _:
             for child in ast.iter_child_nodes(node):
                 yield from _bound_names(child)
+
+
+def _root_name(node: ast.expr) -> Iterator[str]:
+    """Yield the name with which an expression such as `rates["eu"].update` begins, if there is one."""
+    while isinstance(node, ast.Attribute | ast.Subscript):
+        node = node.value
+    if isinstance(node, ast.Name):
+        yield node.id

@@ -80,6 +80,36 @@ class Shop(Limits, Mixin, Base):
     def unused(self): return 904
 """
 
+INDIRECT_WAYS = """
+import functools
+import http
+from typing import ClassVar
+import raftos
+
+class Shop(raftos.Replicated):
+    RATES: ClassVar[dict] = {"eu": {}}
+    RATES.update(us=101)
+    RATES["eu"]["de"] = 102
+    BY_ALIAS = 103
+    # earlier query
+    LIMIT = max(price for price in (1, http.HTTPStatus.OK))
+
+    @functools.singledispatchmethod
+    def handle(self, event): return 104
+    @handle.register
+    def _(self, event: int): return 105
+    @handle.register(str)
+    def _(self, event): return 106
+    def __iter__(self): yield 107
+
+    @raftos.command
+    def run(self, count: int = min(1, 2)) -> None:
+        from uuid import SafeUUID
+        cls = type(self)
+        return self.RATES, cls.BY_ALIAS, self.LIMIT, self.handle(count), sorted(self), SafeUUID.safe
+    # later query
+"""
+
 ALL_SYNTAX = r"""
 import raftos
 
@@ -143,6 +173,31 @@ def test_covers_exactly_what_commands_reach(checksum):
     numbers = [*range(101, 121), *range(900, 905)]
     covered = [each for each in numbers if checksum(edited(str(each), "7", WAYS_TO_REACH)) != original]
     assert covered == list(range(101, 121))
+
+
+@pytest.mark.parametrize("number", range(101, 108))
+def test_covers_what_commands_reach_indirectly(checksum, number):
+    assert checksum(edited(str(number), "7", INDIRECT_WAYS)) != checksum(INDIRECT_WAYS)
+
+
+@pytest.mark.parametrize(
+    ("place", "name"), [("earlier", "price"), ("later", "max"), ("later", "min"), ("later", "http")]
+)
+def test_new_query_can_have_a_name_that_the_class_body_uses(checksum, place, name):
+    query = f"@raftos.query\n    def {name}(self): return 0"
+    assert checksum(edited(f"# {place} query", query, INDIRECT_WAYS)) == checksum(INDIRECT_WAYS)
+
+
+def test_module_can_import_what_a_command_imports(checksum):
+    assert checksum("from uuid import SafeUUID" + INDIRECT_WAYS) == checksum(INDIRECT_WAYS)
+
+
+def test_class_that_was_pickled_by_value_is_not_checked(tmp_path, caplog):
+    # Cloudpickle rebuilds a class of `__main__` in this way.
+    rebuilt = type("Rebuilt", (load(tmp_path, INDIRECT_WAYS),), {})
+    rebuilt.LIMIT = 5
+    assert schema_of(rebuilt).checksum is None
+    assert "changes to the code of Rebuilt are not detected" in caplog.text
 
 
 @pytest.mark.parametrize("name", ["Shop", "Base", "Mixin", "Limits", "Receipt"])
