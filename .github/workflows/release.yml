@@ -36,6 +36,7 @@ jobs:
       - uses: azure/setup-helm@v4
       - run: tools/release wheel
       - run: tools/release chart
+      - run: tools/release collection
       - uses: actions/upload-artifact@v4
         with:
           name: packages

@@ -35,6 +35,8 @@ jobs:
         run: |
           command=$(grep '/tox$' README.md)
           bash -c "$command"
+      - name: ansible-lint
+        run: .venv/bin/tox -e ansible
       # Root gives each test worker its own network namespace.
       - name: The newest release's programs and data, and the slow tests
         run: sudo CI=true .tox/whole/bin/python -m tests.nightly release imports slow

@@ -117,6 +117,7 @@ def release(tmp_path_factory, kept, registry):
         made = Release(engine, *registry)
         made.run("wheel")
         made.run("chart")
+        made.run("collection")
         engine.import_base()
         made.run("image", "--build-arg=BASE=localhost/base", "--layers=false", *engine.build_options())
         assert "is missing" in made.error("push")

@@ -1,0 +1,95 @@
+"""Collects a host's facts, and changes nothing."""
+
+import os
+import sys
+import time
+from dataclasses import asdict
+from pathlib import Path
+
+from .backups import BACKUP_FILES, has_timer
+from .builds import installed_builds
+from .client import fetch_status, find_program
+from .model import BOOTSTRAP_FILE, REQUEST_FILE, STAMP, Daemon, Data, Facts, Json
+from .mounts import is_locked, is_unmounted, is_volatile
+from .system import POLL_S, read_text
+from .unit import Unit, read_environment, read_json
+
+STATUS_ATTEMPTS = 3
+"""Enough to outlast an election, and to see a daemon crash again."""
+
+
+def inspect() -> Json:
+    member = Unit("member")
+    has_config = (member.folder / "member.json").exists()
+    facts = Facts(
+        python=f"{sys.version_info.major}.{sys.version_info.minor}",
+        member=_inspect_daemon(member),
+        agent=_inspect_daemon(Unit("agent")),
+        builds=installed_builds(),
+        secrets=(read_text(member.secret_file) or "").lower().split(),
+        has_unloaded_secrets=member.has_unloaded_secrets(),
+        is_from_init=has_config and not (member.folder / "seat.json").exists(),
+        may_bootstrap=Path(BOOTSTRAP_FILE).exists(),
+        unfinished_request=read_text(REQUEST_FILE),
+        backup_files={path: text for path in BACKUP_FILES if (text := read_text(path))},
+        has_backup_timer=has_timer(),
+    )
+    if member.pid and has_config and find_program():
+        facts.status = _settled_status()
+        if Unit("member").pid != member.pid:
+            facts.member.running = None
+    return {"facts": asdict(facts)}
+
+
+def _settled_status() -> Json | None:
+    for _ in range(STATUS_ATTEMPTS):
+        status = fetch_status()
+        if status and status["leader"]:
+            break
+        time.sleep(POLL_S)
+    return status
+
+
+def _inspect_daemon(unit: Unit) -> Daemon:
+    config = unit.config()
+    key_source = read_json(unit.folder / "data.keyring").get("source")
+    key_file = unit.variables.get("RAFTOS_ENCRYPTION_KEY_FILE") or (key_source or {}).get("file")
+    key_files = filter(None, (key_file, unit.variables.get("RAFTOS_SECRET_FILE")))
+    return Daemon(
+        data=data_state(unit.folder, is_member=unit.kind == "member"),
+        folder=str(unit.folder),
+        node_id=config.get("member_id"),
+        name=config.get("name"),
+        address=(config.get("advertised_endpoint") or "").removeprefix("https://") or None,
+        cluster=config.get("cluster"),
+        cluster_id=config.get("cluster_id"),
+        is_masked=unit.properties["LoadState"] == "masked",
+        is_enabled=unit.properties.get("UnitFileState") == "enabled",
+        drop_in=read_text(unit.drop_in_file),
+        settings=unit.settings,
+        adopted=read_environment(unit.adopted_file) if STAMP in unit.settings else unit.settings,
+        running=unit.running_variables(),
+        key_source=key_source,
+        volatile_keys=[each for each in key_files if is_volatile(Path(each))],
+    )
+
+
+def data_state(folder: Path, *, is_member: bool) -> Data:
+    data = folder / "data"
+    if is_unmounted(data):
+        return "unmounted"
+    if is_locked(folder):
+        return "locked"
+    has_config = os.path.lexists(folder / "member.json")
+    if not is_member:
+        return "present" if has_config else "empty"
+    if (folder / "rejoin").exists():
+        return "partial"
+    if (data / "removed.json").exists():
+        return "removed"
+    if has_config:
+        # The daemon unlocks its own encryption when it starts.
+        return "present" if (data / "journal").exists() or is_locked(data) else "partial"
+    if (folder / "restore.json").exists():
+        return "empty"  # The daemon discards a half-restored state.
+    return "partial" if data.exists() and any(data.iterdir()) else "empty"

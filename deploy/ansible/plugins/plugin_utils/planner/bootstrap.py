@@ -1,0 +1,71 @@
+"""Decides whether a cluster may be created or restored, and how."""
+
+from ...module_utils.model import Failure, Json
+from .specs import seeds_of
+from .survey import Survey
+from .types import GUIDE, Request, Saved
+
+CREATE = "create"
+
+
+def requested(request: Request) -> str | None:
+    """Return `create`, the id of the backup to restore, or None."""
+    return CREATE if request.create else request.restore
+
+
+def _option(request: str | None) -> str:
+    return "`-e raftos_create=true`" if request == CREATE else f"`-e raftos_restore={request}`"
+
+
+def must_bootstrap(survey: Survey) -> bool:
+    """Whether this run forms the cluster. Raises Failure if the request does not fit the hosts."""
+    wanted = requested(survey.request)
+    used = {host: facts for host, facts in survey.members.items() if facts.member.data != "empty"}
+    unfinished = {facts.unfinished_request for facts in used.values()} - {None}
+    is_forming = all(facts.may_bootstrap for facts in used.values())
+    if wanted is None:
+        if unfinished and is_forming:
+            raise Failure(f"a run with {_option(unfinished.pop())} was interrupted; repeat it")
+        return False
+    if used and unfinished != {wanted}:
+        listed = ", ".join(f"{host} ({facts.member.data})" for host, facts in used.items())
+        raise Failure(
+            f"{_option(wanted)} needs empty members, but found data on {listed}; omit it, or see {GUIDE}"
+        )
+    if not is_forming:
+        return False
+    for host in survey.request.members:
+        if host not in survey.selected("member"):
+            reason = survey.exclusion(host, "member") or "outside --limit"
+            raise Failure(f"{_option(wanted)} needs every member, but {host} is {reason}")
+    return True
+
+
+def initial_secret(survey: Survey, saved: Saved) -> str:
+    if saved.new_secret:
+        raise Failure(
+            "a rotation was not finished; in raftos_credentials_dir, keep the secret that the clients use as "
+            "`secret`, and move `secret.new` away"
+        )
+    if saved.secret:
+        return saved.secret
+    if survey.request.restore:
+        raise Failure("a restore needs the cluster's latest secret, as `secret` in raftos_credentials_dir")
+    return next(iter(survey.secrets()), saved.unused_secret)
+
+
+def permission(survey: Survey, host: str) -> Json:
+    """Return the arguments of `bootstrap_member` that let one member form the cluster."""
+    request = survey.request
+    variables = {"RAFTOS_BOOTSTRAP": "true"}
+    backup_dir = None
+    if request.restore and request.backup:
+        # The first seed reads the backup.
+        seeds = dict.fromkeys([survey.address(request.backup.host), *seeds_of(survey)])
+        variables["RAFTOS_SEEDS"] = ",".join(seeds)
+        variables["RAFTOS_RESTORE_FROM"] = request.backup.target
+        variables["RAFTOS_RESTORE_ID"] = request.restore
+        if host == request.backup.host:
+            variables |= request.backup.environment
+            backup_dir = request.backup.target if request.backup.target.startswith("/") else None
+    return {"request": requested(request), "variables": variables, "backup_dir": backup_dir}

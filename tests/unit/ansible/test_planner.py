@@ -1,0 +1,254 @@
+"""The planner's decisions. Each case starts from the healthy cluster of `Fleet`."""
+
+import pytest
+
+from deploy.ansible.plugins.module_utils.model import Failure
+from tests.unit.ansible.fleet import Fleet
+
+DISRUPTIVE = {
+    "bootstrap_member": "bootstrap",
+    "start_member": "start",
+    "restart_member": "restart",
+    "restart_agent": "restart",
+    "change_secrets": "rotate",
+    "reboot": "reboot",
+    "mask": "mask",
+    "drain": "drain via",
+    "remove_node": "remove via",
+    "enable_level": "enable via",
+}
+ROLLING = "restart db2; restart db3; restart db1"
+ROUND = "rotate db2; rotate db3; rotate db1"
+FORMED = "bootstrap db1 db2 db3; restart w1 w2"
+BACKUP_ID = "20261230-060107-7164"
+RESTORE = f"backup db2; request restore {BACKUP_ID}"
+HALF_CREATED = "wipe db2 db3; unfinished db1 create; flag db1 may_bootstrap"
+TWO_MEMBERS = "expel db3; unlist db3"
+ROTATING = "save new_secret new"
+RETIRING = f"{ROTATING}; secrets new,old; request retire_old_secret"
+
+COMPLETE = [
+    ("site", "new; request create", FORMED),
+    ("site", f"{HALF_CREATED}; request create", FORMED),
+    ("site", "unfinished db1 create; request create", "restart w1 w2"),
+    ("site", f"wipe db1 db2 db3; {RESTORE}", FORMED),
+    ("site", "request create false", ""),
+    ("site", "upgrade", f"{ROLLING}; restart w1 w2"),
+    ("site", "upgrade; request agent_batch_size 1", f"{ROLLING}; restart w1; restart w2"),
+    ("site", "upgrade; limit db3", "restart db3"),
+    ("site", "upgrade; settle; request enable_level", "enable via db1"),
+    ("site", "upgrade; stop db3", "start db3; restart db2; restart db1; restart w1 w2"),
+    ("site", "set db2 log_level debug", "restart db2"),
+    ("site", "set db2 log_level debug; edit db2", "restart db2"),
+    ("site", "set db2 log_level debug; settle; set db2 log_level", "restart db2"),
+    ("site", "set db2 log_level debug; hang db2", "start db2"),
+    ("site", "hang db2", ""),
+    ("site", "edit db2", ""),
+    ("site", "edit db2; restart db2", "restart db2"),
+    ("site", "stop db1 db2 db3", "start db1 db2 db3"),
+    ("site", "stop db1 db2 db3; add db4 db5 db6", "start db1 db2 db3; start db4 db5 db6"),
+    ("site", "add db4 w3", "start db4; restart w3"),
+    ("site", "wipe db1 w1", "start db1; restart w1"),
+    ("site", "grow db4 db5; wipe db1 db2", "start db1 db2"),
+    ("site", "unplug db3; add db4; limit db4", "start db4"),
+    ("site", "mask db3; mask w1", ""),
+    ("site", "data db3 removed; expel db3", ""),
+    ("site", "stop db3; expel db3", ""),
+    ("site", "unlist db3; set db2 log_level debug", "restart db2"),
+    ("site", f"{TWO_MEMBERS}; set db2 log_level debug; request allow_downtime", "restart db2"),
+    ("site", "secrets new,old; wipe db3", "start db3"),
+    ("site", "save cluster_id before-restore", ""),
+    ("reboot", "", "reboot w1; reboot w2; reboot db2; reboot db3; reboot db1"),
+    ("reboot", "unplug db3; limit w1", "reboot w1"),
+    ("reboot", "encrypt db2; limit db2; request allow_key_loss", "reboot db2"),
+    ("remove", "request remove db1", "remove via db2; mask db1"),
+    ("remove", "unplug db3; unlist db3; request remove db3", "remove via db1"),
+    ("remove", "stop db3; expel db3; request remove db3", "mask db3"),
+    ("remove", "mask db3; expel db3; request remove db3", ""),
+    ("remove", "request remove w1", "drain via db1; mask w1; remove via db1"),
+    ("remove", "request remove w1; request force", "mask w1; remove via db1"),
+    ("rotate_secret", "", f"{ROUND}; {ROUND}"),
+    ("rotate_secret", f"{ROTATING}; secrets old,new db2 db3", f"rotate db1; {ROUND}"),
+    ("rotate_secret", f"{ROTATING}; secrets new,old", ""),
+    ("rotate_secret", f"{ROTATING}; secrets new,old; flag db1 has_unloaded_secrets", "rotate db1"),
+    ("rotate_secret", RETIRING, ROUND),
+    ("rotate_secret", f"{RETIRING}; secrets new db2 db3", "rotate db1"),
+    ("rotate_secret", "request retire_old_secret", ""),
+]
+PARTIAL = [
+    ("site", "unplug db3; add db4", "start db4", "db3 is unreachable"),
+    ("site", "upgrade; unplug db3; limit db2", "", "db3 is unreachable"),
+    ("site", "upgrade; lose_ssh db3", "", "db3 is unreachable"),
+    ("site", "upgrade; stop db3; limit db2", "", "db3 is stopped"),
+    ("site", "upgrade; mask db3; request enable_level", "", "db3 is masked"),
+    ("site", "upgrade; stop db3; unlist db3", "", "db3 is down"),
+    ("site", "upgrade; unplug w1", f"{ROLLING}; restart w2", "w1 is unreachable"),
+    ("site", "data db3 unmounted", "", "db3 is unmounted"),
+    ("site", "upgrade; secrets old,new db2; stop db3", "start db3", "rotation"),
+    ("site", "secrets old,new; add db4", "", "rotation"),
+    ("reboot", "unplug w1; limit w1 w2", "reboot w2", "w1 was not rebooted"),
+]
+REJECTED = [
+    ("site", "new", "raftos_create"),
+    ("site", "request create", "needs empty members"),
+    ("site", RESTORE, "needs empty members"),
+    ("site", "new; request create; unplug db3", "db3 is unreachable"),
+    ("site", "new; request create; limit db1 db2", "db3 is outside --limit"),
+    ("site", "new; request create; data db3 unmounted", "needs empty members"),
+    ("site", "new; request create; data db3 locked", "needs empty members"),
+    ("site", "new; request create; data db3 partial", "needs empty members"),
+    ("site", "wipe db1 db2 db3; request create", "another cluster"),
+    ("site", "save secret other; save cluster_id c2", "another cluster"),
+    ("site", HALF_CREATED, "interrupted"),
+    ("site", f"{HALF_CREATED}; {RESTORE}", "needs empty members"),
+    ("site", f"new; {RESTORE}", "latest secret"),
+    ("site", f"wipe db1 db2 db3; {ROTATING}; {RESTORE}", "secret.new"),
+    ("site", "wipe db1 db2", "disaster-recovery.md"),
+    ("site", "wipe db1 db2; stop db3", "disaster-recovery.md"),
+    ("site", "wipe db1 db2; unfinished db3 create; request create", "disaster-recovery.md"),
+    ("site", "grow db4 db5; wipe db1 db2 db3; limit db1", "disaster-recovery.md"),
+    ("site", "grow db4; wipe db1 db2", "disaster-recovery.md"),
+    ("site", "foreign db3; limit w1", "different cluster ids"),
+    ("site", "flag db1 is_from_init", "cannot be adopted"),
+    ("site", "upgrade 10", "level 11"),
+    ("site", "set db2 name other", "change the name"),
+    ("site", "set w1 name other", "change the name"),
+    ("site", "set db2 cluster other", "change the cluster name"),
+    ("site", "add db4; set db4 name db1", "both named db1"),
+    ("site", "move db2", "change the address"),
+    ("site", "wipe db2; move db2", "change the address"),
+    ("site", "set db2 listen :5001", "change the port"),
+    ("site", "set db2 encryption_key_file /key", "change the encryption"),
+    ("site", "encrypt db2; set db2 encryption_key_file", "change the encryption"),
+    ("site", "stop db1; secrets retired db1", "never replaced"),
+    ("site", f"{TWO_MEMBERS}; upgrade", "raftos_allow_downtime"),
+    ("site", "request create maybe", "true or false"),
+    ("site", "request force", "does not apply"),
+    ("site", "request timeout_s 0", "at least 1"),
+    ("site", f"request restore {BACKUP_ID}", "needs raftos_backup"),
+    ("site", "backup w1", "raftos_members"),
+    ("site", "set db1 bootstrap true", "cannot set"),
+    ("site", "set db1 RAFTOS_DATA_DIR /other", "cannot set"),
+    ("reboot", "unplug db3; limit db2", "db3 is unreachable"),
+    ("reboot", TWO_MEMBERS, "raftos_allow_downtime"),
+    ("reboot", "encrypt w1", "raftos_allow_key_loss"),
+    ("remove", "", "raftos_remove"),
+    ("remove", "request remove typo", "neither in the inventory nor in the cluster"),
+    ("remove", "unplug db3; request remove db2", "db3 is unreachable"),
+    ("rotate_secret", "stop db3", "db3 is stopped"),
+    ("rotate_secret", "limit db1 db2", "every member"),
+    ("rotate_secret", "unlist db3", "every member"),
+    ("rotate_secret", TWO_MEMBERS, "raftos_allow_downtime"),
+    ("rotate_secret", "secrets old,other", "started elsewhere"),
+    ("rotate_secret", f"{ROTATING}; secrets old,other", "fits no round"),
+    ("rotate_secret", f"{RETIRING}; secrets old,new db1", "round 2 is not finished"),
+]
+ORDERS = [
+    ("site", "upgrade; stop db3", "install validate start_member await_daemon restart_member prune_builds"),
+    (
+        "site",
+        "new; request create",
+        "save_secret bootstrap_member forbid_bootstrap restart_agent finish_request",
+    ),
+    ("site", f"wipe db1 db2 db3; {RESTORE}", "await_restore forbid_bootstrap back_up install_timer"),
+    ("reboot", "limit db2", "await_members reboot await_daemon"),
+    ("rotate_secret", "", "begin_rotation change_secrets"),
+    (
+        "rotate_secret",
+        f"{RETIRING}; backup db1",
+        "await_old_secret_unused change_secrets run_command back_up finish_rotation",
+    ),
+]
+
+
+def disruptions(plan):
+    stages = [stage for stage in plan.stages if stage.action in DISRUPTIVE]
+    return "; ".join(" ".join([DISRUPTIVE[stage.action], *stage.arguments]) for stage in stages)
+
+
+def arguments_of(plan, action):
+    return next(stage.arguments for stage in plan.stages if stage.action == action)
+
+
+@pytest.mark.parametrize(("playbook", "history", "expected"), COMPLETE)
+def test_complete_plan(playbook, history, expected):
+    plan = Fleet(history).plan(playbook)
+    assert disruptions(plan) == expected
+    assert plan.omissions == []
+
+
+@pytest.mark.parametrize(("playbook", "history", "expected", "cause"), PARTIAL)
+def test_plan_does_what_is_safe_and_reports_the_rest(playbook, history, expected, cause):
+    plan = Fleet(history).plan(playbook)
+    assert disruptions(plan) == expected
+    assert cause in plan.omissions[0]
+
+
+@pytest.mark.parametrize(("playbook", "history", "cause"), REJECTED)
+def test_rejected_run(playbook, history, cause):
+    fleet = Fleet(history)
+    with pytest.raises(Failure, match=cause):
+        fleet.plan(playbook)
+
+
+@pytest.mark.parametrize(("playbook", "history", "order"), ORDERS)
+def test_order_of_stages(playbook, history, order):
+    actions = [stage.action for stage in Fleet(history).plan(playbook).stages]
+    positions = [actions.index(action) for action in order.split()]
+    assert positions == sorted(positions)
+
+
+@pytest.mark.parametrize(
+    ("history", "note"),
+    [
+        ("mask db3", "db3 is masked"),
+        ("expel db3", "db3 is removed"),
+        ("unlist db3; settle", "db3 is missing from the inventory"),
+        ("upgrade; settle", "raftos_enable_level"),
+        (f"{ROTATING}; secrets new", "rotate_secret"),
+    ],
+)
+def test_site_only_reports(history, note):
+    plan = Fleet(history).plan()
+    assert plan.stages == []
+    assert note in plan.notes[0]
+
+
+def test_request_in_the_inventory_is_rejected():
+    fleet = Fleet("new")
+    fleet.inventory["db2"]["raftos_create"] = True
+    with pytest.raises(Failure, match="delete it from the inventory"):
+        fleet.plan()
+
+
+@pytest.mark.parametrize("secrets", ["newer", "old,new", "new,old"])
+def test_wiped_member_gets_the_running_secrets_instead_of_the_saved_one(secrets):
+    plan = Fleet(f"secrets {secrets}; wipe db1").plan()
+    assert arguments_of(plan, "start_member")["db1"]["spec"]["secrets"] == secrets.split(",")
+
+
+def test_restart_waits_for_a_member_that_joins_in_the_same_run():
+    plan = Fleet("add db4; upgrade").plan()
+    assert arguments_of(plan, "restart_member")["db2"]["names"] == ["db1", "db2", "db3", "db4"]
+
+
+def test_only_the_backup_host_reads_the_backup():
+    members = arguments_of(Fleet(f"wipe db1 db2 db3; {RESTORE}").plan(), "bootstrap_member")
+    assert {each["variables"]["RAFTOS_SEEDS"] for each in members.values()} == {"db2:4001,db1:4001,db3:4001"}
+    assert [host for host, each in members.items() if "KEY" in each["variables"]] == ["db2"]
+
+
+def test_removal_is_not_forced_by_default():
+    plan = Fleet("unplug db3; request remove db3").plan("remove")
+    assert arguments_of(plan, "remove_node")["db1"]["force"] is False
+
+
+def test_adoption_keeps_the_settings_that_the_inventory_does_not_name():
+    fleet = Fleet("set db2 labels")
+    recipe = {"RAFTOS_REMOVE_DEAD_VOTERS": "true", "RAFTOS_LOG_LEVEL": "debug", "RAFTOS_LABELS": "a=b"}
+    daemon = fleet.daemon("db2")
+    daemon.settings = daemon.adopted = daemon.running = recipe
+    settings = arguments_of(fleet.plan(), "restart_member")["db2"]["spec"]["settings"]
+    assert settings.keys() & recipe.keys() == {"RAFTOS_LOG_LEVEL"}
+    assert settings["RAFTOS_BOOTSTRAP"] == "false"
+    assert settings["RAFTOS_HOLD_LEVEL"] == "true"
