@@ -14,7 +14,7 @@ from ..plugin_utils.planner.maintenance import plan_reboot, plan_removal
 from ..plugin_utils.planner.rotation import plan_rotation
 from ..plugin_utils.planner.site import plan_site
 from ..plugin_utils.planner.survey import Survey
-from ..plugin_utils.planner.types import CONTROLLER, Plan, Request, Stage
+from ..plugin_utils.planner.types import CONTROLLER, GUIDE, Plan, Request, Stage
 from ..plugin_utils.variables import NAMES, Variables, read_request
 
 
@@ -34,6 +34,7 @@ class ActionModule(ActionBase):
             extra = self._task.get_variable_manager().extra_vars
             request = read_request(playbook, members, agents, selected, extra)
             if self._task.args["phase"] == "inspection":
+                self._warn_of_unknown_variables(task_vars, selected)
                 plan = _plan_inspection(request)
             else:
                 plan = self._plan_changes(playbook, request, next(iter(members.values())))
@@ -47,6 +48,11 @@ class ActionModule(ActionBase):
             "omissions": plan.omissions,
             "timeout_s": request.timeout_s,
         }
+
+    def _warn_of_unknown_variables(self, task_vars: Json, hosts: list[str]) -> None:
+        names = {name for host in hosts for name in task_vars["hostvars"][host] if name.startswith("raftos_")}
+        for name in sorted(names.difference(NAMES)):
+            self._display.warning(f"{name} is not a variable of raftos.cluster; see {GUIDE}#variables")
 
     def _plan_changes(self, playbook: str, request: Request, variables: Variables) -> Plan:
         found = {host: workspace.load(f"facts {host}") for host in request.members | request.agents}

@@ -100,7 +100,10 @@ def bootstrap_member(spec: Json, request: str, variables: Environment, backup_di
     write_file(REQUEST_FILE, request)
     write_file(BOOTSTRAP_FILE, format_environment(variables))
     configure([spec])
-    run("systemctl", "restart", "raftos.service")
+    running = Unit("member").running_variables() or {}
+    is_started = (spec["settings"] | variables).items() <= running.items()  # By an interrupted run.
+    if not (is_started and Unit("member").config()):
+        run("systemctl", "restart", "raftos.service")
 
 
 def forbid_bootstrap() -> None:
