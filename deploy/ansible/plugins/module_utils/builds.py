@@ -42,13 +42,15 @@ def install(build: str, archive: str) -> None:
         run(*apt, "update", environment=unattended)
         run(*apt, "install", *PACKAGES, environment=unattended)
     target = BUILDS / build
-    run(sys.executable, "-m", "venv", "--clear", target)
+    # All members install together, while they serve.
+    run("nice", sys.executable, "-m", "venv", "--clear", target)
     with TemporaryDirectory(dir=target) as scratch, zipfile.ZipFile(archive) as files:
         files.extractall(scratch)
         (wheel,) = Path(scratch).glob("raftos_cluster-*.whl")
         pins = Path(scratch, "constraints.txt")
         options = [f"--constraint={pins}"] if pins.exists() else ["--no-index", f"--find-links={scratch}"]
         run(
+            "nice",
             target / "bin/pip",
             "install",
             "--no-input",
