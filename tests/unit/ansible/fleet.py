@@ -106,6 +106,10 @@ class Fleet:
         for host in hosts:
             del self.inventory[host]
 
+    def alias(self, host, alias):
+        self.inventory[alias] = self.inventory.pop(host)
+        self.facts[alias] = self.facts.pop(host)
+
     def limit(self, *hosts):
         self.selected = list(hosts)
 

@@ -83,6 +83,12 @@ def test_replaced_secret_is_kept_and_private(tmp_path, is_rotation):
     assert {file.stat().st_mode & 0o777 for file in directory.iterdir()} == {0o600}
 
 
+def test_git_ignores_credentials_in_an_existing_directory(tmp_path):
+    (tmp_path / ".gitignore").write_text("own")
+    Credentials(tmp_path, str).save_login("token", "c1")
+    assert {"own", "/secret", "/admin-token"} <= set((tmp_path / ".gitignore").read_text().split())
+
+
 def test_saved_secret_may_have_a_bom_but_not_two_lines(tmp_path):
     (tmp_path / "secret").write_text(f"\ufeff{OLD.upper()}\r\n\r\n")
     assert Credentials(tmp_path, str).load().secret == OLD

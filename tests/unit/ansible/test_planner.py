@@ -135,6 +135,11 @@ REJECTED = [
     ("remove", "", "raftos_remove"),
     ("remove", "request remove typo", "neither in the inventory nor in the cluster"),
     ("remove", "unplug db3; request remove db2", "db3 is unreachable"),
+    ("remove", "stop db2; request remove db3; request force", "db2 is stopped"),
+    ("remove", "alias db3 db3.example; request remove db3", "inventory name"),
+    ("remove", "alias db3 dbx; hang db3; lose_ssh dbx; request remove dbx", "ran one of db3"),
+    ("site", "stop db1 db2 db3; secrets stale db1", "secret file on db1"),
+    ("site", "unlist db3; add db3.example", "still runs"),
     ("rotate_secret", "stop db3", "db3 is stopped"),
     ("rotate_secret", "limit db1 db2", "every member"),
     ("rotate_secret", "unlist db3", "every member"),
@@ -236,6 +241,18 @@ def test_only_the_backup_host_reads_the_backup():
     members = arguments_of(Fleet(f"wipe db1 db2 db3; {RESTORE}").plan(), "bootstrap_member")
     assert {each["variables"]["RAFTOS_SEEDS"] for each in members.values()} == {"db2:4001,db1:4001,db3:4001"}
     assert [host for host, each in members.items() if "KEY" in each["variables"]] == ["db2"]
+
+
+def test_secret_of_stopped_members_is_not_saved():
+    assert Fleet("stop db1 db2 db3; secrets stale; limit w1").plan().stages == []
+
+
+@pytest.mark.parametrize("passphrase", [None, 83, True, ""])
+def test_passphrase_must_be_text(passphrase):
+    fleet = Fleet("backup db1")
+    fleet.extra["raftos_backup"]["environment"] = {"RAFTOS_BACKUP_PASSPHRASE": passphrase}
+    with pytest.raises(Failure, match="in quotes"):
+        fleet.plan()
 
 
 def test_removal_is_not_forced_by_default():

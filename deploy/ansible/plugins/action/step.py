@@ -22,7 +22,7 @@ class ActionModule(ActionBase):
         stage = Stage(**workspace.load(f"stage {self._task.args['stage']}"))
         try:
             if CONTROLLER in stage.arguments:
-                getattr(self._credentials(), stage.action)(**stage.arguments[CONTROLLER])
+                self._change_credentials(stage.action, stage.arguments[CONTROLLER])
             elif stage.action == "inspect":
                 self._inspect(host, task_vars)
             else:
@@ -32,8 +32,12 @@ class ActionModule(ActionBase):
             return {"failed": True, "msg": f"{host}: {error}"}
         return {"changed": stage.is_change}
 
-    def _credentials(self) -> Credentials:
-        return Credentials(Path(workspace.load("credentials")), self._loader.get_real_file)
+    def _change_credentials(self, action: str, arguments: Json) -> None:
+        credentials = Credentials(Path(workspace.load("credentials")), self._loader.get_real_file)
+        encrypted = credentials.encrypted_files()
+        getattr(credentials, action)(**arguments)
+        for file in encrypted - credentials.encrypted_files():
+            self._display.warning(f"{file} was replaced, and is plaintext now; run `ansible-vault encrypt`")
 
     def _inspect(self, host: str, task_vars: Json) -> None:
         try:
@@ -53,7 +57,7 @@ class ActionModule(ActionBase):
         for agent, token in reply.get("join_tokens", {}).items():
             workspace.store(f"token {agent}", token)
         if "login" in reply:
-            self._credentials().save_login(**reply["login"])
+            self._change_credentials("save_login", reply["login"])
         for warning in reply.get("warnings", []):
             self._display.warning(warning)
 

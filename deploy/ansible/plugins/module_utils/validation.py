@@ -2,7 +2,6 @@
 
 import json
 import pwd
-import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -40,9 +39,9 @@ def validate(specs: list[Json], schedule: str | None) -> None:
         with TemporaryDirectory(dir="/run") as scratch:
             if unit.kind == "member":
                 _create_user()
-                shutil.chown(scratch, "raftos")
                 variables["RAFTOS_SECRET_FILE"] = f"{scratch}/secret"
                 write_file(f"{scratch}/secret", "\n".join(spec["secrets"]), owner="raftos")
+                Path(scratch).chmod(0o711)
             report = _check(unit, spec["build"], variables)
         from_inventory = spec["settings"].keys() - spec["adopted"].keys()
         unknown = [f"{name} is unknown" for name in report["unknown"] if name in from_inventory]

@@ -10,6 +10,8 @@ from ..module_utils.model import Failure
 from ..module_utils.system import read_text, rename, write_file
 from .planner.types import Saved
 
+IGNORED = ("/secret", "/secret.*", "/admin-token", "/.*.draft")
+
 
 class Credentials:
     """`decrypt` returns the path of a file's plaintext, which differs if ansible-vault has encrypted it."""
@@ -26,6 +28,10 @@ class Credentials:
             admin_token=self._read("admin-token"),
             cluster_id=self._read("cluster-id"),
         )
+
+    def encrypted_files(self) -> set[Path]:
+        files = (self._directory / "secret", self._directory / "admin-token")
+        return {file for file in files if (read_text(file) or "").startswith("$ANSIBLE_VAULT;")}
 
     def save_login(self, token: str, cluster_id: str) -> None:
         if self._read("admin-token") != token:
@@ -64,7 +70,8 @@ class Credentials:
         return (read_text(self._decrypt(str(file))) or "").strip()
 
     def _write(self, name: str, text: str) -> None:
-        if not self._directory.exists():
-            self._directory.mkdir(mode=0o700, parents=True)
-            write_file(self._directory / ".gitignore", "*\n")
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        ignored = (read_text(self._directory / ".gitignore") or "").splitlines()
+        ignored += [pattern for pattern in IGNORED if pattern not in ignored]
+        write_file(self._directory / ".gitignore", "\n".join(ignored) + "\n")
         write_file(self._directory / name, text + "\n")

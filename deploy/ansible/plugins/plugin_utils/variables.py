@@ -107,9 +107,6 @@ def _backup(value: Any, members: Collection[str]) -> Backup | None:
         raise Failure(f"raftos_backup has no key {min(unknown)}; see {GUIDE}#back-up")
     if str(given.get("host")) not in members:
         raise Failure("raftos_backup.host must be a host of the group raftos_members")
-    schedule = given.get("schedule", Backup.schedule)
-    if not isinstance(schedule, str):  # YAML reads 12:30 as a number.
-        raise Failure("raftos_backup.schedule must be text; put it in quotes")
     given.setdefault("keep", 7)
     counts = {key: _count(f"raftos_backup.{key}", given[key]) for key in RETENTION if key in given}
     environment = _mapping("raftos_backup.environment", given.get("environment"))
@@ -118,9 +115,9 @@ def _backup(value: Any, members: Collection[str]) -> Backup | None:
         target=_matching(
             "raftos_backup.target", given.get("target"), r"(/|s3://).+", "an absolute path or an s3:// URL"
         ),
-        schedule=_text("raftos_backup.schedule", schedule),
+        schedule=_literal("raftos_backup.schedule", given.get("schedule", Backup.schedule)),
         prune_options=tuple(f"--{key.replace('_', '-')}={count}" for key, count in counts.items()),
-        environment={name: _text(name, each) for name, each in environment.items()},
+        environment={name: _literal(name, each) for name, each in environment.items()},
     )
 
 
@@ -138,6 +135,12 @@ def _text(source: str, value: Any) -> str:
     if not text.isprintable():
         raise Failure(f"{source} must be one line of printable text")
     return text
+
+
+def _literal(source: str, value: Any) -> str:
+    if not (isinstance(value, str) and value):  # YAML reads 12:30 and 0123 as other numbers.
+        raise Failure(f"{source} must be text that is not empty; put it in quotes")
+    return _text(source, value)
 
 
 def _count(source: str, value: Any) -> int:

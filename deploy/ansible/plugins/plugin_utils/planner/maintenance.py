@@ -67,9 +67,17 @@ def plan_removal(survey: Survey) -> Plan:
     admin = [each for each in survey.running_members() if each != host][:1]
     if not (survey.leader and admin):
         raise Failure("a removal needs a leader and another running member; run raftos.cluster.site first")
-    nodes = {kind: survey.node(host, kind) for kind in KINDS}
+    nodes = {kind: _own_node(survey, host, kind) for kind in KINDS}
     if not (any(nodes.values()) or host in request.members or host in request.agents):
-        raise Failure(f"{host} is neither in the inventory nor in the cluster; see `raftos node ls`")
+        raise Failure(f"{host} is neither in the inventory nor in the cluster; give its inventory name")
+    for kind in KINDS:
+        is_unidentified = host in request.nodes(kind) and not (nodes[kind] or survey.daemon(host, kind).name)
+        candidates = ", ".join(each["name"] for each in survey.unlisted(kind))
+        if is_unidentified and candidates:
+            raise Failure(
+                f"the cluster has no {kind} named {survey.name(host, kind)}; if {host} ran one of "
+                f"{candidates}, set that `name` in its raftos_{kind}_settings"
+            )
     plan = Plan(notes=[f"after its removal, delete {host} from the inventory and run raftos.cluster.site"])
     _add_member_removal(plan, survey, host, admin)
     _add_agent_removal(plan, survey, host, admin)
@@ -85,7 +93,7 @@ def _add_member_removal(plan: Plan, survey: Survey, host: str, admin: list[str])
     request = survey.request
     if node := _own_node(survey, host, "member"):
         obstacles = survey.obstacles([host])
-        if obstacles and node["state"] == "alive" and not request.force:
+        if obstacles and node["state"] != "down":
             raise Failure(
                 f"{host} may not stop while {' and '.join(obstacles)}; start or remove that member first"
             )

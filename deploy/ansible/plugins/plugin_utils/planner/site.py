@@ -191,6 +191,8 @@ class _Site:
         plan.add("Forbid creating a cluster", "forbid_bootstrap", permitted)
         stopped = [host for host in started if survey.daemon(host, "member").data == "present"]
         joining = [host for host in started if host not in stopped]
+        for host in joining:
+            self._check_predecessor(host)
         plan.add_each("Start the stopped members", "start_member", self._start_arguments("member", stopped))
         plan.add_each("Join the new members", "start_member", self._start_arguments("member", joining))
         running = [host for host in survey.running_members() if host in self.specs["member"]]
@@ -202,6 +204,15 @@ class _Site:
             kind="member",
             timeout_s=self.timeout_s,
         )
+
+    def _check_predecessor(self, host: str) -> None:
+        node = self.survey.node(host, "member")
+        if node is None:
+            return
+        predecessor = f"the member {node['name']} at {node['endpoint']}"
+        if node["state"] == "alive" and self.survey.daemon(host, "member").running is None:
+            raise Failure(f"{host} is empty, but {predecessor} still runs; remove it, or set another `name`")
+        self.plan.notes.append(f"{host} replaces {predecessor}")
 
     def _form_cluster(self, hosts: list[str]) -> None:
         plan = self.plan
@@ -223,7 +234,8 @@ class _Site:
         is_unsaved = not (is_rotating or self.is_forming) and self.saved.secret != self.secrets[0]
         if is_rotating:
             self.plan.notes.append("a rotation is in progress; finish it with raftos.cluster.rotate_secret")
-        if is_unsaved:
+        # Only a cluster that works, or that this run has waited for, proves a secret.
+        if is_unsaved and (self.survey.leader or self.started["member"]):
             self.plan.add("Save the cluster secret", "save_secret", [CONTROLLER], secret=self.secrets[0])
         token = self.saved.admin_token
         if token is None or self.is_forming or self.saved.cluster_id != self.survey.cluster_id():

@@ -140,7 +140,8 @@ class Survey:
             facts = self.facts[host]
             has_data = facts.member.data == "present"
             is_accepted = bool(facts.status and facts.status["leader"])
-            return is_accepted, has_data, not facts.has_unloaded_secrets, len(facts.secrets)
+            accepting = sum(facts.secrets[0] in each.secrets for each in self.members.values())
+            return is_accepted, has_data, accepting, not facts.has_unloaded_secrets, len(facts.secrets)
 
         hosts = [host for host in self.managed("member") if self.facts[host].secrets]
         return self.facts[max(hosts, key=reliability)].secrets if hosts else []
