@@ -119,6 +119,12 @@ def test_repaired_backup_target_alerts_for_a_day(tmp_path):
     output(program("promtool", "prometheus"), "test", "rules", file)
 
 
+def test_every_rule_keeps_the_namespace():
+    for rule in rules():
+        for labels in re.findall(r"\b(?:by|on) \(([^)]+)\)", rule["expr"]):
+            assert "namespace" in labels, rule["alert"]
+
+
 def test_each_alert_links_to_its_remedy() -> None:
     runbook = (ROOT / "docs" / "operations" / "alarms.md").read_text()
     headings = re.findall(r"^#+ (.+)$", runbook, re.MULTILINE)

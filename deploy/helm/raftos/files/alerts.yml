@@ -1,6 +1,7 @@
 # One alert for each alarm, then those that only Prometheus can detect. Name the scrape job raftos or raftos-SOMETHING.
 # The label `node` names the affected member, and docs/operations/alarms.md has the remedies.
 #
+# Every rule keeps the label `namespace` of targets that have one, because Alertmanager routes by it.
 # `or on (...)` covers alarms without a node, and members before 0.9.0, which export no names.
 # `unless ... ALERTS` omits a symptom while its cause alerts. The cause's rule must come first, in the same group.
 groups:
@@ -8,7 +9,7 @@ groups:
     rules:
       - alert: RaftosNoQuorum
         # The minimum, because a partitioned member raises it while the others still serve.
-        expr: min by (job) (raftos_alarm{alarm="NO_QUORUM"}) == 1
+        expr: min by (namespace, job) (raftos_alarm{alarm="NO_QUORUM"}) == 1
         for: 30s
         labels:
           severity: critical
@@ -17,15 +18,15 @@ groups:
           runbook: docs/operations/alarms.md#no_quorum
       - alert: RaftosCorrupt
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="CORRUPT"})
-          or on (job) max by (job) (raftos_alarm{alarm="CORRUPT"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="CORRUPT"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="CORRUPT"}) == 1
         labels:
           severity: critical
         annotations:
           summary: "The state of {{ or $labels.node `a member` }} is corrupt or has diverged"
           runbook: docs/operations/alarms.md#corrupt
       - alert: RaftosNoSpace
-        expr: max by (job) (raftos_alarm{alarm="NOSPACE"}) == 1
+        expr: max by (namespace, job) (raftos_alarm{alarm="NOSPACE"}) == 1
         labels:
           severity: critical
         annotations:
@@ -33,8 +34,8 @@ groups:
           runbook: docs/operations/alarms.md#nospace
       - alert: RaftosDiskFull
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="DISK_FULL"})
-          or on (job) max by (job) (raftos_alarm{alarm="DISK_FULL"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="DISK_FULL"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="DISK_FULL"}) == 1
         labels:
           severity: critical
         annotations:
@@ -42,8 +43,8 @@ groups:
           runbook: docs/operations/alarms.md#disk_full
       - alert: RaftosDiskLow
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="DISK_LOW"})
-          or on (job) max by (job) (raftos_alarm{alarm="DISK_LOW"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="DISK_LOW"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="DISK_LOW"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -52,8 +53,8 @@ groups:
           runbook: docs/operations/alarms.md#disk_low
       - alert: RaftosSlowDisk
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="SLOW_DISK"})
-          or on (job) max by (job) (raftos_alarm{alarm="SLOW_DISK"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="SLOW_DISK"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="SLOW_DISK"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -62,8 +63,8 @@ groups:
           runbook: docs/operations/alarms.md#slow_disk
       - alert: RaftosTrouble
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="TROUBLE"})
-          or on (job) max by (job) (raftos_alarm{alarm="TROUBLE"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="TROUBLE"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="TROUBLE"}) == 1
         for: 1m
         labels:
           severity: critical
@@ -73,9 +74,9 @@ groups:
       - alert: RaftosRestarting
         # The member tells crashes from rollouts. The ranges bridge its outages and changes of address.
         expr: >-
-          max by (job, node) (max_over_time(raftos_warning{warning="RESTARTS"}[15m]))
-          and max by (job, node) (max_over_time(raftos_member_start_time_seconds[15m]))
-          > min by (job, node) (min_over_time(raftos_member_start_time_seconds[15m]))
+          max by (namespace, job, node) (max_over_time(raftos_warning{warning="RESTARTS"}[15m]))
+          and max by (namespace, job, node) (max_over_time(raftos_member_start_time_seconds[15m]))
+          > min by (namespace, job, node) (min_over_time(raftos_member_start_time_seconds[15m]))
         labels:
           severity: warning
         annotations:
@@ -83,8 +84,8 @@ groups:
           runbook: docs/operations/alarms.md#restarts
       - alert: RaftosPartitioned
         expr: >-
-          count by (job, node) (raftos_link_up == 0 and on (job, instance) raftos_has_quorum == 0)
-          and on (job) raftos_is_leader == 1
+          count by (namespace, job, node) (raftos_link_up == 0 and on (namespace, job, instance) raftos_has_quorum == 0)
+          and on (namespace, job) raftos_is_leader == 1
         for: 1m
         labels:
           severity: warning
@@ -93,7 +94,7 @@ groups:
           runbook: docs/operations/alarms.md#no_link
       - alert: RaftosNoLink
         # Both ends report it, so both are running.
-        expr: count by (job, link) (raftos_link_up == 0 and on (job, instance) raftos_has_quorum == 1) == 2
+        expr: count by (namespace, job, link) (raftos_link_up == 0 and on (namespace, job, instance) raftos_has_quorum == 1) == 2
         for: 1m
         labels:
           severity: warning
@@ -102,8 +103,8 @@ groups:
           runbook: docs/operations/alarms.md#no_link
       - alert: RaftosElections
         expr: >-
-          max by (job) (raftos_warning{warning="ELECTIONS"})
-          unless on (job) ALERTS{alertname="RaftosRestarting"}
+          max by (namespace, job) (raftos_warning{warning="ELECTIONS"})
+          unless on (namespace, job) ALERTS{alertname="RaftosRestarting"}
         for: 1m
         labels:
           severity: warning
@@ -112,9 +113,9 @@ groups:
           runbook: docs/operations/alarms.md#elections
       - alert: RaftosDown
         expr: >-
-          (max by (job, node) (raftos_node_alarm{alarm="DOWN"})
-          or on (job) max by (job) (raftos_alarm{alarm="DOWN"}) == 1)
-          unless on (job, node) ALERTS{alertname=~"RaftosRestarting|RaftosPartitioned"}
+          (max by (namespace, job, node) (raftos_node_alarm{alarm="DOWN"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="DOWN"}) == 1)
+          unless on (namespace, job, node) ALERTS{alertname=~"RaftosRestarting|RaftosPartitioned"}
         for: 1m
         labels:
           severity: warning
@@ -123,8 +124,8 @@ groups:
           runbook: docs/operations/alarms.md#down
       - alert: RaftosNoStarts
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="NO_STARTS"})
-          or on (job) max by (job) (raftos_alarm{alarm="NO_STARTS"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="NO_STARTS"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="NO_STARTS"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -132,7 +133,7 @@ groups:
           summary: "{{ or $labels.node `A node` }} cannot start tasks"
           runbook: docs/operations/alarms.md#no_starts
       - alert: RaftosSuspended
-        expr: max by (job) (raftos_alarm{alarm="SUSPENDED"}) == 1
+        expr: max by (namespace, job) (raftos_alarm{alarm="SUSPENDED"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -141,9 +142,9 @@ groups:
           runbook: docs/operations/alarms.md#suspended
       - alert: RaftosNoSpare
         expr: >-
-          max by (job) (raftos_alarm{alarm="NO_SPARE"}) == 1
-          unless on (job) (ALERTS{alertname=~"RaftosRestarting|RaftosPartitioned"}
-          unless on (job) ALERTS{alertname="RaftosDown"})
+          max by (namespace, job) (raftos_alarm{alarm="NO_SPARE"}) == 1
+          unless on (namespace, job) (ALERTS{alertname=~"RaftosRestarting|RaftosPartitioned"}
+          unless on (namespace, job) ALERTS{alertname="RaftosDown"})
         for: 1m
         labels:
           severity: warning
@@ -151,7 +152,7 @@ groups:
           summary: "One more failure stops all writes"
           runbook: docs/operations/alarms.md#no_spare
       - alert: RaftosSpaceLow
-        expr: max by (job) (raftos_alarm{alarm="SPACE_LOW"}) == 1
+        expr: max by (namespace, job) (raftos_alarm{alarm="SPACE_LOW"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -160,9 +161,9 @@ groups:
           runbook: docs/operations/alarms.md#space_low
       - alert: RaftosLagging
         expr: >-
-          (max by (job, node) (raftos_node_alarm{alarm="LAGGING"})
-          or on (job) max by (job) (raftos_alarm{alarm="LAGGING"}) == 1)
-          unless on (job, node) ALERTS{alertname=~"RaftosDiskFull|RaftosSlowDisk|RaftosPartitioned"}
+          (max by (namespace, job, node) (raftos_node_alarm{alarm="LAGGING"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="LAGGING"}) == 1)
+          unless on (namespace, job, node) ALERTS{alertname=~"RaftosDiskFull|RaftosSlowDisk|RaftosPartitioned"}
         for: 1m
         labels:
           severity: warning
@@ -171,9 +172,9 @@ groups:
           runbook: docs/operations/alarms.md#lagging
       - alert: RaftosOverloaded
         expr: >-
-          (max by (job, node) (raftos_node_alarm{alarm="OVERLOADED"})
-          or on (job) max by (job) (raftos_alarm{alarm="OVERLOADED"}) == 1)
-          unless on (job, node) ALERTS{alertname="RaftosSlowDisk"}
+          (max by (namespace, job, node) (raftos_node_alarm{alarm="OVERLOADED"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="OVERLOADED"}) == 1)
+          unless on (namespace, job, node) ALERTS{alertname="RaftosSlowDisk"}
         for: 1m
         labels:
           severity: warning
@@ -182,8 +183,8 @@ groups:
           runbook: docs/operations/alarms.md#overloaded
       - alert: RaftosClockSkew
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="CLOCK_SKEW"})
-          or on (job) max by (job) (raftos_alarm{alarm="CLOCK_SKEW"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="CLOCK_SKEW"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="CLOCK_SKEW"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -192,9 +193,9 @@ groups:
           runbook: docs/operations/alarms.md#clock_skew
       - alert: RaftosStoreFull
         expr: >-
-          (max by (job, node) (raftos_node_alarm{alarm="STORE_FULL"})
-          or on (job) max by (job) (raftos_alarm{alarm="STORE_FULL"}) == 1)
-          unless on (job, node) ALERTS{alertname="RaftosDiskFull"}
+          (max by (namespace, job, node) (raftos_node_alarm{alarm="STORE_FULL"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="STORE_FULL"}) == 1)
+          unless on (namespace, job, node) ALERTS{alertname="RaftosDiskFull"}
         for: 1m
         labels:
           severity: critical
@@ -203,8 +204,8 @@ groups:
           runbook: docs/operations/alarms.md#store_full
       - alert: RaftosColdTier
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="COLD_TIER"})
-          or on (job) max by (job) (raftos_alarm{alarm="COLD_TIER"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="COLD_TIER"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="COLD_TIER"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -213,8 +214,8 @@ groups:
           runbook: docs/operations/alarms.md#cold_tier
       - alert: RaftosSecretKey
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="SECRET_KEY"})
-          or on (job) max by (job) (raftos_alarm{alarm="SECRET_KEY"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="SECRET_KEY"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="SECRET_KEY"}) == 1
         for: 1m
         labels:
           severity: critical
@@ -223,8 +224,8 @@ groups:
           runbook: docs/operations/alarms.md#secret_key
       - alert: RaftosFewCopies
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="FEW_COPIES"})
-          or on (job) max by (job) (raftos_alarm{alarm="FEW_COPIES"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="FEW_COPIES"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="FEW_COPIES"}) == 1
         for: 10m
         labels:
           severity: warning
@@ -233,8 +234,8 @@ groups:
           runbook: docs/operations/alarms.md#few_copies
       - alert: RaftosDamaged
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="DAMAGED"})
-          or on (job) max by (job) (raftos_alarm{alarm="DAMAGED"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="DAMAGED"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="DAMAGED"}) == 1
         for: 1m
         labels:
           severity: warning
@@ -244,10 +245,10 @@ groups:
       - alert: RaftosUnreachable
         # `topk` selects the last member that had this address.
         expr: >-
-          (topk by (job, instance) (1, max_over_time(raftos_member_start_time_seconds[1d]))
-          and on (job, instance) up{job=~"raftos.*"} == 0
-          or on (job, instance) up{job=~"raftos.*"} == 0)
-          unless on (job, node) ALERTS{alertname="RaftosRestarting"}
+          (topk by (namespace, job, instance) (1, max_over_time(raftos_member_start_time_seconds[1d]))
+          and on (namespace, job, instance) up{job=~"raftos.*"} == 0
+          or on (namespace, job, instance) up{job=~"raftos.*"} == 0)
+          unless on (namespace, job, node) ALERTS{alertname="RaftosRestarting"}
         for: 2m
         labels:
           severity: warning
@@ -256,9 +257,9 @@ groups:
           runbook: docs/operations/alarms.md#unreachable
       - alert: RaftosNotReady
         expr: >-
-          (raftos_member_start_time_seconds and on (job, instance) raftos_ready == 0
-          or on (job, instance) raftos_ready == 0)
-          unless on (job, node) ALERTS{alertname=~"RaftosDiskFull|RaftosSlowDisk|RaftosPartitioned"}
+          (raftos_member_start_time_seconds and on (namespace, job, instance) raftos_ready == 0
+          or on (namespace, job, instance) raftos_ready == 0)
+          unless on (namespace, job, node) ALERTS{alertname=~"RaftosDiskFull|RaftosSlowDisk|RaftosPartitioned"}
         for: 2m
         labels:
           severity: warning
@@ -267,15 +268,15 @@ groups:
           runbook: docs/operations/alarms.md#not-ready
       - alert: RaftosFault
         expr: >-
-          raftos_member_start_time_seconds and on (job, instance) increase(raftos_faults_total[1h]) > 0
-          or on (job, instance) increase(raftos_faults_total[1h]) > 0
+          raftos_member_start_time_seconds and on (namespace, job, instance) increase(raftos_faults_total[1h]) > 0
+          or on (namespace, job, instance) increase(raftos_faults_total[1h]) > 0
         labels:
           severity: warning
         annotations:
           summary: "A command hit a bug in raftos on {{ or $labels.node $labels.instance }}"
           runbook: docs/operations/alarms.md#fault
       - alert: RaftosServiceDown
-        expr: max by (job, service_name) (raftos_service_down) == 1
+        expr: max by (namespace, job, service_name) (raftos_service_down) == 1
         labels:
           severity: critical
         annotations:
@@ -283,8 +284,8 @@ groups:
           runbook: docs/operations/alarms.md#service_down
       - alert: RaftosSharedUid
         expr: >-
-          max by (job, node) (raftos_node_alarm{alarm="SHARED_UID"})
-          or on (job) max by (job) (raftos_alarm{alarm="SHARED_UID"}) == 1
+          max by (namespace, job, node) (raftos_node_alarm{alarm="SHARED_UID"})
+          or on (namespace, job) max by (namespace, job) (raftos_alarm{alarm="SHARED_UID"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -292,14 +293,14 @@ groups:
           summary: "{{ or $labels.node `A node` }} runs the tasks of all users under one uid"
           runbook: docs/operations/alarms.md#shared_uid
       - alert: RaftosTriggerFailed
-        expr: max by (job, trigger) (raftos_trigger_failed) == 1
+        expr: max by (namespace, job, trigger) (raftos_trigger_failed) == 1
         labels:
           severity: warning
         annotations:
           summary: "The trigger {{ $labels.trigger }} has failed or cannot run"
           runbook: docs/operations/alarms.md#trigger_failed
       - alert: RaftosBackupOverdue
-        expr: max by (job) (raftos_alarm{alarm="BACKUP_OVERDUE"}) == 1
+        expr: max by (namespace, job) (raftos_alarm{alarm="BACKUP_OVERDUE"}) == 1
         for: 5m
         labels:
           severity: critical
@@ -308,7 +309,7 @@ groups:
           runbook: docs/operations/alarms.md#backup_overdue
       - alert: RaftosBackupOld
         # A cluster that has never had a backup does not alert. Weekly backups get a day to spare.
-        expr: time() - (max by (job) (raftos_backup_last_success_timestamp_seconds) > 0) > 8 * 86400
+        expr: time() - (max by (namespace, job) (raftos_backup_last_success_timestamp_seconds) > 0) > 8 * 86400
         for: 5m
         labels:
           severity: warning
@@ -316,7 +317,7 @@ groups:
           summary: "The newest backup is more than eight days old"
           runbook: docs/operations/alarms.md#backup_overdue
       - alert: RaftosBackupDamaged
-        expr: max by (job) (raftos_warning{warning="BACKUP_DAMAGED"}) == 1
+        expr: max by (namespace, job) (raftos_warning{warning="BACKUP_DAMAGED"}) == 1
         for: 5m
         labels:
           severity: critical
@@ -326,8 +327,8 @@ groups:
       - alert: RaftosBackupRepaired
         # A retried backup job can repair the damage before the rule above fires.
         expr: >-
-          time() - (max by (job) (raftos_backup_last_damage_timestamp_seconds) > 0) < 86400
-          unless on (job) raftos_warning{warning="BACKUP_DAMAGED"}
+          time() - (max by (namespace, job) (raftos_backup_last_damage_timestamp_seconds) > 0) < 86400
+          unless on (namespace, job) raftos_warning{warning="BACKUP_DAMAGED"}
         for: 5m
         labels:
           severity: warning
@@ -335,7 +336,7 @@ groups:
           summary: "A backup target needed a repair within the last day"
           runbook: docs/operations/alarms.md#backup_damaged
       - alert: RaftosTokenExpiring
-        expr: max by (job) (raftos_warning{warning="TOKEN_EXPIRING"}) == 1
+        expr: max by (namespace, job) (raftos_warning{warning="TOKEN_EXPIRING"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -343,7 +344,7 @@ groups:
           summary: "A token that work depends on expires within two weeks; raftos status names it"
           runbook: docs/operations/alarms.md#token_expiring
       - alert: RaftosCertificate
-        expr: max by (job, node) (raftos_warning{warning="CERTIFICATE"}) == 1
+        expr: max by (namespace, job, node) (raftos_warning{warning="CERTIFICATE"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -351,7 +352,7 @@ groups:
           summary: "Your certificate on {{ $labels.node }} expires soon or cannot be used"
           runbook: docs/operations/alarms.md#certificate
       - alert: RaftosQuotaLow
-        expr: max by (job) (raftos_warning{warning="QUOTA_LOW"}) == 1
+        expr: max by (namespace, job) (raftos_warning{warning="QUOTA_LOW"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -359,7 +360,7 @@ groups:
           summary: "A quota is 90% used; raftos status names it"
           runbook: docs/operations/alarms.md#quota_low
       - alert: RaftosAgentDown
-        expr: min by (job, node) (raftos_agent_up) == 0
+        expr: min by (namespace, job, node) (raftos_agent_up) == 0
         for: 1m
         labels:
           severity: warning
@@ -367,7 +368,7 @@ groups:
           summary: "The agent {{ $labels.node }} is down"
           runbook: docs/operations/alarms.md#agent-down
       - alert: RaftosClusterDown
-        expr: max by (job) (up{job=~"raftos.*"}) == 0
+        expr: max by (namespace, job) (up{job=~"raftos.*"}) == 0
         for: 1m
         labels:
           severity: critical
@@ -376,7 +377,7 @@ groups:
           runbook: docs/operations/alarms.md#cluster-down
       - alert: RaftosTargetsMissing
         expr: >-
-          (max by (job) (max_over_time(up{job=~"raftos.*"}[1d])) unless max by (job) (up))
+          (max by (namespace, job) (max_over_time(up{job=~"raftos.*"}[1d])) unless max by (namespace, job) (up))
           or on () absent(up{job=~"raftos.*"})
         for: 1m
         labels:
