@@ -15,15 +15,12 @@ from tests.deploy.tools import output, program
 DEPLOY = Path(__file__).parents[2] / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 Object = dict[str, Any]
-ADDED_IN_0_9 = (
+EVERYTHING = (
     "backup.maxAge=36h",
     "certificate.secretName=tls,certificate.names={own.example}",
     "grafanaDashboard.enabled=true",
     "networkPolicy.egress.enabled=true",
     "test.enabled=true",
-)
-EVERYTHING = (
-    *ADDED_IN_0_9,
     "agents=true",
     "backup.enabled=true,backup.target=s3://b/c",
     "coldStorage.enabled=true",

@@ -369,9 +369,9 @@ def test_another_image_renames_every_job():
 
 
 def test_jobs_of_an_upgrade_expire():
-    assert {job["spec"]["ttlSecondsAfterFinished"] for job in jobs(template("--is-upgrade")).values()} == {
-        600
-    }
+    for job in jobs(template("--is-upgrade")).values():
+        is_hook = "helm.sh/hook" in job["metadata"]["annotations"]
+        assert job["spec"]["ttlSecondsAfterFinished"] == (600 if is_hook else 86_400)
     assert "ttlSecondsAfterFinished" not in jobs(template())["revive"]["spec"]
 
 

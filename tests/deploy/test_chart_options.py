@@ -10,7 +10,7 @@ import yaml
 from raftos.config.env import read_overrides
 from raftos.levels import VERSION
 from tests.deploy.containers import LAST_RELEASE, RELEASES, ROOT
-from tests.deploy.manifests import ADDED_IN_0_9, DEPLOY, EVERYTHING, chart, container, named, parsed
+from tests.deploy.manifests import DEPLOY, EVERYTHING, chart, container, named, parsed
 from tests.deploy.manual import documented_block
 from tests.deploy.tools import output, program
 
@@ -46,17 +46,14 @@ def pods(objects):
             yield spec.get("template", each)
 
 
-@pytest.mark.parametrize("settings", [(), [each for each in EVERYTHING if each not in ADDED_IN_0_9]])
+@pytest.mark.parametrize("settings", [(), EVERYTHING])
 def test_released_values_render_the_same_objects(settings, tmp_path):
-    """The version changes the checksum, the Jobs have a new program, and agents a longer grace period."""
+    """The version changes the checksum, and the Jobs and the test have a new program."""
 
     def comparable(folder):
         objects = template(folder, "--set", ",".join(("image.tag=same", *settings)))
         named(objects, "StatefulSet", "raftos")["spec"]["template"]["metadata"].pop("annotations")
-        for each in objects:
-            if each["kind"] == "DaemonSet":
-                each["spec"]["template"]["spec"].pop("terminationGracePeriodSeconds")
-        return [each["kind"] if each["kind"] in {"Job", "Role"} else each for each in objects]
+        return [each["kind"] if each["kind"] in {"Job", "Pod", "Role"} else each for each in objects]
 
     source = f"{RELEASES[LAST_RELEASE]}:deploy/helm/raftos"
     output("git", "-C", ROOT, "archive", "--prefix=released/", f"--output={tmp_path}/chart.tar", source)
@@ -66,7 +63,9 @@ def test_released_values_render_the_same_objects(settings, tmp_path):
 
 def test_rule_has_the_shipped_alerts(documented):
     rule = named(documented("prometheusRule:"), "PrometheusRule", "raftos")
-    assert rule["spec"] == yaml.safe_load((DEPLOY / "prometheus/alerts.yml").read_text())
+    shipped = (DEPLOY / "prometheus/alerts.yml").read_text()
+    expected = re.sub(r"absent\(.*\)", r'label_replace(\g<0>, "namespace", "default", "", "")', shipped)
+    assert rule["spec"] == yaml.safe_load(expected)
     assert rule["metadata"]["labels"]["release"] == "prometheus"
 
 
@@ -84,6 +83,8 @@ def test_members_read_the_secret_that_cert_manager_writes(documented):
     (mount,) = (each for each in container(members)["volumeMounts"] if each["name"] == volume["name"])
     settings = read_overrides({each["name"]: each.get("value", "") for each in container(members)["env"]})
     assert volume["secret"]["secretName"] == request["secretName"]
+    assert volume["secret"]["optional"]
+    assert "commonName" not in request
     assert str(settings["certificate_file"]) == f"{mount['mountPath']}/tls.crt"
     assert str(settings["certificate_key_file"]) == f"{mount['mountPath']}/tls.key"
     assert list(settings["certificate_names"]) == request["dnsNames"]
@@ -94,6 +95,7 @@ def test_existing_certificate_needs_no_cert_manager():
     objects = parsed(chart("certificate.secretName=mine,certificate.names={a.example}"))
     volume = named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["volumes"][-1]
     assert volume["secret"]["secretName"] == "mine"
+    assert "optional" not in volume["secret"]
     assert "Certificate" not in {each["kind"] for each in objects}
 
 
@@ -186,3 +188,73 @@ def test_reused_override_does_not_cover_a_later_change(before, after, tmp_path):
 def test_names_of_the_charts_containers_and_volumes_are_rejected(setting):
     with pytest.raises(AssertionError, match="is taken"):
         chart(*EVERYTHING, setting)
+
+
+def test_certificate_can_have_a_subject(documented):
+    objects = documented("issuerRef:", "certificate.commonName=raftos.example.com")
+    assert named(objects, "Certificate", "raftos")["spec"]["commonName"] == "raftos.example.com"
+
+
+@pytest.mark.parametrize(
+    "setting",
+    ["updateStrategy.type=OnDelete", "safeRollout.assumeRestart=true", "applications.shop.read={kv:}"],
+)
+def test_value_restarts_no_member(setting):
+    before = named(parsed(chart()), "StatefulSet", "raftos")
+    after = named(parsed(chart(setting)), "StatefulSet", "raftos")
+    assert after["spec"]["template"] == before["spec"]["template"]
+
+
+def test_token_job_may_change_only_the_declared_secrets(documented):
+    objects = documented("applications:", "agents=true", "applications.removed=null")
+    (rule,) = named(objects, "Role", "raftos-setup-tokens")["rules"]
+    assert rule["resourceNames"] == ["raftos-agent-token", "raftos-app-shop"]
+    assert named(objects, "Secret", "raftos-app-shop").keys() == {"apiVersion", "kind", "metadata"}
+
+
+@pytest.mark.parametrize(
+    ("setting", "cause"),
+    [
+        ("applications.shop={}", "has no grants"),
+        ('applications.shop={"read": [], "write": []}', "has no grants"),
+        ('applications.shop.read=[""]', "pattern"),
+        ('applications.shop.read=["shop/"]', "pattern"),
+        ('applications.Shop.read=["kv:"]', "pattern"),
+        ('certificate.commonName="a.example"', "needs certificate.issuerRef"),
+        ('prometheusRule.alertLabels.team="a"', "needs prometheusRule.releaseOnly"),
+        ('prometheusRule={"releaseOnly": true, "alertLabels": {"job": "a"}}', "already have"),
+        ('safeRollout={"enabled": false, "assumeRestart": true}', "needs safeRollout.enabled"),
+    ],
+)
+def test_error_names_the_cause(setting, cause):
+    with pytest.raises(AssertionError, match=cause):
+        template(CHART, f"--set-json={setting}")
+
+
+def validate_beside(folder, live, *options):
+    """Render a copy of the chart, which finds the specs `live` by `KIND/NAME` instead of in a cluster."""
+    shutil.copytree(CHART, folder, dirs_exist_ok=True)
+    file = folder / "templates" / "validate.yaml"
+    lookup = r'lookup "\S+" "(\w+)" \S+ (\$name|\(.*?\))'
+    file.write_text(re.sub(lookup, r'dig (print "\1/" \2) dict $.Values.global', file.read_text()))
+    found = json.dumps({name: {"spec": spec} for name, spec in live.items()})
+    return template(folder, f"--set-json=global={found}", *options)
+
+
+def test_service_of_other_pods_is_rejected_unless_the_release_is_installed(tmp_path):
+    members = named(parsed(chart()), "StatefulSet", "raftos")["spec"]
+    own = {"selector": members["selector"]["matchLabels"] | {"added": "by-kustomize"}}
+    taken = {"Service/raftos": {"selector": {"app": "shop"}}}
+    for live in (taken, taken | {"StatefulSet/raftos": {"selector": {"matchLabels": {"app": "shop"}}}}):
+        with pytest.raises(AssertionError, match="fullnameOverride"):
+            validate_beside(tmp_path, live)
+    assert validate_beside(tmp_path, taken, "--set=fullnameOverride=store")
+    assert validate_beside(tmp_path, taken | {"StatefulSet/raftos": members})
+    assert validate_beside(tmp_path, taken | {"Service/raftos-members": own})
+    assert validate_beside(tmp_path, {"Service/raftos": own})
+
+
+def test_wrong_storage_class_has_a_remedy(tmp_path):
+    members = named(parsed(chart("storage.class=typo")), "StatefulSet", "raftos")["spec"]
+    with pytest.raises(AssertionError, match="delete those unbound claims"):
+        validate_beside(tmp_path, {"StatefulSet/raftos": members})

@@ -35,7 +35,7 @@ def release(tmp_path, request):
 
 def test_each_step_keeps_the_application_working_or_is_rejected(release):
     seed = int(os.environ.get("RAFTOS_LIFECYCLE_SEED", GATE_SEED))
-    steps = os.environ.get("RAFTOS_LIFECYCLE_STEPS", "").split() or [*plan(seed), "run_helm_test"]
+    steps = os.environ.get("RAFTOS_LIFECYCLE_STEPS", "").split() or plan(seed)
     print("steps:", *steps)
     with ExitStack() as stack:
         life = Life(release, stack)

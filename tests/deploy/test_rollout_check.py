@@ -1,5 +1,7 @@
 """The rules by which the chart removes members and rejects a change. Each digit is a pod."""
 
+import base64
+import json
 import runpy
 import socket
 
@@ -250,3 +252,53 @@ def test_members_are_called_directly_if_the_service_has_none():
     assert PROGRAM["direct_endpoints"]("db", found, {"db-1"}) == "https://db-1.db-members:4001"
     found["db-1"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
     assert not PROGRAM["direct_endpoints"]("db", found, {"db-1"})
+
+
+@pytest.fixture
+def guard(tmp_path, monkeypatch):
+    """Runs the whole check of a change while db-0 is down, and returns its error."""
+    found = {}
+    for name in pods("012"):
+        found[name] = stored({})
+        found[name]["status"] = {"conditions": [{"type": "Ready", "status": str(name != "db-0")}]}
+    report = status("012", down="0")
+    (tmp_path / "namespace").write_text("shop")
+    check = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")["check_rollout"]
+    check.__globals__.update(
+        ACCOUNT=tmp_path,
+        OUTAGE_S=-1,
+        call=lambda *_, **__: None,
+        member_pods=lambda _: found,
+        read_status=lambda: report,
+        remove_members=lambda members, _: ",".join(members),
+    )
+
+    def run(checksum, strategy="RollingUpdate", replicas=3, level=LEVEL):
+        report["level"] = level
+        spec = {"replicas": replicas, "template": template(checksum), "updateStrategy": {"type": strategy}}
+        monkeypatch.setenv("TARGET_SPEC", base64.b64encode(json.dumps(spec).encode()).decode())
+        try:
+            check("db", "CODE")
+        except SystemExit as error:
+            return error.code
+        return None
+
+    return run
+
+
+def test_rejected_restart_prints_the_repair(guard):
+    assert "updateStrategy.type=OnDelete" in guard("b")
+    assert "`kubectl delete pod -n shop db-0`" in guard("b")
+
+
+def test_on_delete_skips_only_the_check_of_restarts(guard):
+    assert guard("b", "OnDelete") is None
+    assert "feature level" in guard("b", "OnDelete", level=LEVEL + 1)
+    assert guard("b", "OnDelete", replicas=1).startswith("n2,n1")
+
+
+def test_restart_can_be_assumed_for_every_change_but_a_repair(guard, monkeypatch):
+    assert guard("a") is None
+    monkeypatch.setenv("ASSUME_RESTART", "true")
+    assert "none may stop now" in guard("a")
+    assert guard("a", "OnDelete") is None

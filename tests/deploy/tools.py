@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
@@ -36,14 +36,21 @@ def output(*command: str | Path, environment: Mapping[str, str] | None = None) -
     return done.stdout
 
 
-def install() -> None:
+def install(prefix: Path = KUBERNETES, packages: Sequence[str] = PACKAGES) -> None:
     """Install the Kubernetes programs unless they are present. Does nothing without micromamba."""
-    if (micromamba := shutil.which("micromamba")) and not KUBERNETES.exists():
-        draft = KUBERNETES.with_name("kubernetes.part")
+    if (micromamba := shutil.which("micromamba")) and not prefix.exists():
+        draft = prefix.with_suffix(".part")
         shutil.rmtree(draft, ignore_errors=True)
         create = (micromamba, "create", "--yes", "--quiet", "--prefix", draft, "--channel", "conda-forge")
-        subprocess.run((*create, *PACKAGES), check=True, stdout=subprocess.DEVNULL)
-        draft.rename(KUBERNETES)
+        subprocess.run((*create, *packages), check=True, stdout=subprocess.DEVNULL)
+        draft.rename(prefix)
+
+
+def install_helm_3() -> Path:
+    """Install Helm 3 beside the current Helm, and return its path."""
+    prefix = KUBERNETES.with_name("helm3")
+    install(prefix, ["kubernetes-helm=3"])
+    return prefix / "bin" / "helm"
 
 
 if __name__ == "__main__":

@@ -28,6 +28,19 @@ safeRollout:
   enabled: null
   # The code from a rejection, which allows that one change.
   override: ""
+  # Treat every change as a restart. Set it if a post-renderer patches the members, which the Jobs cannot see.
+  assumeRestart: false
+
+updateStrategy:
+  # With OnDelete, a change reaches a member when you delete its pod: docs/operations/kubernetes.md#repair-a-member.
+  type: RollingUpdate
+
+# Each application's grants. A Job fills the Secret NAME-app-APPLICATION with `token`, `endpoints` and `ca.pem`.
+# applications:
+#   shop:
+#     read: [files:/catalog]
+#     write: [kv:shop/]
+applications: {}
 
 # AlwaysAllow lets a node drain evict members that are not ready, as all are without a quorum.
 unhealthyPodEvictionPolicy: ""
@@ -128,6 +141,8 @@ certificate:
   secretName: ""
   # Have cert-manager issue it, such as {name: company, kind: ClusterIssuer}.
   issuerRef: {}
+  # The subject, for issuers that require one. Usually one of `names`.
+  commonName: ""
 
 networkPolicy:
   enabled: true
@@ -191,10 +206,14 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
-# The alert rules, for the Prometheus Operator. They cover every raftos cluster that a Prometheus scrapes.
+# The alert rules, for the Prometheus Operator.
 prometheusRule:
   enabled: false
   labels: {}
+  # Cover only the ServiceMonitor's job, raftos/NAMESPACE/NAME, instead of every cluster that Prometheus scrapes.
+  releaseOnly: false
+  # More labels for each alert, such as {team: shop}. Needs `releaseOnly`.
+  alertLabels: {}
 
 # The dashboard as a ConfigMap, for Grafana's sidecar.
 grafanaDashboard:

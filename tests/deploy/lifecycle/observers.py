@@ -1,4 +1,4 @@
-"""The release's outside clients. Both keep the credentials that they got after the first install."""
+"""The release's outside clients. No procedure renews their credentials."""
 
 import json
 import shlex
@@ -28,14 +28,23 @@ class Application:
         self._cluster = release.cluster
         self.count = 0
         token = release.run("raftos token create --role user --name shop").strip()
-        access = f"--env=RAFTOS_ENDPOINTS=https://raftos.raftos.svc:4001 --env=RAFTOS_TOKEN={token}"
         self._cluster.run("kubectl create namespace shop")
         self._cluster.wait("kubectl get -n shop serviceaccount default")
-        options = f"--image={VERSIONS[0]} {access}"
-        pod = f"kubectl run shop -n shop {options} --dry-run=client -o json --command -- sleep inf"
+        access = {"RAFTOS_ENDPOINTS": "https://raftos.raftos.svc:4001", "RAFTOS_TOKEN": token}
+        self._create_pod([{"name": name, "value": value} for name, value in access.items()])
+
+    def use_secret(self, secret, env):
+        """Copy a Secret to the application's namespace, and replace the pod by one with `env`."""
+        self._cluster.apply(secret | {"metadata": {"name": secret["metadata"]["name"], "namespace": "shop"}})
+        self._cluster.run("kubectl delete pod shop -n shop --now")
+        self._create_pod(env)
+
+    def _create_pod(self, env):
+        container = {"name": "shop", "image": VERSIONS[0], "command": ["sleep", "inf"], "env": env}
         # Without a request, it would get almost no CPU while a member starts.
-        request = "kubectl set resources --local -f - --requests=cpu=50m -o json"
-        self._cluster.run(f"{pod} | {request} | kubectl create -n shop -f -")
+        container["resources"] = {"requests": {"cpu": "50m"}}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "shop", "namespace": "shop"}}
+        self._cluster.apply(pod | {"spec": {"containers": [container]}})
         self._cluster.run("kubectl wait -n shop --for=condition=Ready pod/shop --timeout=120s")
 
     @contextmanager

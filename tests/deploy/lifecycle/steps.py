@@ -9,7 +9,9 @@ import yaml
 from raftos.levels import LEVEL, VERSION
 from tests.deploy.containers import LAST_RELEASE
 from tests.deploy.lifecycle.observers import Application, Prometheus
-from tests.deploy.manual import PRIVATE_CA, s3_bucket, volume_of
+from tests.deploy.manifests import container
+from tests.deploy.manual import PRIVATE_CA, VERSIONS, home, s3_bucket, volume_of
+from tests.deploy.tools import install_helm_3
 
 CHAINS = (
     ("upgrade", "roll_back", "enable_level", "downgrade", "rotate"),
@@ -22,7 +24,10 @@ CHAINS = (
 )
 """A seed interleaves these, and keeps the order within each."""
 MAY_BEGIN_BROKEN = ("upgrade", "roll_back", "rotate", "scale_up", "scale_down", "restart", "add_cold_disks")
-OUTAGES = {"reinstall", "restore"}
+LAST_STEPS = ("run_helm_test", "add_as_dependency", "repair_with_helm_3")
+"""After an upgrade with Helm 3, Helm 4 would no longer use server-side apply."""
+OUTAGES = {"declare_application", "reinstall", "restore"}
+APPLICATION_SECRET = "kubectl get secret raftos-app-shop"
 UPGRADE = "helm upgrade raftos deploy/helm/raftos --reuse-values"
 HOLD_LEVEL = "--set-string 'extraEnv[0].name=RAFTOS_HOLD_LEVEL,extraEnv[0].value=true'"
 
@@ -34,6 +39,9 @@ def plan(seed):
     generator.shuffle(turns)
     remaining = {chain: iter(chain) for chain in CHAINS}
     names = [next(remaining[chain]) for chain in turns]
+    position = names.index("enable_level") + 1
+    names[position:position] = ["declare_application", "repair"]
+    names += LAST_STEPS
     broken = {"grow", *generator.sample(MAY_BEGIN_BROKEN, 3)}
     # A change may restart the highest member while it is down, because that may repair it.
     return [f"{name}:raftos-{generator.randrange(2)}" if name in broken else name for name in names]
@@ -78,9 +86,73 @@ class Life:
             self._prometheus.wait_until_healthy(self._release.expected.replicas)
 
     def run_helm_test(self):
-        self._release.run(f"{UPGRADE} --set test.enabled=true")
+        self._release.run(f"{UPGRADE} --wait --wait-for-jobs --set test.enabled=true,backup.maxAge=36h")
         self._release.expect()
         assert "leader" in self._release.follow("helm.md", "helm test")
+        self._release.run(f"{UPGRADE} --set backup.maxAge=0")
+
+    def declare_application(self):
+        """Run the manual's Deployment, and then give the application the same Secret and variables."""
+        release = self._release
+        deployment = release.documented("helm.md", "kind: Deployment", "yaml")
+        values = release.documented("helm.md", "applications:", "yaml")
+        (release.cluster.folder / "deployment.yaml").write_text(deployment)
+        (release.cluster.folder / "shop.yaml").write_text(values)
+        release.follow("helm.md", "-f shop.yaml")
+        release.expect()
+        release.cluster.wait("kubectl exec raftos-0 -- raftos kv get shop/greeting")
+        env = container(yaml.safe_load(deployment))["env"]
+        self._application.use_secret(release.read(APPLICATION_SECRET), env)
+
+    def add_as_dependency(self):
+        """A running application's chart gets the dependency. Its upgrades are dry runs."""
+        release = self._release
+        release.run("helm create web\nhelm install web ./web -n shop --set replicaCount=0")
+        with (release.cluster.folder / "web/Chart.yaml").open("a") as file:
+            file.write(release.documented("helm.md", "dependencies:", "yaml"))
+        values = release.documented("helm.md", "fullnameOverride:", "yaml")
+        (release.cluster.folder / "web.yaml").write_text(values)
+        release.run("helm dependency update web")
+        for helm in ("helm", install_helm_3()):
+            upgrade = f"{helm} upgrade web ./web -n shop --dry-run=server"
+            assert "fullnameOverride" in release.rejected(upgrade)
+            assert "name: shop-raftos-members" in release.run(f"{upgrade} -f web.yaml")
+
+    def _break_first_member(self):
+        """Keep raftos-0 from reading its directory. Return the Helm option that repairs it."""
+        cluster = self._release.cluster
+        directory = home(cluster, "raftos-0")
+        # It acts only once, so that later steps can break the member in the same way.
+        marker = directory.with_name(f"broken-{max(self._release.history)}")
+        marker.touch()
+        script = f"if rm /data/{marker.name}; then chmod 700 /data/member; fi"
+        remedy = {"name": "repair", "image": VERSIONS[0], "command": ["sh", "-c", script]}
+        remedy["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+        (cluster.folder / "repair.yaml").write_text(json.dumps({"initContainers": [remedy]}))
+        directory.chmod(0)
+        cluster.run("kubectl delete pod raftos-0 --now")
+        return "-f repair.yaml"
+
+    def _repair(self, helm, value):
+        release = self._release
+        before = release.read(APPLICATION_SECRET)["data"]
+        script = release.documented("kubernetes.md", "type=OnDelete")
+        script = script.replace("--set resources.limits.memory=4Gi", value)
+        notes = release.run(script.replace("helm upgrade", f"{helm} upgrade"))
+        assert notes.count("WARNING: with updateStrategy.type=OnDelete") == 1
+        release.expect()
+        strategy = release.read("kubectl get statefulset raftos")["spec"]["updateStrategy"]
+        assert strategy == {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}
+        assert release.read(APPLICATION_SECRET)["data"]["token"] == before["token"]
+
+    def repair(self):
+        """Needs `declare_application`, whose token must outlast the upgrades."""
+        value = self._break_first_member()
+        assert "kubectl delete pod -n raftos raftos-0" in self._release.rejected(f"{UPGRADE} {value}")
+        self._repair("helm", value)
+
+    def repair_with_helm_3(self):
+        self._repair(install_helm_3(), self._break_first_member())
 
     def restart(self, broken=None):
         release = self._release

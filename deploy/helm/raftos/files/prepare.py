@@ -6,7 +6,9 @@
     check NAME CODE             remove the members that a change drops; if it is unsafe, fail and print CODE
     revive NAME                 replace the outdated pods of a StatefulSet that has no quorum
     maxage DURATION             set the maximum age of backups
+    test                        run `raftos status --check`, but accept that the first backup is not yet due
 
+`tokens` also sets the policy and fills the Secret of each of APPLICATIONS, a JSON list in base64.
 `check` runs in the image that the members will get. TARGET_SPEC has their StatefulSet's new spec, in base64.
 The program uses only the standard library, the `raftos` command and its level, so older images can run it.
 """
@@ -46,6 +48,7 @@ GROUPS = {"jobs": "apis/batch/v1", "statefulsets": "apis/apps/v1"}
 SAME_APPLY_S = 30.0
 """A claim up to this much older than the Job was created with it, by a tool that ignores Helm's hooks."""
 AGENT_TOKEN_TTL = "3650d"  # noqa: S105 - a duration
+AUDIT_RETENTION = "90d"
 COPY_HOMES = """
 set -e
 mkdir -p /var/lib/raftos/tmp
@@ -60,6 +63,11 @@ done
 # The CLI's exit codes for a token that cannot be used.
 MALFORMED = 2
 DENIED = 6
+UNAVAILABLE = 5
+"""The CLI's exit code if a retry may help."""
+
+CHART_GRANT = "kv:.managed-by-helm/"
+"""This read grant marks the chart's policies. Unlike an annotation, it survives a reinstall and a restore."""
 
 NO_STATUS = "cannot read the members' status, so none can be removed or restarted; first restore the quorum"
 MANUAL = "docs/operations/kubernetes.md"
@@ -89,6 +97,10 @@ UNITS = {
 }
 STATUS_CHANNEL = b"\x03"
 """The first byte of the WebSocket message that has the result of an `exec` request."""
+
+
+class RejectedError(Exception):
+    """A request failed, and a retry would not help."""
 
 
 def send(
@@ -148,11 +160,15 @@ def raftos(*arguments: str, token: str = "") -> subprocess.CompletedProcess[str]
     )
 
 
+def read_secret(name: str, key: str) -> str:
+    stored = call("GET", f"secrets/{name}").get("data", {}).get(key, "")
+    return base64.b64decode(stored).decode()
+
+
 def store_tokens(*wanted: str) -> None:
     """Wait for the members as long as the Job's deadline allows. A token's key is its role."""
     for name, role in (each.split("=") for each in wanted):
-        stored = call("GET", f"secrets/{name}").get("data", {}).get(role, "")
-        token = base64.b64decode(stored).decode()
+        token = read_secret(name, role)
         options = ("--name=agents", f"--ttl={AGENT_TOKEN_TTL}") if role == "agent" else ("--name=gateway",)
         # Only a rejected token is replaced: a new join token would let removed agents enrol again.
         while code := raftos("status", token=token).returncode if token else DENIED:
@@ -162,6 +178,64 @@ def store_tokens(*wanted: str) -> None:
                 call("PATCH", f"secrets/{name}", {"stringData": {role: created.stdout.strip()}})
                 break
             time.sleep(RETRY_S)
+    if declared := os.environ.get("APPLICATIONS"):
+        set_up_applications(json.loads(base64.b64decode(declared)))
+
+
+def request(*arguments: str) -> Any:
+    """Run the CLI until the members respond, and return its result. Raises RejectedError."""
+    while (done := raftos(*arguments, "--output=json")).returncode == UNAVAILABLE:
+        time.sleep(RETRY_S)
+    if done.returncode:
+        raise RejectedError(f"`raftos {' '.join(arguments)}` failed. {done.stdout}".strip())
+    return json.loads(done.stdout)
+
+
+def is_accepted(token: str) -> bool:
+    """Wait until the members accept or reject a token."""
+    while (code := raftos("whoami", token=token).returncode) not in {0, MALFORMED, DENIED}:
+        time.sleep(RETRY_S)
+    return code == 0
+
+
+def set_policy(name: str, read: list[str], write: list[str]) -> None:
+    """Create a policy, or replace the grants of one that the chart created. Raises RejectedError."""
+    policies = {each["name"]: each for each in request("policy", "ls")["items"]}
+    existing = policies.get(name, {})
+    if existing and CHART_GRANT not in existing.get("read", ()):
+        raise RejectedError(
+            f"the chart did not create the policy {name}. Rename the application, or let the chart replace "
+            f"the policy's grants: `raftos policy update {name} --read {CHART_GRANT}`"
+        )
+    options = [f"--read={grant}" for grant in (*read, CHART_GRANT)]
+    options += [f"--write={grant}" for grant in write]
+    if rate := existing.get("rate"):
+        options.append(f"--rate={rate}")
+    request("policy", "set", name, *options)
+
+
+def set_up_application(name: str, secret: str, endpoints: str, read: list[str], write: list[str]) -> None:
+    """Set an application's policy and fill its Secret, in which a valid token stays. Raises RejectedError."""
+    set_policy(name, read, write)
+    data = {"endpoints": endpoints, "ca.pem": request("token", "ca")["authority"]}
+    token = read_secret(secret, "token")
+    if not token or not is_accepted(token):
+        created = request("token", "create", "--role=user", f"--name={name}", f"--policy={name}")
+        data["token"] = created["token"]
+    call("PATCH", f"secrets/{secret}", {"stringData": data})
+
+
+def set_up_applications(applications: list[Any]) -> None:
+    """Set up every application that can be, and then fail if one was rejected."""
+    errors = []
+    for application in applications:
+        try:
+            set_up_application(**application)
+        except RejectedError as error:
+            errors.append(f"applications.{application['name']}: {error}\n")
+    if errors:
+        sys.stderr.writelines(errors)
+        sys.exit(MALFORMED)
 
 
 def set_max_age(duration: str) -> None:
@@ -170,6 +244,32 @@ def set_max_age(duration: str) -> None:
         if code == MALFORMED:
             sys.exit(code)
         time.sleep(RETRY_S)
+
+
+def awaits_first_backup() -> bool:
+    """Return whether there is no backup yet, and a maximum age was first set less than that age ago."""
+    backup = request("backup", "status")
+    if backup["completed_ms"] or not backup["max_age_ms"]:
+        return False
+    # Each upgrade sets the age again, so only the audit log has the first time.
+    entries = request("audit", f"--since={AUDIT_RETENTION}")
+    set_ms = [each["at_ms"] for each in entries if each["action"] == "cluster.set_backup_max_age"]
+    due_ms: int = min(set_ms, default=0) + backup["max_age_ms"]
+    return time.time() * 1000 < due_ms
+
+
+def check_health() -> None:
+    """Exit like `raftos status --check`, unless only the first backup is missing and it is not yet due."""
+    done = raftos("status", "--check")
+    sys.stdout.write(done.stdout)
+    status = read_status() if done.returncode == 1 else None
+    if not status or not status["leader"]:
+        sys.exit(done.returncode)
+    alarms = {each["alarm"] for each in status["alarms"]}
+    is_node_missing = any(node["state"] in {"down", "unreachable"} for node in status["nodes"])
+    if alarms != {"BACKUP_OVERDUE"} or is_node_missing or not awaits_first_backup():
+        sys.exit(done.returncode)
+    sys.stdout.write("BACKUP_OVERDUE does not fail this test, because the first backup is not yet due.\n")
 
 
 def execute(pod: str, script: str) -> bytes:
@@ -426,25 +526,39 @@ def impossible_change(live: Any, spec: Any, status: Any) -> str:
     return ""
 
 
-def prepare_change(name: str, kept: list[str], pods: dict[str, Any], stale: set[str], status: Any) -> str:
-    """Remove the surplus members. Return why the pods must not change; empty if they may."""
+def scale_down(name: str, kept: list[str], pods: dict[str, Any], status: Any) -> str:
+    """Remove the surplus members. Return why their pods must not stop; empty if they may."""
     dropped = pods.keys() - kept
     if not status:
         # Without a quorum, any change may be the repair, except one that stops a possible voter.
-        return NO_STATUS if stale or any(pods[pod]["spec"].get("nodeName") for pod in dropped) else ""
+        return NO_STATUS if any(pods[pod]["spec"].get("nodeName") for pod in dropped) else ""
     service = f"{name}-members.{(ACCOUNT / 'namespace').read_text()}.svc"
-    if error := remove_members(surplus_members(name, status, kept, dropped, service), status):
-        return error
+    return remove_members(surplus_members(name, status, kept, dropped, service), status)
+
+
+def repair_steps(unready: set[str]) -> str:
+    pods = " ".join(sorted(unready)) or "POD"
+    namespace = (ACCOUNT / "namespace").read_text()
+    return (
+        "If a broken member needs this change: (1) upgrade with it and `--set updateStrategy.type=OnDelete`, "
+        f"(2) run `kubectl delete pod -n {namespace} {pods}`, (3) wait until `raftos status --check-members` "
+        "passes, (4) upgrade with `--set updateStrategy.type=RollingUpdate`"
+    )
+
+
+def check_restart(name: str, kept: list[str], stale: set[str]) -> str:
+    """Return why the members must not restart; empty if they may."""
     deadline_s = time.monotonic() + OUTAGE_S
-    while stale:
-        if not (status := read_status()):
-            return NO_STATUS
-        if not (blockers := restart_blockers(name, status, kept, ready_pods(member_pods(name)), stale)):
-            break
+    while status := read_status():
+        pods = member_pods(name)
+        ready = ready_pods(pods)
+        if not (blockers := restart_blockers(name, status, kept, ready, stale)):
+            return ""
         if time.monotonic() > deadline_s:
-            return f"this change restarts the members, but none may stop now: {'; '.join(blockers)}"
+            steps = repair_steps((pods.keys() & kept) - ready)
+            return f"this change restarts the members, but none may stop now: {'; '.join(blockers)}. {steps}"
         time.sleep(RETRY_S)
-    return ""
+    return NO_STATUS
 
 
 def check_rollout(name: str, code: str) -> None:
@@ -465,7 +579,11 @@ def check_rollout(name: str, code: str) -> None:
         sys.exit(f"{error}. {advice}")
     kept = [f"{name}-{number}" for number in range(spec["replicas"])]
     stale = {pod for pod in ready.intersection(kept) if will_restart(pods[pod], live, spec["template"])}
-    if error := prepare_change(name, kept, pods, stale, status):
+    may_restart = ready if os.environ.get("ASSUME_RESTART") else stale
+    error = scale_down(name, kept, pods, status)
+    if not error and may_restart and spec["updateStrategy"]["type"] != "OnDelete":
+        error = check_restart(name, kept, stale) if status else NO_STATUS
+    if error:
         sys.exit(
             f"{error}. Repeat the change once `raftos status --check-members` passes. To accept an outage, "
             f"upgrade with `--set safeRollout.override={code}`, or roll back with `--no-hooks`. {advice}"
@@ -511,5 +629,6 @@ if __name__ == "__main__":
         "check": check_rollout,
         "revive": revive,
         "maxage": set_max_age,
+        "test": check_health,
     }
     steps[sys.argv[1]](*sys.argv[2:])

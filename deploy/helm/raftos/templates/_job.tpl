@@ -61,8 +61,17 @@ and more `env`.
 backoffLimit: {{ empty .hook | ternary 6 1 }}
 activeDeadlineSeconds: {{ eq (first .args) "check" | ternary 900 21600 }}
 {{- /* Helm loses track of Jobs in a failed rollback. Nothing recreates an expired one: Argo CD renders no upgrades, and Flux is told to ignore it. */}}
-{{- if or .hook .root.Release.IsUpgrade }}
+{{- if .hook }}
 ttlSecondsAfterFinished: 600
+{{- else if .root.Release.IsUpgrade }}
+{{- /* `helm upgrade --wait` fails if a Job expires before the last pod is ready. */}}
+ttlSecondsAfterFinished: 86400
+{{- end }}
+{{- if and (eq (first .args) "tokens") .root.Values.applications }}
+{{- /* No retry helps an application that was rejected. */}}
+podFailurePolicy:
+  rules:
+    - {action: FailJob, onExitCodes: {containerName: setup, operator: In, values: [2]}}
 {{- end }}
 template:
   metadata:
@@ -81,7 +90,7 @@ template:
         securityContext:
           {{- include "raftos.override" (list "raftos.security" .values.securityContext) | nindent 10 }}
         resources: {{ include "raftos.resources" .values }}
-    {{- if has (first .args) (list "tokens" "check" "maxage" "status") }}
+    {{- if has (first .args) (list "tokens" "check" "maxage" "test") }}
         env:
           - {name: RAFTOS_ENDPOINTS, value: {{ include "raftos.endpoint" .root | quote }}}
           - {name: RAFTOS_SECRET_FILE, value: /etc/raftos/secret}

@@ -38,6 +38,15 @@
 https://{{ include "raftos.name" . }}:4001
 {{- end }}
 
+{{- /* The label `job` of the members' metrics. */ -}}
+{{- define "raftos.scrapeJob" -}}
+raftos/{{ .Release.Namespace }}/{{ include "raftos.name" . }}
+{{- end }}
+
+{{- define "raftos.isOnDelete" -}}
+{{- if eq ((.Values.updateStrategy).type | default "") "OnDelete" }}true{{ end }}
+{{- end }}
+
 {{- /* Labels of one component: `include "raftos.labels" (list . "member")`. */ -}}
 {{- define "raftos.labels" -}}
 app.kubernetes.io/name: raftos

@@ -7,6 +7,9 @@ metadata:
     {{- include "raftos.objectLabels" (list $ "member") | nindent 4 }}
 spec:
   secretName: {{ include "raftos.certificateSecretName" $ | quote }}
+  {{- with $.Values.certificate.commonName }}
+  commonName: {{ quote . }}
+  {{- end }}
   dnsNames: {{ toJson $.Values.certificate.names }}
   issuerRef: {{ toJson . }}
 {{- end }}

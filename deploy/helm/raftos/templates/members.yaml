@@ -24,9 +24,13 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 5
   updateStrategy:
+    {{- if include "raftos.isOnDelete" . }}
+    type: OnDelete
+    {{- else }}
     type: RollingUpdate
     # Without this, a pod that is deleted during a rollout returns with the old template.
     rollingUpdate: {partition: 0}
+    {{- end }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -132,7 +136,13 @@ spec:
           emptyDir: {}
         {{- if (.Values.certificate).names }}
         - name: raftos-tls
-          secret: {secretName: {{ include "raftos.certificateSecretName" . | quote }}, defaultMode: 0440}
+          secret:
+            secretName: {{ include "raftos.certificateSecretName" . | quote }}
+            defaultMode: 0440
+            {{- if .Values.certificate.issuerRef }}
+            # The member starts, and warns, while the certificate is not issued.
+            optional: true
+            {{- end }}
         {{- end }}
         {{- include "raftos.items" .Values.extraVolumes | nindent 8 }}
       {{- include "raftos.spread" (list . $pod "member" (list "kubernetes.io/hostname" "topology.kubernetes.io/zone")) | nindent 6 }}

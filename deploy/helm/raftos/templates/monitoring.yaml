@@ -1,6 +1,20 @@
 {{- /* `python -m tools.generate` copies both files from deploy/prometheus and deploy/grafana. */ -}}
 {{- $labels := include "raftos.objectLabels" (list . "member") | fromYaml }}
 {{- if (.Values.prometheusRule).enabled }}
+{{- $spec := .Files.Get "files/alerts.yml" | fromYaml }}
+{{- range $rule := (first $spec.groups).rules }}
+{{- $expr := $rule.expr }}
+{{- if $.Values.prometheusRule.releaseOnly }}
+{{- /* Put this release's job after each metric's name, and join it to the matchers that follow. */}}
+{{- $selector := printf "${1}{job=%q}" (include "raftos.scrapeJob" $) }}
+{{- $expr = replace `{job=~"raftos.*"}` "" $expr }}
+{{- $expr = regexReplaceAll `\b(raftos_\w+|up|ALERTS)\b` $expr $selector | replace "}{" ", " }}
+{{- end }}
+{{- /* `absent` has no series to take a namespace from. */}}
+{{- $expr = regexReplaceAll `absent\([^)]*\)` $expr (printf `label_replace(${0}, "namespace", %q, "", "")` $.Release.Namespace) }}
+{{- $_ := set $rule "expr" $expr }}
+{{- $_ := merge $rule.labels ($.Values.prometheusRule.alertLabels | default dict) }}
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -9,7 +23,7 @@ metadata:
   labels:
     {{- merge dict (.Values.prometheusRule.labels | default dict) $labels | toYaml | nindent 4 }}
 spec:
-  {{- .Files.Get "files/alerts.yml" | nindent 2 }}
+  {{- toYaml $spec | nindent 2 }}
 {{- end }}
 {{- if (.Values.grafanaDashboard).enabled }}
 ---

@@ -24,6 +24,7 @@ which can restart the members with the same target.
 {{- with $state }}{{ $code = printf "%d-%s" $replicas (list $target . | toJson | sha256sum | trunc 10) }}{{ end }}
 {{- $hook := eq $code ($safe.override | default "") | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
 {{- $env := list (dict "name" "TARGET_SPEC" "value" (toJson $members.spec | b64enc)) }}
+{{- if $safe.assumeRestart }}{{ $env = append $env (dict "name" "ASSUME_RESTART" "value" "true") }}{{ end }}
 {{- include "raftos.job" (dict "root" . "args" (list "check" $name $code) "env" $env "rules" (list $list $get) "hook" $hook "target" $target) }}
 
 {{- /* Not a hook: `helm upgrade --wait` would wait for the members before it ran. */}}

@@ -30,5 +30,5 @@ spec:
         # The alert rules expect one job per cluster, with a name that starts with "raftos".
         - action: replace
           targetLabel: job
-          replacement: raftos/{{ .Release.Namespace }}/{{ $name }}
+          replacement: {{ include "raftos.scrapeJob" . }}
 {{- end }}

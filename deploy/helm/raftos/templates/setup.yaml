@@ -25,6 +25,24 @@ existing one. It also outlives `helm uninstall`, like the volumes.
 {{- $args := list "tokens" }}
 {{- range $secret, $role := $tokens }}
 {{- $args = append $args (printf "%s=%s" $secret $role) }}
+{{- end }}
+{{- $secrets := keys $tokens | sortAlpha }}
+{{- $applications := list }}
+{{- range $application, $grants := .Values.applications }}
+{{- /* Null removes an application. */}}
+{{- if kindIs "map" $grants }}
+{{- if not (or $grants.read $grants.write) }}
+{{- fail (printf "applications.%s has no grants; set `read` or `write`, such as [kv:%s/]" $application $application) }}
+{{- end }}
+{{- $secret := printf "%s-app-%s" $name $application }}
+{{- $secrets = append $secrets $secret }}
+{{- $endpoints := printf "https://%s.%s.svc:4001" $name $.Release.Namespace }}
+{{- $applications = append $applications (dict "name" $application "secret" $secret "endpoints" $endpoints "read" ($grants.read | default list) "write" ($grants.write | default list)) }}
+{{- end }}
+{{- end }}
+{{- $env := list }}
+{{- with $applications }}{{ $env = list (dict "name" "APPLICATIONS" "value" (toJson . | b64enc)) }}{{ end }}
+{{- range $secret := $secrets }}
 ---
 apiVersion: v1
 kind: Secret
@@ -33,9 +51,9 @@ metadata:
   labels:
     {{- include "raftos.objectLabels" (list $ "setup") | nindent 4 }}
 {{- end }}
-{{- if $tokens }}
-{{- $rule := dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get" "patch") "resourceNames" (keys $tokens | sortAlpha) }}
-{{- include "raftos.job" (dict "root" . "args" $args "rules" (list $rule)) }}
+{{- if $secrets }}
+{{- $rule := dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get" "patch") "resourceNames" $secrets }}
+{{- include "raftos.job" (dict "root" . "args" $args "env" $env "rules" (list $rule)) }}
 {{- end }}
 
 {{- /* Agents of charts before 0.4.0 have their homes in the emptyDir `work`, which an upgrade deletes. */}}

@@ -1,8 +1,7 @@
-{{- /* The pod of a Job, which runs the CLI instead of prepare.py. `helm test --logs` reads only pods. */ -}}
+{{- /* The pod of a Job, because `helm test --logs` reads only pods. */ -}}
 {{- if (.Values.test).enabled }}
 {{- $values := include "raftos.setupValues" . | fromYaml }}
-{{- $pod := (include "raftos.jobSpec" (dict "root" . "values" $values "args" (list "status" "--check")) | fromYaml).template }}
-{{- $_ := unset (first $pod.spec.containers) "command" }}
+{{- $pod := (include "raftos.jobSpec" (dict "root" . "values" $values "args" (list "test")) | fromYaml).template }}
 {{- $_ := set $pod.spec "automountServiceAccountToken" false }}
 {{- $_ := merge $pod.metadata (dict "name" (printf "%s-test" (include "raftos.name" .)) "annotations" (dict "helm.sh/hook" "test")) }}
 apiVersion: v1

@@ -11,6 +11,13 @@
 {{- ceil $bytes | int64 }}
 {{- end }}
 
+{{- /* Whether a selector has the members' labels. Arguments: the root context and the selector. */ -}}
+{{- define "raftos.selectsMembers" -}}
+{{- $labels := include "raftos.labels" (list (index . 0) "member") | fromYaml }}
+{{- $selector := index . 1 | default dict }}
+{{- if deepEqual $selector (merge $labels $selector) }}true{{ end }}
+{{- end }}
+
 {{- $settings := include "raftos.memberSettings" . | fromYaml }}
 {{- range .Values.extraEnv }}
 {{- if hasKey $settings .name }}
@@ -91,6 +98,9 @@
 {{- if ne (empty $certificate.names) (empty (or $certificate.secretName $certificate.issuerRef)) }}
 {{- fail "set certificate.names together with certificate.secretName or certificate.issuerRef" }}
 {{- end }}
+{{- if and $certificate.commonName (not $certificate.issuerRef) }}
+{{- fail "certificate.commonName needs certificate.issuerRef" }}
+{{- end }}
 {{- $internal := printf `^(localhost|%[1]s(-[0-9]+)?|(%[1]s|(%[1]s-[0-9]+\.)?%[1]s-members)(\.%[2]s(\.svc(\..+)?)?)?)$` (include "raftos.name" .) .Release.Namespace }}
 {{- range $certificate.names }}
 {{- if or (regexMatch $internal .) (has . (($.Values.service).hosts | default list)) }}
@@ -112,7 +122,28 @@
 {{- end }}
 {{- end }}
 
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftos.name" .) }}
+{{- range $label, $_ := (.Values.prometheusRule).alertLabels }}
+{{- if not $.Values.prometheusRule.releaseOnly }}
+{{- fail "prometheusRule.alertLabels needs prometheusRule.releaseOnly, or the alerts of other clusters would get these labels too" }}
+{{- else if has $label (list "alertname" "alertstate" "instance" "job" "link" "namespace" "node" "service_name" "severity" "trigger") }}
+{{- fail (printf "prometheusRule.alertLabels sets %s, which the alerts already have; remove it" $label) }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.safeRollout).assumeRestart (not (include "raftos.isRolloutSafe" .)) }}
+{{- fail "safeRollout.assumeRestart needs safeRollout.enabled=true" }}
+{{- end }}
+
+{{- /* An installed release must keep its name. Its headless Service remains while its StatefulSet is recreated. */}}
+{{- $name := include "raftos.name" . }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $headless := lookup "v1" "Service" .Release.Namespace (printf "%s-members" $name) }}
+{{- $isInstalled := or (include "raftos.selectsMembers" (list . (($live.spec).selector).matchLabels)) (include "raftos.selectsMembers" (list . ($headless.spec).selector)) }}
+{{- $selector := ((lookup "v1" "Service" .Release.Namespace $name).spec).selector }}
+{{- if and (not $isInstalled) $selector (not (include "raftos.selectsMembers" (list . $selector))) }}
+{{- fail (printf "the Service %s selects other pods, and this chart would take it over; set this chart's fullnameOverride to another name, such as %s-raftos" $name $name) }}
+{{- end }}
+
+{{- with $live }}
 {{- $remedy := "Kubernetes cannot change the claims of a StatefulSet; see docs/operations/kubernetes.md#grow-the-volumes" }}
 {{- $claims := include "raftos.claims" $ | fromYaml }}
 {{- if ne (len $claims) (len .spec.volumeClaimTemplates) }}
@@ -120,10 +151,10 @@
 {{- end }}
 {{- range .spec.volumeClaimTemplates }}
 {{- $wanted := get $claims .metadata.name }}
-{{- if ne (include "raftos.bytes" $wanted.size) (include "raftos.bytes" .spec.resources.requests.storage) }}
+{{- if ne ($wanted.class | default "") (.spec.storageClassName | default "") }}
+{{- fail (printf "%s.class differs from the installed release, and Kubernetes cannot change the class of a claim. If `kubectl get pvc` shows the claims %s-%s-N as Pending, run `helm uninstall`, delete those unbound claims, and install again. Bound claims hold the data: keep their class, or see docs/operations/kubernetes.md#restore-into-a-new-release" $wanted.key .metadata.name $name) }}
+{{- else if ne (include "raftos.bytes" $wanted.size) (include "raftos.bytes" .spec.resources.requests.storage) }}
 {{- fail (printf "%s.size differs from the installed %s. %s" $wanted.key .spec.resources.requests.storage $remedy) }}
-{{- else if ne ($wanted.class | default "") (.spec.storageClassName | default "") }}
-{{- fail (printf "%s.class differs from the installed release. %s" $wanted.key $remedy) }}
 {{- end }}
 {{- end }}
 {{- end }}
