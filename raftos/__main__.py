@@ -8,6 +8,7 @@ from __future__ import annotations
 import faulthandler
 import gc
 import os
+import signal
 import sys
 
 from raftos.common.system import describe_missing_module, limit_malloc_arenas, map_large_blocks
@@ -22,6 +23,8 @@ def main() -> int:
         if sys.platform != "linux":
             sys.stderr.write("raftos: a member or agent needs Linux; only the CLI and the SDK run here\n")
             return 2
+        if sys.argv[1:2] not in (["snapshot"], ["recover"]):
+            _ignore_hangup_without_terminal()
         faulthandler.enable(2)  # A crash in native code would otherwise leave nothing in the log.
         # libuv resolves names on half of these threads, by default two. Then two names whose lookups hang
         # would block all others, even those in /etc/hosts.
@@ -43,6 +46,15 @@ def main() -> int:
             raise
         sys.stderr.write(f"raftos: {message}\n")
         return 1
+
+
+def _ignore_hangup_without_terminal() -> None:
+    """Let a daemon outlast the SIGHUP of a certificate's renewal hook. It reloads those files anyway."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        # Unlike a handler, this also holds while a repaired member executes itself again.
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
 if __name__ == "__main__":

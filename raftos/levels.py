@@ -66,6 +66,7 @@ never falls.
 |       |         | `tasks.retry` ends the wait of a pending retry                                    |
 |       |         | a chat room records the revision that created it                                  |
 |       |         | the replicated instances of a removed user or token are withheld                  |
+|       |         | the revision at which a cluster secret was last retired                           |
 |       |         | the checksums and the history of replicated instances                             |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
@@ -97,6 +98,9 @@ TASKS_SINCE = 2
 
 WITHHELD_INSTANCES_SINCE = 11
 """A replicated instance counts as data that the former holder of a name has left."""
+
+RETIRED_REVISION_SINCE = 11
+"""The cluster records the revision at which it last retired a secret."""
 
 CHECKSUMS_SINCE = 11
 """A replicated instance stores a checksum of each version's code."""

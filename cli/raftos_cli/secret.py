@@ -166,11 +166,14 @@ def unlock(run: Invocation, file: str, *, link: bool = False) -> None:
 def drop_links(run: Invocation, *, yes: bool) -> None:
     """Stop serving clients that know only a retired CA.
 
-    Their tokens then need the current prefix, and their contexts and CA files must be renewed. Beforehand,
-    `raftos status` names such tokens.
+    Their tokens then need the current prefix, and their contexts and CA files must be renewed. The tokens
+    that may be affected are named first.
     """
-    confirm("Refuse the clients whose token, context or CA file names a retired CA?", yes=yes)
     with run.client() as client:
+        for warning in client.status().warnings:
+            if warning.alarm == "OLD_CA":
+                run.output.warn(warning.message)
+        confirm("Refuse the clients whose token, context or CA file names a retired CA?", yes=yes)
         count = client.secrets.drop_links()
     run.output.data({"dropped": count}, lambda: None)
     run.output.say(f"Dropped {counted(count, 'link')}.")

@@ -23,7 +23,7 @@ from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
 from raftos.errors import Conflict, Expired, Unavailable
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.auth.audit import Audit
-from raftos.member.auth.token_uses import record_token_uses
+from raftos.member.auth.token_uses import record_last_uses, record_token_uses
 from raftos.member.handlers import beacons
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.health import cut_off
@@ -148,7 +148,7 @@ class Background:
     async def stop(self) -> None:
         await self._scheduler.stop()
         await self._control.stop()
-        await self._audit.finish()
+        await asyncio.gather(self._audit.finish(), record_last_uses(self._member))
         await self._jobs.stop()
 
     def _follow_role(self, role: Role, _term: int) -> None:

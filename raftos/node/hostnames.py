@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from raftos.config import EVERYWHERE, Config, split_address
+from raftos.security.owner_certificate import normalized
 
 _KUBERNETES = re.compile(r"(?P<name>.+)\.(?P<namespace>[^.]+)\.svc(\.(?P<domain>.+))?")
 _HEADLESS_SUFFIX = "-members"
@@ -27,7 +28,9 @@ def certificate_names(config: Config) -> Iterator[str]:
     for name in (*config.names, config.name, advertised, socket.gethostname()):
         yield from dns_forms(name, resolv_conf)
     if config.etcd_listen:
-        yield from dns_forms(urlsplit(config.told_etcd_endpoint).hostname or "", resolv_conf)
+        etcd_host = urlsplit(config.told_etcd_endpoint).hostname or ""
+        if normalized(etcd_host) not in map(normalized, config.certificate_names):
+            yield from dns_forms(etcd_host, resolv_conf)
     host, _ = split_address(config.api_address)
     if host in EVERYWHERE:
         for addresses in psutil.net_if_addrs().values():

@@ -82,12 +82,15 @@ class Authority:
     def cross_sign(self, other: Authority, authorities_below: int = 0) -> x509.Certificate:
         """Return a CA certificate for `other`, signed by this CA."""
         key = other._key.public_key()
+        identifier = x509.SubjectKeyIdentifier.from_public_key(key)
+        # NSS rejects two certificates with the same issuer and serial number, which has at most 159 bits.
+        serial_number = 1 if other is self else int.from_bytes(identifier.digest[:16], "big")
         unsigned = (
             self._unsigned(other.name, key, _CA_VALIDITY)
-            .serial_number(1)
+            .serial_number(serial_number)
             .add_extension(x509.BasicConstraints(ca=True, path_length=authorities_below), critical=True)
             .add_extension(_SIGNS_CERTIFICATES, critical=True)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+            .add_extension(identifier, critical=False)
         )
         # Sign deterministically (RFC 6979), so that every member produces the same certificate.
         return unsigned.sign(self._key, hashes.SHA256(), ecdsa_deterministic=True)

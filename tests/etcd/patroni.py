@@ -3,7 +3,7 @@
 With two PostgreSQL nodes and three members, it kills the raftos leader, then the primary, and then stops all
 members. Each step is printed with its duration. The program fails if an acknowledged row is missing or a step
 is too slow. Needs Debian's `patroni` and `postgresql`; Debian's Python writes the rows, since it has
-`psycopg2`.
+`psycopg2`. With `--own-certificate`, Patroni trusts only the root of a company's CA.
 """
 
 from __future__ import annotations
@@ -24,17 +24,18 @@ from pathlib import Path
 from typing import Any
 
 from tests.cluster.harness.daemons import Cluster, running_cluster
+from tests.company_ca import NAME, CompanyCa
 from tests.ports import free_port
 
 POSTGRES = "postgres"
 PASSWORD = "patroni's own"
-PACKAGES = "patroni postgresql"
+PACKAGES = "patroni postgresql python3-etcd python3-idna"
 
 _SETTINGS = """
 scope: demo
 name: {name}
 restapi: {{listen: "127.0.0.1:{rest}", connect_address: "127.0.0.1:{rest}"}}
-etcd3: {{hosts: [{hosts}], username: patroni, password: "{password}"}}
+etcd3: {{{connection}, username: patroni, password: "{password}"}}
 bootstrap:
   dcs:
     {{ttl: 20, loop_wait: 2, retry_timeout: 5, synchronous_mode: true, postgresql: {{use_pg_rewind: true,
@@ -80,7 +81,7 @@ while True:
 class Node:
     """One PostgreSQL server and the Patroni process that manages it."""
 
-    def __init__(self, name: str, folder: Path, hosts: str, ports: tuple[int, int]) -> None:
+    def __init__(self, name: str, folder: Path, connection: str, ports: tuple[int, int]) -> None:
         self.name, self.port, self._rest = name, ports[0], ports[1]
         self._folder = folder
         binaries = max(Path("/usr/lib/postgresql").glob("*/bin"))
@@ -89,7 +90,7 @@ class Node:
             _SETTINGS.format(
                 name=name,
                 rest=self._rest,
-                hosts=hosts,
+                connection=connection,
                 password=PASSWORD,
                 port=self.port,
                 folder=folder,
@@ -99,10 +100,12 @@ class Node:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
+        as_postgres = f"setpriv --reuid {POSTGRES} --regid {POSTGRES} --clear-groups"
+        script = f'mount --bind hosts /etc/hosts && exec {as_postgres} patroni "$0"'
         with (self._folder / f"{self.name}.log").open("ab") as log:
             self._process = subprocess.Popen(
-                ["patroni", str(self._settings)], stdout=log, stderr=log, user=POSTGRES, group=POSTGRES,
-                extra_groups=[], cwd=self._folder, env={"PATH": os.environ["PATH"], "LC_ALL": "C.UTF-8"},
+                ["unshare", "-m", "sh", "-c", script, self._settings], stdout=log, stderr=log,
+                cwd=self._folder, env={"PATH": os.environ["PATH"], "LC_ALL": "C.UTF-8"},
             )  # fmt: skip
 
     def kill(self) -> None:
@@ -196,10 +199,22 @@ def writing(folder: Path, nodes: list[Node]) -> Iterator[Writes]:
             process.wait()
 
 
-def run(cluster: Cluster, folder: Path, steps: Steps) -> None:
-    hosts = ", ".join(f'"127.0.0.1:{member.etcd_port}"' for member in cluster.members)
+def use_own_certificate(cluster: Cluster, folder: Path) -> str:
+    """Configure the members as the manual says, and return Patroni's settings for them."""
+    company = CompanyCa(folder)
+    cluster.dev.enable_tls()
+    cluster.take(cluster.directory, cluster.dev)
+    for member in cluster.members:
+        endpoint = f"https://{NAME}:{member.etcd_port}"
+        cluster.configure(member, advertised_etcd_endpoint=endpoint, **company.settings)
+    # With only one host, Patroni depends on the member list.
+    return f'hosts: ["{NAME}:{cluster.members[0].etcd_port}"], protocol: https, cacert: "{company.root_file}"'
+
+
+def run(cluster: Cluster, folder: Path, connection: str, steps: Steps) -> None:
+    (folder / "hosts").write_text(f"127.0.0.1 localhost {NAME}\n")
     ports = [(free_port(), free_port()) for _ in range(2)]
-    first, second = (Node(f"pg{place}", folder, hosts, each) for place, each in enumerate(ports, 1))
+    first, second = (Node(f"pg{place}", folder, connection, each) for place, each in enumerate(ports, 1))
     try:
         first.start()
         steps.until("the first node leads", first.leads, 60)
@@ -258,12 +273,15 @@ def main() -> int:
         with running_cluster(folder / "raftos", 3) as cluster:
             cluster.dev.record.etcd = True
             cluster.dev.assign_ports(None)
+            connection = f"hosts: {[f'127.0.0.1:{member.etcd_port}' for member in cluster.members]}"
+            if "--own-certificate" in sys.argv:
+                connection = use_own_certificate(cluster, folder)
             cluster.start()
             cluster.settle()
             assert not cluster.cli(
                 "user", "put", "patroni", "--role", "user", stdin=f"{PASSWORD}\n".encode()
             ).exit_code
-            run(cluster, folder / "nodes", steps)
+            run(cluster, folder / "nodes", connection, steps)
     for what in steps.failed:
         print(f"FAILED: {what}")
     return 1 if steps.failed else 0

@@ -31,6 +31,7 @@ from raftos.member.policy.barriers import needs_barrier
 from raftos.member.policy.events import Read
 from raftos.member.policy.rules import PUBLIC, Rule
 from raftos.rpc.base import MEMBER, Identity
+from raftos.security import keys
 from raftos.security.keys import login_of
 from raftos.state.command import AccessCondition
 from raftos.state.domains.access import USER_ROLES
@@ -75,7 +76,7 @@ class Authorizer:
     async def identify(self, token: str, deadline: float) -> Identity:
         """Return the identity that a token authenticates. Raises Unauthorized, Unavailable.
 
-        Every invalid token gets the same error message, so that an unauthenticated client learns nothing.
+        The error depends only on the token's form, so that an unauthenticated client learns nothing.
         """
         known = self._credentials.identify(token)
         if known is None and self._credentials.may_be_new(token):
@@ -83,12 +84,7 @@ class Authorizer:
             known = self._credentials.identify(token)
         if known is None:
             # Released clients recognize the start of this message.
-            raise Unauthorized(
-                "send a token of this cluster: this one has expired, was revoked, or is not from here; log "
-                "in again, or ask an admin for a new token, or whether your user is disabled"
-                if token
-                else "send a token of this cluster: `Authorization: Bearer $(raftos token show)`"
-            )
+            raise Unauthorized(f"send a token of this cluster: {_advice_for(token)}")
         return known
 
     async def identify_by_id(self, token_id: str, deadline: float) -> Identity:
@@ -253,3 +249,18 @@ class Authorizer:
         except RaftosError as error:
             return dict.fromkeys(requests, error)
         return errors
+
+
+def _advice_for(invalid_token: str) -> str:
+    if not invalid_token:
+        return "`Authorization: Bearer $(raftos token show)`"
+    credential = keys.read(invalid_token)
+    if credential is not None and credential.id == keys.ADMINISTRATOR:
+        return (
+            "this administrator's token is from another cluster, or from a retired secret; undoing a "
+            "rotation after round 2 retires its new secret too, so the next one needs another"
+        )
+    return (
+        "this one has expired, was revoked, or is not from here; log in again, or ask an admin for a new "
+        "token, or whether your user is disabled"
+    )

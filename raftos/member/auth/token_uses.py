@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from contextlib import suppress
 from functools import partial
 
-from raftos.errors import Expired, Unavailable
+import structlog
+
+from raftos.errors import Expired, RaftosError, Unavailable
 from raftos.levels import TOKEN_ACTIVITY_SINCE
 from raftos.member.member import Member
 from raftos.state.domains.access.activity import MAX_RECORDED, RecordUses, outdated
+
+STOP_S = 1.0
+"""How long a stop waits for the last uses to be committed."""
+
+_log = structlog.get_logger(__name__)
 
 
 async def record_token_uses(member: Member, deadline: float) -> None:
@@ -26,3 +35,12 @@ async def record_token_uses(member: Member, deadline: float) -> None:
             if due:
                 await member.submit_own(RecordUses(due), deadline)
             used.difference_update(batch)
+
+
+async def record_last_uses(member: Member) -> None:
+    """Record the remaining uses before the member stops."""
+    with suppress(RaftosError, TimeoutError):
+        async with asyncio.timeout(STOP_S):
+            await record_token_uses(member, time.monotonic() + STOP_S)
+    if member.authorizer.used_tokens:
+        _log.info("the last uses of tokens were not recorded", count=len(member.authorizer.used_tokens))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
+from raftos.common.wording import first_names
 from raftos.launcher import layout
 from raftos.levels import AUTHORITY_LINKS_SINCE, SECRET_ROTATION_SINCE
 from raftos.member.health.alarms import OLD_CLIENT, OLD_SECRET, SECRET_ROTATION
@@ -27,6 +28,12 @@ from raftos.state.domains.tasks.owners import RunningAttempt, attempts_with_cred
 QUIET_MS = 15_000
 """A credential that was used this recently is still in use."""
 
+MAX_IDLE_NAMED = 20
+
+_OLDER_TOKENS = """
+SELECT id, name FROM tokens WHERE source IS NULL AND role != 'agent' AND (created < ?1 OR ?1 = 0)
+ORDER BY user IS NOT NULL, name, id
+"""
 _REMEDIES = {
     usage.ADMIN: "the old administrator's token is in use; replace it with the output of `raftos token show` "
     "on a member",
@@ -82,6 +89,18 @@ def old_pins(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> Iter
     """Describe the tokens that are still used with the fingerprint of an old CA."""
     for _, token in _still_old(db, seen, usage.PIN, now_ms):
         yield f"{token} names an old CA, whose secret could deceive its clients; {_new_prefix(pin)}"
+
+
+def unseen_pins(db: sqlite3.Connection, seen: Usage, retired_revision: int, pin: str) -> Iterator[str]:
+    """Describe, in one text, the tokens from before a retirement whose prefix no running member has seen."""
+    known = _latest_by_token(db, seen.old | seen.new, usage.PIN)
+    rows = db.execute(_OLDER_TOKENS, (retired_revision,))
+    unseen = [f"{token_id} of {name!r}" for token_id, name in rows if token_id not in known]
+    if unseen:
+        yield (
+            "these tokens may name an old CA, and no raftos client has used them since the members started: "
+            f"{first_names(unseen, MAX_IDLE_NAMED)}; for each, {_new_prefix(pin)}"
+        )
 
 
 def _old_clients(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> Iterator[Alarm]:

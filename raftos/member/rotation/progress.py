@@ -14,7 +14,7 @@ from raftos.errors import UNDECODABLE, NotFound, RaftosError
 from raftos.levels import SECRET_ROTATION_SINCE
 from raftos.member.health.alarms import OLD_CA, OLD_CLIENT, OLD_SECRET, SECRET_ROTATION
 from raftos.member.member import Member
-from raftos.member.rotation.dependents import QUIET_MS, dependents, old_pins
+from raftos.member.rotation.dependents import QUIET_MS, dependents, old_pins, unseen_pins
 from raftos.member.rotation.output_keys import missing_output_keys, output_key
 from raftos.member.rotation.tracker import REFUSED_CLIENTS
 from raftos.member.rotation.usage import Usage, merged
@@ -22,6 +22,7 @@ from raftos.rpc.base import Identity
 from raftos.rpc.cluster import Alarm
 from raftos.security import keys
 from raftos.state.domains.access import RevokeToken
+from raftos.state.domains.authority import RETIRED_REVISION
 
 ASK = b"rotation"
 ASK_TIMEOUT_S = 0.5
@@ -42,6 +43,12 @@ OLD_CA_FILES = Alarm(
 )
 REPLACED = Alarm(
     OLD_CA, f"the cluster secret was replaced, so {REFUSED_CLIENTS}, and otherwise `raftos secret drop-links`"
+)
+DISPLACED_LINK = Alarm(
+    OLD_CA,
+    "CA files from before the last finished rotation no longer work, because a later one was undone or "
+    "another CA was linked; renew them, or run `raftos secret unlock --old-secret-file FILE --link` "
+    "with their secret",
 )
 _LOGINS = """
 SELECT id, hash, source IS NOT NULL FROM tokens
@@ -71,6 +78,8 @@ class RotationProgress:
         if record.is_rotating or self._credentials.is_rotating:
             found += [*self._advice(), *await self._obstacles(who)]
         elif record.links and who.role == "admin":
+            if record.has_displaced_link:
+                found.append(DISPLACED_LINK)
             found += await self._old_pins()
         return found
 
@@ -85,8 +94,12 @@ class RotationProgress:
     async def _old_pins(self) -> list[Alarm]:
         seen = merged(report.usage for report in (await self._poll()).values())
         now_ms = self._member.consensus.cluster_time_ms()
+        pin = self._credentials.pin
+        retired_revision = self._member.machine.tallies[RETIRED_REVISION]
         try:
-            texts = self._member.read_now(lambda db: list(old_pins(db, seen, now_ms, self._credentials.pin)))
+            texts = self._member.read_now(
+                lambda db: [*unseen_pins(db, seen, retired_revision, pin), *old_pins(db, seen, now_ms, pin)]
+            )
         except RaftosError:  # A damaged state has its own alarm.
             return []
         return [Alarm(OLD_CA, text) for text in texts[:MAX_NAMED]]

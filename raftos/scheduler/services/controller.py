@@ -248,7 +248,7 @@ class ServiceController:
             yield Alarm(
                 SUSPENDED,
                 f"{count} service(s) cannot start instances because their owner may no longer run tasks; "
-                "find them with `raftos service ls`, and use `service chown` or `service rm`",
+                "find them with `raftos service ls`, and use `user enable`, `service chown` or `service rm`",
             )
         down = self._outages.down
         if down:

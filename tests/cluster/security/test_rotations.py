@@ -5,6 +5,7 @@ import secrets
 import shutil
 import socket
 import ssl
+import subprocess
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
@@ -266,3 +267,51 @@ def test_backup_from_round_2_with_only_the_old_secret_publishes_no_link(tmp_path
         run(cluster, "secret", "rotate")
         assert not any(chain_reaches(member, new) for member in cluster.members)
         assert "retires the new one" in printed
+
+
+def test_nss_accepts_a_ca_file_after_a_rotation_and_after_the_remedy_for_an_undone_one(tmp_path):
+    database = ("-d", f"sql:{tmp_path}")
+    with running_cluster(tmp_path, 1) as cluster:
+
+        def connect():
+            address = ("-h", "127.0.0.1", "-p", str(cluster.members[0].api_port))
+            command = ["tstclnt", *database, *address, "-Q"]
+            return subprocess.run(command, input="", capture_output=True, text=True, timeout=60, check=False)
+
+        start(cluster)
+        (tmp_path / "ca.pem").write_text(run(cluster, "token", "ca").stdout)
+        subprocess.run(["certutil", *database, "-N", "--empty-password"], check=True)
+        subprocess.run(
+            ["certutil", *database, "-A", "-t", "C,,", "-n", "ca", "-i", tmp_path / "ca.pem"], check=True
+        )
+        first = cluster.dev.secret()
+        second = secrets.token_bytes(32)
+        third = secrets.token_bytes(32)
+        for lines in [(first, second), (second, first), (second,)]:
+            do_round(cluster, cluster.members, *lines)
+            assert connect().returncode == 0, connect().stderr
+        assert "--link" not in warnings(cluster, "OLD_CA")
+
+        for lines in [(second, third), (third, second), (second, third), (second,)]:
+            do_round(cluster, cluster.members, *lines)
+        assert "SEC_ERROR_UNKNOWN_ISSUER" in connect().stderr
+        assert "--link" in warnings(cluster, "OLD_CA")
+        (tmp_path / "first").write_text(first.hex())
+        run(cluster, "secret", "unlock", "--old-secret-file", tmp_path / "first", "--link")
+        assert connect().returncode == 0
+        assert "--link" not in warnings(cluster, "OLD_CA")
+
+
+def test_idle_token_from_before_a_rotation_is_named_after_a_restart(tmp_path):
+    with running_cluster(tmp_path, 1) as cluster:
+        start(cluster)
+        run(cluster, "token", "create", "--role", "user", "--name", "monthly")
+        old = cluster.dev.secret()
+        new = secrets.token_bytes(32)
+        for lines in [(old, new), (new, old), (new,)]:
+            do_round(cluster, cluster.members, *lines)
+        run(cluster, "token", "create", "--role", "user", "--name", "younger")
+        assert "monthly" in warnings(cluster, "OLD_CA")
+        assert "younger" not in warnings(cluster, "OLD_CA")
+        assert "monthly" in run(cluster, "secret", "drop-links", "--yes").stderr
+        assert not warnings(cluster, "OLD_CA")

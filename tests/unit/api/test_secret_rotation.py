@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftos.common import background
-from raftos.errors import Conflict, Denied, NodeDown
+from raftos.errors import Conflict, Denied, NodeDown, Unauthorized
 from raftos.levels import AUTHORITY_LINKS_SINCE, LEVEL
 from raftos.member.handlers.secrets import SecretService
 from raftos.member.rotation import dependents, progress
@@ -195,6 +195,8 @@ async def test_member_refuses_a_retired_secret_of_its_file(tmp_path):
         await report(api, NEW, member="id-n2")
         assert not credentials.identify(token)
         assert not credentials.refresh(watcher)
+        with pytest.raises(Unauthorized, match="retired secret"):
+            await api.member.identify(token, deadline())
         assert len(api.member.secret_cipher.wrap(b"key")) == 1
         assert "retired secret" in await named(admin, "SECRET_ROTATION")
 

@@ -4,9 +4,12 @@ import asyncio
 import ssl
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
@@ -278,3 +281,18 @@ async def test_rejected_token_of_a_former_ca_raises_both_released_classes(config
                 await pool.send(pool.pick(), Request("GET", SEED.route), 5)
             await pool.close()
             assert isinstance(raised.value, Denied) == is_denied
+
+
+def test_member_list_of_etcd_can_have_the_owners_name(config):
+    listed = replace(config, etcd_listen="0.0.0.0:2379", advertised_etcd_endpoint=f"https://{NAME}.:2379")
+    assert not MemberTls(listed, [A]).warnings()
+
+
+def test_certificates_of_one_issuer_have_distinct_serial_numbers():
+    issued = [root(A), link(A, B).certificate, link(A, C).certificate]
+    assert len({x509.load_pem_x509_certificate(each.encode()).serial_number for each in issued}) == 3
+
+
+def test_link_that_0_9_0_stored_leads_between_todays_roots():
+    stored = Path(__file__).with_name("link_from_0_9_0.json").read_bytes()
+    assert follow([pin_of(root(A))], [msgspec.json.decode(stored, type=Link)]) == root(B)

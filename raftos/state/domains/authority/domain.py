@@ -9,13 +9,14 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.errors import UNDECODABLE
-from raftos.levels import AUTHORITY_LINKS_SINCE
+from raftos.levels import AUTHORITY_LINKS_SINCE, RETIRED_REVISION_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context, Domain
 from raftos.state.domains.authority.stages import after_report, after_restore
 from raftos.state.domains.authority.types import (
     ANSWERS,
     CHANGES,
+    RETIRED_REVISION,
     AddLink,
     DropLinks,
     DroppedLinks,
@@ -56,6 +57,8 @@ def _write(db: sqlite3.Connection, record: RotationRecord) -> None:
 
 
 def _store(db: sqlite3.Connection, record: RotationRecord, context: Context) -> None:
+    if context.level >= RETIRED_REVISION_SINCE and record.retired != load(db).retired:
+        context.counts[RETIRED_REVISION] = context.revision
     _write(db, record)
     context.counts[CHANGES] += 1
 
@@ -109,7 +112,10 @@ DOMAIN = Domain(
     queries={},
     answers=ANSWERS,
     events=(),
-    tallies={CHANGES: Tally(since=AUTHORITY_LINKS_SINCE)},
+    tallies={
+        CHANGES: Tally(since=AUTHORITY_LINKS_SINCE),
+        RETIRED_REVISION: Tally(since=RETIRED_REVISION_SINCE),
+    },
     on_restore=on_restore,
     check=check,
 )

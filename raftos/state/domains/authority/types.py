@@ -12,6 +12,8 @@ from raftos.state.limits import check_count
 
 CHANGES = "authority.changes"
 """The tally of changes to the record."""
+RETIRED_REVISION = "authority.retired_revision"
+"""The tally with the revision of the last retirement, or 0 if unknown. No later token names a retired CA."""
 
 
 class AuthorityLink(msgspec.Struct, frozen=True):
@@ -59,6 +61,12 @@ class RotationRecord(msgspec.Struct, frozen=True, kw_only=True):
             return self.links
         forward = [link for link in self.pending if link.old_id == self.current]
         return (*self.links, *forward)
+
+    @property
+    def has_displaced_link(self) -> bool:
+        """Whether the last retired CA's link has replaced an earlier one in handshakes, as after an undo."""
+        linked_ids = [link.old_id for link in self.links if link.new_id == self.current]
+        return len(linked_ids) > 1 and linked_ids[-1] == self.retired[-1]
 
     def knows(self, secret_ids: tuple[str, ...]) -> bool:
         return self.current in secret_ids or self.incoming in secret_ids
