@@ -128,13 +128,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
     """Build an agent's settings from the configuration. Raises StartupError if they are unusable."""
     user = user_of(config)
     work = data / "agent" / "work" if user is None else task_directories(config).work
-    for name, value in config.task_env.items():
-        if not name or "=" in name or "\0" in name + value:
-            raise StartupError(f"task_env: the variable {name!r} has an invalid name or a NUL character")
-    if config.task_memory_bytes < 0 or not 0 <= config.task_max_processes <= MAX_PROCESSES:
-        raise StartupError(
-            f"task_memory_bytes must be at least 0, and task_max_processes 0 to {MAX_PROCESSES}"
-        )
+    _check_task_defaults(config)
     takes_tasks = isinstance(config, AgentConfig) or config.tasks
     if takes_tasks:
         _check_delegation(containers=config.containers)
@@ -189,10 +183,21 @@ def _check_delegation(*, containers: bool) -> None:
 
 
 def check_task_settings(config: Config | AgentConfig) -> None:
-    """Raise StartupError if the accounts for tasks are unusable, or podman is needed and missing."""
+    """Raise StartupError if a setting for tasks is unusable, or podman is needed and missing."""
+    _check_task_defaults(config)
     _accounts(config, isolated=user_of(config) is not None)
     if config.containers:
         _find_podman()
+
+
+def _check_task_defaults(config: Config | AgentConfig) -> None:
+    for name, value in config.task_env.items():
+        if not name or "=" in name or "\0" in name + value:
+            raise StartupError(f"task_env: the variable {name!r} has an invalid name or a NUL character")
+    if config.task_memory_bytes < 0 or not 0 <= config.task_max_processes <= MAX_PROCESSES:
+        raise StartupError(
+            f"task_memory_bytes must be at least 0, and task_max_processes 0 to {MAX_PROCESSES}"
+        )
 
 
 def _find_podman() -> str:

@@ -19,7 +19,7 @@ from raftos.errors import RaftosError
 from raftos.host.home import Home
 from raftos.node.bootstrap.folder import Folder
 from raftos.node.directory import read_secrets
-from raftos.node.local_agent import check_task_settings, user_of
+from raftos.node.local_agent import check_task_settings
 from raftos.node.member_tls import MemberTls
 
 
@@ -59,9 +59,7 @@ def _check_member(config: Config) -> None:
     if config.tls:
         MemberTls(config, secrets)
     _check_key_source(config)
-    user_of(config)
-    if config.tasks:
-        check_task_settings(config)
+    check_task_settings(config)  # The daemon checks them even if it runs no tasks.
 
 
 def _check_key_source(config: Config | AgentConfig) -> None:

@@ -63,6 +63,10 @@ def test_empty_host_is_valid(check, options):
         ),
         (("--agent",), {"TASK_USER": "no-such-user"}, "no-such-user"),
         (("--agent",), {"TASK_UID_BASE": "5"}, "task_uid_base"),
+        (("--agent",), {"TASK_MAX_PROCESSES": "99999999"}, "task_max_processes"),
+        (("--agent",), {"TASK_MEMORY_BYTES": "-1"}, "task_memory_bytes"),
+        (("--agent",), {"TASK_ENV": '{"A=B": "c"}'}, "task_env"),
+        (("--no-tasks",), {"TASK_UID_BASE": "5"}, "task_uid_base"),
         (("--agent",), {"ADVERTISE": "a b"}, "--advertise"),
     ],
 )
