@@ -22,7 +22,9 @@ ROUND = "rotate db2; rotate db3; rotate db1"
 FORMED = "bootstrap db1 db2 db3; restart w1 w2"
 BACKUP_ID = "20261230-060107-7164"
 RESTORE = f"backup db2; request restore {BACKUP_ID}"
-HALF_CREATED = "wipe db2 db3; unfinished db1 create; flag db1 may_bootstrap"
+HALF_CREATED = "wipe db2 db3; unfinished db1 create; flag db1 may_bootstrap; save cluster_id"
+ABANDONED = "; ".join(f"unfinished db{n} {BACKUP_ID}; flag db{n} may_bootstrap" for n in (1, 2, 3))
+"""A restore has failed, and the operator has put the former data back."""
 TWO_MEMBERS = "expel db3; unlist db3"
 ROTATING = "save new_secret new"
 RETIRING = f"{ROTATING}; secrets new,old; request retire_old_secret"
@@ -99,6 +101,7 @@ REJECTED = [
     ("site", "new; request create; data db3 partial", "needs empty members"),
     ("site", "wipe db1 db2 db3; request create", "another cluster"),
     ("site", "save secret other; save cluster_id c2", "another cluster"),
+    ("site", f"{ABANDONED}; {RESTORE}", "needs empty members"),
     ("site", HALF_CREATED, "interrupted"),
     ("site", f"{HALF_CREATED}; {RESTORE}", "needs empty members"),
     ("site", f"new; {RESTORE}", "latest secret"),
@@ -149,6 +152,7 @@ REJECTED = [
     ("rotate_secret", f"{RETIRING}; secrets old,new db1", "round 2 is not finished"),
 ]
 ORDERS = [
+    ("site", ABANDONED, "forbid_bootstrap finish_request"),
     ("site", "upgrade; stop db3", "install validate start_member await_daemon restart_member prune_builds"),
     (
         "site",

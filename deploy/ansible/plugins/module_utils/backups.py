@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from .client import call
-from .model import BACKUP_SERVICE_FILE, BACKUP_SETTINGS_FILE, BACKUP_TIMER_FILE, Environment, Failure
+from .model import BACKUP_SERVICE_FILE, BACKUP_SETTINGS_FILE, BACKUP_TIMER_FILE, Environment, Failure, Json
 from .mounts import is_unmounted
 from .system import delete_file, run, write_file
 
@@ -17,11 +17,12 @@ def has_timer() -> bool:
     return "masked" in states or set(states) == {"active", "enabled"}
 
 
-def back_up(target: str, environment: Environment, *, is_first: bool) -> None:
+def back_up(target: str, environment: Environment, *, is_first: bool) -> Json:
     if target.startswith("/") and is_unmounted(Path(target)):
         raise Failure(f"the filesystem of {target} is not mounted; mount it")
     options = [] if is_first else ["--require-existing"]
-    call("backup", "create", target, *options, environment=environment)
+    done = call("backup", "create", target, *options, environment=environment)
+    return {"warnings": done.stderr.splitlines()}
 
 
 def install_timer(files: dict[str, str]) -> None:

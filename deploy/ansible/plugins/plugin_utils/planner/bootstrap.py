@@ -17,12 +17,15 @@ def _option(request: str | None) -> str:
     return "`-e raftos_create=true`" if request == CREATE else f"`-e raftos_restore={request}`"
 
 
-def must_bootstrap(survey: Survey) -> bool:
+def must_bootstrap(survey: Survey, saved: Saved) -> bool:
     """Whether this run forms the cluster. Raises Failure if the request does not fit the hosts."""
     wanted = requested(survey.request)
     used = {host: facts for host, facts in survey.members.items() if facts.member.data != "empty"}
     unfinished = {facts.unfinished_request for facts in used.values()} - {None}
     is_forming = all(facts.may_bootstrap for facts in used.values())
+    # A new cluster's id is saved only after its hosts forbid creation, so this is the former cluster's data.
+    if is_forming and saved.cluster_id and saved.cluster_id == survey.cluster_id():
+        unfinished = set()
     if wanted is None:
         if unfinished and is_forming:
             raise Failure(f"a run with {_option(unfinished.pop())} was interrupted; repeat it")

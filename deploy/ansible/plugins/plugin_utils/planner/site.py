@@ -14,7 +14,7 @@ def plan_site(survey: Survey, saved: Saved, build: Build) -> Plan:
     """Raises Failure if nothing may change."""
     survey.require_one_cluster()
     _require_distinct_names(survey)
-    is_forming = must_bootstrap(survey)
+    is_forming = must_bootstrap(survey, saved)
     if is_forming:
         secrets = [initial_secret(survey, saved)]
     else:
