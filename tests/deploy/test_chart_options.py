@@ -220,6 +220,7 @@ def test_token_job_may_change_only_the_declared_secrets(documented):
         ('applications.shop.read=[""]', "pattern"),
         ('applications.shop.read=["shop/"]', "pattern"),
         ('applications.Shop.read=["kv:"]', "pattern"),
+        ('applications.a.read=["kv:"],existingSecret="raftos-app-a"', "is existingSecret"),
         ('certificate.commonName="a.example"', "needs certificate.issuerRef"),
         ('prometheusRule.alertLabels.team="a"', "needs prometheusRule.releaseOnly"),
         ('prometheusRule={"releaseOnly": true, "alertLabels": {"job": "a"}}', "already have"),

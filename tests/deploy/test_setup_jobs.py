@@ -76,6 +76,8 @@ def test_next_run_keeps_the_token_and_refreshes_the_rest(job, admin):
     first = dict(job.secrets["shop"])
     assert first["ca.pem"] == admin.access.authority()
     job.secrets["shop"] |= {"ca.pem": "outdated", "endpoints": "outdated"}
+    pin = first["token"].split("_")[1]
+    job.secrets["shop"]["token"] = first["token"].replace(pin, "a" * len(pin))  # As after a rotation.
     admin.access.update_policy("shop", rate=50)
     job.declare(shop="kv:new/")
     assert job.secrets["shop"] == first

@@ -198,15 +198,21 @@ def is_accepted(token: str) -> bool:
     return code == 0
 
 
+def with_current_prefix(token: str) -> str:
+    """Return the same token, but naming today's CA; empty if it is malformed."""
+    id_and_secret = token.split("_")[2:]
+    if not id_and_secret:
+        return ""
+    prefix = request("token", "show")["token"].split("_")[:2]
+    return "_".join(prefix + id_and_secret)
+
+
 def set_policy(name: str, read: list[str], write: list[str]) -> None:
     """Create a policy, or replace the grants of one that the chart created. Raises RejectedError."""
     policies = {each["name"]: each for each in request("policy", "ls")["items"]}
     existing = policies.get(name, {})
     if existing and CHART_GRANT not in existing.get("read", ()):
-        raise RejectedError(
-            f"the chart did not create the policy {name}. Rename the application, or let the chart replace "
-            f"the policy's grants: `raftos policy update {name} --read {CHART_GRANT}`"
-        )
+        raise RejectedError(f"the chart did not create the policy {name}; give the application another name")
     options = [f"--read={grant}" for grant in (*read, CHART_GRANT)]
     options += [f"--write={grant}" for grant in write]
     if rate := existing.get("rate"):
@@ -218,8 +224,8 @@ def set_up_application(name: str, secret: str, endpoints: str, read: list[str], 
     """Set an application's policy and fill its Secret, in which a valid token stays. Raises RejectedError."""
     set_policy(name, read, write)
     data = {"endpoints": endpoints, "ca.pem": request("token", "ca")["authority"]}
-    token = read_secret(secret, "token")
-    if not token or not is_accepted(token):
+    data["token"] = with_current_prefix(read_secret(secret, "token"))
+    if not data["token"] or not is_accepted(data["token"]):
         created = request("token", "create", "--role=user", f"--name={name}", f"--policy={name}")
         data["token"] = created["token"]
     call("PATCH", f"secrets/{secret}", {"stringData": data})

@@ -35,6 +35,9 @@ existing one. It also outlives `helm uninstall`, like the volumes.
 {{- fail (printf "applications.%s has no grants; set `read` or `write`, such as [kv:%s/]" $application $application) }}
 {{- end }}
 {{- $secret := printf "%s-app-%s" $name $application }}
+{{- if eq $secret (include "raftos.secretName" $) }}
+{{- fail (printf "applications.%s needs the Secret %s, which is existingSecret; give the application another name" $application $secret) }}
+{{- end }}
 {{- $secrets = append $secrets $secret }}
 {{- $endpoints := printf "https://%s.%s.svc:4001" $name $.Release.Namespace }}
 {{- $applications = append $applications (dict "name" $application "secret" $secret "endpoints" $endpoints "read" ($grants.read | default list) "write" ($grants.write | default list)) }}
