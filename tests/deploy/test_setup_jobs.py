@@ -113,10 +113,11 @@ def test_helm_test_accepts_a_missing_backup_only_until_it_is_due(job, admin, mon
     admin.backup.set_max_age(3600)
     wait_until("the alarm", lambda: admin.status().alarms)
     job.program["check_health"]()
-    first_s = time.time()
+    between_s = time.time() + 1.5
+    time.sleep(3)  # So that the two audit entries lie on either side of that time.
     admin.backup.set_max_age(3600)
     with monkeypatch.context() as patch:
-        patch.setattr(time, "time", lambda: first_s + 3600)
+        patch.setattr(time, "time", lambda: between_s + 3600)
         with pytest.raises(SystemExit, match="1"):
             job.program["check_health"]()
 
