@@ -107,10 +107,10 @@ class Hosts:
         """Fill `wheels` with this tree and its pinned dependencies, for the hosts' Python."""
         self.wheels.mkdir(exist_ok=True)
         source = self.folder / "source.tar"
-        output("tar", "-C", ROOT, "-cf", source, "--exclude=__pycache__", *SOURCES, "deploy/systemd")
+        output("tar", "-C", ROOT, "-cf", source, "--exclude=__pycache__", *SOURCES, "deploy")
         script = """
             cd /srv && tar -xf /source.tar && python3 -m venv /builder
-            /builder/bin/pip wheel --quiet --use-pep517 --wheel-dir=/wheels -c requirements/dev.txt '.[all]'
+            /builder/bin/pip wheel --quiet --use-pep517 -w /wheels -c deploy/ansible/constraints.txt '.[all]'
         """
         volumes = (f"--volume={source}:/source.tar:ro", f"--volume={self.wheels}:/wheels")
         builder = self._engine.run("buildah", "from", "localhost/host").strip()

@@ -15,13 +15,14 @@ import re
 import shutil
 import sys
 import time
+import zipfile
 from importlib.metadata import version
 from pathlib import Path
 
 from raftos.levels import LEVEL
 from tests.deploy.playbooks.application import Application
 from tests.deploy.playbooks.controller import AGENTS, MEMBERS, Controller, documented, documented_variables
-from tests.deploy.ssh_hosts import BOOT_TIME, NAMES, SUDO_USER, Hosts
+from tests.deploy.ssh_hosts import BACKUPS, BOOT_TIME, NAMES, SUDO_USER, Hosts
 from tests.waiting import wait_until
 
 SEED = os.environ.get("PLAYBOOKS_SEED", time.strftime("%Y%m%d"))
@@ -65,6 +66,7 @@ class Steps:
         """Create a cluster from the built collection, as a user with sudo."""
         self._start_over(SUDO_USER)
         self.hosts.install(*self.controller.group(MEMBERS, AGENTS))
+        self._use_one_wheel()
         self.controller.install_collection(from_archive=True)
         assert "raftos_create" in self.controller.run(SITE, fails=True)
         self.controller.run(f"{documented('raftos_create')} {VERBOSE}")
@@ -187,6 +189,27 @@ class Steps:
         }
         assert self._backup_ids()[-1] not in backup_ids
 
+    def rotate_with_vault(self):
+        """The successor of an encrypted secret is encrypted too."""
+        vault = "--vault-password-file=password"
+        credentials = self.controller.credentials
+        self.controller.run(f"echo sesame > password; ansible-vault encrypt {vault} {credentials}/secret")
+        for command in (documented("rotate_secret"), documented("raftos_retire_old_secret")):
+            self.controller.run(f"{command} {vault}")
+            assert all(file.read_text().startswith("$ANSIBLE_VAULT;") for file in credentials.glob("secret*"))
+        self.controller.run(f"ansible-vault decrypt {vault} {credentials}/secret*")
+        self._assert_secret_is_saved()
+
+    def stop_all_members(self):
+        """Their files show the level, so an older build is rejected. The right one starts them."""
+        self._on_each("systemctl stop raftos", MEMBERS)
+        older = self.controller.home / "raftos_cluster-0.9.0-py3-none-any.whl"
+        with zipfile.ZipFile(older, "w") as wheel:
+            wheel.writestr("raftos/levels.py", f"LEVEL = {LEVEL - 1}")
+        shown = self.controller.run(f"{SITE} -e raftos_package={older}", fails=True)
+        assert f"enabled level {LEVEL}" in shown
+        self.controller.run(SITE)
+
     def reboot(self):
         before = self._on_each(BOOT_TIME, MEMBERS, AGENTS)
         with self.application.writing():
@@ -224,6 +247,14 @@ class Steps:
         shutil.rmtree(self.hosts.backups)
         self.hosts.backups.mkdir()
         self.controller.start_over(members=FIRST_MEMBERS, agents=FIRST_AGENTS, user=user)
+
+    def _use_one_wheel(self):
+        """Let the hosts' pip fetch the pinned dependencies, from the share instead of an index."""
+        shutil.copytree(self.hosts.wheels, self.hosts.backups / "index")
+        config = f"[global]\nno-index = true\nfind-links = {BACKUPS}/index"
+        self._on_each(f"echo '{config}' > /etc/pip.conf", MEMBERS, AGENTS)
+        [wheel] = self.hosts.wheels.glob("raftos_cluster-*")
+        self.controller.set_variables(raftos_package=str(wheel))
 
     def _any_member(self):
         return self.random.choice(self.controller.group(MEMBERS))

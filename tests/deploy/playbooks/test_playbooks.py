@@ -26,6 +26,8 @@ def steps(hosts):
 
 def test_user_with_sudo_creates_a_cluster_from_the_built_collection(steps):
     steps.create()
+    steps.rotate_with_vault()
+    steps.stop_all_members()
     steps.judge()
     steps.lose_all_data()
 

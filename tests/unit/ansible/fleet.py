@@ -82,7 +82,9 @@ class Fleet:
             daemon = Daemon(
                 data="present", node_id=host, name=name, address=address, cluster_id="c1", is_enabled=True
             )
-            self.facts[host] = Facts("3.11", builds=["1-py3.11"], secrets=["old"], **{kind_of(host): daemon})
+            self.facts[host] = Facts(
+                "3.11", builds=["1-py3.11"], secrets=["old"], stored_level=11, **{kind_of(host): daemon}
+            )
         self.settle()
 
     def settle(self):

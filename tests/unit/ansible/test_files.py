@@ -70,7 +70,7 @@ def test_collection_has_the_version_and_pins_every_dependency():
 @pytest.mark.parametrize("is_rotation", [False, True])
 def test_replaced_secret_is_kept_and_private(tmp_path, is_rotation):
     directory = tmp_path / "credentials"
-    credentials = Credentials(directory, str)
+    credentials = Credentials(directory, vault=None)
     credentials.save_secret(OLD)
     if is_rotation:
         credentials.begin_rotation(OLD, NEW)
@@ -85,13 +85,13 @@ def test_replaced_secret_is_kept_and_private(tmp_path, is_rotation):
 
 def test_git_ignores_credentials_in_an_existing_directory(tmp_path):
     (tmp_path / ".gitignore").write_text("own")
-    Credentials(tmp_path, str).save_login("token", "c1")
+    Credentials(tmp_path, vault=None).save_login("token", "c1")
     assert {"own", "/secret", "/admin-token"} <= set((tmp_path / ".gitignore").read_text().split())
 
 
 def test_saved_secret_may_have_a_bom_but_not_two_lines(tmp_path):
     (tmp_path / "secret").write_text(f"\ufeff{OLD.upper()}\r\n\r\n")
-    assert Credentials(tmp_path, str).load().secret == OLD
+    assert Credentials(tmp_path, vault=None).load().secret == OLD
     (tmp_path / "secret").write_text(f"{OLD}\n{NEW}\n")
     with pytest.raises(Failure, match="one secret"):
-        Credentials(tmp_path, str).load()
+        Credentials(tmp_path, vault=None).load()

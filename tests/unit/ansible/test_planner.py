@@ -113,6 +113,7 @@ REJECTED = [
     ("site", "grow db4; wipe db1 db2", "disaster-recovery.md"),
     ("site", "foreign db3; limit w1", "different cluster ids"),
     ("site", "flag db1 is_from_init", "cannot be adopted"),
+    ("site", "stop db1 db2 db3; upgrade 10", "level 11"),
     ("site", "upgrade 10", "level 11"),
     ("site", "set db2 name other", "change the name"),
     ("site", "set w1 name other", "change the name"),

@@ -65,7 +65,7 @@ class ActionModule(ActionBase):
         given = variables.get("raftos_credentials_dir") or f".raftos/{inventory.stem}"
         directory = inventory.parent / Path(given).expanduser()
         workspace.store("credentials", str(directory))
-        saved = Credentials(directory, self._loader.get_real_file).load()
+        saved = Credentials(directory, self._loader._vault).load()  # noqa: SLF001 - Ansible has no public access
         if playbook == "rotate_secret":
             return plan_rotation(survey, saved)
         if not variables.get("raftos_package"):

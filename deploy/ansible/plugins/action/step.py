@@ -33,11 +33,9 @@ class ActionModule(ActionBase):
         return {"changed": stage.is_change}
 
     def _change_credentials(self, action: str, arguments: Json) -> None:
-        credentials = Credentials(Path(workspace.load("credentials")), self._loader.get_real_file)
-        encrypted = credentials.encrypted_files()
+        vault = self._loader._vault  # noqa: SLF001 - Ansible has no public access
+        credentials = Credentials(Path(workspace.load("credentials")), vault)
         getattr(credentials, action)(**arguments)
-        for file in encrypted - credentials.encrypted_files():
-            self._display.warning(f"{file} was replaced, and is plaintext now; run `ansible-vault encrypt`")
 
     def _inspect(self, host: str, task_vars: Json) -> None:
         try:

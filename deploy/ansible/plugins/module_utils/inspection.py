@@ -1,10 +1,13 @@
 """Collects a host's facts, and changes nothing."""
 
 import os
+import sqlite3
 import sys
 import time
+from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
+from urllib.parse import quote
 
 from .backups import BACKUP_FILES, has_timer
 from .builds import installed_builds
@@ -38,7 +41,19 @@ def inspect() -> Json:
         facts.status = _settled_status()
         if Unit("member").pid != member.pid:
             facts.member.running = None
+    if facts.status is None:
+        facts.stored_level = stored_level(member.folder / "data/state/state.sqlite3")
     return {"facts": asdict(facts)}
+
+
+def stored_level(state_file: Path) -> int:
+    """Return the feature level at the state's last checkpoint, or 0. Takes no lock, and creates no file."""
+    try:
+        with closing(sqlite3.connect(f"file:{quote(str(state_file))}?mode=ro&immutable=1", uri=True)) as db:
+            row = db.execute("SELECT value FROM tallies WHERE name = 'cluster.level'").fetchone()
+    except sqlite3.Error:  # The daemon itself still rejects a state of a newer level.
+        return 0
+    return row[0] if row else 0
 
 
 def _settled_status() -> Json | None:

@@ -70,6 +70,8 @@ class Facts:
     """Whether the secret file has changed since the member started."""
     status: Json | None = None
     """The output of `raftos status`, if its member responds."""
+    stored_level: int = 0
+    """Otherwise, a lower bound of the enabled feature level, from its files."""
     is_from_init: bool = False
     may_bootstrap: bool = False
     unfinished_request: str | None = None

@@ -3,22 +3,23 @@
 import hashlib
 import re
 import secrets
-from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from ..module_utils.model import Failure
 from ..module_utils.system import read_text, rename, write_file
 from .planner.types import Saved
 
 IGNORED = ("/secret", "/secret.*", "/admin-token", "/.*.draft")
+VAULT_HEADER = "$ANSIBLE_VAULT;"
 
 
 class Credentials:
-    """`decrypt` returns the path of a file's plaintext, which differs if ansible-vault has encrypted it."""
+    """`vault` is Ansible's `VaultLib`, with the run's passwords."""
 
-    def __init__(self, directory: Path, decrypt: Callable[[str], str]) -> None:
+    def __init__(self, directory: Path, vault: Any) -> None:
         self._directory = directory
-        self._decrypt = decrypt
+        self._vault = vault
 
     def load(self) -> Saved:
         return Saved(
@@ -29,25 +30,25 @@ class Credentials:
             cluster_id=self._read("cluster-id"),
         )
 
-    def encrypted_files(self) -> set[Path]:
-        files = (self._directory / "secret", self._directory / "admin-token")
-        return {file for file in files if (read_text(file) or "").startswith("$ANSIBLE_VAULT;")}
-
     def save_login(self, token: str, cluster_id: str) -> None:
         if self._read("admin-token") != token:
-            self._write("admin-token", token)
+            self._write("admin-token", self._encrypt_like("admin-token", token))
         self._write("cluster-id", cluster_id)
 
     def save_secret(self, secret: str) -> None:
         if self._read_secret("secret") != secret:
             self._archive_secret()
-            self._write("secret", secret)
+            self._write("secret", self._encrypt_like("secret", secret))
 
     def begin_rotation(self, old: str, new: str) -> None:
         self.save_secret(old)
-        self._write("secret.new", new)
+        self._write("secret.new", self._encrypt_like("secret", new))
 
     def finish_rotation(self) -> None:
+        new = self._read_secret("secret.new")
+        assert new is not None
+        if self._ciphertext("secret"):  # It may have been encrypted during the rotation.
+            self._write("secret.new", self._encrypt_like("secret", new))
         self._archive_secret()
         rename(self._directory / "secret.new", self._directory / "secret")
 
@@ -64,10 +65,22 @@ class Credentials:
         return text.lower()
 
     def _read(self, name: str) -> str | None:
-        file = self._directory / name
-        if not file.exists():
-            return None
-        return (read_text(self._decrypt(str(file))) or "").strip()
+        if ciphertext := self._ciphertext(name):
+            return str(self._vault.decrypt(ciphertext), "utf-8-sig").strip()
+        text = read_text(self._directory / name)
+        return text and text.strip()
+
+    def _ciphertext(self, name: str) -> str | None:
+        text = read_text(self._directory / name)
+        return text if text and text.startswith(VAULT_HEADER) else None
+
+    def _encrypt_like(self, name: str, text: str) -> str:
+        """Encrypt `text` with the vault password of the file `name`, if it has one."""
+        ciphertext = self._ciphertext(name)
+        if ciphertext is None:
+            return text
+        _, vault_id, password = self._vault.decrypt_and_get_vault_id(ciphertext)
+        return str(self._vault.encrypt(text + "\n", password, vault_id), "utf-8").strip()
 
     def _write(self, name: str, text: str) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)

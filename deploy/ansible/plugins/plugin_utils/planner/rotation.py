@@ -69,7 +69,7 @@ def _require_whole_cluster(survey: Survey) -> None:
     survey.require_all_members()
     if not survey.leader:
         raise Failure("no member with a leader responds; see `raftos status`")
-    if survey.status["level"] < MIN_LEVEL:
+    if survey.level < MIN_LEVEL:
         raise Failure(
             f"a rotation needs level {MIN_LEVEL}; run site with `-e raftos_enable_level=true` first"
         )

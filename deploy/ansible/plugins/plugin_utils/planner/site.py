@@ -21,9 +21,9 @@ def plan_site(survey: Survey, saved: Saved, build: Build) -> Plan:
         survey.require_majority()
         secrets = survey.secrets() or _saved_secrets(saved)
     survey.require_own_credentials(saved)
-    if build.level < survey.status.get("level", 0):
+    if build.level < survey.level:
         raise Failure(
-            f"the cluster has enabled level {survey.status['level']}, but the build {build.id} supports only "
+            f"the cluster has enabled level {survey.level}, but the build {build.id} supports only "
             f"level {build.level}; set raftos_package to a newer version"
         )
     return _Site(survey, saved, build, secrets, is_forming=is_forming).make_plan()
@@ -288,7 +288,7 @@ class _Site:
 
     def _enable_level(self) -> None:
         level = self.build.level
-        enabled = self.survey.status.get("level")
+        enabled = self.survey.level
         if enabled == level or self.request.create:
             return
         if not self.request.enable_level:

@@ -22,6 +22,9 @@ class Survey:
         statuses = [each.status for each in self.members.values() if each.status]
         self.status: Json = max(statuses, key=_freshness, default={})
         self.leader: str | None = self.status.get("leader")
+        stored_levels = [each.stored_level for each in self.members.values() if each.member.data == "present"]
+        self.level: int = max([self.status.get("level", 0), *stored_levels])
+        """The enabled feature level; 0 if unknown."""
 
     # Identities
 
