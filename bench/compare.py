@@ -27,7 +27,7 @@ from bench import growth, release, steady
 from bench.claims import compare, compare_rates, compare_times
 from bench.compute.tasks import measured
 from bench.consensus import distance, partitions
-from bench.data import arrivals, jetstream, mixed, value_sizes
+from bench.data import arrivals, consumers, jetstream, mixed, value_sizes, workers
 from bench.files import contents, restore, s3, seaweedfs
 from bench.harness.etcd import Etcd
 from bench.harness.figures import (
@@ -296,6 +296,11 @@ PARTS = {
     "snapshots": lambda folders, plan: steady.large_state(folders.fresh(), plan.state_bytes),
     "release": lambda folders, plan: release.rows(folders.fresh(), 2 * plan.rounds - 1),
     "loads": loads,
+    "workers": lambda folders, plan: workers.rows(folders.fresh, 2 * plan.rounds - 1, plan.load_seconds / 2),
+    "latencies": lambda folders, plan: workers.latencies(
+        folders.fresh, 3 * plan.rounds, plan.load_seconds / 2
+    ),
+    "consumers": lambda folders, plan: consumers.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "arrivals": lambda folders, plan: arrivals.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "sizes": lambda folders, plan: value_sizes.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "distance": lambda folders, plan: distance.keys(folders.fresh, plan.rounds, min(plan.load_seconds, 3)),
@@ -315,7 +320,10 @@ PARTS = {
     "tasks": tasks,
 }
 MAIN_PARTS = ("minute", "mixed", "snapshots", "footprints", "release")
+WITH_NATS = {"jetstream", "consumers"}
 WITHOUT_ETCD = {
+    "consumers",
+    "latencies",
     "partitions",
     "release",
     "snapshots",
@@ -334,7 +342,7 @@ def peer_versions(parts: list[str]) -> Iterator[str]:
     """Yield the name and version of each peer that these parts run."""
     commands = {
         "etcd --version": not WITHOUT_ETCD.issuperset(parts),
-        "nats-server --version": "jetstream" in parts,
+        "nats-server --version": not WITH_NATS.isdisjoint(parts),
         "weed version": "seaweedfs" in parts,
     }
     for command, is_used in commands.items():
@@ -366,7 +374,7 @@ def main() -> int:
     if "seaweedfs" in chosen and shutil.which("weed") is None:
         say("missing: weed; install the package seaweedfs from conda-forge, and put it on PATH")
         return 2
-    if "jetstream" in chosen and shutil.which("nats-server") is None:
+    if not WITH_NATS.isdisjoint(chosen) and shutil.which("nats-server") is None:
         say("missing: nats-server; see bench/README.md")
         return 2
     root = Path(tempfile.mkdtemp(prefix="raftos-bench-", dir=arguments.dir))

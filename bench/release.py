@@ -22,8 +22,13 @@ from bench.harness.raftos_cluster import Raftos
 from bench.steady import wait_until_quiet
 from tests.compat.releases import RELEASED, Installation, build
 
+BASELINE = "b8464b4"
+"""Version 0.6.0. Against the previous release alone, small losses would add up unnoticed."""
+BASELINE_MEASURES = ("writes, 64 in flight", "short tasks", "upload of small files")
+BASELINE_BOUND = 0.85
 ROUNDS = 16
 ROUND_S = 2.0
+CLI_COMMANDS = (("kv", "get", "first"), ("status",), ("task", "ls"))
 JOBS = 3
 SMALL_FILES = 10_000
 MIXED_KEYS = 20_000
@@ -232,28 +237,39 @@ def rows(folder: Path, rounds: int) -> Iterator[Row]:
         for what, (unit, wanted, factor) in GUARDED.items():
             ours, peer = in_turns(what, old, new, factor * rounds)[factor * rounds // 2]
             yield Row(f"{what}, against the last release", ours, unit, peer, wanted, at_most=wanted > 1)
+    with clusters(folder / "baseline", BASELINE) as (_, old, new):
+        for what in BASELINE_MEASURES:
+            ours, peer = in_turns(what, old, new, 2 * rounds - 1)[rounds - 1]
+            yield Row(f"{what}, against 0.6.0", ours, "/s", peer, BASELINE_BOUND)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit", nargs="?", default=RELEASED[-1])
+    parser.add_argument("commit", nargs="?", help="by default the last release, and then 0.6.0")
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--only", action="append", choices=MEASURES, help="run only these measures")
     parser.add_argument("--role", help="use a stored token of this role, instead of the administrator's")
     arguments = parse_when_idle(parser)
-    with tempfile.TemporaryDirectory() as name, clusters(Path(name), arguments.commit) as (release, old, new):
-        for words in (("kv", "get", "first"), ("status",), ("task", "ls")):
+    compare_with(arguments.commit or RELEASED[-1], arguments.only or list(MEASURES), arguments)
+    baseline_measures = [each for each in BASELINE_MEASURES if each in (arguments.only or MEASURES)]
+    if baseline_measures and not arguments.commit:
+        compare_with(BASELINE, baseline_measures, arguments)
+
+
+def compare_with(commit: str, measures: list[str], arguments: argparse.Namespace) -> None:
+    with tempfile.TemporaryDirectory() as name, clusters(Path(name), commit) as (release, old, new):
+        for words in () if arguments.only else CLI_COMMANDS:
             now = partial(new.cli, *words)
             before = partial(release.cli, *words, home=old.folder)
             starts = [timed(now) / timed(before) for _ in range(4 * arguments.rounds)]
-            print(f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {arguments.commit}")
+            print(f"`raftos {' '.join(words[:2])}`: {median(starts):.2f} x the time of {commit}")
         if arguments.role:
             old.log_in(arguments.role)
             new.log_in(arguments.role)
-        for what in arguments.only or MEASURES:
+        for what in measures:
             ratios = [ours / peer for ours, peer in in_turns(what, old, new, arguments.rounds)]
             spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-            print(f"{what}: {median(ratios):.2f} x {arguments.commit} ({spread})", flush=True)
+            print(f"{what}: {median(ratios):.2f} x {commit} ({spread})", flush=True)
 
 
 if __name__ == "__main__":

@@ -61,14 +61,16 @@ async def jetstream_at(port: int) -> AsyncIterator[JetStreamContext]:
         yield connection.jetstream()
 
 
-async def create_stream(port: int) -> int:
+async def create_stream(port: int, name: str, subjects: list[str], retention: str = "limits") -> int:
     """Create the stream once the servers are ready, and return the port of its leader."""
     import nats
 
     async with asyncio.timeout(START_S), jetstream_at(port) as peer:
         while True:
             with suppress(nats.errors.Error):
-                stream = await peer.add_stream(name="chat", subjects=["busy", "followed"], num_replicas=3)
+                stream = await peer.add_stream(
+                    name=name, subjects=subjects, retention=retention, num_replicas=3
+                )
                 if stream.cluster.leader:
                     return int(stream.cluster.leader)
             await asyncio.sleep(0.5)
@@ -124,7 +126,7 @@ async def peer_rate(port: int, seconds: float) -> float:
 async def measure(
     connect: Callable[[], AsyncClient], ports: dict[str, int], rounds: int, seconds: float
 ) -> list[Row]:
-    leaders = {name: await create_stream(port) for name, port in ports.items()}
+    leaders = {name: await create_stream(port, "chat", ["busy", "followed"]) for name, port in ports.items()}
     times = Rounds()
     rates = Rounds()
     async with connect() as client:

@@ -19,8 +19,8 @@ MEMBERS = 3
 class DistantRaftos(Raftos):
     """Clients are beside the member that they use, unless they connect to one of `distant_endpoints`."""
 
-    def __init__(self, folder: Path, network: Network) -> None:
-        super().__init__(folder)
+    def __init__(self, folder: Path, network: Network, python: str = sys.executable) -> None:
+        super().__init__(folder, python)
         self._network = network
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self.secret = os.urandom(32).hex()
@@ -53,7 +53,7 @@ class DistantRaftos(Raftos):
         self.settle()
 
     def spawn(self, number: int) -> None:
-        command = [sys.executable, "-m", "raftos", "--config", str(self.folder / f"n{number}.json")]
+        command = [self.python, "-P", "-m", "raftos", "--config", str(self.folder / f"n{number}.json")]
         self._processes[number] = spawn(
             self._network.with_slow_syncs(command), self.folder / f"n{number}.log"
         )

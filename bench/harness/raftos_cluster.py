@@ -58,6 +58,13 @@ class Raftos:
             [self.python, "-P", script, *arguments], text=True, env=self._environment
         )
 
+    def start_script(self, script: Path) -> subprocess.Popen[str]:
+        """Like `run_script`, but return the process, with pipes for its input and output."""
+        pipe = subprocess.PIPE
+        return subprocess.Popen(
+            [self.python, "-P", script], stdin=pipe, stdout=pipe, text=True, env=self._environment
+        )
+
     def start(self, *more: str) -> None:
         """Start three members and return after the first acknowledged write."""
         self.cli("dev", "start", "--nodes", "3", "--detach", *more)
