@@ -142,6 +142,25 @@ class Core:
         call = batcher.command(command)
         return _decode_response(await call.answer, _decoder(decode), call)
 
+    async def command_and_read(
+        self, command: Command, decode: Decode[Value], query: Query, decode_read: Decode[Given]
+    ) -> tuple[Value, Given | None]:
+        """Like `command`, with a stale query in the same request. Its result is None if it is not ready too.
+
+        The member runs the query after the command, but a retry can separate them, so check what it shows.
+        """
+        self._enter()
+        check(command)
+        call = self._default_batcher.command(command)
+        read = self._default_batcher.query(query, stale=True)
+        try:
+            value = _decode_response(await call.answer, _decoder(decode), call)
+        finally:
+            has_result = not read.answer.cancel() and read.answer.exception() is None
+        return value, _decode_response(
+            read.answer.result(), _decoder(decode_read), read
+        ) if has_result else None
+
     async def query(
         self, query: Query, decode: Decode[Value], *, stale: bool = False, with_writes: bool = False
     ) -> Value:

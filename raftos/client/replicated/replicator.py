@@ -40,6 +40,8 @@ from raftos.state.limits import MAX_INTEGER
 MIN_LOG_BYTES = 64 * 1024
 LOG_SHARE = 0.5
 """A snapshot is due once the log is this share of the state, so its cost for each command stays constant."""
+SOLE_WRITER_APPENDS = 16
+"""After this many appends in a row that missed no record, a process stops asking for missed records."""
 LARGE_STATE_BYTES = 32 * 1024 * 1024
 
 _log = logging.getLogger("raftos.replicated")
@@ -61,6 +63,9 @@ class Replicator:
         """As the cluster last described it."""
         self._failed_log_bytes = 0
         """The log's size when a snapshot could not be stored."""
+        self._stores_checksums = False
+        """Whether the cluster had that feature level at the last read."""
+        self._appends_alone = 0
         self._draw_jitter()
 
     @property
@@ -130,22 +135,35 @@ class Replicator:
         command = replicated.AppendRecord(
             self._name, schema.version, schema.layout, data, expect_checksum=expected
         )
-        appended = await self._core.command(command, AppendedRecord)
+        appended, page = await self._send(command)
         self._instance = instance = appended.instance
         replica = self.replica
         try:
-            if replica and replica.epoch == instance.epoch and replica.position == instance.last - 1:
-                record = LogRecord(instance.last, appended.time_ms, schema.version, schema.layout, data)
-                return await self.watchdog.run(replica, replica.apply, [record], record.number)
+            if replica and replica.epoch == instance.epoch:
+                if replica.position == instance.last - 1:
+                    self._appends_alone += 1
+                    record = LogRecord(instance.last, appended.time_ms, schema.version, schema.layout, data)
+                    return await self.watchdog.run(replica, replica.apply, [record], record.number)
+                self._appends_alone = 0
+                if page and _leads_to(page, replica, instance.last):
+                    return await self._apply_page(replica, page, instance.last, instance.last)
             _, outcomes = await self._advance(own=instance)
         except RaftosError as error:
             message = f"the call is record {instance.last}, but its result is unknown: {error.message}"
             raise OutcomeUnknown(message) from error
         return outcomes
 
+    async def _send(self, command: replicated.AppendRecord) -> tuple[AppendedRecord, LogRecords | None]:
+        """Append a record. Beside other writers, read their records in the same request."""
+        replica = self.replica
+        if replica is None or self._appends_alone >= SOLE_WRITER_APPENDS:
+            return await self._core.command(command, AppendedRecord), None
+        missed = replicated.ReadRecords(self._name, replica.position)
+        return await self._core.command_and_read(command, AppendedRecord, missed, LogRecords)
+
     async def _accepted_checksum(self, schema: Schema) -> str | UnsetType:
         """Return the stored checksum that this program has passed. A version without one adopts ours."""
-        if schema.checksum is None or self._instance.protection is None:
+        if schema.checksum is None or not self._stores_checksums:
             return UNSET
         replica = self.replica or await self.catch_up()
         if schema.version not in replica.checksums:
@@ -196,6 +214,7 @@ class Replicator:
             self._replica = None
             raise
         self._instance = page.instance
+        self._stores_checksums = page.instance.protection is not None
         return page
 
     async def _load(self, at_most: int) -> Replica:
@@ -254,9 +273,16 @@ class Replicator:
             command = replicated.UpgradeInstance(
                 self._name, old.version, old.layout, pack_calls([]), new.layout
             )
-            if new.checksum and self._instance.protection is not None:
+            if new.checksum and self._stores_checksums:
                 command = msgspec.structs.replace(command, checksum=new.checksum)
             with suppress(Conflict):  # Another process was faster.
                 await self._core.command(command, AppendedRecord)
             replica = await self.catch_up()
         return await self.snapshot()
+
+
+def _leads_to(page: LogRecords, replica: Replica, number: int) -> bool:
+    """Whether a page has every record that the replica needs to reach this number."""
+    if not page.items or page.instance.epoch != replica.epoch:
+        return False
+    return page.items[0].number == replica.position + 1 and page.items[-1].number >= number

@@ -38,26 +38,30 @@ class Watchdog:
         if self._has_abandoned:
             raise self._closed_error()
         self._core.closes(self)
-        previous = None
-        reported = None
+        loop = asyncio.get_running_loop()
         job = in_thread(function, *args)
+
+        def check(previous: str | None, reported: str | None, is_last_period: bool) -> None:
+            nonlocal timer
+            current = replica.activity
+            if current == previous and current != reported:
+                text = "%s of the instance %r has run for over %g s, and other calls wait for it"
+                _log.warning(text, current, self._name, SLOW_S)
+                reported = current
+            if is_last_period:
+                self._has_abandoned |= job.cancel()
+            else:
+                timer = loop.call_later(SLOW_S, check, current, reported, self._is_closed)
+
+        timer = loop.call_later(SLOW_S, check, None, None, self._is_closed)
         try:
-            while True:
-                is_last_period = self._is_closed
-                await asyncio.wait([job], timeout=SLOW_S)
-                if job.done():
-                    return job.result()
-                current = replica.activity
-                if current == previous and current != reported:
-                    text = "%s of the instance %r has run for over %g s, and other calls wait for it"
-                    _log.warning(text, current, self._name, SLOW_S)
-                    reported = current
-                previous = current
-                if is_last_period:
-                    self._has_abandoned = True
-                    raise self._closed_error()
+            return await job
+        except asyncio.CancelledError:
+            if self._has_abandoned:
+                raise self._closed_error() from None
+            raise
         finally:
-            job.cancel()
+            timer.cancel()
 
     def _closed_error(self) -> InvalidInput:
         return InvalidInput(f"this client was closed while a method of {self._name!r} was running")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from typing import NamedTuple
 
 from msgspec import UNSET
 
@@ -29,13 +30,28 @@ from raftos.state.domains.replicated.types import (
     UpgradeInstance,
 )
 from raftos.state.limits import shown
-from raftos.state.tally import ROW_BYTES, STATE_BYTES
+from raftos.state.tally import EVENTS_RESUMED, ROW_BYTES, STATE_BYTES
 
 DELETED_BYTES_PER_ROW = 4096
 """Deleting this much takes about as long as writing a row."""
 
 _RECORD = "SELECT version, layout, total_bytes FROM replicated_records WHERE name = ? AND number = ?"
 _SNAPSHOT = "SELECT version, layout, total_bytes FROM replicated_snapshots WHERE name = ? AND number = ?"
+_SELECT_TAIL = """
+SELECT epoch, i.version, i.layout, first, snapshot, last, i.total_bytes, state_bytes,
+    i.total_bytes - s.total_bytes, {}
+FROM replicated_instances i CROSS JOIN replicated_snapshots s ON s.name = i.name AND s.number = i.snapshot
+WHERE i.name = ?
+"""
+_TAIL_WITHOUT_HISTORY = _SELECT_TAIL.format("stored_bytes, NULL")
+_TAIL = _SELECT_TAIL.format(
+    "stored_bytes - history_bytes, "
+    "(SELECT value FROM replicated_checksums WHERE name = i.name AND version = i.version)"
+)
+_UPDATE_TAIL = """
+UPDATE replicated_instances
+SET last = ?, version = ?, layout = ?, total_bytes = ?, stored_bytes = stored_bytes + ? WHERE name = ?
+"""
 _INSERT_INSTANCE = """
 INSERT INTO replicated_instances
     (name, epoch, version, layout, first, snapshot, last, total_bytes, stored_bytes)
@@ -71,6 +87,22 @@ UPDATE replicated_instances SET trim_ms = (SELECT min(time_ms) FROM (
 """
 
 
+class _Tail(NamedTuple):
+    """What an append reads of its instance."""
+
+    epoch: int
+    version: int
+    layout: str
+    first: int
+    snapshot: int
+    last: int
+    total_bytes: int
+    state_bytes: int
+    log_bytes: int
+    stored_bytes: int
+    checksum: str | None
+
+
 def apply_create(db: sqlite3.Connection, command: CreateInstance, context: Context) -> Result:
     name = command.name
     if db.execute("SELECT 1 FROM replicated_instances WHERE name = ?", (name,)).fetchone():
@@ -94,34 +126,48 @@ def apply_create(db: sqlite3.Connection, command: CreateInstance, context: Conte
 
 def apply_append(db: sqlite3.Connection, command: AppendRecord, context: Context) -> Result:
     name = command.name
-    row = db.execute(
-        "SELECT version, layout, last, total_bytes FROM replicated_instances WHERE name = ?", (name,)
-    ).fetchone()
+    query = _TAIL if context.level >= INSTANCE_HISTORY_SINCE else _TAIL_WITHOUT_HISTORY
+    row = db.execute(query, (name,)).fetchone()
     if row is None:
         raise missing(name)
-    version, layout, last, total_bytes = row
+    tail = _Tail(*row)
+    version = tail.version
+    layout = tail.layout
     if (version, layout) != (command.version, command.layout):
         raise Conflict(
             f"{shown(name)} has version {version}, and this record is for another class or version"
         )
-    if command.expect_checksum is not UNSET:
-        checksums.require(db, name, version, command.expect_checksum)
+    if command.expect_checksum not in (UNSET, tail.checksum):
+        raise Conflict(f"version {version} of {shown(name)} has another checksum than this record expects")
     if isinstance(command, UpgradeInstance):
         version += 1
         layout = command.next_layout
         if command.checksum is not UNSET:
             stored = StoredChecksum(version, is_enforced=True, checksum=command.checksum)
             checksums.store(db, name, stored, context)
-    number = last + 1
+    number = tail.last + 1
     size_bytes = row_bytes(name) + len(command.data)
-    total_bytes += size_bytes
+    total_bytes = tail.total_bytes + size_bytes
     db.execute(
         "INSERT INTO replicated_records VALUES (?, ?, ?, ?, ?, ?, ?)",
         (name, number, context.time_ms, version, layout, total_bytes, command.data),
     )
-    _set_last(db, name, number, version, layout, total_bytes)
-    count_bytes(db, name, size_bytes, context)
-    instance = _instance(db, name, context)
+    db.execute(_UPDATE_TAIL, (number, version, layout, total_bytes, size_bytes, name))
+    context.counts[STATE_BYTES] += size_bytes
+    if isinstance(command, UpgradeInstance):
+        instance = _instance(db, name, context)
+    else:  # Reading the instance again, with its history, would slow every call.
+        instance = ReplicatedInstance(
+            name=name,
+            epoch=max(tail.epoch, context.counts[EVENTS_RESUMED]),
+            version=version,
+            first=tail.first,
+            snapshot=tail.snapshot,
+            last=number,
+            state_bytes=tail.state_bytes,
+            log_bytes=tail.log_bytes + size_bytes,
+            stored_bytes=tail.stored_bytes + size_bytes,
+        )
     context.emit(RecordAppended(name, instance.epoch, number, context.time_ms, version, layout), command.data)
     return Ok(AppendedRecord(instance, context.time_ms))
 

@@ -30,13 +30,6 @@ def read(db: sqlite3.Connection, name: str, version: int) -> StoredChecksum | No
     return StoredChecksum(version, bool(is_enforced), CodeChecksum(value, msgspec.msgpack.decode(parts)))
 
 
-def require(db: sqlite3.Connection, name: str, version: int, value: str) -> None:
-    """Raise Conflict unless this is the version's checksum."""
-    query = "SELECT 1 FROM replicated_checksums WHERE name = ? AND version = ? AND value = ?"
-    if db.execute(query, (name, version, value)).fetchone() is None:
-        raise Conflict(f"version {version} of {shown(name)} has another checksum than this record expects")
-
-
 def store(db: sqlite3.Connection, name: str, stored: StoredChecksum, context: Context) -> None:
     parts = msgspec.msgpack.encode(stored.checksum.parts)
     db.execute(

@@ -320,7 +320,10 @@ class ReplicatedInstances(msgspec.Struct, frozen=True):
 
 
 class AppendedRecord(msgspec.Struct, frozen=True):
-    """The instance, whose last record is the new one, and that record's cluster time."""
+    """The instance, whose last record is the new one, and that record's cluster time.
+
+    An append omits the instance's `protection` and `history`.
+    """
 
     instance: ReplicatedInstance
     time_ms: int
