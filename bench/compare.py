@@ -296,11 +296,11 @@ PARTS = {
     "snapshots": lambda folders, plan: steady.large_state(folders.fresh(), plan.state_bytes),
     "release": lambda folders, plan: release.rows(folders.fresh(), 2 * plan.rounds - 1),
     "loads": loads,
-    "workers": lambda folders, plan: workers.rows(folders.fresh, 2 * plan.rounds - 1, plan.load_seconds / 2),
+    "workers": lambda folders, plan: workers.rows(folders.fresh, plan.rounds, plan.load_seconds / 2),
     "latencies": lambda folders, plan: workers.latencies(
-        folders.fresh, 3 * plan.rounds, plan.load_seconds / 2
+        folders.fresh, 2 * plan.rounds - 1, plan.load_seconds / 4
     ),
-    "consumers": lambda folders, plan: consumers.rows(folders.fresh, plan.rounds, plan.load_seconds),
+    "consumers": lambda folders, plan: consumers.rows(folders.fresh, plan.rounds, plan.load_seconds / 2),
     "arrivals": lambda folders, plan: arrivals.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "sizes": lambda folders, plan: value_sizes.rows(folders.fresh, plan.rounds, plan.load_seconds),
     "distance": lambda folders, plan: distance.keys(folders.fresh, plan.rounds, min(plan.load_seconds, 3)),

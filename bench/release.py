@@ -140,8 +140,9 @@ def move_rate(cluster: Raftos) -> float:
 
 
 def replicated_rate(in_flight: int, cluster: Raftos) -> float:
-    """Calls per second of a replicated class, with each version's own SDK."""
-    return float(cluster.run_script(Path(__file__).parent / "harness" / "replicated_rate.py", str(in_flight)))
+    """Calls per second of a replicated class at the leader, with each version's own SDK."""
+    script = Path(__file__).parent / "harness" / "replicated_rate.py"
+    return float(cluster.run_script(script, str(in_flight), cluster.nodes()[0].endpoint))
 
 
 def upload_rate(cluster: Raftos) -> float:

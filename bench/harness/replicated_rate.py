@@ -1,4 +1,4 @@
-"""Prints the calls per second of a replicated class, for a number of concurrent callers."""
+"""Prints the calls per second of a replicated class, given the concurrent callers and an endpoint."""
 
 import asyncio
 import sys
@@ -18,8 +18,8 @@ class Counter(raftos.Replicated):
         return self.total
 
 
-async def main(callers: int) -> None:
-    async with raftos.AsyncClient() as client:
+async def main(callers: int, endpoint: str) -> None:
+    async with raftos.AsyncClient([endpoint]) as client:
         counter = await client.replicated.open("counter", Counter)
         before = await counter.add(0)
         began_s = time.perf_counter()
@@ -33,4 +33,4 @@ async def main(callers: int) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(int(sys.argv[1])))
+    asyncio.run(main(int(sys.argv[1]), sys.argv[2]))

@@ -19,10 +19,10 @@ import threading
 import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from raftos.client import at_fork
 from raftos.client.arguments import eager
@@ -59,12 +59,17 @@ def deadline(timeout_s: float | None) -> Iterator[None]:
         _deadline_s.reset(token)
 
 
+def _check_deadline() -> None:
+    until_s = _deadline_s.get()
+    if until_s is not None and time.monotonic() > until_s:
+        _deadline_s.set(None)
+        raise DeadlinePassed
+
+
 def result_of(future: Future[Value]) -> Value:
     """Wait for the future's result. Poll: Ctrl-C interrupts no wait on Windows, or in another thread."""
     while not future.done():
-        if (until_s := _deadline_s.get()) is not None and time.monotonic() > until_s:
-            _deadline_s.set(None)
-            raise DeadlinePassed
+        _check_deadline()
         with suppress(TimeoutError):
             future.exception(INTERRUPT_S)
     return future.result()
@@ -113,21 +118,56 @@ class Background:
 
     def run(self, work: Work[Value]) -> Value:
         """Run the coroutine on the loop and return its result. Raises InvalidInput like `start`."""
-        future = self.start(work)
+        call = _Call(work)
+        self._worker.submit(work, call.schedule)
         try:
-            return result_of(future)
+            return call.result()
         finally:
-            unlock(future)
-            # Cancel the coroutine if the wait was interrupted, as by Ctrl-C; otherwise it is already done.
-            future.cancel()
+            call.cancel()  # If the wait was interrupted, as by Ctrl-C.
 
     def start(self, work: Work[Value]) -> Future[Value]:
         """Schedule the coroutine. Raises InvalidInput if the loop is stopped or this is the loop's thread."""
-        try:
-            return self._worker.start(work)
-        except InvalidInput:
-            work.close()
-            raise
+        return self._worker.submit(work, functools.partial(asyncio.run_coroutine_threadsafe, work))
+
+
+class _Call(Generic[Value]):
+    """A coroutine on the loop, for which one thread waits. It costs much less than a concurrent Future."""
+
+    def __init__(self, work: Work[Value]) -> None:
+        self._work = work
+        self._loop: asyncio.AbstractEventLoop
+        self._task: asyncio.Task[Value]
+        self._has_ended = False
+        self._running = threading.Lock()
+        self._running.acquire()
+
+    def schedule(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        loop.call_soon_threadsafe(self._begin)
+
+    def _begin(self) -> None:
+        self._task = self._loop.create_task(self._work)
+        self._task.add_done_callback(self._end)
+
+    def _end(self, task: asyncio.Task[Value]) -> None:
+        if not task.cancelled():
+            task.exception()  # Otherwise asyncio logs it if the caller was interrupted.
+        self._has_ended = True
+        self._running.release()
+
+    def result(self) -> Value:
+        """Wait for the result, polling as `result_of` does."""
+        _check_deadline()
+        while not self._running.acquire(timeout=INTERRUPT_S):
+            _check_deadline()
+        if self._task.cancelled():
+            raise CancelledError
+        return self._task.result()
+
+    def cancel(self) -> None:
+        if not self._has_ended:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(lambda: self._task.cancel())  # noqa: PLW0108 - not created yet
 
 
 class _Worker:
@@ -154,13 +194,16 @@ class _Worker:
                 # uvloop has no public accessor for its epoll descriptor.
                 at_fork.let_go(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
 
-    def start(self, work: Work[Value]) -> Future[Value]:
+    def submit(self, work: Work[Any], schedule: Callable[[asyncio.AbstractEventLoop], Value]) -> Value:
+        """Call `schedule` with the running loop, or else close `work` and raise InvalidInput."""
         if threading.current_thread() is self._thread:
+            work.close()
             raise InvalidInput("this blocking call would deadlock; use AsyncClient on an event loop")
         with self._lock:
             if not self._open:
+                work.close()
                 raise InvalidInput("this client is closed; open a new one")
-            return asyncio.run_coroutine_threadsafe(work, self._loop or self._begin())
+            return schedule(self._loop or self._begin())
 
     def _begin(self) -> asyncio.AbstractEventLoop:
         self._loop = loop = new_client_loop()

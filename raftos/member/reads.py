@@ -21,7 +21,7 @@ from raftos.member.health.trust import StateTrust
 from raftos.member.requests.batcher import CallBatcher
 from raftos.member.requests.freshness import Freshness
 from raftos.member.requests.queries import DEFERRED, Admitted, Metered, answer_all, answer_short, answer_some
-from raftos.rpc.base import Identity
+from raftos.rpc.base import MEMBER, Identity
 from raftos.state import events
 from raftos.state.command import Command, Query
 from raftos.state.disk_waits import DiskWaits
@@ -97,9 +97,9 @@ class StateReads:
             if all(query.point for query in queries):
                 if consistency == "stale":
                     return self._run_point_queries(queries)
-                return await self._barrier_batcher.call(queries, deadline)
+                return await self._barrier_batcher.call(queries, deadline, may_wait=who is not MEMBER)
             if consistency != "stale":
-                await self._barrier_batcher.call((), deadline)  # Only wait for the read barrier.
+                await self._barrier_batcher.call((), deadline, may_wait=who is not MEMBER)
             halfway_s = (time.monotonic() + deadline) / 2
             while rest := queries[len(done) :]:
                 if done and time.monotonic() > halfway_s and isinstance(rest[0], Metered):

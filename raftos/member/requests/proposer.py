@@ -1,7 +1,7 @@
 """Assigns request ids to commands and proposes them in batches.
 
 **Batching.** A small lone write is proposed immediately. Otherwise the writes of each event loop
-iteration are combined into one proposal.
+iteration are combined into one proposal, or those of several iterations if many clients are writing.
 
 **Admission.** Clients' writes wait their turn here (`member/admission.py`). A retry of requests that this
 member has applied gets their stored results instead, so it waits for neither the log nor a disk.
@@ -135,19 +135,21 @@ class Proposer:
         admission.count(who, len(encoded))
         if who is MEMBER:
             return await self._propose_encoded(encoded, deadline)
-        if are_renewals(encoded):
+        is_renewal = are_renewals(encoded)
+        if is_renewal:
             queue = admission.renewals
             batcher = self._renewal_batcher
         else:
             queue = admission.writes
             batcher = self._batcher
         ticket = queue.request(who.principal, who.connection, cost, deadline)
-        if ticket.is_admitted and cost <= MAX_LONE_COST and not self._lone_write_in_flight:
+        is_alone = not self._lone_write_in_flight and not batcher.has_many_callers
+        if ticket.is_admitted and cost <= MAX_LONE_COST and is_alone:
             async with ticket:
                 return await self._propose_encoded(encoded, deadline)
         await ticket.wait()
         # A proposal continues if its client disconnects, so it keeps its place until it ends.
-        return await batcher.call(encoded, deadline, ticket.release)
+        return await batcher.call(encoded, deadline, ticket.release, may_wait=not is_renewal)
 
     async def _propose_encoded(self, encoded: list[bytes], deadline: float) -> list[bytes]:
         if self._lone_write_in_flight:

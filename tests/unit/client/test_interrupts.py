@@ -1,4 +1,4 @@
-"""Ctrl-C at the moment when a blocking call has just locked its future."""
+"""Ctrl-C at the moment when a blocking call has just taken a lock."""
 
 import subprocess
 import sys
@@ -12,8 +12,10 @@ from raftos.client.blocking import Background
 from raftos.client.following import Following
 
 def interrupt(frame, event, function):
-    if event == "c_return" and isinstance(function.__self__, type(threading.RLock())):
-        raise KeyboardInterrupt
+    if event == "c_return":
+        has_waited = function.__name__ == "acquire" and frame.f_code.co_name == "result"
+        if has_waited or isinstance(function.__self__, type(threading.RLock())):
+            raise KeyboardInterrupt
 
 async def work():
     await asyncio.sleep(0.1)
