@@ -40,6 +40,7 @@ class Watchdog:
         self._core.closes(self)
         loop = asyncio.get_running_loop()
         job = in_thread(function, *args)
+        timer: asyncio.TimerHandle
 
         def check(previous: str | None, reported: str | None, is_last_period: bool) -> None:
             nonlocal timer
