@@ -114,7 +114,8 @@ MAY_IMPORT = {
     "member.requests.proposer": {
         "member.admission", "member.requests.batcher", "consensus.base", "rpc", "state", "errors"
     },
-    "member.requests.batcher": {"errors"},
+    "member.requests.batcher": {"member.requests.group_commit", "errors"},
+    "member.requests.group_commit": {"common.pipeline"},
     "member.health.quarantine": {"common.durable", "errors"},
     "member.handlers.beacons": {"consensus.base", "rpc", "state.limits", "errors"},
     "rpc": {*VOCABULARY, "common.redaction", "levels", "errors"},

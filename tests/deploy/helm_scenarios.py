@@ -14,7 +14,16 @@ from tests.deploy.manual import s3_bucket
 from tools.markdown import first_block
 
 HOWTOS = ROOT / "docs" / "howto"
-NOT_RUN = {"resilience", "undo", "containers", "from-other-tools", "dask", "bundled-jobs", "replicated"}
+NOT_RUN = {
+    "resilience",
+    "undo",
+    "containers",
+    "from-other-tools",
+    "dask",
+    "bundled-jobs",
+    "replicated",
+    "queue",
+}
 """They need podman, a local cluster, the image's Python or the package index, or have no shell example."""
 SERVE = "raftos service run {} --script web_service.py --port http --check http:/ --wait\n"
 FLOW = "mkdir -p texts; echo one two > texts/a.txt; echo three > texts/b.txt; cat > flow.toml <<'END'"
