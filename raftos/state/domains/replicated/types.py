@@ -56,6 +56,8 @@ class CodeChecksum(msgspec.Struct, frozen=True):
 
     def validate(self) -> None:
         check_name("checksum", self.value, MAX_DIGEST_BYTES)
+        for text in (*self.parts, *self.parts.values()):
+            check_text("part of a checksum", text, MAX_CHECKSUM_BYTES)
         if len(msgspec.msgpack.encode(self.parts)) > MAX_CHECKSUM_BYTES:
             raise TooLarge(f"the parts of a checksum have at most {MAX_CHECKSUM_BYTES:,} bytes")
 
@@ -139,7 +141,7 @@ class AdoptChecksum(_OnInstance, frozen=True, tag="replicated.adopt_checksum"):
 
     epoch: Epoch
     version: Version
-    checksum: CodeChecksum
+    checksum: Annotated[CodeChecksum, described("Of the caller's code for that version.")]
 
     def validate(self) -> None:
         super().validate()
