@@ -127,7 +127,9 @@ async def test_item_of_a_dead_consumer_is_taken_when_its_lease_ends(tmp_path):
         assert workers.times_s[0] - taken_s == pytest.approx(3, abs=0.5)
 
 
-async def test_failing_item_backs_off_and_keeps_its_reason(tmp_path):
+async def test_failing_item_backs_off_and_keeps_its_reason(tmp_path, caplog):
+    caplog.set_level("ERROR", "raftos.replicated")  # xdist cannot report a log that has a surrogate.
+
     async def refuse():
         raise OSError("no file \udc80")
 
