@@ -129,7 +129,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return posixpath.normpath("/" + stripped.lstrip("/"))
 
     def info(self, path: str, **_: Any) -> Info:
-        with _os_errors(path := self._strip_protocol(path)):
+        path = self._strip_protocol(path)
+        with _os_errors(path):
             status = self.files.status(path)
         if status.kind == "file" and status.size_bytes <= MAX_TARGET_BYTES:
             # A link that leads to no file is reported as it is stored.
@@ -139,7 +140,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return _info(path, status)
 
     def _type(self, path: str) -> str | None:
-        with suppress(FileNotFoundError), _os_errors(path := self._strip_protocol(path)):
+        path = self._strip_protocol(path)
+        with suppress(FileNotFoundError), _os_errors(path):
             return str(_info(path, self.files.status(path))["type"])
         return None
 
@@ -153,7 +155,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        with _os_errors(path := self._strip_protocol(path)):
+        path = self._strip_protocol(path)
+        with _os_errors(path):
             try:
                 found = [_info(posixpath.join(path, each.name), each) for each in self.files.ls(path)]
             except Conflict:
@@ -166,7 +169,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self.makedirs(path)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        with _os_errors(path := self._strip_protocol(path)):
+        path = self._strip_protocol(path)
+        with _os_errors(path):
             if (kind := self._type(path)) is None:
                 self.files.mkdir(path)
             elif kind == "file" or not exist_ok:
@@ -178,14 +182,16 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self.rm_file(path)
 
     def rm_file(self, path: str, *, recursive: bool = False) -> None:
-        with _os_errors(path := self._strip_protocol(path), errno.ENOTEMPTY):
+        path = self._strip_protocol(path)
+        with _os_errors(path, errno.ENOTEMPTY):
             self.files.rm(path, recursive=recursive)
 
     def _matches(self, path: Any) -> list[str]:
         """Expand patterns. A path that exists stands for itself, even if it has brackets."""
         if isinstance(path, list | tuple | set):
             return sorted({match for each in path for match in self._matches(each)})
-        is_pattern = has_magic(path := self._strip_protocol(path)) and not self.exists(path)
+        path = self._strip_protocol(path)
+        is_pattern = has_magic(path) and not self.exists(path)
         return list(self.expand_path(path)) if is_pattern else [path]
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
@@ -196,11 +202,13 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         # A folder that no `mkdir` created disappears with its last file.
         parents = set(map(self._parent, paths))
         for each in reversed(paths):
-            with suppress(*[FileNotFoundError] * (each in parents)):
+            ignored = [FileNotFoundError] if each in parents else []
+            with suppress(*ignored):
                 self.rm_file(each, recursive=recursive and not is_limited)
 
     def cp_file(self, path1: str, path2: str, **_: Any) -> None:
-        if self.isdir(path1 := self._strip_protocol(path1)):
+        path1 = self._strip_protocol(path1)
+        if self.isdir(path1):
             return self.makedirs(path2, exist_ok=True)
         with _os_errors(path1):
             self.files.cp(path1, self._strip_protocol(path2))
@@ -306,7 +314,8 @@ class RaftosFile(AbstractBufferedFile):  # type: ignore[misc]
     def readline(self, size: int = -1) -> Any:
         with _os_errors(self.path, errno.ESTALE):
             self._file.seek(self.loc)
-            self.loc += len(line := self._file.readline(size))
+            line = self._file.readline(size)
+            self.loc += len(line)
         return line
 
     def _upload_chunk(self, final: bool = False) -> None:

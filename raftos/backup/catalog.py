@@ -172,7 +172,9 @@ class Catalog:
     def export(self, output: IO[bytes], on_phase: OnPhase = ignore_phase) -> None:
         """Write the state as a snapshot in which task scheduling is paused until the files are back."""
         self._require_known_format()
-        self._db.execute("REPLACE INTO tallies VALUES (?, 0, 0, ?)", (SCHEDULING, FIRST_LEVEL))
+        self._db.execute(
+            "REPLACE INTO tallies (name, value, most, since) VALUES (?, 0, 0, ?)", (SCHEDULING, FIRST_LEVEL)
+        )
         header = msgspec.structs.replace(self.header, raw_bytes=self._file.seek(0, 2))
         self._file.seek(0)
 

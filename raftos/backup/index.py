@@ -65,7 +65,9 @@ class ChunkIndex:
         return [each for each in locations if each.offset + each.length <= size_bytes]
 
     def add(self, locations: Iterable[Location]) -> None:
-        self._db.executemany("REPLACE INTO chunks VALUES (?, ?, ?, ?, ?)", locations)
+        self._db.executemany(
+            "REPLACE INTO chunks (hash, pack, offset, length, compressed) VALUES (?, ?, ?, ?, ?)", locations
+        )
 
     def verify(self, locations: list[Location]) -> None:
         """Read chunks of one pack, and drop the damaged ones from the index."""

@@ -222,7 +222,8 @@ class Repository:
 
     def ambiguity(self) -> str:
         """Names the candidates if there are backups of several clusters; else empty."""
-        if len(newest := self.newest_per_cluster()) < 2:
+        newest = self.newest_per_cluster()
+        if len(newest) < 2:
             return ""
         names = (f"{each.id} (cluster {each.cluster_id[:8]}, {each.files} files)" for each in newest)
         return f"{self.target} has backups of {len(newest)} clusters, whose newest are {', '.join(names)}"

@@ -60,7 +60,8 @@ def send_contents(repository: Repository, cluster: Destination, progress: Progre
                 while len(sending) >= (PACKS_IN_FLIGHT if count < len(packs) else 1):
                     sent, pack_bytes = sending.popleft()
                     sent_bytes += sent.result()
-                    progress(done_bytes := done_bytes + pack_bytes, total_bytes)
+                    done_bytes += pack_bytes
+                    progress(done_bytes, total_bytes)
             seen.update(packs)
             index.refresh()
     return sent_bytes, sorted(index.damaged)

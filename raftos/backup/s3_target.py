@@ -123,7 +123,8 @@ class S3Target:
         self.write(f"{kind}/{label}", os.urandom(16))
 
     def unmark(self, kind: str, label: str) -> None:
-        with self._errors("delete", name := f"{kind}/{label}"), suppress(FileNotFoundError):
+        name = f"{kind}/{label}"
+        with self._errors("delete", name), suppress(FileNotFoundError):
             self._store.delete(name)
 
     def markers(self, kind: str) -> dict[str, object]:

@@ -135,7 +135,8 @@ class DirectoryTarget:
         self._is_writable = True
 
     def unmark(self, kind: str, label: str) -> None:
-        with self._errors("delete", name := f"{kind}.{label}"):
+        name = f"{kind}.{label}"
+        with self._errors("delete", name):
             (self._path / name).unlink(missing_ok=True)
 
     def markers(self, kind: str) -> dict[str, object]:

@@ -61,7 +61,9 @@ def parse_date(text: str, order: str) -> datetime:
         text = text.lower().replace("\u202f", " ")
         moment = datetime(*_calendar_day(_TIME.sub("", text), order), tzinfo=UTC)
         if time := _TIME.search(text):
-            hour = int(time[1]) % 12 + 12 * (time[4] == "pm") if time[4] else int(time[1])
+            hour = int(time[1]) % 12 if time[4] else int(time[1])
+            if time[4] == "pm":
+                hour += 12
             moment = moment.replace(hour=hour, minute=int(time[2]), second=int(time[3] or 0))
     try:
         return (moment.astimezone(UTC) if moment.tzinfo else moment).replace(tzinfo=None)

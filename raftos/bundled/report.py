@@ -43,10 +43,10 @@ def note(message: str) -> None:
     sys.stderr.write(f"{message}\n")
 
 
-def between(least: int, most: int) -> Callable[[str], int]:
+def between(minimum: int, maximum: int) -> Callable[[str], int]:
     def integer(text: str) -> int:
-        if not least <= int(text) <= most:
-            raise argparse.ArgumentTypeError(f"{text} is not between {least} and {most}")
+        if not minimum <= int(text) <= maximum:
+            raise argparse.ArgumentTypeError(f"{text} is not between {minimum} and {maximum}")
         return int(text)
 
     return integer

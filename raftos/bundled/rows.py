@@ -119,7 +119,8 @@ def _rows(lines: Iterable[str], delimiter: str) -> Iterator[Row]:
     reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=True)
     try:
         for row in reader:
-            if any(stripped := [cell.strip() for cell in row]):
+            stripped = [cell.strip() for cell in row]
+            if any(stripped):
                 yield reader.line_num, stripped
     except csv.Error as error:
         raise BadInput(f"line {reader.line_num}: {error}; check the quotes") from error

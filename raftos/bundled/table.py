@@ -257,7 +257,9 @@ class Table:
             is_numeric = not has_classes if name == target else name in numeric
             if is_numeric and (values := self.measurements(name)) is not None:
                 columns[name] = values
-            elif 2 <= len(labels := self._columns[name].labels()) <= MAX_CATEGORIES:
+                continue
+            labels = self._columns[name].labels()
+            if 2 <= len(labels) <= MAX_CATEGORIES:
                 codes = {label: float(code) for code, label in enumerate(labels)}
                 columns[name] = array("d", (codes.get(each, math.nan) for each in self.texts(name)))
                 categories[name] = labels

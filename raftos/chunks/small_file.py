@@ -131,7 +131,7 @@ class SmallFile:
             raise Damaged(problem)
 
     def put(self, rows: Sequence[Row]) -> None:
-        self._commit("INSERT OR REPLACE INTO chunks VALUES (?, ?, ?)", rows)
+        self._commit("INSERT OR REPLACE INTO chunks (name, is_packed, body) VALUES (?, ?, ?)", rows)
 
     def delete(self, names: Iterable[bytes]) -> None:
         with self._detecting():  # Deleting through a damaged index could remove another chunk's row.

@@ -79,7 +79,8 @@ class Jobs:
         self._add(name, _repeat(name, step, None, 0, retry_s, wake))
 
     def _add(self, name: str, work: Coroutine[None, None, None]) -> None:
-        self._tasks.append(task := asyncio.create_task(work, name=name))
+        task = asyncio.create_task(work, name=name)
+        self._tasks.append(task)
         task.add_done_callback(self._tasks.remove)
 
     def cancel(self) -> None:
@@ -114,7 +115,8 @@ async def _repeat(
             await asyncio.sleep(pause_s)
         began_s = time.monotonic()
         try:
-            pause_s = await result if inspect.isawaitable(result := step()) else None
+            result = step()
+            pause_s = await result if inspect.isawaitable(result) else None
             record.in_a_row = 0
             continue
         except Unavailable as error:

@@ -60,7 +60,11 @@ def read_bytes(source: Source, limit_bytes: int) -> bytes:
         with open(source, "rb") as stream:  # noqa: PTH123
             return read_bytes(stream, limit_bytes)
     content = bytearray()
-    while (block := source.read(wanted := min(_BLOCK_BYTES, limit_bytes + 1 - len(content)))) != b"":
+    while True:
+        wanted = min(_BLOCK_BYTES, limit_bytes + 1 - len(content))
+        block = source.read(wanted)
+        if block == b"":
+            break
         if not block:  # `read` returned None: the stream is non-blocking and has no data yet.
             select.select([source], [], [])
             continue

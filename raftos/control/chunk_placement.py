@@ -92,16 +92,16 @@ def plan(view: View) -> list[Command]:
     sized = {member: report for member, report in view.reports.items() if report.capacity_bytes}
     full = frozenset(member for member, report in sized.items() if report.free_bytes < CHUNK_BYTES)
     situation = Situation(
-        max(map(attrgetter("revision"), view.groups), default=0),
-        view.groups,
-        stores,
-        frozenset(store.member for store in stores if _silent_ms(view, store.member) > grace_ms),
-        frozenset(group for report in view.reports.values() for group in report.lacking),
-        {member: report.revision for member, report in view.reports.items()},
-        {member: frozenset(report.former) for member, report in view.reports.items()},
-        full,
-        full | _cramped(sized),
-        frozenset(
+        revision=max(map(attrgetter("revision"), view.groups), default=0),
+        groups=view.groups,
+        stores=stores,
+        silent=frozenset(store.member for store in stores if _silent_ms(view, store.member) > grace_ms),
+        lacking=frozenset(group for report in view.reports.values() for group in report.lacking),
+        acted={member: report.revision for member, report in view.reports.items()},
+        former={member: frozenset(report.former) for member, report in view.reports.items()},
+        full=full,
+        cramped=full | _cramped(sized),
+        starved=frozenset(
             group
             for member, report in sized.items()
             for group in (*report.rejected, *(_overdue(report) if member in full else ()))

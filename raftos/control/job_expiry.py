@@ -124,7 +124,15 @@ def _stored_jobs(db: sqlite3.Connection) -> dict[str, list[_Job]]:
         )
         for root in {*_ROOT.findall(" ".join(kept.spec.argv))}:
             started_ms = min(created_ms, (flow and _staged_ms(db, root, flow[1])) or created_ms)
-            jobs[root].append(_Job(number, started_ms, created_ms, ended_ms or 0, bool(flow), reads_reused))
+            job = _Job(
+                id=number,
+                started_ms=started_ms,
+                created_ms=created_ms,
+                ended_ms=ended_ms or 0,
+                is_flow=bool(flow),
+                reads_reused=reads_reused,
+            )
+            jobs[root].append(job)
     return jobs
 
 
@@ -155,11 +163,11 @@ async def _old_staged(
 
     def removals(page: list[files.Entry], db: sqlite3.Connection) -> list[files.Remove]:
         return [
-            files.Remove(path, False, each.version)
+            files.Remove(f"{folder}/{each.name}", False, each.version)
             for each in page
             if each.modified_ms < by_time.since_ms(each.modified_ms)
             and re.fullmatch("[0-9a-f]{64}", each.name)
-            and (file := tree.find(db, path := f"{folder}/{each.name}").file)
+            and (file := tree.find(db, f"{folder}/{each.name}").file)
             and each.modified_ms < by_revision.since_ms(file >> tree.ID_BITS)  # When it was first staged.
         ]
 

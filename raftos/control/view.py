@@ -61,18 +61,18 @@ class LastHeard:
     """When each member last responded to the leader. `now_s` comes from a monotonic clock."""
 
     def __init__(self) -> None:
-        self._heard_s: dict[str, float] = {}
+        self._responded_s: dict[str, float] = {}
 
     def note(self, member_ids: Iterable[str], now_s: float) -> None:
-        self._heard_s.update(dict.fromkeys(member_ids, now_s))
+        self._responded_s.update(dict.fromkeys(member_ids, now_s))
 
     def forget(self) -> None:
         """Clear the members' last response times, so that a new leader starts without stale data."""
-        self._heard_s.clear()
+        self._responded_s.clear()
 
     def ms_ago(self, member_id: str, now_s: float) -> int | None:
-        heard_s = self._heard_s.get(member_id)
-        return None if heard_s is None else int((now_s - heard_s) * 1000)
+        responded_s = self._responded_s.get(member_id)
+        return None if responded_s is None else int((now_s - responded_s) * 1000)
 
 
 class PlacementGroupCache:

@@ -135,7 +135,8 @@ def _prepare(directory: Path, keys: list[bytes]) -> None:
     key_id, *_ = [fscrypt.add_key(directory.parent, key) for key in keys]
     if fscrypt.is_locked(directory):
         raise Conflict(f"{directory} is encrypted with another data key; restore its own .keyring file")
-    if os.path.lexists(leftover := Path(f"{directory}{CONVERTING}")):
+    leftover = Path(f"{directory}{CONVERTING}")
+    if os.path.lexists(leftover):
         require_own(leftover)
         sync_folder(directory.parent)  # The swap must be durable before the original is deleted.
         tree.delete(leftover)

@@ -84,7 +84,8 @@ def _run(command: str) -> str:
             while select.select([process.stdout], [], [], max(deadline - time.monotonic(), 0))[0]:
                 if not (block := os.read(process.stdout.fileno(), MAX_SECRET_BYTES)):
                     break
-                if len(output := output + block) > MAX_SECRET_BYTES:
+                output += block
+                if len(output) > MAX_SECRET_BYTES:
                     raise InvalidInput(f"it printed more than {MAX_SECRET_BYTES:,} bytes")
             if code := process.wait(max(deadline - time.monotonic(), 0)):
                 raise InvalidInput(f"it exited with code {code}")

@@ -512,14 +512,14 @@ class Home:
             hold_port(held, 0, port)
             peer_address = f"{peer_host}:{hold_port(held, int(peer_port), None)}"
         new = msgspec.structs.replace(config, api_address=f"{api_host}:{port}", peer_address=peer_address)
-        for told, bound in (
+        for advertised, bound in (
             ("advertised_endpoint", "api_address"),
             ("advertised_peer_address", "peer_address"),
         ):
-            host, _, told_port = (getattr(config, told) or "").rpartition(":")
-            if getattr(config, bound).endswith(f":{told_port}"):  # A port that NAT maps stays.
+            host, _, advertised_port = (getattr(config, advertised) or "").rpartition(":")
+            if getattr(config, bound).endswith(f":{advertised_port}"):  # A port that NAT maps stays.
                 new = msgspec.structs.replace(
-                    new, **{told: f"{host}:{split_address(getattr(new, bound))[1]}"}
+                    new, **{advertised: f"{host}:{split_address(getattr(new, bound))[1]}"}
                 )
         endpoint = msgspec.structs.replace(new, voters=()).told_endpoint
         own = Voter(new.member_id, new.name, new.told_peer_address or peer_address, endpoint)

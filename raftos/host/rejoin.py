@@ -52,11 +52,11 @@ async def _report_stopped_tasks(core: Core, agent_id: str, name: str) -> None:
     ends = tuple[Ended, ...]()
     deadline = time.monotonic() + REPORT_S
     while time.monotonic() < deadline:
-        told = await core.ask(
+        response = await core.ask(
             SYNC, Heartbeat(agent=agent_id, about=about, ends=ends, holder=agent.holder or "")
         )
-        attempts: list[Assigned | Stop] = [*told.assigned, *told.stop]
-        if not (attempts or told.introduce):
+        attempts: list[Assigned | Stop] = [*response.assigned, *response.stop]
+        if not (attempts or response.introduce):
             return
         ends = tuple(Ended(each.task, each.attempt, reason="its node was repaired") for each in attempts)
         await asyncio.sleep(RETRY_S)

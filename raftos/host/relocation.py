@@ -39,7 +39,8 @@ def relocate(home: Home, config: Config) -> Config:
     if whole:
         places["data_dir"] = str(home.folder / data.name)
     if places:
-        save(home.config_file, config := msgspec.structs.replace(config, **places))
+        config = msgspec.structs.replace(config, **places)
+        save(home.config_file, config)
     return config
 
 

@@ -101,7 +101,8 @@ class Api(threading.local):
         digests = []
 
         def blocks() -> Iterator[bytes]:
-            digests.append(digest := hashlib.sha256())
+            digest = hashlib.sha256()
+            digests.append(digest)
             for block in produce():
                 digest.update(block)
                 yield block

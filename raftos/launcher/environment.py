@@ -230,7 +230,8 @@ def _install(entry: Path, work: Path) -> None:
     import shutil
 
     (entry / "ready").unlink(missing_ok=True)
-    shutil.rmtree(venv := entry / "venv", ignore_errors=True)  # uv would trust the packages in it.
+    venv = entry / "venv"
+    shutil.rmtree(venv, ignore_errors=True)  # uv would trust the packages in it.
     if (entry / "env.py").exists():
         _uv(venv, entry, "sync", "--frozen", "--active", "--script", "env.py")
         return
@@ -274,9 +275,10 @@ def _own_cache(cache: Path) -> dict[str, str]:
 def _uv(venv: Path, directory: Path, *arguments: str, **defaults: str) -> str:
     root = cache_directory("jobs").parent
     defaults = {"UV_PYTHON_DOWNLOADS": "never", **_own_cache(root / eviction.DOWNLOADS), **defaults}
+    quiet = [] if arguments[0] == "cache" else ["--quiet"]
     with eviction.running_uv(root):
         done = subprocess.run(
-            [os.environ.get(UV_VARIABLE, "uv"), *["--quiet"] * (arguments[0] != "cache"), *arguments],
+            [os.environ.get(UV_VARIABLE, "uv"), *quiet, *arguments],
             env={name: value for name, value in defaults.items() if value}
             | {**os.environ, "VIRTUAL_ENV": str(venv)},
             cwd=directory,

@@ -26,7 +26,8 @@ def fetch_step(api: Api, root: str, tasks: list[str], directory: Path) -> list[A
             if name in sources:
                 raise JobError(f"several tasks of step {directory.name} wrote {name!r}; use distinct names")
             sources[name] = f"{folder}/output/{name}"
-        if api.download_if_any(f"{folder}/output{MODES_SUFFIX}", saved := BytesIO()):
+        saved = BytesIO()
+        if api.download_if_any(f"{folder}/output{MODES_SUFFIX}", saved):
             modes: Modes = json.loads(saved.getvalue())
             executable.update(modes["executable"])
             for name in modes["directories"]:

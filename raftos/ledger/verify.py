@@ -117,7 +117,7 @@ class _Replay:
             self.payouts += 1
             return
         is_new = self._ids.execute(
-            "INSERT OR IGNORE INTO ids VALUES (?)", (f"{entry.debit} {entry.id}",)
+            "INSERT OR IGNORE INTO ids (id) VALUES (?)", (f"{entry.debit} {entry.id}",)
         ).rowcount
         _require(is_new, "an id is used twice")
         if key:
@@ -160,7 +160,14 @@ def verify_lines(lines: Iterable[str], head: LedgerHead | None = None) -> Verifi
         if at > replay.height:
             raise RaftosError(f"block {replay.height + 1} is missing: the {source} names block {at}")
     balances = {name: account.balance for name, account in replay.accounts.items()}
-    return Verified(replay.height, replay.hash, replay.entries, replay.signatures, balances, replay.payouts)
+    return Verified(
+        height=replay.height,
+        hash=replay.hash,
+        entries=replay.entries,
+        signatures=replay.signatures,
+        balances=balances,
+        unchecked_payouts=replay.payouts,
+    )
 
 
 def verify(path: str | Path, head: LedgerHead | None = None) -> Verified:

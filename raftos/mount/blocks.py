@@ -55,7 +55,8 @@ class DiskCache:
     def get(self, key: bytes) -> bytes | None:
         if key in self._blocks:
             with suppress(OSError):
-                if blake3(data := self._file(key).read_bytes()).digest() == self._blocks[key][1]:
+                data = self._file(key).read_bytes()
+                if blake3(data).digest() == self._blocks[key][1]:
                     self._blocks.move_to_end(key)
                     return data
             self._drop(key)
@@ -110,7 +111,8 @@ class Blocks:
         if inode.size_bytes <= PAGE_BYTES:
             return ()
         if (layout := self._layouts.get((inode.content, inode.sha256))) is None:
-            self._keep_layout(inode, layout := await self._store.layout(path, inode))
+            layout = await self._store.layout(path, inode)
+            self._keep_layout(inode, layout)
         return layout
 
     def _keep_layout(self, inode: Inode, layout: Sequence[Block]) -> None:
@@ -178,7 +180,9 @@ class Blocks:
 
     async def _fetch(self, path: str, inode: Inode, block: Block) -> bytes | None:
         """None after a failure, which may be over when the block is needed."""
-        if (data := self._disk.get(key := _key(inode, block))) is None:
+        key = _key(inode, block)
+        data = self._disk.get(key)
+        if data is None:
             with suppress(RaftosError):
                 data = await self._store.read(path, inode, block.at, block.size_bytes)
                 if self._fits_on_disk(inode):

@@ -97,7 +97,15 @@ class FileSystem:
         uid = inode.uid if is_shared and inode.uid is not None else self._uid
         gid = inode.gid if is_shared and inode.gid is not None else self._gid
         links = int(not (node.is_deleted or node.is_gone))
-        return Stat(node.shown_number, inode.size_bytes, inode.mtime_ns, _mode_of(inode), links, uid, gid)
+        return Stat(
+            number=node.shown_number,
+            size_bytes=inode.size_bytes,
+            mtime_ns=inode.mtime_ns,
+            mode=_mode_of(inode),
+            links=links,
+            uid=uid,
+            gid=gid,
+        )
 
     def _entry(self, node: Node, alias: int = 0) -> bytes:
         node.lookups += 1
@@ -107,7 +115,8 @@ class FileSystem:
 
     def _child(self, folder_id: int, name: str) -> tuple[Node, str]:
         folder = self._nodes[folder_id]
-        check_path(path := join(folder.path, name))
+        path = join(folder.path, name)
+        check_path(path)
         return folder, path
 
     async def _relocate(self, folder: Node) -> bool:
@@ -163,7 +172,8 @@ class FileSystem:
                 node.inode = replace(node.inode, **present | (node.file.changes if node.file else {}))
 
     async def getattr(self, call: Call) -> bytes:
-        await self._refresh_owner(node := self._nodes[call.node])
+        node = self._nodes[call.node]
+        await self._refresh_owner(node)
         if node.inode.kind == "folder":
             inode = (await self._metadata.find(node.path)).inode
             if inode and inode.kind == "folder" and node.expected in {0, inode.number}:
@@ -353,7 +363,8 @@ class FileSystem:
         async with self._holding(path), self._changing(errno.ENOTEMPTY if is_folder else errno.ESTALE, entry):
             result = InodeResult()
             if (folder.id, name) not in self._nodes.unstored:
-                self._metadata.update(path, result := await self._store.submit(command))
+                result = await self._store.submit(command)
+                self._metadata.update(path, result)
             self._discard(folder, name, result.removed)
 
     async def rmdir(self, call: Call, name: str) -> None:

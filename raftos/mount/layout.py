@@ -57,6 +57,7 @@ def cut(file: int, size_bytes: int, base: Sequence[Block]) -> tuple[list[Block],
         blocks = split(0, size_bytes)
     digest = sha256()
     for index, block in enumerate(blocks):
-        digest.update(data := os.pread(file, block.size_bytes, block.at))
+        data = os.pread(file, block.size_bytes, block.at)
+        digest.update(data)
         blocks[index] = block._replace(name=block.name or blake3(data).digest())
     return blocks, digest.hexdigest()

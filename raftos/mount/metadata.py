@@ -202,9 +202,9 @@ class Metadata:
                     self.forget("/")
                     self._sources[wanted] = source
                     while True:
-                        news = await source.step()
+                        updates = await source.step()
                         await asyncio.sleep(EVENT_BATCH_S)  # Lets the mount's own responses arrive first.
-                        for each in news:
+                        for each in updates:
                             if isinstance(each, Event) and each.revision not in self._own_revisions:
                                 self._invalidate(each)
             self._sources[wanted] = None

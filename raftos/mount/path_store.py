@@ -44,15 +44,23 @@ class PathStore(Store):
         return _hash(self._number(folder), name) if name else 0
 
     def _number(self, path: str) -> int:
-        return self._numbers.get(implied := self._implied(path), implied)
+        implied = self._implied(path)
+        return self._numbers.get(implied, implied)
 
     def _file(self, path: str, found: files.Found | files.Opened) -> Inode:
         stored = files.Attributes.from_headers(found.headers)
         return Inode(
-            self._number(path), "link" if files.is_link(found.headers, found.size_bytes) else "file",
-            found.modified_ms * 10**6 if stored.mtime_ns is None else stored.mtime_ns, stored.mode, None,
-            None, found.size_bytes, found.version, _hash(found.sha256 or found.modified_ms), found.sha256,
-        )  # fmt: skip
+            number=self._number(path),
+            kind="link" if files.is_link(found.headers, found.size_bytes) else "file",
+            mtime_ns=found.modified_ms * 10**6 if stored.mtime_ns is None else stored.mtime_ns,
+            mode=stored.mode,
+            uid=None,
+            gid=None,
+            size_bytes=found.size_bytes,
+            version=found.version,
+            content=_hash(found.sha256 or found.modified_ms),
+            sha256=found.sha256,
+        )
 
     async def _folder(self, path: str) -> Inode:
         status, page = await asyncio.gather(self.ask(files.Stat(path)), self.ask(files.Walk(path, limit=1)))
@@ -131,7 +139,12 @@ class PathStore(Store):
             try:
                 done = await upload(self.core, self._sender, save.path, source, expect_version=before.version)
                 found = files.Found(
-                    "", done.size_bytes, done.version, 0, done.sha256, source.attributes.headers()
+                    name="",
+                    size_bytes=done.size_bytes,
+                    version=done.version,
+                    modified_ms=0,
+                    sha256=done.sha256,
+                    headers=source.attributes.headers(),
                 )
                 stored: Inode | None = self._file(save.path, found)
                 break

@@ -114,7 +114,17 @@ class Store:
         return list(map(Block, accumulate(found.sizes, initial=0), found.sizes, found.hashes))
 
     async def read(self, path: str, inode: Inode, at: int, size_bytes: int) -> bytes:
-        opened = files.Opened(path, 0, inode.size_bytes, inode.sha256, 0, 0, inode.content, [], {})
+        opened = files.Opened(
+            path=path,
+            version=0,
+            size_bytes=inode.size_bytes,
+            sha256=inode.sha256,
+            modified_ms=0,
+            group=0,
+            content=inode.content,
+            segments=[],
+            headers={},
+        )
         return await read_range(self.core, opened, at, size_bytes)
 
     async def stage(self, save: SaveInode, file: FileIO, base: Sequence[Block]) -> Staged:

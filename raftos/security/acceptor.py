@@ -172,9 +172,9 @@ class Acceptor:
 class _TaskQueue:
     """A bounded queue of tasks, which cancels the oldest when it overflows."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, limit: int) -> None:
         self.tasks: dict[asyncio.Task[None], None] = {}
-        self._limit = most
+        self._limit = limit
 
     def enter(self, task: asyncio.Task[None]) -> None:
         if len(self.tasks) >= self._limit:

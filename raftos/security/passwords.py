@@ -33,7 +33,7 @@ def hashed(password: str) -> str:
 def is_within_max_cost(hash_: str) -> bool:
     """Whether a hash is well-formed and cheap enough: verifying a costlier one would delay all logins."""
     found = _HASH.fullmatch(hash_)
-    return found is not None and all(int(found[name]) <= most for name, most in MAX_COST.items())
+    return found is not None and all(int(found[name]) <= limit for name, limit in MAX_COST.items())
 
 
 def verify(password: str, hash_: str | None) -> bool:

@@ -114,7 +114,9 @@ def _add_targets(response: message.Message, endpoints: list[tuple[str, int]]) ->
         if address not in targets:
             targets[address] = name.from_text(f"{ip_address(address).packed.hex()}.addr", ZONE)
             response.additional.append(_address_record(targets[address], ip_address(address)))
-        record = SRV(rdataclass.IN, rdatatype.SRV, 1, 1, port, targets[address])  # type: ignore[no-untyped-call]
+        record = SRV(  # type: ignore[no-untyped-call]
+            rdataclass.IN, rdatatype.SRV, priority=1, weight=1, port=port, target=targets[address]
+        )
         response.answer.append(rrset.from_rdata(response.question[0].name, TTL_S, record))
 
 

@@ -133,7 +133,8 @@ class LockService:
             entry = write.result()
             return entry, entry.mod if entry.is_first else await self._wait(request.name, entry, who)
         except BaseException:
-            self._cleanups.add(cleanup := asyncio.create_task(self._withdraw(write), name="etcd unlock"))
+            cleanup = asyncio.create_task(self._withdraw(write), name="etcd unlock")
+            self._cleanups.add(cleanup)
             cleanup.add_done_callback(self._cleanups.discard)
             raise
 
@@ -211,7 +212,8 @@ class LockService:
             for watch in watches:
                 stream.authorize(watch)
                 stream.create(watch, after)
-            if isinstance(outcome := await sink.outcome, RaftosError):
+            outcome = await sink.outcome
+            if isinstance(outcome, RaftosError):
                 raise outcome
             return outcome
 

@@ -37,7 +37,8 @@ class RangeIndex(Generic[Item]):
             insort(self._bounds, bound)
 
     def discard(self, item: Item, key: bytes, range_end: bytes) -> None:
-        items = self._by_prefix.get(prefix := _shared_prefix(key, range_end), {})
+        prefix = _shared_prefix(key, range_end)
+        items = self._by_prefix.get(prefix, {})
         if not items.pop(item, None):
             return
         for bound in (key, range_end or key + b"\0"):

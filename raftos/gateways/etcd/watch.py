@@ -139,7 +139,8 @@ class WatchHub:
         member.credentials.on_change(self._reauthorize)
 
     def open(self, sink: Sink, who: Identity) -> WatchStream:
-        self.streams.add(stream := WatchStream(self, sink, who))
+        stream = WatchStream(self, sink, who)
+        self.streams.add(stream)
         if self._timer is None:
             self._check()
         return stream

@@ -247,7 +247,12 @@ def range_fields(request: RangeRequest) -> Json:
 
 def put_step(request: PutRequest) -> etcd.Put:
     return etcd.Put(
-        request.key, request.value, request.lease, request.prev_kv, request.ignore_value, request.ignore_lease
+        key=request.key,
+        value=request.value,
+        lease=request.lease,
+        prev=request.prev_kv,
+        keep_value=request.ignore_value,
+        keep_lease=request.ignore_lease,
     )
 
 
@@ -289,12 +294,12 @@ def _compare(request: CompareRequest) -> etcd.Compare:
         "mod": request.mod_revision, "lease": request.lease, "value": 0,
     }  # fmt: skip
     return etcd.Compare(
-        request.key,
-        target,
-        _one_of(_COMPARE_NAMES, request.result, _SIGNS),
-        numbers[target],
-        request.value if target == "value" else b"",
-        request.range_end,
+        key=request.key,
+        target=target,
+        sign=_one_of(_COMPARE_NAMES, request.result, _SIGNS),
+        number=numbers[target],
+        value=request.value if target == "value" else b"",
+        range_end=request.range_end,
     )
 
 

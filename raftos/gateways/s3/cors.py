@@ -35,7 +35,14 @@ def _parse(rule: Node) -> files.CorsRule:
     if not origins or not methods:
         raise Malformed("a CORSRule needs an AllowedOrigin and an AllowedMethod")
     max_age_s = number_at(rule, "MaxAgeSeconds")
-    return files.CorsRule(origins, methods, headers, expose, max_age_s, rule.findtext("ID", ""))
+    return files.CorsRule(
+        origins=origins,
+        methods=methods,
+        headers=headers,
+        expose=expose,
+        max_age_s=max_age_s,
+        id=rule.findtext("ID", ""),
+    )
 
 
 async def get(call: Call) -> Response:

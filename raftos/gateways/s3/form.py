@@ -70,7 +70,8 @@ def check_policy(fields: Mapping[str, str], now_s: float) -> range:
             if operator == "content-length-range" and 0 <= int(first) <= int(second):
                 sizes = range(max(sizes.start, int(first)), min(sizes.stop, int(second) + 1))
             elif operator in {"eq", "starts-with"} and first.startswith("$"):
-                covered.add(name := first[1:].lower())
+                name = first[1:].lower()
+                covered.add(name)
                 if not _holds(operator, name, fields.get(name, ""), second):
                     raise _denied(f"the condition `{name} {operator} {second}` is not met")
             else:

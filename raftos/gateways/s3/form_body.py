@@ -64,7 +64,8 @@ class Form(BodyStream):
                 if not separator:
                     break
                 described = _parameters(head.decode())
-                if not _NAME.fullmatch(name := described.get("name", "")):
+                name = described.get("name", "")
+                if not _NAME.fullmatch(name):
                     raise _malformed("a field's name is missing, or is not a valid header name")
                 if (name := name.lower()) == "file":
                     self._rest = self._delimiter.join((value, *parts[number + 1 :]))

@@ -57,7 +57,9 @@ REGION = "us-east-1"
 Handler = Callable[[Call], Awaitable[Response]]
 
 _BUCKET = re.compile(r"(?!.*\.\.)(?!\d+\.\d+\.\d+\.\d+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
-_UNSIGNED_BODY = sigv4.Claim("", "", (), "", "", sigv4.UNSIGNED)
+_UNSIGNED_BODY = sigv4.Claim(
+    access_key="", scope="", signed=(), signature="", moment="", payload=sigv4.UNSIGNED
+)
 """The claim of a request whose signature is not version 4, and so does not cover its body."""
 _log = structlog.get_logger(__name__)
 

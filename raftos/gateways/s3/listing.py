@@ -149,16 +149,16 @@ def owner(call: Call) -> Element:
     return "Owner", [("ID", call.who.name), ("DisplayName", call.who.name)]
 
 
-def number_in(call: Call, name: str, most: int) -> int:
-    """Parse a numeric query parameter, with `most` as its default and its cap. Raises S3Error."""
-    return bounded(name, call.parameters.get(name) or str(most), most)
+def number_in(call: Call, name: str, maximum: int) -> int:
+    """Parse a numeric query parameter, with `maximum` as its default and its cap. Raises S3Error."""
+    return bounded(name, call.parameters.get(name) or str(maximum), maximum)
 
 
-def bounded(name: str, text: str, most: int) -> int:
-    """Parse a number, and cap it at `most`. Raises S3Error."""
+def bounded(name: str, text: str, maximum: int) -> int:
+    """Parse a number, and cap it at `maximum`. Raises S3Error."""
     if not text.isdecimal():
-        raise S3Error("InvalidArgument", f"{name} must be a number from 0 to {most}")
-    return min(int(text), most)
+        raise S3Error("InvalidArgument", f"{name} must be a number from 0 to {maximum}")
+    return min(int(text), maximum)
 
 
 async def objects(call: Call) -> Response:

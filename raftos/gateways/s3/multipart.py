@@ -36,15 +36,17 @@ async def create(call: Call) -> Response:
     call.require_standard_class()
     await call.require_bucket()
     files.check_path(call.path, "key")
-    agreed = checksums.multipart_options(
+    checksum_options = checksums.multipart_options(
         {name: call.header(name) or "" for name in _CHECKSUM_OPTIONS if call.header(name)}
     )
     # Start the id with a timestamp: uploads are listed in id order, and S3 lists the oldest first.
     began = (time.time_ns() // 1000).to_bytes(7, "big")
     upload = began + os.urandom(files.UPLOAD_BYTES - len(began))
-    await call.commit(files.Begin(upload, call.path, {**call.stored_headers(), **agreed}), files.BegunFile)
+    await call.commit(
+        files.Begin(upload, call.path, {**call.stored_headers(), **checksum_options}), files.BegunFile
+    )
     named: list[Element] = [("Bucket", call.bucket), ("Key", call.key), ("UploadId", upload.hex())]
-    return document("InitiateMultipartUploadResult", named, header_lines(agreed))
+    return document("InitiateMultipartUploadResult", named, header_lines(checksum_options))
 
 
 _CHECKSUM_OPTIONS = (checksums.ALGORITHM, checksums.TYPE)
@@ -82,7 +84,12 @@ async def _commit_part(
     call: Call, begun: files.BegunFile, stored: Stored, headers: dict[str, str]
 ) -> files.FilePart:
     command = files.Part(
-        begun.upload, _part_number(call), stored.upload, stored.size_bytes, stored.sha256, headers
+        whole=begun.upload,
+        number=_part_number(call),
+        upload=stored.upload,
+        size_bytes=stored.size_bytes,
+        sha256=stored.sha256,
+        headers=headers,
     )
     try:
         return await call.commit(command, files.FilePart)

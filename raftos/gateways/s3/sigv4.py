@@ -110,7 +110,14 @@ def read(request: Request, parameters: dict[str, str]) -> Claim:
             "InvalidRequest", "x-amz-content-sha256 is missing: the hash of the body, or a payload type"
         )
     signed = tuple(found[2].lower().split(";"))
-    return Claim(access_key, scope, signed, found[3], _timestamp(request), payload)
+    return Claim(
+        access_key=access_key,
+        scope=scope,
+        signed=signed,
+        signature=found[3],
+        moment=_timestamp(request),
+        payload=payload,
+    )
 
 
 def _read_presigned(parameters: dict[str, str]) -> Claim:
@@ -119,13 +126,13 @@ def _read_presigned(parameters: dict[str, str]) -> Claim:
         if parameters["X-Amz-Algorithm"] != ALGORITHM:
             raise S3Error("AuthorizationQueryParametersError", f"sign with {ALGORITHM}")
         return Claim(
-            access_key,
-            scope,
-            tuple(parameters["X-Amz-SignedHeaders"].lower().split(";")),
-            parameters["X-Amz-Signature"],
-            parameters["X-Amz-Date"],
-            parameters.get("X-Amz-Content-Sha256", UNSIGNED),
-            int(parameters["X-Amz-Expires"]),
+            access_key=access_key,
+            scope=scope,
+            signed=tuple(parameters["X-Amz-SignedHeaders"].lower().split(";")),
+            signature=parameters["X-Amz-Signature"],
+            moment=parameters["X-Amz-Date"],
+            payload=parameters.get("X-Amz-Content-Sha256", UNSIGNED),
+            lasts_s=int(parameters["X-Amz-Expires"]),
         )
     except (KeyError, ValueError):
         raise S3Error(

@@ -274,7 +274,8 @@ class Http2Connection:
             if size <= 0:
                 self._unsent[call] = None  # Behind the others, so that they take turns.
                 return sent_bytes
-            h2.send_data(stream_id, piece := call.take_output(size))
+            piece = call.take_output(size)
+            h2.send_data(stream_id, piece)
             sent_bytes += len(piece)
             self._control_frames = max(0, self._control_frames - 2)
         if call.status is not None:
