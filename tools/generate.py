@@ -2,7 +2,8 @@
 
 Each of the PAGES has a maintained introduction up to the MARKER line. The rest is generated from the CLI's
 commands, the domains or the SDK's docstrings. `tests/docs` fails if a page is out of date.
-It also copies the alert rules and the Grafana dashboard into the Helm chart.
+It also writes the state's schema to docs/schema.sql, and copies the alert rules and the Grafana dashboard
+into the Helm chart.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ from raftos.state.domains.tasks.spec import Spec
 from raftos_cli.common.base import Command, common_options
 from raftos_cli.main import root
 from tools import sdk_reference
+from tools.schema import schema_script
 
 FOLDER = Path(__file__).parents[1] / "docs"
 MARKER = "<!-- From here on: python -m tools.generate -->"
+SCHEMA_FILE = FOLDER / "schema.sql"
 DEPLOY = FOLDER.parent / "deploy"
 CHART_FILES = DEPLOY / "helm/raftos/files"
 COPIED_TO_CHART = (DEPLOY / "prometheus/alerts.yml", DEPLOY / "grafana/raftos.json")
@@ -213,6 +216,7 @@ def whole(page: str) -> str:
 def main() -> None:
     for file in COPIED_TO_CHART:
         shutil.copy(file, CHART_FILES)
+    SCHEMA_FILE.write_text(schema_script(), encoding="utf-8")
     for page in PAGES:
         text = whole(page)
         if text != (FOLDER / page).read_text(encoding="utf-8"):

@@ -15,7 +15,7 @@ from raftos.state.recovery import RESTORED
 from raftos.state.restorability import BASE_SCHEMA
 from raftos.state.tally import CLUSTER_LEVEL, SCHEDULING, UNLIMITED, enabled_level
 
-_SET = "REPLACE INTO tallies VALUES (?, ?, ?, ?)"
+_SET = "REPLACE INTO tallies (name, value, most, since) VALUES (?, ?, ?, ?)"
 
 
 def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:

@@ -36,7 +36,7 @@ CORRECTION_MS = 60_000
 MAX_OFFSETS = 1_000
 """The number of clock offset changes retained; older times are shown as cluster time."""
 
-_RECORD_OFFSET = "INSERT OR REPLACE INTO clock VALUES (?, ?)"
+_RECORD_OFFSET = "INSERT OR REPLACE INTO clock (from_ms, ahead_ms) VALUES (?, ?)"
 _TRIM_OFFSETS = """
 DELETE FROM clock WHERE from_ms IN
     (SELECT from_ms FROM clock WHERE from_ms > 0 ORDER BY from_ms DESC LIMIT -1 OFFSET ?)

@@ -87,11 +87,11 @@ _ABOVE_ALL_IDS = b"\xff" * (REQUEST_ID_BYTES + 1)
 _ARRAY_32 = b"\xdd"
 """In MessagePack, this starts an array whose length follows in four bytes."""
 
-_INSERT = "INSERT INTO requests VALUES (?, ?, ?, ?)"
+_INSERT = "INSERT INTO requests (log_index, time_ms, ids, results) VALUES (?, ?, ?, ?)"
 _FIND = "SELECT ids, results FROM requests WHERE log_index BETWEEN ? AND ? AND instr(ids, ?)"
 _OLDEST = "SELECT log_index, time_ms, ids FROM requests ORDER BY log_index LIMIT ?"
 _DELETE = "DELETE FROM requests WHERE log_index <= ?"
-_SPEND = "INSERT INTO spent_requests VALUES (?)"
+_SPEND = "INSERT INTO spent_requests (id) VALUES (?)"
 _FIRST_SPENT = "SELECT ifnull(min(id), x'') FROM spent_requests"
 _FIND_SPENT = "SELECT 1 FROM spent_requests WHERE id = ?"
 _DELETE_SPENT = (

@@ -114,7 +114,7 @@ class Context:
         migrate(self._db, level)
         if levels.FILES_SINCE <= self.level < levels.MOVE_HISTORY_SINCE <= level:
             # Earlier moves are unknown. The migration cannot record that, because it has no time.
-            self._db.execute("REPLACE INTO move_horizon VALUES (1, ?)", (self.time_ms + 1,))
+            self._db.execute("REPLACE INTO move_horizon (id, time_ms) VALUES (1, ?)", (self.time_ms + 1,))
         self.counts[CLUSTER_LEVEL] = level
         # Tallies are written only before a read or commit, but `enabled_level` must not depend on when.
         self._db.execute("UPDATE tallies SET value = ? WHERE name = ?", (level, CLUSTER_LEVEL))

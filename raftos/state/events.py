@@ -43,7 +43,7 @@ SWEEP_INDEXES = 64
 """Expired events are deleted whenever the applied log index is a multiple of this number."""
 SWEEP_ROWS = 1_000
 
-_INSERT = "INSERT INTO events VALUES (?, ?, ?)"
+_INSERT = "INSERT INTO events (last_revision, time_ms, body) VALUES (?, ?, ?)"
 _OLD = """
     SELECT max(last_revision) FROM (
         SELECT last_revision, time_ms FROM events ORDER BY last_revision LIMIT ?

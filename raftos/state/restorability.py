@@ -74,10 +74,15 @@ def _columns(db: sqlite3.Connection) -> dict[str, set[str]]:
     }
 
 
+def create_base_state(db: sqlite3.Connection) -> None:
+    """Create an empty state of the base format, before any migration, in an empty database."""
+    db.executescript(BASE_SCHEMA)
+    db.execute(storage.INSERT_MACHINE, (levels.BASE_FORMAT, ""))
+
+
 @cache
 def _expected_columns(level: int) -> dict[str, set[str]]:
     with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(BASE_SCHEMA)
-        db.execute("INSERT INTO machine VALUES (1, ?, '', 0, 0, 0, 0, x'')", (levels.BASE_FORMAT,))
+        create_base_state(db)
         migrations.migrate(db, level)
         return _columns(db)

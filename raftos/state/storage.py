@@ -67,6 +67,11 @@ CREATE TABLE IF NOT EXISTS machine (
     state_hash BLOB NOT NULL
 ) STRICT;
 """
+INSERT_MACHINE = """
+INSERT OR IGNORE INTO machine
+    (id, format, cluster_id, applied_index, time_ms, revision, horizon_ms, state_hash)
+VALUES (1, ?, ?, 0, 0, 0, 0, zeroblob(16))
+"""
 
 _WRITER_PRAGMAS = (
     "journal_mode = WAL",
@@ -249,10 +254,7 @@ def open_file(
         db = connect(path)
         try:
             db.executescript(f"BEGIN IMMEDIATE; {migration} {SCHEMA} {schema} {external} COMMIT;")
-            db.execute(
-                "INSERT OR IGNORE INTO machine VALUES (1, ?, ?, 0, 0, 0, 0, zeroblob(16))",
-                (levels.BASE_FORMAT, cluster_id),
-            )
+            db.execute(INSERT_MACHINE, (levels.BASE_FORMAT, cluster_id))
             migrations.complete_level(db)
         except BaseException:  # Close the connection on any error, because the caller never receives it.
             db.close()

@@ -82,7 +82,7 @@ DEFAULTS: Mapping[str, Tally] = {
 }
 
 _LOAD = "SELECT name, value, most FROM tallies"
-_ADD = "INSERT OR IGNORE INTO tallies VALUES (?, 0, ?, ?)"
+_ADD = "INSERT OR IGNORE INTO tallies (name, value, most, since) VALUES (?, 0, ?, ?)"
 _SAVE = "UPDATE tallies SET value = ?, most = ? WHERE name = ?"
 
 

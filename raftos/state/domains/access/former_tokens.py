@@ -16,7 +16,10 @@ from raftos.state.domains.access.grants import Grants
 from raftos.state.domains.access.types import CHANGES, MAX_TOKENS, POLICY_ROLES, Origin, Token
 from raftos.state.tally import enabled_level
 
-_KEEP = "REPLACE INTO expired_tokens SELECT ?, id, name, role, expires_ms, ?, ?, ? FROM tokens WHERE id = ?"
+_KEEP = """
+REPLACE INTO expired_tokens (number, id, name, role, expires_ms, grant_name, policies, creators)
+SELECT ?, id, name, role, expires_ms, ?, ?, ? FROM tokens WHERE id = ?
+"""
 _DELETE_FINISHED = (
     "DELETE FROM expired_tokens WHERE 'expired:' || number NOT IN (SELECT name FROM principals)"
 )
@@ -84,7 +87,7 @@ def remember_name(db: sqlite3.Connection, token_id: str, context: Context) -> No
     attached = sorted({*policies.effective(db, principal), *policies_of_name(db, subject.name)})
     if any(names.has_data(db, each) for each in policies.name_prefixes(db, subject.name, attached)):
         row = (subject.name, " ".join(attached), context.revision)
-        db.execute("REPLACE INTO former_token_names VALUES (?, ?, ?)", row)
+        db.execute("REPLACE INTO former_token_names (name, policies, revision) VALUES (?, ?, ?)", row)
         if db.execute("SELECT count(*) FROM former_token_names").fetchone()[0] > MAX_TOKENS:
             db.execute(_DELETE_OLDEST_NAME)
 

@@ -46,7 +46,7 @@ def apply_set(db: sqlite3.Connection, command: SetLimits, context: Context) -> R
     db.execute("DELETE FROM policy_limits WHERE policy = ?", (command.name,))
     if command.limits.given():
         body = msgspec.msgpack.encode(command.limits)
-        db.execute("INSERT INTO policy_limits VALUES (?, ?)", (command.name, body))
+        db.execute("INSERT INTO policy_limits (policy, body) VALUES (?, ?)", (command.name, body))
     context.counts[CHANGES] += 1
     return Ok(command.limits)
 

@@ -56,7 +56,9 @@ def removed(db: sqlite3.Connection, name: str) -> RemovedUser | None:
 
 
 def save(db: sqlite3.Connection, name: str, record: RemovedUser) -> None:
-    db.execute("REPLACE INTO removed_users VALUES (?, ?)", (name, msgspec.msgpack.encode(record)))
+    db.execute(
+        "REPLACE INTO removed_users (name, record) VALUES (?, ?)", (name, msgspec.msgpack.encode(record))
+    )
 
 
 def remember(db: sqlite3.Connection, name: str, policies: list[str]) -> None:

@@ -233,7 +233,10 @@ def reject_unknown(db: sqlite3.Connection, names: Iterable[str]) -> Rejected | N
 
 
 def set_attached(db: sqlite3.Connection, principal: str, names: Iterable[str], context: Context) -> None:
-    db.execute("REPLACE INTO policy_attachments VALUES (?, ?)", (principal, " ".join(sorted(set(names)))))
+    db.execute(
+        "REPLACE INTO policy_attachments (principal, policies) VALUES (?, ?)",
+        (principal, " ".join(sorted(set(names)))),
+    )
     context.counts[CHANGES] += 1
 
 
@@ -274,7 +277,9 @@ def _store(db: sqlite3.Connection, policy: AccessPolicy, context: Context) -> Re
         if context.counts[POLICIES] >= context.most[POLICIES]:
             return Rejected("limit_reached", f"there are {context.counts[POLICIES]} policies; remove some")
         context.counts[POLICIES] += 1
-    db.execute("REPLACE INTO policies VALUES (?, ?)", (policy.name, msgspec.msgpack.encode(policy)))
+    db.execute(
+        "REPLACE INTO policies (name, body) VALUES (?, ?)", (policy.name, msgspec.msgpack.encode(policy))
+    )
     context.counts[CHANGES] += 1
     return None
 

@@ -85,7 +85,7 @@ def bind(db: sqlite3.Connection, origin: Origin, context: Context) -> Origin:
     number = number_of(db, origin.principal)
     if number is None:
         number = context.counts[ISSUED] = context.counts[ISSUED] + 1
-        db.execute("INSERT INTO principals VALUES (?, ?)", (origin.principal, number))
+        db.execute("INSERT INTO principals (name, number) VALUES (?, ?)", (origin.principal, number))
         db.execute("UPDATE budgets SET principal_number = ? WHERE principal = ?", (number, origin.principal))
     return msgspec.structs.replace(origin, number=number)
 
@@ -183,7 +183,7 @@ def retire(db: sqlite3.Connection, principal: str, context: Context, *, cancel_t
     if context.level >= PRINCIPALS_SINCE and (number := number_of(db, principal)):
         db.execute("DELETE FROM principals WHERE name = ?", (principal,))
         if cancel_tasks:
-            db.execute("INSERT INTO revoked_principals VALUES (?)", (number,))
+            db.execute("INSERT INTO revoked_principals (number) VALUES (?)", (number,))
 
 
 def expire(db: sqlite3.Connection, principal: str, context: Context) -> None:

@@ -110,7 +110,7 @@ def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Res
         _delete_tokens(db, name, context)
     _, old_password = known or (None, None)
     password = command.password or old_password
-    db.execute("REPLACE INTO users VALUES (?, ?, ?)", (name, command.role, password))
+    db.execute("REPLACE INTO users (name, role, password) VALUES (?, ?, ?)", (name, command.role, password))
     context.counts[CHANGES] += 1
     return Ok(read(db, name))
 
@@ -120,7 +120,7 @@ def apply_disable(db: sqlite3.Connection, command: DisableUser, context: Context
         return missing(command.name)
     if principals.caller_of(command.origin).principal == f"user:{command.name}":
         return Rejected("conflict", "you cannot disable yourself; use another admin's login or token")
-    db.execute("REPLACE INTO disabled_users VALUES (?)", (command.name,))
+    db.execute("REPLACE INTO disabled_users (name) VALUES (?)", (command.name,))
     context.counts[CHANGES] += 1
     return Ok(read(db, command.name))
 

@@ -79,7 +79,8 @@ _ALL = (
 )
 _BY_NAME = _ALL + " WHERE name = ?"
 _WRITE = """
-REPLACE INTO agents VALUES (?1, ?2, ?3, ?4, 'alive', ?5,
+REPLACE INTO agents (name, id, endpoint, version, state, draining, since_ms, more)
+VALUES (?1, ?2, ?3, ?4, 'alive', ?5,
     ifnull((SELECT since_ms FROM agents WHERE name = ?1 AND state = 'alive'), ?6), ?7)
 """
 _ALIVE = "SELECT name FROM agents WHERE id = ? AND state = 'alive'"

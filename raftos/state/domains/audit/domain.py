@@ -43,7 +43,10 @@ it.
 """
 
 _LAST = "SELECT number, hash FROM audit ORDER BY number DESC LIMIT 1"
-_ADD = "INSERT INTO audit VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+_ADD = """
+INSERT INTO audit (number, at_ms, who, address, action, subject, result, hash)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+"""
 _TRIM = """
 DELETE FROM audit WHERE number IN (
     SELECT number FROM audit WHERE number <= ? AND number < (SELECT max(number) FROM audit)

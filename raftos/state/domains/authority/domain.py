@@ -53,7 +53,7 @@ def start_record(db: sqlite3.Connection) -> None:
 
 
 def _write(db: sqlite3.Connection, record: RotationRecord) -> None:
-    db.execute("REPLACE INTO secret_rotation VALUES (1, ?)", (msgspec.msgpack.encode(record),))
+    db.execute("REPLACE INTO secret_rotation (id, record) VALUES (1, ?)", (msgspec.msgpack.encode(record),))
 
 
 def _store(db: sqlite3.Connection, record: RotationRecord, context: Context) -> None:

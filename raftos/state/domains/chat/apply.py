@@ -83,8 +83,14 @@ _NEXT = """
     WHERE room = ?1 AND NOT archived AND last >= ?3
 """
 _SET_LAST = "UPDATE chat_rooms SET last = ?2, posted_ms = ?3 WHERE number = ?1"
-_POST = "INSERT INTO chat_messages VALUES (?, ?, ?, ?, ?, ?, NULL, ?)"
-_POST_WITH_LOGIN = "INSERT INTO chat_messages VALUES (?, ?, ?, ?, ?, ?, NULL, ?, ?)"
+_POST = """
+INSERT INTO chat_messages (revision, room, sequence, sender, sent_ms, reply_to, edited_ms, text)
+VALUES (?, ?, ?, ?, ?, ?, NULL, ?)
+"""
+_POST_WITH_LOGIN = """
+INSERT INTO chat_messages (revision, room, sequence, sender, sent_ms, reply_to, edited_ms, text, login)
+VALUES (?, ?, ?, ?, ?, ?, NULL, ?, ?)
+"""
 _SET_LOGIN = "UPDATE chat_messages SET login = ? WHERE revision = ?"
 _MESSAGE = """
     SELECT revision, sender, text, archived
@@ -94,7 +100,7 @@ _MESSAGE = """
 _CHANGE = "UPDATE chat_messages SET text = ?, edited_ms = ifnull(?, edited_ms) WHERE revision = ?"
 _READ = "SELECT sequence FROM chat_markers WHERE room = ? AND reader = ?"
 _READERS = "SELECT count(*) FROM chat_markers WHERE room = ?"
-_MARK = "INSERT OR REPLACE INTO chat_markers VALUES (?, ?, ?)"
+_MARK = "INSERT OR REPLACE INTO chat_markers (room, reader, sequence) VALUES (?, ?, ?)"
 _UNMARK = "DELETE FROM chat_markers WHERE room = ? AND reader = ?"
 _OLDEST = """
     SELECT sequence, sent_ms, revision, length(CAST(sender AS BLOB)), length(CAST(text AS BLOB))
@@ -178,7 +184,7 @@ def apply_delete(db: sqlite3.Connection, command: Delete, context: Context) -> R
     markers, reader_bytes = db.execute(_MARKER_BYTES, (number,)).fetchone()
     context.run("DELETE FROM chat_markers WHERE room = ?", (number,))
     context.run("DELETE FROM chat_rooms WHERE number = ?", (number,))
-    context.run("INSERT INTO chat_deleted VALUES (?)", (number,))
+    context.run("INSERT INTO chat_deleted (number) VALUES (?)", (number,))
     context.counts[ROOMS] -= 1
     context.counts[STATE_BYTES] -= (markers + 1) * ROW_BYTES + int(reader_bytes) + len(command.room.encode())
     context.emit(RoomDeleted(command.room))

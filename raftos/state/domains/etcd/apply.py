@@ -334,7 +334,10 @@ def apply_grant(db: sqlite3.Connection, command: Grant, context: Context) -> Res
         )
     ttl_s = max(command.ttl_s, LEAST_TTL_S)
     expires_ms = context.time_ms + ttl_s * 1000
-    context.run("INSERT INTO etcd_leases VALUES (?, ?, ?)", (command.id, ttl_s * 1000, expires_ms))
+    context.run(
+        "INSERT INTO etcd_leases (id, ttl_ms, expires_ms) VALUES (?, ?, ?)",
+        (command.id, ttl_s * 1000, expires_ms),
+    )
     context.counts[LEASES] += 1
     return Ok(Lease(command.id, ttl_s, context.counts[REVISION] + 1))
 

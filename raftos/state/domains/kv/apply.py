@@ -60,7 +60,8 @@ _METADATA = "SELECT version, revision, length(key) + length(value) FROM kv WHERE
 # both to Python in one number, with the size in the low 21 bits. RETURNING, or a separate SELECT, would
 # double the time.
 _WRITE = """
-    INSERT INTO kv VALUES (?1, 1, ?2, ?3, ?4) ON CONFLICT (key) DO UPDATE SET
+    INSERT INTO kv (key, version, revision, expires_ms, value) VALUES (?1, 1, ?2, ?3, ?4)
+    ON CONFLICT (key) DO UPDATE SET
     version = ifnull(noted(version + 1 << 21 | length(value)), version + 1),
     revision = ?2, expires_ms = ?3, value = ?4
 """

@@ -42,7 +42,7 @@ def replace(context: Context, key: str, value: bytes | None) -> int:
     if value and rowid:
         context.run("UPDATE kv_values SET value = ? WHERE rowid = ?", (value, rowid))
     elif value:
-        context.run("INSERT INTO kv_values VALUES (?, ?)", (key, value))
+        context.run("INSERT INTO kv_values (key, value) VALUES (?, ?)", (key, value))
     elif rowid:
         context.run("DELETE FROM kv_values WHERE rowid = ?", (rowid,))
     return int(size_bytes)
@@ -62,7 +62,7 @@ def apply_move(db: sqlite3.Connection, _command: MoveValues, context: Context) -
     db.execute("DELETE FROM kv_unmoved")
     for seen, (key, size_bytes) in enumerate(rows, 1):
         if seen == STEP_KEYS or moved_bytes >= STEP_BYTES or 2 * (moved + 1) >= MAX_ROWS:
-            db.execute("INSERT INTO kv_unmoved VALUES (?)", (key,))
+            db.execute("INSERT INTO kv_unmoved (first) VALUES (?)", (key,))
             break
         if size_bytes > MAX_INLINE_BYTES:
             [(value,)] = db.execute("SELECT value FROM kv WHERE key = ?", (key,))

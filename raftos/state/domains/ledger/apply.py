@@ -37,6 +37,11 @@ EXPIRED_PER_ROUND = 500
 
 _EXPIRY = "SELECT expires_ms FROM ledger_holds WHERE debit = ? AND id = ?"
 _DUE = "SELECT debit, id FROM ledger_holds WHERE expires_ms <= ? ORDER BY expires_ms LIMIT ?"
+_INSERT_ACCOUNT = """
+INSERT INTO ledger_accounts
+    (name, unit, principal, principal_number, floor, key, contract, anchor, balance, held, accrued, last)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
 _CHOWN = "UPDATE ledger_accounts SET principal = ?, principal_number = ? WHERE name = ?"
 
 
@@ -71,7 +76,10 @@ def open_account(
     block.add(LedgerEntry("open", "", name, name, command.floor, command.unit, owner.principal, proof=proof))
     account.anchor = block.commit().hash
     account.principal_number = principals.bind(db, owner, context).number
-    db.execute("INSERT INTO ledger_accounts VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", astuple(account))
+    db.execute(
+        _INSERT_ACCOUNT,
+        astuple(account),
+    )
     context.counts[ACCOUNTS] += 1
     return Ok(account.shown())
 
@@ -138,7 +146,7 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
     refuse_contract(block, entry.credit)
     block.add(entry)
     row = (entry.debit, entry.id, entry.amount, context.time_ms + command.timeout_ms)
-    db.execute("INSERT INTO ledger_holds VALUES (?, ?, ?, ?)", row)
+    db.execute("INSERT INTO ledger_holds (debit, id, amount, expires_ms) VALUES (?, ?, ?, ?)", row)
     return Ok(block.commit())
 
 

@@ -68,7 +68,8 @@ def get_contract(db: sqlite3.Connection, query: GetContract) -> Contract:
 def store_contract(db: sqlite3.Connection, command: StoreContract, context: Context) -> Ok:
     opened = open_account(db, command.account, context, sha256(command.source.encode()).hexdigest())
     db.execute(
-        "INSERT INTO ledger_contracts VALUES (?, ?, ?)", (command.account.name, command.source, command.state)
+        "INSERT INTO ledger_contracts (name, source, state) VALUES (?, ?, ?)",
+        (command.account.name, command.source, command.state),
     )
     context.counts[STATE_BYTES] += len((command.source + command.state).encode())
     return opened

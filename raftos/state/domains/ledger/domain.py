@@ -1,4 +1,4 @@
-"""The invariants of the ledger, and `DOMAIN`. The tables are in `state/format12.py`."""
+"""The invariants of the ledger, and `DOMAIN`. The tables are in `state/migrations/level4.py`."""
 
 from __future__ import annotations
 

@@ -28,7 +28,12 @@ _HEAD = "SELECT number >> 7, hash FROM ledger_entries ORDER BY number DESC LIMIT
 _BY_ID = f"""
 SELECT number >> 7, hash, {ENTRY_COLUMNS} FROM ledger_entries WHERE debit = ? AND id = ? ORDER BY number
 """  # noqa: S608 - constant text
-_INSERT = "INSERT INTO ledger_entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_INSERT = """
+INSERT INTO ledger_entries (
+    number, kind, id, debit, credit, amount, unit, memo, timeout_ms, proof,
+    debit_previous, debit_balance, credit_previous, credit_balance, time_ms, hash
+) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
 _UPDATE = "UPDATE ledger_accounts SET balance = ?, held = ?, last = ? WHERE name = ?"
 
 

@@ -60,12 +60,15 @@ _HAS_NAME = "SELECT id FROM members WHERE name = ?"
 _WAS_REMOVED = "SELECT 1 FROM members_removed WHERE id = ?"
 _VERSION = "SELECT version, state, since_ms, level FROM members WHERE id = ?"
 _STATE = "SELECT state, since_ms FROM members WHERE id = ?"
-_WRITE = "REPLACE INTO members VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+_WRITE = """
+REPLACE INTO members (id, name, endpoint, peer_address, version, state, since_ms, level)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+"""
 _MARK = "UPDATE members SET state = ?, since_ms = ? WHERE id = ?"
 _NAME = "SELECT name FROM members WHERE id = ?"
 _COUNT = "SELECT COUNT(*) FROM members"
 _DELETE = "DELETE FROM members WHERE id = ?"
-_ADD_REMOVED = "INSERT INTO members_removed VALUES (?, ?, ?)"
+_ADD_REMOVED = "INSERT INTO members_removed (id, name, removed_ms) VALUES (?, ?, ?)"
 _TRIM_REMOVED = """
 DELETE FROM members_removed WHERE id IN
     (SELECT id FROM members_removed ORDER BY removed_ms DESC, id LIMIT -1 OFFSET ?)

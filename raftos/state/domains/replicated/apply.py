@@ -57,6 +57,10 @@ INSERT INTO replicated_instances
     (name, epoch, version, layout, first, snapshot, last, total_bytes, stored_bytes)
 VALUES (?, ?, ?, ?, 0, 0, 0, 0, 0)
 """
+_INSERT_RECORD = """
+INSERT INTO replicated_records (name, number, time_ms, version, layout, total_bytes, data)
+VALUES (?, ?, ?, ?, ?, ?, ?)
+"""
 _INSERT_SNAPSHOT = """
 INSERT INTO replicated_snapshots
     (name, number, digest, time_ms, parts, state_bytes, version, layout, total_bytes)
@@ -114,7 +118,10 @@ def apply_create(db: sqlite3.Connection, command: CreateInstance, context: Conte
         _INSERT_SNAPSHOT,
         (name, 0, "", context.time_ms, 1, command.state_bytes, command.version, command.layout, 0),
     )
-    db.execute("INSERT INTO replicated_parts VALUES (?, 0, '', 0, ?)", (name, command.data))
+    db.execute(
+        "INSERT INTO replicated_parts (name, number, digest, part, data) VALUES (?, 0, '', 0, ?)",
+        (name, command.data),
+    )
     count_bytes(db, name, row_bytes(name) + len(command.data), context)
     if command.checksum is not UNSET:
         stored = StoredChecksum(command.version, is_enforced=True, checksum=command.checksum)
@@ -149,7 +156,7 @@ def apply_append(db: sqlite3.Connection, command: AppendRecord, context: Context
     size_bytes = row_bytes(name) + len(command.data)
     total_bytes = tail.total_bytes + size_bytes
     db.execute(
-        "INSERT INTO replicated_records VALUES (?, ?, ?, ?, ?, ?, ?)",
+        _INSERT_RECORD,
         (name, number, context.time_ms, version, layout, total_bytes, command.data),
     )
     db.execute(_UPDATE_TAIL, (number, version, layout, total_bytes, size_bytes, name))
@@ -185,10 +192,16 @@ def apply_store_snapshot(db: sqlite3.Connection, command: StoreSnapshotPart, con
         return Ok(instance)  # Another writer was faster.
     if command.part > stored_parts:
         raise Conflict(f"the earlier parts of this snapshot of {shown(name)} have expired")
-    db.execute("INSERT INTO replicated_parts VALUES (?, ?, ?, ?, ?)", (*key, command.part, command.data))
+    db.execute(
+        "INSERT INTO replicated_parts (name, number, digest, part, data) VALUES (?, ?, ?, ?, ?)",
+        (*key, command.part, command.data),
+    )
     count_bytes(db, name, row_bytes(name) + len(command.data), context)
     if command.part + 1 < command.parts:
-        db.execute("REPLACE INTO replicated_uploads VALUES (?, ?, ?, ?)", (*key, context.time_ms))
+        db.execute(
+            "REPLACE INTO replicated_uploads (name, number, digest, time_ms) VALUES (?, ?, ?, ?)",
+            (*key, context.time_ms),
+        )
     else:
         db.execute("DELETE FROM replicated_uploads WHERE name = ? AND number = ? AND digest = ?", key)
         record = db.execute(_RECORD, (name, command.number)).fetchone()

@@ -33,6 +33,9 @@ from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES, Tally, enabled_level
 
 _METADATA = "SELECT version, updated_ms, length(ciphertext) FROM secrets WHERE name = ?"
+_WRITE = """
+REPLACE INTO secrets (name, version, updated_ms, key_id, nonce, ciphertext) VALUES (?, ?, ?, ?, ?, ?)
+"""
 _ROTATED = Rejected("conflict", "the store key was rotated during this request; repeat it")
 
 
@@ -118,7 +121,7 @@ def apply_store(db: sqlite3.Connection, command: Store, context: Context) -> Res
         context.counts[STATE_BYTES] += ROW_BYTES + len(name.encode())
     secret = Secret(name, version + 1, context.wall_of(context.time_ms))
     db.execute(
-        "REPLACE INTO secrets VALUES (?, ?, ?, ?, ?, ?)",
+        _WRITE,
         (name, secret.version, secret.updated_ms, command.key_id, command.nonce, command.ciphertext),
     )
     context.counts[STATE_BYTES] += len(command.ciphertext) - old_bytes
@@ -162,7 +165,9 @@ def apply_add_key(db: sqlite3.Connection, command: AddKey, context: Context) -> 
 
 def _insert_key(db: sqlite3.Connection, command: WrapKey, revision: int, context: Context) -> Result:
     rows = [(command.key_id, *item, revision) for item in command.wrapped.items()]
-    db.executemany("INSERT OR IGNORE INTO secret_keys VALUES (?, ?, ?, ?)", rows)
+    db.executemany(
+        "INSERT OR IGNORE INTO secret_keys (id, fingerprint, wrapped, revision) VALUES (?, ?, ?, ?)", rows
+    )
     context.counts[CHANGES] += 1
     return Ok(KeysChanged())
 
@@ -177,7 +182,7 @@ def apply_drop_keys(db: sqlite3.Connection, _command: DropKeys, _context: Contex
 
 def apply_wrap_output_key(db: sqlite3.Connection, command: WrapOutputKey, _context: Context) -> Result:
     rows = [(command.key_id, *item) for item in command.wrapped.items()]
-    db.executemany("INSERT OR IGNORE INTO output_keys VALUES (?, ?, ?)", rows)
+    db.executemany("INSERT OR IGNORE INTO output_keys (id, fingerprint, wrapped) VALUES (?, ?, ?)", rows)
     return Ok(KeysChanged())
 
 

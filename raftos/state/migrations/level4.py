@@ -1,4 +1,4 @@
-"""The statements that migrate the state from format 11 to 12 (feature level 4), by feature."""
+"""The schema changes of feature level 4, which lead from format 11 to 12, by feature."""
 
 from raftos.state.domains.tasks import RUNNING, STOPPING
 

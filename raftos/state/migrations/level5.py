@@ -1,4 +1,4 @@
-"""The step from format 12 to 13, which belongs to level 5."""
+"""The schema changes of feature level 5, which lead from format 12 to 13."""
 
 import sqlite3
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The changes to the state's schema at feature level 11."""
+"""The schema changes of feature level 11."""
 
 ACTIONS = (
     # A room's number cannot identify it, because the next room reuses that of a deleted one.

@@ -1,4 +1,4 @@
-"""The step that level 7 takes. It only adds to format 13, so that 0.4.0 can still make backups."""
+"""The schema changes of feature level 7. They only add to format 13, so that 0.4.0 can still make backups."""
 
 import sqlite3
 
@@ -32,6 +32,7 @@ def _count_queued_tasks(db: sqlite3.Connection) -> None:
 
 
 def _index_ended_tasks(db: sqlite3.Connection) -> None:
+    """Add the table of ended tasks that others still wait for, and the triggers that maintain it."""
     if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'tasks'").fetchone():
         return
     for statement in (
@@ -51,6 +52,7 @@ def _index_ended_tasks(db: sqlite3.Connection) -> None:
 
 
 def _begin_moving_values(db: sqlite3.Connection) -> None:
+    """Mark all keys as unmoved, so that later commands move their large values to `kv_values`."""
     if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'kv'").fetchone():
         db.execute("INSERT INTO kv_unmoved SELECT '' FROM kv LIMIT 1")
 

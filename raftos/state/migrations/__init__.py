@@ -10,6 +10,8 @@ to a feature level, and runs in the transaction of the log entry that enables th
 A step that only adds tables, views, columns or indexes keeps the format, because 0.4.0 cannot back up a
 higher one. The level alone keeps older members from opening the state.
 
+The module `levelN.py` holds the step of level N, and docs/schema.sql shows the result of all steps.
+
 Code for a level must not touch its new tables and columns below that level. A step must not drop or rename a
 table or index of format 10, because the frozen schema creates what is missing at every start.
 """
@@ -24,7 +26,7 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state import format12, format13, level6, level7, level8, level9, level10, level11
+from raftos.state.migrations import level3, level4, level5, level6, level7, level8, level9, level10, level11
 from raftos.state.tally import enabled_level
 
 Action = str | Callable[[sqlite3.Connection], None]
@@ -39,23 +41,9 @@ class Migration(NamedTuple):
 
 
 MIGRATIONS: Sequence[Migration] = (
-    Migration(
-        11,
-        3,
-        (
-            """CREATE TABLE file_predecessors (
-                file INTEGER PRIMARY KEY, predecessor INTEGER NOT NULL, version INTEGER NOT NULL
-            ) STRICT""",
-            """CREATE TABLE file_pending_contents (
-                content INTEGER PRIMARY KEY, copies INTEGER NOT NULL, position INTEGER NOT NULL
-            ) STRICT""",
-            """CREATE TABLE file_pending_folders (
-                folder INTEGER PRIMARY KEY, copies INTEGER NOT NULL, after TEXT NOT NULL
-            ) STRICT""",
-        ),
-    ),
-    Migration(12, 4, format12.ACTIONS),
-    Migration(13, 5, format13.ACTIONS),
+    Migration(11, 3, level3.ACTIONS),
+    Migration(12, 4, level4.ACTIONS),
+    Migration(13, 5, level5.ACTIONS),
     Migration(13, 6, level6.ACTIONS),
     Migration(13, 7, level7.ACTIONS),
     Migration(13, 8, level8.ACTIONS),
@@ -99,7 +87,7 @@ UPDATE machine SET format = 10;
 
 
 def check_sequence() -> None:
-    """Raises StartupError unless the steps lead to this version's format without a gap."""
+    """Raise StartupError unless the steps lead to this version's format without a gap."""
     formats = [each.format for each in MIGRATIONS]
     step_levels = [each.level for each in MIGRATIONS]
     if (
@@ -164,6 +152,6 @@ def _run(db: sqlite3.Connection, actions: Sequence[Action]) -> None:
 
 
 def _has_target(db: sqlite3.Connection, statement: str) -> bool:
-    """False if it changes the table of a domain that this machine was built without."""
+    """Whether the table that a statement alters or indexes exists. A `Machine` may omit some domains."""
     target = re.match(r"(?:ALTER TABLE|CREATE INDEX \w+ ON) (\w+)", statement)
     return not target or _exists(db, target[1])
