@@ -138,6 +138,7 @@ class AliasFinder:
         self._extended = {name.partition(":")[0] for name in names}
 
     def find_spec(self, name: str, path: Any = None, _target: object = None) -> ModuleSpec | None:
+        """Return a spec for a module that has moved or has moved names; None leaves it to other finders."""
         loader: Any = self  # Subclassing `importlib.abc.Loader` would slow down every start.
         if moved := self._new_path(name):
             from importlib.util import find_spec
@@ -152,6 +153,7 @@ class AliasFinder:
         """Let Python create an ordinary module."""
 
     def exec_module(self, module: ModuleType) -> None:
+        """Forward a moved module to its new path, or load a module and add its moved names."""
         if moved := self._new_path(module.__name__):
             self._forward(module, import_module(moved))
             return
@@ -161,12 +163,14 @@ class AliasFinder:
         self._add_names(module, vars(module).get("__getattr__"))
 
     def _new_path(self, name: str) -> str | None:
+        """Return the current path of a module that has moved, alone or with its package; else None."""
         package = name
         while package and package not in self._modules:
             package = package.rpartition(".")[0]
         return self._modules[package] + name.removeprefix(package) if package else None
 
     def _forward(self, old: ModuleType, new: ModuleType) -> None:
+        """Make the module `old` resolve to `new`, directly or through a proxy."""
         if not hasattr(new, "__path__") and old.__name__ not in self._extended:
             sys.modules[old.__name__] = new
             return
@@ -176,6 +180,8 @@ class AliasFinder:
         self._add_names(old, lambda name: getattr(new, name))
 
     def _add_names(self, module: ModuleType, fallback: Any) -> None:
+        """Give a module a `__getattr__` that imports moved names, and passes others to `fallback`."""
+
         def look_up(name: str) -> Any:
             if target := self._names.get(f"{module.__name__}:{name}"):
                 path, _, attribute = target.partition(":")

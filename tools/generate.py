@@ -66,12 +66,14 @@ def endpoints() -> Iterator[tuple[str, type[msgspec.Struct], type[msgspec.Struct
 
 
 def _table(header: str, rows: Iterable[str]) -> str:
+    """Return a Markdown table; empty if it has no rows."""
     columns = header.count("|") - 1
     lines = list(rows)
     return "\n".join([header, "|" + "---|" * columns, *lines]) + "\n" if lines else ""
 
 
 def _placeholder(kind: click.ParamType) -> str:
+    """Return the word that stands for an option's value, such as `N`."""
     if isinstance(kind, click.Choice):
         return "{" + ",".join(map(str, kind.choices)) + "}"
     return "N" if kind.name.startswith(("integer", "float")) else kind.name.upper()
@@ -84,6 +86,7 @@ def _option_row(option: click.Option) -> str:
 
 
 def _command_section(path: str, command: click.Command) -> str:
+    """Render the section of one CLI command: its help, arguments, options and examples."""
     usage = [word for word in command.collect_usage_pieces(click.Context(command)) if word != "[OPTIONS]"]
     options = [
         option
@@ -157,6 +160,7 @@ def _event_rows() -> Iterator[str]:
 
 
 def _internal_section(endpoint: str, kind: type[msgspec.Struct]) -> str:
+    """Render the short section of an internal endpoint: one sentence and the names of its fields."""
     summary = " ".join((kind.__doc__ or "").split()).partition(". ")[0].removesuffix(".")
     names = ", ".join(f"`{field.name}`" for field in _fields(kind)) or "none"
     return f"### `{endpoint}`\n\n{summary}. Fields: {names}.\n"
@@ -165,6 +169,7 @@ def _internal_section(endpoint: str, kind: type[msgspec.Struct]) -> str:
 def _endpoint_section(
     endpoint: str, kind: type[msgspec.Struct], response: type[msgspec.Struct] | None
 ) -> str:
+    """Render the section of a public endpoint, with tables of its request and response fields."""
     description = " ".join((kind.__doc__ or "").split())
     response_rows = [
         f"| `{field.name}` | {field.kind} | {field.text} |"

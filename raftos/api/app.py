@@ -206,6 +206,7 @@ class App:
         return path
 
     async def answer(self, request: Request) -> Response:
+        """Route and serve one request, and record it in the metrics. Every error becomes a response."""
         started = time.perf_counter()
         cache_generation = self.repeated.generation
         if self._foreign is not None and self._foreign.takes(request):
@@ -242,12 +243,14 @@ class App:
         self.streams.close()
 
     def _record_rejection(self, request: Request, error: RaftosError) -> None:
+        """Count a denied or unauthenticated request against its address."""
         if isinstance(error, Denied):
             self.refusals.note("permission", request.remote, error.message)
         elif isinstance(error, Unauthorized | TooManyGuesses):
             self.refusals.note("credential", request.remote, error.message)
 
     async def _route(self, request: Request, pattern: str) -> Handler:
+        """Authenticate and admit a request, and return its handler. Raises RaftosError."""
         if request.path not in PROBES:
             self._gate.admit(request)
         methods = self.routes.get(pattern)
@@ -297,6 +300,7 @@ class App:
         return min(latest, deadline(request, self._member.config.request_timeout_ms))
 
     def _deadline(self, request: Request) -> float:
+        """Return the request's deadline, or the default one if its timeout header is invalid."""
         default_ms = self._member.config.request_timeout_ms
         try:
             return deadline(request, default_ms)
@@ -304,6 +308,7 @@ class App:
             return time.monotonic() + default_ms / 1000
 
     async def _wait_for_turn(self, request: Request) -> None:
+        """Wait in the admission queue, and add that time to the request's `queued_s`."""
         began_s = time.monotonic()
         await self._member.admission.start_request(request.who, len(request.body), self._deadline(request))
         request.queued_s += time.monotonic() - began_s

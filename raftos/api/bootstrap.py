@@ -49,6 +49,7 @@ class BootstrapApp:
             return error_response(error)
 
     async def _answer(self, request: Request) -> Response:
+        """Serve one of the few routes that work without a cluster. Raises NotReady for all others."""
         if request.path == "/livez":
             response = await livez(request)
             response.headers += QUORUM_LOST

@@ -67,11 +67,13 @@ class BrowserLogins:
         return response, self._cookie(request, "", 0) if has_cookie else ""
 
     def _cookie(self, request: Request, value: str, age_s: int) -> str:
+        """Return the Set-Cookie header line that stores `value` for `age_s`."""
         secure = "; Secure" if self._tls else ""
         attributes = f"Path=/; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
         return f"Set-Cookie: {self._name(request)}={value}; {attributes}\r\n"
 
     def _name(self, request: Request) -> str:
+        """Return the cookie's name, which includes the port as the browser sees it."""
         host = request.header(b"host") or ""
         port = host.rpartition(":")[2]
         return f"raftos-{port if port.isdecimal() and port.isascii() else 443 if self._tls else 80}"

@@ -48,14 +48,14 @@ MAX_HEADS = 4_096
 BATCH_WAIT_S = 0.001
 """How long a batch waits for the next commands of clients that have just received a response."""
 MAX_CALLS = 256
-"""The most commands that wait for admission as one request."""
+"""The maximum number of commands that wait for admission as one request."""
 
 _COMMANDS = {path_of(tag): kind for tag, kind in OFFERED.items() if tag not in RENEWALS}
 
 _log = structlog.get_logger(__name__)
 
 
-class Known(msgspec.Struct, frozen=True):
+class CachedHead(msgspec.Struct, frozen=True):
     """The cached result of parsing, routing and authenticating a request line and its headers."""
 
     route: str
@@ -65,7 +65,7 @@ class Known(msgspec.Struct, frozen=True):
     body_bytes: int
 
 
-class _Call(NamedTuple):
+class _QueuedCommand(NamedTuple):
     connection: Connection
     route: str
     write: Write
@@ -75,22 +75,22 @@ class _Call(NamedTuple):
 class FastPath:
     """Serves commands whose HTTP headers were seen before from a cache, and submits them in batches.
 
-    `refusal(error)` renders an error response, and `observe` records a request in the metrics.
+    `render_error(error)` renders an error response, and `observe` records a request in the metrics.
     """
 
     def __init__(
         self,
         member: Member,
-        refusal: Callable[[RaftosError], Response],
+        render_error: Callable[[RaftosError], Response],
         observe: Callable[[str, int, float], None],
     ) -> None:
         self._member = member
-        self._render_error = refusal
+        self._render_error = render_error
         self._observe = observe
-        self._heads: dict[bytes, Known] = {}
+        self._heads: dict[bytes, CachedHead] = {}
         self.generation = 0
         """The number of times that the header cache was cleared; used to detect outdated cache entries."""
-        self._waiting: defaultdict[tuple[Identity, int], list[_Call]] = defaultdict(list)
+        self._waiting: defaultdict[tuple[Identity, int], list[_QueuedCommand]] = defaultdict(list)
         self._serving: set[asyncio.Task[None]] = set()
         self._count = 0
         """Number of commands waiting to be submitted."""
@@ -116,7 +116,7 @@ class FastPath:
         if len(self._heads) >= MAX_HEADS:
             oldest = next(iter(self._heads))
             del self._heads[oldest]
-        self._heads[request.head] = Known(
+        self._heads[request.head] = CachedHead(
             request.path,
             kind,
             request.who,
@@ -141,7 +141,7 @@ class FastPath:
             write = read_write(cached.kind, body)
         except InvalidInput:
             return False
-        call = _Call(connection, cached.route, write, time.perf_counter())
+        call = _QueuedCommand(connection, cached.route, write, time.perf_counter())
         self._waiting[cached.who, cached.timeout_ms].append(call)
         self._count += 1
         loop = asyncio.get_running_loop()
@@ -154,6 +154,7 @@ class FastPath:
         return True
 
     def _flush(self) -> None:
+        """Start a task for each batch of waiting commands that share an identity and a timeout."""
         waiting = self._waiting
         self._waiting = defaultdict(list)
         self._expected = max(0, self._expected - self._count)
@@ -165,7 +166,8 @@ class FastPath:
                 self._serving.add(task)
                 task.add_done_callback(self._serving.discard)
 
-    async def _serve(self, who: Identity, timeout: int, calls: list[_Call]) -> None:
+    async def _serve(self, who: Identity, timeout: int, calls: list[_QueuedCommand]) -> None:
+        """Submit a batch of commands, and send each one's response on its connection."""
         deadline = time.monotonic() + timeout / 1000
         try:
             outcomes = await self._member.submit(who, [call.write for call in calls], deadline)

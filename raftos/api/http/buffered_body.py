@@ -79,10 +79,12 @@ class BufferedBody:
             claim.decided.add_done_callback(decided)
 
     def take(self) -> bytes:
+        """Return the whole body, and empty the buffer."""
         pieces, self.pieces = self.pieces, []
         return b"".join(pieces)
 
     def release(self) -> None:
+        """Discard the body, and release its memory reservation."""
         self.pieces.clear()
         if self.ticket is not None:
             self.ticket.release()

@@ -137,6 +137,7 @@ def _holds_bytes(info: inspect.Type) -> bool:
 
 
 def _struct_converter(fields: dict[str, inspect.Type]) -> BytesConverter | None:
+    """Return the converter for a struct's bytes fields, including nested ones; None if it has none."""
     direct = [(name, name + SUFFIX) for name, info in fields.items() if _holds_bytes(info)]
     nested = {name: converter for name, info in fields.items() if (converter := _build_converter(info))}
     if not direct and not nested:
@@ -189,6 +190,7 @@ def _union_converter(types: Iterable[inspect.Type]) -> BytesConverter | None:
 
 
 def _field_to_bytes(value: dict[str, Any], name: str, encoded_name: str) -> None:
+    """Replace a field's text or base64 form with bytes, in place. Raises InvalidInput."""
     text = value.get(name)
     if encoded_name in value:
         if text is not None:
@@ -224,6 +226,7 @@ def readable(value: Any) -> Any:
 
 
 def _readable_field(name: str, value: Any) -> tuple[str, Any]:
+    """Return a field's name and value for JSON: bytes become text, or base64 under another name."""
     kind = type(value)
     if kind is bytes:
         try:

@@ -19,7 +19,7 @@ LOCK_EVENTS = frozenset({TAKEN, FREED})
 
 
 def as_key_event(event: dict[str, Any]) -> dict[str, Any]:
-    """The key event for one of `LOCK_EVENTS`."""
+    """Return the key event for one of `LOCK_EVENTS`."""
     key = LOCKED + event["name"]
     if event["type"] == TAKEN:
         return {"type": WRITTEN, "key": key, "version": 1}

@@ -118,7 +118,7 @@ class Connection(asyncio.Protocol):
         self.bodies: FairQueue | None = None
         """The memory budget for large bodies."""
         self.is_cut_off: Callable[[], bool] | None = None
-        """Tells whether the member wants its clients to leave."""
+        """Returns whether the member wants its clients to leave."""
         self._opened_s = time.monotonic()
         self._on_fast_path = False
         """Whether a request with cached headers (`fast_path.py`) is waiting for its response."""
@@ -210,9 +210,11 @@ class Connection(asyncio.Protocol):
             self._reject(TooLarge(f"the request headers exceed the limit of {MAX_HEAD_BYTES} bytes"))
 
     def _needs_reservation(self) -> bool:
+        """Whether the body is large enough to need memory from the budget. Those between nodes never do."""
         return self._body.size_bytes > SMALL_BYTES and not self._url.decode("latin-1").startswith(NODE_ROUTES)
 
     def _resume_body(self) -> None:
+        """Continue reading a body once its memory reservation is decided."""
         self._steps += 1
         if not self._paused and not self._transport.is_closing():
             self._transport.resume_reading()
@@ -360,12 +362,12 @@ class Connection(asyncio.Protocol):
         body = self._body
         path, _, query = self._url.partition(b"?")
         return Request(
-            parser.get_method().decode(),
-            path.decode("latin-1"),
-            query.decode("latin-1"),
-            self._headers,
-            body.take(),
-            parser.should_keep_alive() and parser.get_http_version() == "1.1",
+            method=parser.get_method().decode(),
+            path=path.decode("latin-1"),
+            query=query.decode("latin-1"),
+            headers=self._headers,
+            body=body.take(),
+            keep_alive=parser.should_keep_alive() and parser.get_http_version() == "1.1",
             head=self._head if intake is None and body.size_bytes == self._rest_bytes else b"",
             remote=self.remote,
             intake=intake,
@@ -426,6 +428,7 @@ class Connection(asyncio.Protocol):
             self._deliver(Request(refused=error))
 
     def _deliver(self, request: Request) -> None:
+        """Queue a parsed request for the serving task, and pause reading if too many are queued."""
         queue = self._queue
         queue.append(request)
         if self._waiter is not None:
@@ -436,6 +439,7 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     async def _serve(self) -> None:
+        """Serve the queued requests in order, until the connection must close."""
         loop = asyncio.get_running_loop()
         keep_open = True
         while keep_open:
@@ -484,6 +488,7 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     async def _answer_large(self, request: Request) -> Response:
+        """Serve a request with a large body while holding a memory reservation for it."""
         if (body := request.buffered) is None or self.bodies is None:
             return await self._answer(request)
         body.reserve(self.bodies, self.remote, request.headers, body.size_bytes, None)

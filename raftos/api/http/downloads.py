@@ -21,7 +21,10 @@ class Download(Protocol):
 
 
 def parse_range(header: str, size_bytes: int) -> tuple[int, int] | None:
-    """Start and stop of a single byte range, which is unsatisfiable if empty. None: ignore the header."""
+    """Return the start and stop of a single byte range; None if the header must be ignored.
+
+    An empty range is unsatisfiable.
+    """
     found = _RANGE.fullmatch(header.strip())
     if found is None or not any(found.groups()):
         return None
@@ -31,7 +34,7 @@ def parse_range(header: str, size_bytes: int) -> tuple[int, int] | None:
 
 
 async def no_body(_outlet: Outlet) -> None:
-    """The body of a response to HEAD."""
+    """Write nothing, as the body of a response to HEAD."""
 
 
 def with_body(response: StreamResponse, download: Download, path: str) -> StreamResponse:

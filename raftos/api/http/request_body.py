@@ -83,6 +83,7 @@ class BodyStream:
         return self._held_bytes > MAX_BUFFERED_BYTES
 
     def complete(self) -> None:
+        """Record that the parser has delivered the whole body."""
         self._complete = True
         self._change.set()
 

@@ -104,13 +104,14 @@ def calls_for_failover(outcome: object) -> bool:
 
 
 def retry_header(error: RaftosError) -> str:
+    """Return the Retry-After header line for an error that has a delay; otherwise an empty string."""
     if isinstance(error, RateLimited | Overloaded | TooManyGuesses):
         return f"Retry-After: {error.retry_after_s}\r\n"
     return ""
 
 
 QUORUM_LOST = "Raftos-Quorum: lost\r\n"
-"""The header with which a member tells its clients to look for a better one."""
+"""The header that makes the clients of a member look for a better one."""
 
 
 def time_headers(time_ms: int, ahead_ms: int) -> str:
@@ -120,6 +121,7 @@ def time_headers(time_ms: int, ahead_ms: int) -> str:
 
 
 def error_body(error: RaftosError, leader: str | None = None) -> msgspec.Struct:
+    """Return the body of an error. A retryable one names `leader`, unless it names one already."""
     body = error.body()
     if body.retryable and body.leader is None:
         return msgspec.structs.replace(body, leader=leader)

@@ -74,6 +74,7 @@ class Filter(msgspec.Struct, frozen=True):
         return self.select(event) is not None
 
     def needs_content(self, event: dict[str, Any]) -> bool:
+        """Whether the watcher receives this event together with its value or message."""
         is_wanted = self.messages if event["type"] == POSTED else self.values
         return is_wanted and self.accepts(event)
 
@@ -97,6 +98,7 @@ class Filter(msgspec.Struct, frozen=True):
         return None
 
     def _matches(self, event: dict[str, Any]) -> bool:
+        """Whether an event's type and subject pass the filter."""
         kind = event["type"]
         if self.topics is not None and kind not in self.topics:
             return False
@@ -139,6 +141,7 @@ def render(batches: Sequence[EventBatch], event_filter: Filter) -> bytes:
 
 
 def _render_entry(entry: EventBatch, event_filter: Filter) -> bytes:
+    """Render the events of one log entry that the filter accepts."""
     # Iterate backwards, because only the last matching event of each revision gets an SSE `id:` line.
     parts: list[bytes] = []
     marked = None
@@ -175,6 +178,7 @@ def bookmark(revision: int, member: str, age_ms: int, endpoints: str = "") -> by
 
 
 def ending(error: RaftosError, leader: str | None) -> bytes:
+    """Render the final event, which says why the stream ends."""
     return b"event: end\ndata: %b\n\n" % encode_json({"error": error_body(error, leader)})
 
 

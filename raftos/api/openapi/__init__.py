@@ -136,6 +136,7 @@ def document(routes: Routes, open_routes: Collection[str], version: str) -> Sche
 
 
 def _catalogue() -> Catalogue:
+    """Collect the schemas of the requests, responses and events of all RPCs and domains."""
     catalogue = Catalogue()
     verbs = [verb for verbs in SERVICES.values() for verb in verbs]
     kinds = [kind for verb in verbs for kind in (verb.request, verb.answer) if kind is not bytes]
@@ -161,6 +162,7 @@ def _add_stream_fields(event: Schema) -> None:
 
 
 def _components(catalogue: Catalogue) -> Schema:
+    """Return the document's `components`: its schemas, error responses, parameters, headers and security."""
     error = {"type": "object", "required": ["error"], "properties": {"error": catalogue[ErrorBody]}}
     kinds = {tag_of(event): catalogue[event]["$ref"] for domain in DOMAINS for event in domain.events}
     secret = {"type": "http", "scheme": "bearer", "description": "An access token: `raftos token show`."}
@@ -237,6 +239,7 @@ def _domain_operations(catalogue: Catalogue) -> dict[tuple[str, str], Schema]:
 
 
 def _commands(domain: Domain, catalogue: Catalogue) -> Iterator[tuple[str, Schema]]:
+    """Yield the path and the OpenAPI operation of each command that a domain offers."""
     for kind in domain.offered:
         fields = without(catalogue.schema(kind), "type")
         sample = example(fields, catalogue.schemas)
@@ -255,6 +258,7 @@ def _commands(domain: Domain, catalogue: Catalogue) -> Iterator[tuple[str, Schem
 
 
 def _queries(domain: Domain, catalogue: Catalogue) -> Iterator[tuple[str, Schema]]:
+    """Yield the path and the OpenAPI operation of each query of a domain."""
     for kind in domain.queries:
         fields = without(catalogue.schema(kind), "type")
         samples = example(fields, catalogue.schemas)
@@ -279,11 +283,13 @@ def _with_examples(params: list[Schema], samples: Mapping[str, Any]) -> list[Sch
 def _response(
     domain: Domain, kind: type[Command | Query], catalogue: Catalogue, *, aged: bool = False
 ) -> Schema:
+    """Return the OpenAPI 200 response of a command or query, with an example."""
     reference = catalogue[domain.answers[kind]]
     return ok_response(reference, example(reference, catalogue.schemas, whole=True), aged=aged)
 
 
 def _name(kind: type[Command | Query]) -> str:
+    """Return the OpenAPI operation id of a command or query, such as `kv_put`."""
     return tag_of(kind).replace(".", "_")
 
 

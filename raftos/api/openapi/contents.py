@@ -21,6 +21,7 @@ def operations() -> dict[tuple[str, str], Schema]:
 
 
 def _contents() -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operations that download, upload and delete a file."""
     path = _parameter("path", "path", "The path of the file, without its first `/`.", {"type": "string"})
     version = _parameter("version", "query", "This version instead of the newest.", {"type": "integer"})
     content = _parameter("content", "query", "These contents, as in `inodes.open`.", {"type": "integer"})
@@ -81,6 +82,7 @@ def _contents() -> dict[tuple[str, str], Schema]:
 
 
 def _chunks() -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operations that store and read a chunk."""
     name = _parameter("hash", "path", "The BLAKE3 hash of the chunk, as 64 hexadecimal digits.")
     group = _parameter("group", "query", "The chunk's placement group.", {"type": "integer"}, required=True)
     stored = ok_response(_object({"stored": "integer"}))
@@ -131,6 +133,7 @@ def _parameter(
 
 
 def _object(fields: dict[str, str]) -> Schema:
+    """Return the schema of an object whose fields, given with their JSON types, are all required."""
     return {
         "type": "object",
         "required": list(fields),

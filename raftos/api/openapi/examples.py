@@ -69,6 +69,7 @@ def example(schema: Schema, schemas: dict[str, Schema], name: str = "", *, whole
 
 
 def _object(schema: Schema, schemas: dict[str, Schema], *, whole: bool) -> dict[str, Any]:
+    """Return an example of an object, with its required fields or, with `whole`, all of them."""
     required = set(schema.get("required", ()))
     # A required bytes field `f` is sent as either `f` or `f_base64`; examples use `f`.
     required.update(either["oneOf"][0]["required"][0] for either in schema.get("allOf", ()))

@@ -36,6 +36,7 @@ def operations() -> dict[tuple[str, str], Schema]:
 
 
 def _batch() -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operation of `POST /v1/batch`."""
     example = {
         "items": [
             {"command": {"type": "kv.put", "key": "greeting", "value": "hello"}},
@@ -71,6 +72,7 @@ def _batch() -> dict[tuple[str, str], Schema]:
 
 
 def _item() -> Schema:
+    """Return the schema of one item of a batch."""
     consistency = {"enum": ["linearizable", "stale"], "default": "linearizable"}
     return {
         "type": "object",
@@ -87,10 +89,12 @@ def _item() -> Schema:
 
 
 def _one_of(kinds: list[tuple[str, type]]) -> Schema:
+    """Return the schema of the union of these commands or queries, given with their tags."""
     return tagged_union({tag: f"{FOLDER}{tag.partition('.')[0]}.{kind.__name__}" for tag, kind in kinds})
 
 
 def _events() -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operation of `GET /v1/events`."""
     stream = (
         'event: kv.written\nid: 17\ndata: {"type":"kv.written","revision":17,"time_ms":1795000000000,'
         '"key":"greeting","version":1}\n\n'
@@ -146,6 +150,7 @@ def _event_parameters() -> list[Schema]:
 
 
 def _health() -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operations of the health checks, the metrics and the public keys."""
     text = ok_response({"type": "string"}, media=TEXT_FORMAT)
     link = _object({name: {"type": "string"} for name in ("old_root", "new_root", "certificate")})
     return {
@@ -198,6 +203,7 @@ def _health() -> dict[tuple[str, str], Schema]:
 
 
 def _documentation() -> dict[tuple[str, str], Schema]:
+    """Return the OpenAPI operations that serve the API's own documentation."""
     page = ok_response({"type": "string"}, media="text/html")
     file = {
         "description": "A static file of the dashboard.",
@@ -227,8 +233,10 @@ def _documentation() -> dict[tuple[str, str], Schema]:
 
 
 def _object(properties: Schema) -> Schema:
+    """Return the schema of an object whose properties are all required."""
     return {"type": "object", "required": list(properties), "properties": properties}
 
 
 def _query(name: str, description: str, schema: Schema) -> Schema:
+    """Return the OpenAPI description of a URL query parameter."""
     return {"name": name, "in": "query", "description": description, "schema": schema}

@@ -109,6 +109,7 @@ def _with_type_list(schema: Schema) -> Schema:
 
 
 def _with_bytes_as_text(schema: Schema) -> Schema:
+    """Replace each bytes field of an object's schema with a text field and a base64 field."""
     properties = schema.get("properties")
     if not isinstance(properties, dict):
         return schema
@@ -138,6 +139,7 @@ def _holds_bytes(field: Any) -> bool:
 
 
 def _both_names(name: str, field: Schema) -> Schema:
+    """Return the text and the base64 field that stand for one bytes field."""
     description = sentence(f"{field.get('description', '')} As text, where it is UTF-8.")
     limits = {keyword: part for keyword, part in field.items() if keyword in {"maxLength", "examples"}}
     return {

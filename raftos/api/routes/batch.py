@@ -122,7 +122,7 @@ class BatchRoute:
     async def _completed(
         self, item: Item | RaftosError, who: Identity, level: int, until: float
     ) -> Item | RaftosError:
-        """An older SDK's item, with the stored options that it does not know."""
+        """Return an older SDK's item with the stored options that this SDK does not know."""
         if isinstance(item, RaftosError) or not isinstance(item.command, Put):
             return item
         try:
@@ -134,6 +134,7 @@ class BatchRoute:
     async def _run(
         self, who: Identity, items: Sequence[Item | RaftosError], until: float, budget: Budget
     ) -> list[Outcome]:
+        """Submit a batch's commands, then run its queries, and return one outcome for each item."""
         outcomes: list[Outcome] = list(items)
         writes: dict[int, Write] = {}
         queries: dict[Consistency, dict[int, Query]] = {"linearizable": {}, "stale": {}}
@@ -193,6 +194,7 @@ class BatchRoute:
             outlet.write(chunk(end))
 
     def _encode(self, outcomes: Sequence[Outcome], kind: str) -> list[bytes]:
+        """Encode the errors and deferrals among the outcomes. Successful ones are encoded already."""
         encode = encode_json if kind == JSON else encode_msgpack
         leader = self._member.roster.leader_name
         # The items of a rejected batch share one error, which is encoded once.
@@ -206,6 +208,7 @@ class BatchRoute:
 
 
 def _fill(outcomes: list[Outcome], indexes: Iterable[int], results: Sequence[Outcome]) -> None:
+    """Store each result at its item's index in `outcomes`."""
     for index, outcome in zip(indexes, results, strict=True):
         outcomes[index] = outcome
 
@@ -233,6 +236,7 @@ def _read(body: bytes, kind: str) -> tuple[Sequence[Item | RaftosError], int | N
 
 
 def _has_too_many(body: bytes, kind: str) -> bool:
+    """Whether a batch has more than `MAX_ITEMS` items, without decoding them."""
     decode = msgspec.json.decode if kind == JSON else msgspec.msgpack.decode
     try:
         return getattr(decode(body, type=_first_items()).items, f"i{MAX_ITEMS}") is not None
@@ -242,12 +246,16 @@ def _has_too_many(body: bytes, kind: str) -> bool:
 
 @cache
 def _first_items() -> Any:
-    """A batch type with one item more than the limit. msgspec skips further items without allocating."""
+    """Return a batch type with one item more than the limit.
+
+    msgspec skips further items without allocating.
+    """
     fields = [(f"i{number}", msgspec.Raw, None) for number in range(MAX_ITEMS + 1)]
     return msgspec.defstruct("Counted", [("items", msgspec.defstruct("Items", fields, array_like=True))])
 
 
 def _read_one_by_one(value: Any) -> tuple[Sequence[Item | RaftosError], int | None]:
+    """Convert a decoded batch item by item, so that an invalid item becomes its own error."""
     envelope = codec.typed(value, _Envelope)
     if len(envelope.items) > MAX_ITEMS:
         raise TooLarge(_TOO_MANY)
@@ -268,13 +276,14 @@ def _read_item(item: dict[str, Any]) -> Item | RaftosError:
 
 
 def _framing(kind: str, count: int) -> tuple[bytes, bytes, bytes]:
-    """What comes before, between and after the results in `{"results": [...]}`."""
+    """Return what comes before, between and after the results in `{"results": [...]}`."""
     if kind == JSON:
         return b'{"results":[', b",", b"]}"
     return b"\x81\xa7results\xdd" + count.to_bytes(4, "big"), b"", b""
 
 
 def _new_budget(kind: str, level: int) -> Budget:
+    """Return the size budget of a batch's query results, with an encoder for its format and level."""
     if level < LEVEL:
         return Budget(RESULT_BYTES, lambda value: _msgpack_result(readable_at(level, value)))
     return Budget(RESULT_BYTES, _json_result if kind == JSON else _msgpack_result)

@@ -70,6 +70,7 @@ class ChunkRoutes:
         return json_response(Stored(1))
 
     async def _receive(self, request: Request, loan: Loan) -> int:
+        """Read a request's chunk into a borrowed buffer, and return its size. Raises TooLarge."""
         intake = request.intake
         assert intake is not None
         if intake.size_bytes is None or not 0 < intake.size_bytes <= CHUNK_BYTES:

@@ -54,6 +54,7 @@ class ClusterService:
         return msgspec.structs.replace(status, warnings=warnings)
 
     async def _busiest(self, _: ShowBusiest, _who: Identity, _deadline: float) -> Busiest:
+        """Return the busiest principals, with their request rates summed over all members."""
         rates: Counter[str] = Counter()
         for report in (await self._member.reports()).values():
             rates.update(report.busiest)
@@ -66,6 +67,7 @@ class ClusterService:
         return Transferred(await self._member.roster.transfer(request.target, deadline))
 
     async def _seed(self, _: ShowSeed, _who: Identity, _deadline: float) -> Seed:
+        """Describe this member and its cluster to a host that is bootstrapping."""
         config = self._member.config
         # Leave removed members out of the initial member list, so that a host that was removed before its
         # first start joins as a new member.

@@ -90,6 +90,7 @@ class ContentRoutes:
     # Downloads
 
     async def read(self, request: Request) -> Response:
+        """Serve a GET or HEAD of a file, with its preconditions and its byte range."""
         params = _parameters(request)
         opened = await self._open(request, params)
         etag = opened.etag
@@ -119,6 +120,7 @@ class ContentRoutes:
         return with_body(response, await self._files.downloads.begin(opened, start, stop), opened.path)
 
     async def _open(self, request: Request, params: Chosen) -> files.Opened:
+        """Look up the version or the contents that a request names."""
         if params.consistency == "stale" and request.method not in {"GET", "HEAD"}:
             raise InvalidInput("`consistency=stale` is only for downloads")
         query: Query = checked(files.Open(path_in(request), params.version))

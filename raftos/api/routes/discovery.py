@@ -26,6 +26,7 @@ class DiscoveryViews:
     async def prometheus(
         self, view: rpc.PrometheusView, who: Identity, deadline: float
     ) -> list[rpc.TargetGroup]:
+        """Return the instances of services as Prometheus target groups."""
         return [
             rpc.TargetGroup(
                 [with_port(each.address, port)],
@@ -48,6 +49,7 @@ class DiscoveryViews:
     async def traefik(
         self, _view: rpc.TraefikView, who: Identity, deadline: float
     ) -> rpc.TraefikConfiguration:
+        """Return the routed services as a dynamic configuration of Traefik."""
         http: defaultdict[str, dict[str, Any]] = defaultdict(dict)  # Traefik rejects empty sections.
         for service in await self._read(ReadCatalog(routed=True), who, deadline):
             name = service.name
@@ -72,6 +74,7 @@ class DiscoveryViews:
 
 
 def _load_balancer(service: CatalogEntry) -> dict[str, Any]:
+    """Return Traefik's load balancer for the instances of a service."""
     balancer: dict[str, Any] = {"passHostHeader": True}
     for each in service.instances:
         balancer.setdefault("servers", []).append(
@@ -83,7 +86,10 @@ def _load_balancer(service: CatalogEntry) -> dict[str, Any]:
 
 
 def _rule(route: Route) -> str:
-    """Traefik tries the longest rule first, which is that of the longest path."""
+    """Return Traefik's rule for a route's host and path.
+
+    Traefik tries the longest rule first, which is that of the longest path.
+    """
     route.validate()
     pattern = route.host.replace(".", r"\.").replace("*", "[^.]+")
     host = f"HostRegexp(`^{pattern}$`)" if route.is_wildcard else f"Host(`{route.host}`)"

@@ -39,7 +39,7 @@ class Sdk(NamedTuple):
 
 
 def sdk_of(request: Request) -> Sdk:
-    """The SDK that sent a batch or a `definitions.compare` request, in msgpack.
+    """Return the SDK that sent a batch or a `definitions.compare` request, in msgpack.
 
     Versions before 0.5.0 send no header. Only 0.4.0 defers the queries of a batch, and only its `Spec` has
     over 15 fields, and so a map header of three bytes.
@@ -54,22 +54,27 @@ def sdk_of(request: Request) -> Sdk:
 
 @lru_cache(maxsize=16)
 def _parse(header: bytes) -> Sdk | None:
+    """Parse a `Raftos-Client` header into the SDK's version and level; None if it is malformed."""
     return Sdk(found[1].decode(), int(found[2])) if (found := _HEADER.match(header)) else None
 
 
 def readable_at(level: int, result: Any) -> Any:
-    """A query's result without the task options above `level`. No other strict struct may gain a field."""
+    """Return a query's result without the task options above `level`.
+
+    No other strict struct may gain a field.
+    """
     if isinstance(result, ServiceDetail):
         return replace(result, versions=[_without_options(each, level) for each in result.versions])
     return _without_options(result, level) if isinstance(result, TriggerDetail | TaskDefinition) else result
 
 
 def _without_options(holder: Any, level: int) -> Any:
+    """Return a copy of a struct whose `spec` has the defaults for the options above `level`."""
     return replace(holder, spec=_with_options_of(_NO_OPTIONS, holder.spec, level))
 
 
 def _with_options_of(source: tasks.Spec, spec: tasks.Spec, level: int) -> tasks.Spec:
-    """`spec`, with the values that `source` has for the fields above `level`."""
+    """Return `spec` with the values that `source` has for the fields above `level`."""
     names = (each.name for each in leveled_fields(tasks.Spec) if each.level > level)
     return replace(spec, **{name: getattr(source, name) for name in names})
 
@@ -101,6 +106,7 @@ async def with_newer_options(member: Member, who: Identity, command: Put, level:
 
 
 def _stored(command: Put, db: sqlite3.Connection) -> services.Template | None:
+    """Return the stored definition of the service or trigger that a command updates, or None."""
     if isinstance(command, PutTrigger):
         return (
             services.Template(triggers.spec_of(db, command.name)) if triggers.load(db, command.name) else None

@@ -43,6 +43,7 @@ def routes(
 
 
 def _handler(member: Member, served: Served, finish: Finisher | None) -> Handler:
+    """Return the HTTP handler of one RPC, which authorizes, decodes, serves and encodes it."""
     verb, serve = served
 
     async def handle(request: Request) -> Response:

@@ -41,6 +41,7 @@ class SnapshotService:
         self.served = (SAVE.by(self._save),)
 
     async def _save(self, request: Save, _who: Identity, deadline: float) -> StreamResponse:
+        """Start a snapshot download, unless too many are in progress. Raises LimitReached."""
         if self._readers >= MAX_READERS:
             raise LimitReached(f"{MAX_READERS} snapshots of this member are being read; try another member")
         self._readers += 1
@@ -51,6 +52,7 @@ class SnapshotService:
             raise
 
     async def _begin(self, request: Save, until: float) -> StreamResponse:
+        """Return the response that streams a snapshot, after progress lines if the client wants them."""
         consensus = self._member.consensus
         if request.consistency == "linearizable":
             quorum_s = self._member.config.request_timeout_ms / 1000
@@ -82,6 +84,8 @@ class SnapshotService:
         self._readers -= 1
 
     async def _report_and_send(self, index: int, outlet: Outlet) -> None:
+        """Stream lines of progress while a snapshot is prepared, and then the snapshot."""
+
         def report(line: Preparation) -> None:
             outlet.write(chunk(msgspec.json.encode(line) + b"\n"))
 

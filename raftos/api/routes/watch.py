@@ -85,21 +85,22 @@ class Watcher(msgspec.Struct, eq=False):
     closing.
     """
 
-    wish: WatchOptions
+    options: WatchOptions
     identity: Identity
     position: int
     outlet: Outlet
     ended: asyncio.Future[RaftosError]
 
     def send(self, data: bytes) -> None:
-        self.outlet.write(chunk(sse.deflate(data) if self.wish.gzip else data))
+        self.outlet.write(chunk(sse.deflate(data) if self.options.gzip else data))
 
     def end(self, error: RaftosError) -> None:
+        """End the stream with this reason, unless it has ended already."""
         if not self.ended.done():
             self.ended.set_result(error)
 
 
-class Group:
+class WatcherGroup:
     """Up-to-date watchers with the same filter and encoding; events are rendered once for all of them."""
 
     def __init__(self) -> None:
@@ -108,14 +109,14 @@ class Group:
 
 
 class Streams:
-    """Serves all watchers of a member. `most_per_identity` limits concurrent watchers per credential."""
+    """Serves all watchers of a member. `max_per_identity` limits concurrent watchers per credential."""
 
-    def __init__(self, member: Member, *, most_per_identity: int = MAX_WATCHERS_PER_IDENTITY) -> None:
+    def __init__(self, member: Member, *, max_per_identity: int = MAX_WATCHERS_PER_IDENTITY) -> None:
         self._member = member
-        self._most_per_identity = most_per_identity
+        self._max_per_identity = max_per_identity
         self._watchers: set[Watcher] = set()
         self._identities: Counter[Identity] = Counter()
-        self._groups: dict[tuple[sse.Filter, bool], Group] = {}
+        self._groups: dict[tuple[sse.Filter, bool], WatcherGroup] = {}
         self._pending: list[EventBatch] = []
         self._deliveries: deque[tuple[Watcher, bytes]] = deque()
         self._round: asyncio.Handle | None = None
@@ -127,9 +128,9 @@ class Streams:
         self._endpoints_index = -1
         """The applied index at which `_endpoints` were read."""
         self._credentials_changed = False
+        """Whether users or tokens have changed since the watchers were last authorized."""
         self._refreshed: dict[Identity, Identity] = {}
         """The watchers' identities as of the last change of credentials, which may expire earlier."""
-        """Whether users or tokens have changed since the watchers were last authorized."""
         self.slow_disconnects = 0
         """Number of slow watchers disconnected since startup."""
         member.machine.on_events(self._on_events)
@@ -174,24 +175,26 @@ class Streams:
                 watcher.end(NotReady("this member installed a snapshot; resume from the last id"))
 
     def close(self) -> None:
-        """End all watches, telling the clients to resume on another member."""
+        """End all watches with an error that makes their clients resume on another member."""
         for watcher in self._watchers:
             watcher.end(NotReady("this member is stopping; resume on another one"))
 
     # Limits on new watchers.
 
     def _admit(self, identity: Identity) -> None:
+        """Raise LimitReached if this member, or this credential, has too many watchers."""
         if len(self._watchers) >= MAX_WATCHERS:
             raise LimitReached(f"this member has {MAX_WATCHERS} watchers; try another member")
-        if self._identities[identity] >= self._most_per_identity:
+        if self._identities[identity] >= self._max_per_identity:
             raise LimitReached(
-                f"this credential has {self._most_per_identity} watchers here, which is the limit; share "
+                f"this credential has {self._max_per_identity} watchers here, which is the limit; share "
                 "one, or try another member"
             )
 
     # Serving one watcher.
 
     async def _serve(self, watcher: Watcher) -> None:
+        """Stream stored and then live events to a watcher, until its stream ends."""
         self._watchers.add(watcher)
         self._identities[watcher.identity] += 1
         self._member.consensus.watching(True)
@@ -199,12 +202,12 @@ class Streams:
             self._ticker = Jobs()
             self._ticker.every(TICK_S, "watchers", self._tick)
         try:
-            if watcher.wish.gzip:
+            if watcher.options.gzip:
                 watcher.outlet.write(chunk(sse.GZIP_HEADER))
             try:
                 # Access may have changed during the read barrier.
                 current = self._member.still_allow(watcher.identity, "events")
-                _check_grants(watcher.identity.grants, current.grants, watcher.wish.wanted)
+                _check_grants(watcher.identity.grants, current.grants, watcher.options.wanted)
                 await self._catch_up(watcher)
                 error = await watcher.ended
             except RaftosError as reason:
@@ -214,8 +217,9 @@ class Streams:
             self._leave(watcher)
 
     async def _catch_up(self, watcher: Watcher) -> None:
+        """Send a watcher the stored events after its position, and then subscribe it to new ones."""
         member = self._member
-        event_filter = watcher.wish.wanted
+        event_filter = watcher.options.wanted
         has_contents = event_filter.values or event_filter.messages
         accepts = event_filter.needs_content if has_contents else None
         latest_bytes = VALUES_BYTES if has_contents else PAGE_BYTES
@@ -241,24 +245,26 @@ class Streams:
         if page.dropped > watcher.position:
             raise compacted(watcher.position, page.dropped)
         if page.entries:
-            data = sse.render(page.entries, watcher.wish.wanted)
+            data = sse.render(page.entries, watcher.options.wanted)
             if data:
                 watcher.send(data)
             watcher.position = page.entries[-1].last_revision
         return page.more
 
     def _go_live(self, watcher: Watcher) -> None:
+        """Subscribe a watcher that has caught up to new events, and send its first bookmark."""
         # Send pending events to the existing watchers before adding the new watcher, which has already read
         # those events from storage.
         self._render()
         self._announce_members()
         self._schedule()
-        group = self._groups.setdefault((watcher.wish.wanted, watcher.wish.gzip), Group())
+        group = self._groups.setdefault((watcher.options.wanted, watcher.options.gzip), WatcherGroup())
         group.watchers.add(watcher)
-        self._member.machine.tells_contents |= watcher.wish.wanted.values
-        watcher.send(self._bookmark(self._endpoints if watcher.wish.wants_members else ""))
+        self._member.machine.tells_contents |= watcher.options.wanted.values
+        watcher.send(self._bookmark(self._endpoints if watcher.options.wants_members else ""))
 
     def _leave(self, watcher: Watcher) -> None:
+        """Remove a watcher, and stop the periodic checks after the last one."""
         self._watchers.discard(watcher)
         self._identities[watcher.identity] -= 1
         if not self._identities[watcher.identity]:
@@ -272,7 +278,7 @@ class Streams:
 
     def _remove_from_group(self, watcher: Watcher) -> None:
         """Unsubscribe a watcher from new events."""
-        key = (watcher.wish.wanted, watcher.wish.gzip)
+        key = (watcher.options.wanted, watcher.options.gzip)
         group = self._groups.get(key)
         if group is not None:
             group.watchers.discard(watcher)
@@ -290,6 +296,7 @@ class Streams:
             self._schedule()
 
     def _schedule(self) -> None:
+        """Schedule the next time slice of deliveries, if anything is waiting."""
         if self._round is None and (self._pending or self._deliveries):
             self._round = asyncio.get_running_loop().call_at(self._paused_until, self._deliver_slice)
 
@@ -317,7 +324,7 @@ class Streams:
             if data:
                 self._enqueue(group, data, gzip=gzip)
 
-    def _groups_for(self, batches: list[EventBatch]) -> dict[tuple[sse.Filter, bool], Group]:
+    def _groups_for(self, batches: list[EventBatch]) -> dict[tuple[sse.Filter, bool], WatcherGroup]:
         """Return the groups, except those of one exact key or name that no event concerns."""
         if all(event_filter.subject is None for event_filter, _ in self._groups):
             return self._groups
@@ -341,7 +348,8 @@ class Streams:
             batches, lambda event: any(event_filter.needs_content(event) for event_filter in needy)
         )
 
-    def _enqueue(self, group: Group, data: bytes, *, gzip: bool) -> None:
+    def _enqueue(self, group: WatcherGroup, data: bytes, *, gzip: bool) -> None:
+        """Queue one rendered block for every watcher of a group."""
         group.last_sent_at = time.monotonic()
         block = chunk(sse.deflate(data) if gzip else data)
         self._deliveries += [(watcher, block) for watcher in group.watchers]
@@ -365,12 +373,14 @@ class Streams:
         self._schedule()
 
     def _begin_round(self) -> float:
+        """Render the pending events for a new round of deliveries, and return its start time."""
         began = asyncio.get_running_loop().time()
         self._worked_s = 0.0
         self._render()
         return began
 
     def _deliver(self, watcher: Watcher, block: bytes) -> None:
+        """Write a block to a watcher, or disconnect the watcher if it has left too much unread."""
         if watcher.ended.done():
             return
         # Check the backlog before adding the new block, because one large value alone can exceed the limit.
@@ -387,6 +397,7 @@ class Streams:
             )
 
     def _tick(self) -> None:
+        """Run the periodic checks of the leader and of access, and send bookmarks to idle watchers."""
         now = time.monotonic()
         self._check_leader(now)
         self._check_access()
@@ -409,9 +420,12 @@ class Streams:
         data = self._bookmark(endpoints)
         for (_, gzip), group in self._groups.items():
             block = chunk(sse.deflate(data) if gzip else data)
-            self._deliveries += [(watcher, block) for watcher in group.watchers if watcher.wish.wants_members]
+            self._deliveries += [
+                (watcher, block) for watcher in group.watchers if watcher.options.wants_members
+            ]
 
     def _check_leader(self, now: float) -> None:
+        """End all watches if this member is lost; if it stays cut off, end those that are not stale."""
         reason = self._member.cut_off_reason()
         if self._member.lost is not None:
             for watcher in self._watchers:
@@ -422,7 +436,7 @@ class Streams:
             self._lost_at = now
         elif now - self._lost_at >= LOST_S:
             for watcher in self._watchers:
-                if not watcher.wish.stale:
+                if not watcher.options.stale:
                     watcher.end(NotReady(reason))
 
     def _on_credentials_changed(self) -> None:
@@ -454,7 +468,7 @@ class Streams:
         for watcher in self._watchers:
             current = self._refreshed.get(watcher.identity, watcher.identity)
             if current.grants != watcher.identity.grants:
-                alike[watcher.identity.grants, current.grants, watcher.wish.wanted].append(watcher)
+                alike[watcher.identity.grants, current.grants, watcher.options.wanted].append(watcher)
         for (old, new, wanted), watchers in alike.items():
             try:
                 _check_grants(old, new, wanted)
@@ -508,6 +522,7 @@ def parse_watch_options(request: Request) -> WatchOptions:
 
 
 def _flag(fields: dict[str, str], name: str) -> bool:
+    """Remove a boolean parameter from `fields`, and return its value. Raises InvalidInput."""
     text = fields.pop(name, "false")
     if text not in {"true", "false"}:
         raise InvalidInput(f"`{name}` is {text!r}; use true, or omit it")
