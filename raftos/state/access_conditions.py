@@ -18,6 +18,7 @@ OUTDATED = encode_result(Rejected("not_ready", "access has changed since this re
 
 
 def access_changes(counts: Mapping[str, int]) -> int:
+    """Return how often users, tokens and policies have changed."""
     return counts.get(CHANGES, 0)
 
 

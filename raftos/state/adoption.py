@@ -55,6 +55,7 @@ def adopt(path: Path, cluster_id: str, *, paused: bool = False) -> None:
 
 
 def _sync(path: Path) -> None:
+    """Flush a file to disk."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -150,6 +150,7 @@ class ApplyBatch:
         self.faults = 0
 
     def position(self) -> Position:
+        """Return the progress of the state machine after the entries that were applied so far."""
         context = self._context
         return Position(
             self._index, context.time_ms, context.revision - 1, self._dedup.horizon_ms, self._hash
@@ -173,6 +174,7 @@ class ApplyBatch:
         return encoded_results
 
     def _apply_payload(self, payload: bytes) -> list[bytes]:
+        """Apply a non-empty entry's requests, store their events, and return their results."""
         context = self._context
         context.result_bytes = 0
         context.bulk_deleted = 0
@@ -342,6 +344,7 @@ class ApplyBatch:
         return answer
 
     def _fault(self, command: Command, error: Exception) -> bytes:
+        """Log a bug in a command's apply function, and return the encoded `Failed` result."""
         self.faults += 1
         tag = type(command).__struct_config__.tag
         # Log the traceback as text: a traceback renderer might print local variables, and so user data.
@@ -371,11 +374,13 @@ class ApplyBatch:
 
 
 def _error_code(answer: bytes) -> bytes:
+    """Return the encoded code of a failed result, which the state hash covers instead of its message."""
     result = decode_result(answer)
     return _encode(result.code if isinstance(result, Rejected) else "fault")
 
 
 def _not_enabled(kind: type[Command]) -> Rejected:
+    """Return the rejection of a command whose feature level is not enabled yet."""
     return Rejected(
         "not_enabled",
         f"{kind.__struct_config__.tag} can be used once every member knows level {kind.since}; upgrade all "
@@ -384,6 +389,7 @@ def _not_enabled(kind: type[Command]) -> Rejected:
 
 
 def _parse_entry(index: int, payload: bytes) -> tuple[int, int, list[LoggedRequest]]:
+    """Decode a log entry into its cluster time, wall-clock time and requests. Raises CannotApply."""
     try:
         if payload[0] == first_release.ENTRY_MARK:
             version, time_ms, requests = first_release.decode_entry(payload)
@@ -400,6 +406,7 @@ def _parse_entry(index: int, payload: bytes) -> tuple[int, int, list[LoggedReque
 
 
 def _unreadable(index: int, reason: str) -> CannotApply:
+    """Return the error for a log entry that this version cannot decode."""
     return CannotApply(
         f"log entry {index} cannot be read: {reason}; start this member with the leader's version"
     )

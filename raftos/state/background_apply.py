@@ -63,6 +63,7 @@ class BackgroundApply:
         return self._writer is not None and self._writer.has_begun_commit
 
     def _run(self) -> Applied:
+        """Apply and commit the entries on a new connection. Runs on the background thread."""
         if self.level:
             _log.info("migrating the state; writes wait, and tasks keep running", feature_level=self.level)
         with ExitStack() as on_failure:

@@ -39,7 +39,10 @@ def tag_of(kind: type[msgspec.Struct]) -> str:
 
 
 def described(description: str, **limits: Any) -> msgspec.Meta:
-    """Documentation of one field; `limits` are JSON schema keywords, shown but not enforced here."""
+    """Return the annotation that documents one field.
+
+    `limits` are JSON schema keywords, which are shown but not enforced here.
+    """
     return msgspec.Meta(description=description, extra_json_schema=limits or None)
 
 
@@ -191,12 +194,13 @@ _TAG_OFFSET = len(_encode((bytes(REQUEST_ID_BYTES), {})))
 
 
 def tag_filter(*tags: str) -> Callable[[Sequence[bytes]], list[bytes]]:
-    """A function that selects the requests with these commands, which must have at most 15 fields."""
+    """Return a function that selects the requests with these commands, which must have at most 15 fields."""
     prefixes = tuple(_encode("type") + _encode(tag) for tag in tags)
     return lambda requests: [each for each in requests if each.startswith(prefixes, _TAG_OFFSET)]
 
 
 def are_renewals(requests: Sequence[bytes]) -> bool:
+    """Whether all of these encoded requests extend a lock or a lease."""
     return all(request.startswith(_RENEWAL_TAGS, _TAG_OFFSET) for request in requests)
 
 
@@ -212,7 +216,7 @@ def encode_entry(time_ms: int, requests: Sequence[bytes], wall_ms: int | None = 
 
 
 def new_request_id(created_ms: int) -> bytes:
-    """A version 7 UUID created at `created_ms` of cluster time."""
+    """Return a version 7 UUID with the creation time `created_ms`, in cluster time."""
     tail = bytearray(os.urandom(10))
     tail[0] = 0x70 | (tail[0] & 0x0F)
     tail[2] = 0x80 | (tail[2] & 0x3F)
@@ -232,18 +236,18 @@ class RequestIds:
         self._tail = int.from_bytes(new_request_id(0), "big") & ~(1 << 61)
 
     def mint(self, created_ms: int) -> bytes:
-        """A request id created at `created_ms` of cluster time."""
+        """Return a new request id with the creation time `created_ms`, in cluster time."""
         self._tail += 1
         return ((created_ms << 80) | self._tail).to_bytes(REQUEST_ID_BYTES, "big")
 
 
 def created_ms(request_id: bytes) -> int:
-    """The creation time inside a request id, in milliseconds of cluster time."""
+    """Return the creation time inside a request id, in milliseconds of cluster time."""
     return int.from_bytes(request_id[:6], "big")
 
 
 def parse_request_id(text: str) -> bytes:
-    """The 16 bytes of a textual version 7 UUID. Raises `ValueError` for anything else."""
+    """Parse a textual version 7 UUID into its 16 bytes. Raises `ValueError` for anything else."""
     parsed = uuid.UUID(text)
     if parsed.version != 7:
         raise ValueError("a request id is a version 7 UUID: its first 48 bits are its creation time")

@@ -103,6 +103,7 @@ def beside(path: Path, ending: str) -> Path:
 
 
 def _database_name(name: str) -> str:
+    """Return the name of the database that a file belongs to, by removing a sidecar's suffix."""
     for ending in _SIDECAR_SUFFIXES:
         name = name.removesuffix(ending)
     return name

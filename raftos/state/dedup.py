@@ -66,9 +66,9 @@ MAX_REQUESTS = 250_000
 SWEEP_INDEXES = 64
 """Old rows are evicted at multiples of this log index, so that most entries need no query for them."""
 SWEEP_ROWS = 1_000
-"""The most rows that one sweep evicts for their age, which bounds its time."""
+"""The maximum number of rows that one sweep evicts for their age, which bounds its time."""
 SWEEP_SPENT = 10_000
-"""The most spent ids that one sweep deletes beyond the number that it adds, which bounds its time too."""
+"""How many spent ids one sweep may delete beyond the number that it adds, which bounds its time too."""
 SKEW_MS = 1_000
 """An id that is further ahead of its log entry was not made from cluster time."""
 _HEADROOM_DIVISOR = 256
@@ -118,13 +118,14 @@ def _position(blob: bytes, request_id: bytes) -> int | None:
 
 
 def _checksum(blob: bytes, position: int) -> int:
+    """Return the body checksum of the request at `position` in a row's blob of ids."""
     ids_end = len(blob) // _ID_AND_CHECKSUM_BYTES * REQUEST_ID_BYTES
     start = ids_end + _CHECKSUM_BYTES * position
     return int.from_bytes(blob[start : start + _CHECKSUM_BYTES], "little")
 
 
 def join_results(results: Sequence[bytes]) -> bytes:
-    """Encoded results as one msgpack array."""
+    """Join encoded results into one msgpack array."""
     return b"".join((_ARRAY_32, len(results).to_bytes(4, "big"), *results))
 
 
@@ -218,9 +219,11 @@ class DedupTable:
         return Rejected("expired", f"{cause}; send it under a new id with the time in the header Raftos-Time")
 
     def _is_full(self) -> bool:
+        """Whether the table of spent request ids has reached its quota."""
         return self._counts[SPENT] >= self._limits[SPENT]
 
     def _is_spent(self, request_id: bytes) -> bool:
+        """Whether a request with this id was applied, but its result was evicted."""
         if not self._counts[SPENT]:
             return False
         return self._db.execute(_FIND_SPENT, (request_id,)).fetchone() is not None
@@ -238,6 +241,7 @@ class DedupTable:
         return _checksum(ids, position), bytes(results[position])
 
     def _read_row(self, request_id: bytes) -> int:
+        """Load the row that holds a request id into `_last_row`, and return the id's position in it."""
         anchor = self.known[request_id]
         self._rows.flush(self._db)
         for ids, results in self._db.execute(_FIND, (anchor, anchor + _ANCHOR_INDEXES - 1, request_id)):
@@ -250,7 +254,7 @@ class DedupTable:
         )
 
     def result_of(self, request: bytes) -> bytes | None:
-        """The result of an encoded request if exactly that request was applied, and has not expired."""
+        """Return the result of an encoded request if exactly that one was applied and has not expired."""
         request_id, command = split_request(request)
         if request_id not in self.known or created_ms(request_id) < self.horizon_ms:
             return None
@@ -284,6 +288,7 @@ class DedupTable:
             self._evict(time_ms)
 
     def _evict(self, time_ms: int) -> None:
+        """Delete the oldest rows that have expired or exceed the size limit, and advance the horizon."""
         target_count = self._count
         if self._count > self._max_requests:
             target_count = self._max_requests - self._max_requests // _HEADROOM_DIVISOR
@@ -368,6 +373,7 @@ class DedupTable:
                 yield f"{self._counts[SPENT]} spent request ids are counted, {spent} are stored"
 
     def _reset_pending(self) -> None:
+        """Take the current ids and horizon as the state that `rollback` returns to."""
         self._added.clear()
         self._evicted.clear()
         self._committed_horizon_ms = self.horizon_ms

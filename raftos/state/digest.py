@@ -91,6 +91,7 @@ def digest_of(db: sqlite3.Connection, between_batches: Callable[[], None] = lamb
 
 
 def _hexadecimal_stream(kinds: dict[str, str]) -> _Stream:
+    """Return the stream that encodes all columns of a row, as used up to level 8."""
     fields = [
         f"ifnull({name}, '-')" if kind == "INTEGER" else f"iif({name} IS NULL, '-', hex({name}))"
         for name, kind in kinds.items()
@@ -99,12 +100,14 @@ def _hexadecimal_stream(kinds: dict[str, str]) -> _Stream:
 
 
 def _raw_stream(name: str, kind: str) -> _Stream:
+    """Return the stream that encodes one column's stored bytes, as used from level 9 on."""
     if kind == "INTEGER":
         return _Stream([f"ifnull({name}, '-')"], ",")
     return _Stream([f"ifnull({name}, '{NULL}')"], END)
 
 
 def _concatenation(stream: _Stream) -> str:
+    """Return the SQL aggregate that joins a stream's fields, for all selected rows, into one blob."""
     row = f" || '{stream.end}' || ".join(stream.fields)
     return f"CAST(group_concat({row}, '{stream.end}') AS BLOB)"
 
@@ -112,7 +115,10 @@ def _concatenation(stream: _Stream) -> str:
 def _encoded_rows(
     db: sqlite3.Connection, table: str, key: list[str], streams: list[_Stream]
 ) -> Iterator[list[bytes]]:
-    """The next bytes of each stream, in the order of the primary key. Batch sizes do not affect a stream."""
+    """Yield a table's rows in the order of its primary key, in batches with the bytes of each stream.
+
+    The sizes of the batches do not affect a stream.
+    """
     order = ", ".join(key)
     marks = ", ".join("?" * len(key))
     # An aggregate gets its rows in the order of the index, so the query planner must not choose another.

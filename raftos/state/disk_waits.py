@@ -29,14 +29,19 @@ class DiskWaits:
 
     @property
     def is_recent(self) -> bool:
+        """Whether a block of work has waited for the disk within the last `RECENT_S`."""
         return self.clock() - self._waited_at < RECENT_S
 
     def begin(self) -> None:
+        """Start timing a block of work."""
         self._began_s = self.clock()
         self._blocks = _blocks_read()
 
     def end(self, *, is_large: bool = False) -> None:
-        """Call it on the thread that called `begin`."""
+        """Record whether the block of work waited for the disk.
+
+        Call it on the thread that called `begin`.
+        """
         now = self.clock()
         if _blocks_read() > self._blocks:
             self.reads += 1
@@ -50,6 +55,7 @@ class DiskWaits:
 
 
 def _blocks_read() -> int:
+    """Return how many blocks this thread has read from the disk; always 0 except on Linux."""
     if sys.platform != "linux":  # The public `machine` imports this module on every platform.
         return 0
     import resource

@@ -125,7 +125,10 @@ class Context:
             raise Applying(0)
 
     def count_rows(self, rows: int) -> None:
-        """Like `expect_rows`, and add them to the batch. The machine does this for the rows that changed."""
+        """Add a bulk command's rows to the batch's count, after checking them with `expect_rows`.
+
+        The machine does this for the rows that a command changed.
+        """
         if rows > BULK_ROWS:
             self.expect_rows(rows)
             self.bulk_rows += rows

@@ -145,11 +145,12 @@ def of_type(db: sqlite3.Connection, kind: str, after_revision: int) -> list[dict
 
 
 def last_revision(db: sqlite3.Connection) -> int:
+    """Return the revision of the newest event, even if that has expired."""
     return db.execute("SELECT max(last_revision) FROM events").fetchone()[0] or dropped_revision(db)
 
 
 def _skipped_until(following: EventBatch, revision: int) -> int:
-    """If a restore skipped `revision`, the revision at which it resumed; otherwise 0."""
+    """Return the revision at which a restore resumed, if it skipped `revision`; otherwise 0."""
     if b"cluster.resumed" in following.body:
         resumed, event = _decode_plain(following.body)[0]
         if event["type"] == "cluster.resumed" and event["after"] < revision:
@@ -217,5 +218,5 @@ def time_after(db: sqlite3.Connection, revision: int) -> int | None:
 
 
 def dropped_revision(db: sqlite3.Connection) -> int:
-    """The revision up to which events have expired."""
+    """Return the revision up to which events have expired."""
     return int(db.execute("SELECT value FROM tallies WHERE name = ?", (EVENTS_DROPPED,)).fetchone()[0])

@@ -29,7 +29,7 @@ class LeveledField(NamedTuple):
 
 
 def required_level(value: object) -> int:
-    """The lowest level that understands a struct, including the structs nested in it."""
+    """Return the lowest level that understands a struct, including the structs nested in it."""
     if isinstance(value, msgspec.Struct):
         level: int = value.value_level() if hasattr(value, "value_level") else FIRST_LEVEL
         if isinstance(value, Command):
@@ -47,7 +47,10 @@ def required_level(value: object) -> int:
 
 @cache
 def leveled_fields(kind: type[msgspec.Struct]) -> tuple[LeveledField, ...]:
-    """The fields that have a level or hold structs. Raises TypeError for one that would always be encoded."""
+    """Return the fields that have a level or hold structs.
+
+    Raises TypeError for one that would always be encoded.
+    """
     found = []
     for field in msgspec.structs.fields(kind):
         parts = list(_parts(field.type))
@@ -63,6 +66,7 @@ def leveled_fields(kind: type[msgspec.Struct]) -> tuple[LeveledField, ...]:
 
 
 def _parts(annotation: Any) -> Iterator[Any]:
+    """Yield a type annotation and everything that is nested in it."""
     yield annotation
     for argument in get_args(annotation):
         yield from _parts(argument)

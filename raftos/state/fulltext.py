@@ -128,9 +128,11 @@ class FullText:
         return True
 
     def _prepared(self, row: Row) -> Row:
+        """Return a row in the form that is indexed."""
         return row
 
     def _insert(self, context: Context, after: int, through: int) -> None:
+        """Index the texts whose ids are above `after`, up to `through`."""
         context.run(self._add, (after, through))
 
     def clear(self, context: Context) -> None:
@@ -140,7 +142,7 @@ class FullText:
         context.counts[self.tally] = 0
 
     def indexed(self, db: sqlite3.Connection) -> int:
-        """The id up to which all texts are indexed."""
+        """Return the id up to which all texts are indexed."""
         return int(db.execute(_TALLY, (self.tally,)).fetchone()[0])
 
     def steps(self, db: sqlite3.Connection) -> Iterator[tuple[int, int]]:
@@ -164,7 +166,9 @@ class FullText:
         skipped: Sequence[int] = (),
         previous: Sequence[FullText] = (),
     ) -> list[int]:
-        """The ids below `before` of the texts that match, the newest first. Raises InvalidInput, TooLarge.
+        """Return the ids below `before` of the texts that match, the newest first.
+
+        Raises InvalidInput, TooLarge.
 
         `previous` are the indexes that this one replaces, newest first; they serve what it has not reached.
         """
@@ -188,6 +192,7 @@ class FullText:
     def look_up(
         self, db: sqlite3.Connection, expression: str, after: int, before: int, limit: int
     ) -> list[int]:
+        """Return the indexed ids between `after` and `before` that match an FTS5 expression, newest first."""
         return [at for (at,) in db.execute(self._find, (expression, after, before, limit))]
 
     def _scan(self, newest: Iterable[Row], query: SearchQuery, tail: range, limit: int) -> set[int]:
@@ -211,6 +216,7 @@ class FullText:
         return found | self._matching(batch, query.expression)
 
     def _matching(self, rows: list[Row], expression: str) -> set[int]:
+        """Return the ids of the prepared rows that match an FTS5 expression."""
         if not rows:
             return set()
         with closing(self._in_memory(rows)) as memory:
@@ -255,14 +261,17 @@ class FoldedText(FullText):
         self._add = f"INSERT INTO {name} (rowid, part, text) VALUES (?, ?, ?)"  # noqa: S608
 
     def _prepared(self, row: Row) -> Row:
+        """Return a row with its text folded into search terms."""
         text_id, part, text = row
         return text_id, part, index_spellings(text) if self.has_spellings else index_text(text)
 
     def _insert(self, context: Context, after: int, through: int) -> None:
+        """Index the texts whose ids are above `after`, up to `through`."""
         rows = context.run(self._range, (after, through))
         rows.executemany(self._add, [self._prepared(row) for row in rows])
 
     def check(self, db: sqlite3.Connection) -> Iterator[str]:
+        """Yield a message if the index does not match its texts."""
         rows = map(self._prepared, db.execute(self._range, (0, self.indexed(db))))
         with closing(self._in_memory(rows)) as memory:
             if _occurrences(db, self._name) != _occurrences(memory, "tail"):
@@ -270,6 +279,7 @@ class FoldedText(FullText):
 
 
 def _occurrences(db: sqlite3.Connection, index: str) -> list[Any]:
+    """List every occurrence of every term in an FTS5 index, so that two indexes can be compared."""
     db.execute(f"CREATE VIRTUAL TABLE temp.occurrences USING fts5vocab (main, {index}, instance)")
     try:
         return db.execute("SELECT * FROM temp.occurrences").fetchall()

@@ -18,7 +18,10 @@ class DamagedState(sqlite3.DatabaseError):
 
 
 def find_damage(db: sqlite3.Connection) -> str | None:
-    """The first structural fault of a database, or None. Raises sqlite3.Error if it cannot be read now."""
+    """Return the first structural fault of a database, or None.
+
+    Raises sqlite3.Error if it cannot be read now.
+    """
     try:
         verdicts = [str(verdict) for (verdict,) in db.execute("PRAGMA integrity_check(2)")]
     except sqlite3.DatabaseError as error:
@@ -30,6 +33,6 @@ def find_damage(db: sqlite3.Connection) -> str | None:
 
 
 def first_fault(verdicts: Iterable[str]) -> str | None:
-    """The first result of `PRAGMA integrity_check` that means damage."""
+    """Return the first result of `PRAGMA integrity_check` that means damage."""
     faults = (each for each in verdicts if each != "ok" and not each.endswith(_UNCHECKED))
     return next((each.splitlines()[-1] for each in faults), None)

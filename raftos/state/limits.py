@@ -63,6 +63,7 @@ def check_text(what: str, text: str, most_bytes: int, *, layout: bool = False) -
 
 
 def check_number(name: str, value: int, least: int, most: int = MAX_INTEGER) -> None:
+    """Raise InvalidInput unless `value` is from `least` to `most`."""
     if not least <= value <= most:
         raise InvalidInput(f"{name} is {value}; it has to be from {least} to {most}")
 
@@ -76,6 +77,7 @@ def check_integers(request: msgspec.Struct) -> None:
 
 
 def check_count(what: str, count: int, least: int, most: int) -> None:
+    """Raise InvalidInput unless the number of items is from `least` to `most`."""
     if not least <= count <= most:
         raise InvalidInput(
             reworded(

@@ -132,12 +132,12 @@ class Machine:
     def _new_writer(self, db: sqlite3.Connection, previous: StateWriter | None = None) -> StateWriter:
         declared = {name: each for domain in self._domains for name, each in domain.tallies.items()}
         return StateWriter(
-            db,
-            self._commands,
-            declared,
-            self._max_requests,
-            self._file.note_error,
-            previous,
+            db=db,
+            commands=self._commands,
+            declared=declared,
+            max_requests=self._max_requests,
+            on_error=self._file.note_error,
+            previous=previous,
             disk_waits=self.disk_waits,
         )
 
@@ -241,7 +241,7 @@ class Machine:
         return request_id in self._writer.requests
 
     def stored_results(self, requests: Sequence[bytes]) -> list[bytes] | None:
-        """The results of encoded requests if all were applied, so that their retry needs no log entry."""
+        """Return the results of encoded requests if all were applied, so that a retry needs no entry."""
         if self.is_applying or self.pause_reason:
             return None
         results = []
@@ -301,6 +301,7 @@ class Machine:
         return True
 
     def _serve_view_request(self) -> None:
+        """Open and deliver the requested view, if the state has reached its log index."""
         if self._view_request is not None and self._view_request.at_index == self.applied_index:
             receive = self._view_request.receive
             self._view_request = None
@@ -313,6 +314,7 @@ class Machine:
                 receive(view)
 
     def _apply(self, entries: Sequence[tuple[int, bytes]]) -> list[list[bytes]]:
+        """Apply consecutive entries and publish their events. After a bug, retry with savepoints."""
         for at, (index, _) in enumerate(entries, self.applied_index + 1):
             if index != at:
                 raise ValueError(f"entry {index} was handed over where {at} was due")
@@ -331,6 +333,7 @@ class Machine:
     def _apply_batch(
         self, entries: Sequence[tuple[int, bytes]], *, guarded: bool
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
+        """Apply entries through the writer. If they would block, start a thread and raise Applying."""
         try:
             return self._writer.apply(
                 entries,
@@ -348,6 +351,7 @@ class Machine:
             raise
 
     def _publish(self, batch: ApplyBatch) -> None:
+        """Record an applied batch's hashes and faults, and send its events to the listeners."""
         self._stamps.extend(batch.stamps)
         self.faults += batch.faults
         if not batch.has_only_puts:
@@ -395,7 +399,7 @@ class Machine:
         return LocalReader(self._place, self._domains, self._connection)
 
     def short_reader(self) -> Reader:
-        """Like `local_reader`, but a query that is not short raises OverBudget."""
+        """Return a reader like `local_reader`, whose queries raise OverBudget unless they are short."""
         return ShortReader(self._place, self._domains, self._connection)
 
     def _connection(self) -> sqlite3.Connection:
@@ -425,11 +429,15 @@ class Machine:
         self._file.long_reads.listeners.append(listener)
 
     def has_long_reads(self) -> bool:
+        """Whether a copy or a scan of the state is in progress."""
         return self._file.long_reads.count > 0
 
     @contextmanager
     def writer_paused(self) -> Iterator[None]:
-        """`apply` finishes a running thread, then raises Checkpointing; its caller may set `on_resumed`."""
+        """Keep `apply` from taking the write lock within this block.
+
+        `apply` finishes a running thread, and then raises Checkpointing. Its caller may set `on_resumed`.
+        """
         # Release the write lock. A failed save does so too, and the checkpoint may free space for a retry.
         self.try_save()
         self.is_save_urgent = True
@@ -487,6 +495,7 @@ class Machine:
         self._stamps = stamps
 
     def _switch_to(self, incoming: Path, found: Copied) -> None:
+        """Make `incoming` the current state file, load it, and remove the previous one."""
         old = self._db
         old_path = self._place.path
         try:

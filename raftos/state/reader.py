@@ -122,7 +122,7 @@ class Reader:
     def complete_contents(
         self, entries: Sequence[EventBatch], wants: Callable[[dict[str, Any]], bool]
     ) -> list[EventBatch]:
-        """Read the contents that these events lack, for those that `wants` accepts. Raises NotReady."""
+        """Read the missing contents of the events that `wants` accepts. Raises NotReady."""
         read = partial(self._content, wants)
         _, completed = self.at_once(lambda _: [events.complete_contents(entry, read) for entry in entries])
         return completed
@@ -130,6 +130,7 @@ class Reader:
     def _content(
         self, wants: Callable[[dict[str, Any]], bool], revision: int, event: dict[str, Any]
     ) -> bytes | None:
+        """Read the content of an event; None if its type has none, or if `wants` does not accept it."""
         read = self._contents.get(event["type"])
         if read and wants(event):
             return read(self._db, event, revision)
@@ -178,17 +179,20 @@ class Reader:
         return db
 
     def _query_error(self, query: Query, error: sqlite3.Error) -> RaftosError:
+        """Return the error for the client of a query that failed in SQLite."""
         tag = type(query).__struct_config__.tag
         if self._ticks > MAX_TICKS:
             return InvalidInput(f"{tag} searches too many rows; narrow the query")
         return self._unreadable(error)
 
     def _unreadable(self, error: sqlite3.Error) -> NotReady:
+        """Record any corruption that `error` shows, and return the error for the client."""
         if storage.is_damage(error):
             self._place.note_damage(self._path, error)
         return NotReady(f"this member cannot read its state: {error}; try another member")
 
     def _tick(self) -> bool:
+        """Count one call of SQLite's progress handler. Return True to abort a query that is over budget."""
         self._ticks += 1
         return self._ticks > MAX_TICKS
 
@@ -206,6 +210,7 @@ class LocalReader(Reader):
         super().__init__(place, domains)
 
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
+        """Run a query on the writer's connection, with a work limit unless it reads one row by key."""
         if query.point:
             return super().query(query, guard)
         # Get the connection before installing the progress handler that aborts long queries: getting it may

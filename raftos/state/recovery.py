@@ -35,18 +35,21 @@ SKIPPED_PRINCIPALS = 10_000
 
 
 def recovery_entry(wall_ms: int) -> bytes:
-    """The log entry that `recover` appends."""
+    """Return the log entry that `recover` appends."""
     return encode_entry(0, [], wall_ms)
 
 
 def raised(revision: int, wall_ms: int) -> int:
-    """A revision above all that the lost history can have reached from `revision`."""
+    """Return a revision above all that the lost history can have reached from `revision`."""
     floor = (wall_ms - EPOCH_MS) * REVISIONS_PER_MS
     return floor if revision < floor <= MAX_FLOOR else revision + SKIPPED
 
 
 def apply_recovery(db: sqlite3.Connection, context: Context, time_ms: int, wall_ms: int) -> None:
-    """Call it before the requests of an entry that has no cluster time, or while `RESTORED` is set."""
+    """Raise the revisions above the lost history and, after a restore, run each domain's `on_restore`.
+
+    Call it before the requests of an entry that has no cluster time, or while `RESTORED` is set.
+    """
     is_restore = bool(context.counts.get(RESTORED))
     if not is_restore and not wall_ms:
         return
@@ -80,7 +83,10 @@ def _raise_revisions(db: sqlite3.Connection, context: Context, wall_ms: int) -> 
 
 
 def _age_tokens(db: sqlite3.Connection, context: Context, elapsed_ms: int) -> None:
-    """Tokens expire by cluster time, which stood still inside the backup."""
+    """Bring the expiry of all tokens forward by the time that has passed since the backup.
+
+    Tokens expire by cluster time, which stood still inside the backup.
+    """
     if elapsed_ms > 0:
         db.execute(
             "UPDATE tokens SET expires_ms = expires_ms - ? WHERE expires_ms IS NOT NULL", (elapsed_ms,)

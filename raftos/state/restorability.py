@@ -16,16 +16,16 @@ from raftos.state.integrity import find_damage
 BASE_SCHEMA = "".join(
     (storage.SCHEMA, tally.SCHEMA, clock.SCHEMA, events.SCHEMA, dedup.SCHEMA, *(d.schema for d in DOMAINS))
 )
-Stamp = tuple[str, int, bytes, int]
+HeaderFields = tuple[str, int, bytes, int]
 """Cluster id, log index, state hash and format."""
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'view' OR type = 'table' AND rootpage > 0"
 
 
-def find_fault(db: sqlite3.Connection, expected: Stamp) -> str | None:
-    """Why a state cannot be restored, or None. Raises sqlite3.Error if the local disk fails."""
+def find_fault(db: sqlite3.Connection, expected: HeaderFields) -> str | None:
+    """Return why a state cannot be restored, or None. Raises sqlite3.Error if the local disk fails."""
     try:
-        return find_damage(db) or _find_misfit(db, expected)
+        return find_damage(db) or _find_mismatch(db, expected)
     except sqlite3.Error as error:
         if storage.is_local_error(error) and not storage.is_damage(error):
             raise
@@ -40,8 +40,11 @@ def _is_newer(db: sqlite3.Connection, state_format: int) -> bool:
     return has_views and (state_format > levels.FORMAT or tally.enabled_level(db) > levels.LEVEL)
 
 
-def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
-    """Damage that leaves a well-formed database."""
+def _find_mismatch(db: sqlite3.Connection, expected: HeaderFields) -> str | None:
+    """Describe how a well-formed database differs from its snapshot's header or its level's schema.
+
+    Returns None if it does not.
+    """
     if _is_newer(db, expected[3]):  # The member has checked what this version cannot.
         stamp = db.execute("SELECT cluster_id, applied_index, state_hash FROM backup_state").fetchone()
         return None if stamp == expected[:3] else "it does not match the snapshot's header"
@@ -68,6 +71,7 @@ def _find_misfit(db: sqlite3.Connection, expected: Stamp) -> str | None:
 
 
 def _columns(db: sqlite3.Connection) -> dict[str, set[str]]:
+    """Return the column names of each table and view."""
     return {
         table: {name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,))}
         for (table,) in db.execute(_TABLES).fetchall()
@@ -82,6 +86,7 @@ def create_base_state(db: sqlite3.Connection) -> None:
 
 @cache
 def _expected_columns(level: int) -> dict[str, set[str]]:
+    """Return the column names that each table and view has at a feature level."""
     with closing(sqlite3.connect(":memory:")) as db:
         create_base_state(db)
         migrations.migrate(db, level)

@@ -26,7 +26,8 @@ class RowBuffer:
         """Current rows, whether or not the table has them yet."""
         self.dirty: defaultdict[str, dict[Any, Row]] = defaultdict(dict)
         """Rows that have changed since the last flush."""
-        self._saved_bytes = self._output_bytes = 0
+        self._saved_bytes = 0
+        self._output_bytes = 0
 
     def note_output(self, db: sqlite3.Connection, size_bytes: int) -> None:
         """Count an entry's results and events, which may far exceed the entry, and flush if they are many."""

@@ -47,6 +47,7 @@ class _Term(NamedTuple):
     """Another spelling that matches too."""
 
     def folded(self, *, spellings: bool) -> _Term:
+        """Return this term as an index of folded texts stores it; with `spellings`, in every spelling."""
         from raftos.state import search_terms  # Clients only validate, and need no tables.
 
         result = None
@@ -58,6 +59,7 @@ class _Term(NamedTuple):
         return result
 
     def quoted(self) -> str:
+        """Return the FTS5 expression that matches this term."""
         phrase = f'"{self.words}" *' if self.is_prefix else f'"{self.words}"'
         return f"({phrase} OR {self.other.quoted()})" if self.other else phrase
 
@@ -105,6 +107,7 @@ def parse_search(
 
 
 def _term(minus: str, phrase: str | None, word: str | None) -> _Term:
+    """Build a term from the groups of one match of `_TERM`. Raises InvalidInput."""
     words = (phrase if word is None else word) or ""
     is_prefix = word is not None and word.endswith("*")
     words = words[:-1] if is_prefix else words

@@ -81,6 +81,7 @@ def _sanitize(character: str) -> str:
 
 
 def _fold(character: str) -> str:
+    """Return a character without case and accents, and with spaces around it if it is a term of its own."""
     if character in "йЙ":  # A letter of its own, although it decomposes.
         return "й"
     if _IDEOGRAPH.match(character):
@@ -96,6 +97,7 @@ _FOLDED = _Translation(_fold)
 
 
 def _pairs(found: re.Match[str]) -> str:
+    """Split a run of a script without spaces into overlapping pairs, followed by its last character."""
     run = found[0]
     return f" {' '.join(map(add, run, run[1:]))} {run[-1]} "
 
@@ -111,20 +113,25 @@ def index_text(text: str) -> str:
 
 
 def _fold_text(text: str) -> str:
+    """Normalize and fold a text into terms that are separated by spaces."""
     return _UNSPACED.sub(_pairs, normalize("NFKC", text.translate(_SANITIZED)).translate(_FOLDED))
 
 
 def spellings(text: str) -> list[str]:
-    """A zero-width character may or may not separate words, so a text that has one is read both ways."""
+    """Return the text and, if it has zero-width characters, also the text without them.
+
+    Such a character may or may not separate words.
+    """
     return [text] if (joined := _ZERO_WIDTH.sub("", text)) == text else [text, joined]
 
 
 def fold_variants(terms: str) -> str:
+    """Replace the Arabic letters and digits that have a Persian lookalike with one form."""
     return _VARIANT.sub(lambda found: _VARIANTS[found[0]], terms)
 
 
 def index_spellings(text: str) -> str:
-    """Like `index_text`, for all spellings of the text."""
+    """Return what `index_text` does, but for all spellings of the text."""
     if text.isascii():
         return text
     terms = (each.lower() if each.isascii() else index_text(each) for each in spellings(text))

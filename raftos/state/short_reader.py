@@ -36,7 +36,10 @@ class ShortReader(LocalReader):
     _deadline = 0.0
 
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
-        """Like `Reader.query`. Raises OverBudget, unless it is a point query or a short listing."""
+        """Run a query as `Reader.query` does.
+
+        Raises OverBudget unless it is a point query or a short listing.
+        """
         if query.point:
             return super().query(query, guard)
         if not query.listing:
@@ -58,6 +61,7 @@ class ShortReader(LocalReader):
             db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, length_limit)
 
     def _count_row(self, _cursor: sqlite3.Cursor, row: Any) -> Any:
+        """Return a row unchanged, as a row factory. Raises OverBudget after too many rows, or too long."""
         self._rows_left -= 1
         if self._rows_left < 0 or time.monotonic() > self._deadline:
             raise OverBudget
@@ -67,6 +71,7 @@ class ShortReader(LocalReader):
         return time.monotonic() > self._deadline
 
     def _query_error(self, query: Query, error: sqlite3.Error) -> RaftosError:
+        """Return the error for the client, or raise OverBudget if a limit stopped the query."""
         if getattr(error, "sqlite_errorcode", None) in {sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_TOOBIG}:
             raise OverBudget from None
         return super()._query_error(query, error)

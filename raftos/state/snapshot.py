@@ -63,10 +63,19 @@ def copied(path: Path) -> Copied:
         raise sqlite3.DatabaseError("it holds no state")
     applied_index, time_ms, revision, state_hash, state_format, cluster_id = row
     size_bytes = path.stat().st_size
-    return Copied(applied_index, time_ms, revision, state_hash, state_format, cluster_id, size_bytes)
+    return Copied(
+        applied_index=applied_index,
+        time_ms=time_ms,
+        revision=revision,
+        state_hash=state_hash,
+        format=state_format,
+        cluster_id=cluster_id,
+        size_bytes=size_bytes,
+    )
 
 
 def _connect_closed(path: Path) -> sqlite3.Connection:
+    """Open a state file that no other connection uses, read-only."""
     # Without `immutable`, SQLite creates a WAL beside the file even for reading.
     return sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)
 
@@ -147,6 +156,7 @@ def _require_position(found: Copied, index: int, state_hash: bytes) -> None:
 
 
 def _write(path: Path, pieces: Iterable[bytes]) -> None:
+    """Write the pieces to a new file, and sync it in steps."""
     with path.open("wb", buffering=0) as file:
         unsynced_bytes = 0
         for piece in pieces:

@@ -22,11 +22,12 @@ MAX_MARGIN_BYTES = 10 * 2**30
 
 
 def margin_bytes(capacity_bytes: int) -> int:
-    """How long before a reserve is reached the alarm is raised."""
+    """Return how much free space above the reserve is left when the alarm is raised."""
     return min(capacity_bytes // 5, MAX_MARGIN_BYTES)
 
 
 def floor_bytes(capacity_bytes: int) -> int:
+    """Return the fixed part of a disk's reserve, for the journal and the write-ahead log."""
     return min(capacity_bytes // 8, MAX_FLOOR_BYTES)
 
 
@@ -73,7 +74,7 @@ class SpaceMeter:
         return self.is_compacting or bool(self.latest and self.latest.spare_bytes < 0)
 
     def measure(self, db: sqlite3.Connection) -> DiskSpace:
-        """Raises OSError, sqlite3.Error."""
+        """Measure the disk and the state, and keep the result as `latest`. Raises OSError, sqlite3.Error."""
         disk = shutil.disk_usage(self._place.folder)
         path = self._place.path
         size_bytes, unused_bytes = page_usage(db)
@@ -100,7 +101,7 @@ def require_room(folder: Path, size_bytes: int) -> None:
 
 
 def page_usage(db: sqlite3.Connection) -> tuple[int, int]:
-    """The bytes in all pages of a database, and in its free pages."""
+    """Return the bytes in all pages of a database, and in its free pages."""
     page_bytes, pages, free_pages = (
         int(db.execute(f"PRAGMA {name}").fetchone()[0])
         for name in ("page_size", "page_count", "freelist_count")
@@ -109,7 +110,7 @@ def page_usage(db: sqlite3.Connection) -> tuple[int, int]:
 
 
 def file_bytes(path: Path) -> int:
-    """The size of a file; 0 if it does not exist."""
+    """Return the size of a file; 0 if it does not exist."""
     with suppress(FileNotFoundError):
         return path.stat().st_size
     return 0

@@ -36,7 +36,7 @@ class StateFile:
         """Serializes fsyncs: one that overlaps a failing fsync could report success for lost data."""
 
     def checkpoint(self, *, restart: bool = False, truncate: bool = False) -> int:
-        """Run `storage.checkpoint`. Raises CannotApply."""
+        """Move the WAL into the database file with `storage.checkpoint`. Raises CannotApply."""
         with self._disk_lock:
             path = self._place.path
             # After a failed fsync the WAL may be incomplete on disk, so a power failure during a checkpoint
@@ -110,6 +110,7 @@ class StateFile:
                     return result
 
     def note_error(self, error: BaseException) -> None:
+        """Record corruption or a failed sync, if `error` shows either."""
         if storage.is_damage(error):
             self._place.note_damage(self._place.path, error)
         self._note_lost_sync(error)

@@ -162,12 +162,12 @@ def connect(path: Path) -> sqlite3.Connection:
 
 
 def wal_limit_bytes(path: Path) -> int:
-    """The size above which the write-ahead log is emptied and truncated; less on a small disk."""
+    """Return the size above which the write-ahead log is emptied and truncated; less on a small disk."""
     return min(WAL_KEEP_BYTES, shutil.disk_usage(path.parent).total // 32 or WAL_KEEP_BYTES)
 
 
 def connect_reader(path: Path, cache_kib: int = CACHE_KIB, *, shared: bool = False) -> sqlite3.Connection:
-    """A connection that can only read. All `shared` ones see the oldest read transaction among them."""
+    """Open a read-only connection. All `shared` ones see the oldest read transaction among them."""
     uri = f"{path.resolve().as_uri()}?mode=ro{'&cache=shared' if shared else ''}"
     db = sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False)
     try:
@@ -202,7 +202,10 @@ def as_startup_errors(path: Path) -> Iterator[None]:
 
 
 def _full_disk_hint(path: Path) -> str:
-    """SQLite reports only an I/O error if it has no space for the WAL index."""
+    """Return the end of an error message that says that the disk is full; empty if it is not.
+
+    SQLite reports only an I/O error if it has no space for the WAL index.
+    """
     with suppress(OSError):
         if shutil.disk_usage(path).free < FULL_DISK_BYTES:
             return " (the disk is full: free some space, and start again)"
@@ -210,6 +213,7 @@ def _full_disk_hint(path: Path) -> str:
 
 
 def _damaged(path: Path, error: Exception) -> StateDamaged:
+    """Return the error for a state file that must be rebuilt."""
     return StateDamaged(
         f"the state in {path} is damaged: {error}; move the directory `state` aside, and the next start "
         "rebuilds it from the newest snapshot and the journal"
@@ -344,6 +348,7 @@ def require_completed(verdicts: Iterable[str]) -> None:
 
 
 def _incomplete(path: Path, reason: str) -> StateIncomplete:
+    """Return the error for a state that must be extracted from its snapshot again."""
     return StateIncomplete(
         f"the state in {path} came from a snapshot and is incomplete: {reason}; remove its directory, and "
         "the newest snapshot is extracted again at the next start"

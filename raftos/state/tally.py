@@ -87,7 +87,7 @@ _SAVE = "UPDATE tallies SET value = ?, most = ? WHERE name = ?"
 
 
 def enabled_level(db: sqlite3.Connection) -> int:
-    """The enabled feature level, for code that has no `Context`."""
+    """Return the enabled feature level, for code that has no `Context`."""
     row = db.execute("SELECT value FROM tallies WHERE name = ?", (CLUSTER_LEVEL,)).fetchone()
     return max(row[0] if row else 0, FIRST_LEVEL)
 
@@ -121,16 +121,20 @@ class Tallies:
             self.written = self.copy()
 
     def commit(self) -> None:
+        """Make the current counters those that `rollback` returns to."""
         self._saved = self.written = self.copy()
 
     def rollback(self) -> None:
+        """Return the counters to their last committed values."""
         self.restore(self._saved)
         self.written = self._saved
 
     def copy(self) -> tuple[dict[str, int], dict[str, int]]:
+        """Return copies of the values and of the limits, for `restore`."""
         return dict(self.values), dict(self.most)
 
     def restore(self, copied: tuple[dict[str, int], dict[str, int]]) -> None:
+        """Set the values and the limits to an earlier result of `copy`."""
         # Update `self.values` and `self.most` in place, because the code that is applying log entries holds
         # references to both dictionaries.
         values, most = copied

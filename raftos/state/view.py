@@ -23,6 +23,7 @@ class LongReads:
 
     @contextmanager
     def running(self) -> Iterator[None]:
+        """Count the enclosed block as a long read, and notify the listeners."""
         with self._lock:
             self.count += 1
         for listener in self.listeners:

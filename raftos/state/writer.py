@@ -51,7 +51,9 @@ class StateWriter:
         *,
         disk_waits: DiskWaits,
     ) -> None:
-        """`previous` is an idle writer of the same saved state.
+        """Load the saved position, tallies and request ids.
+
+        `previous` is an idle writer of the same saved state.
 
         Both share its request ids, since a copy would take up to 20 MiB for each batch. So `previous` may
         write again only if this writer has failed, which takes back the ids that it added.
@@ -66,10 +68,17 @@ class StateWriter:
         known = previous.requests.known if previous else None
         self.tallies = Tallies(db, declared)
         self.requests: DedupTable = DedupTable(
-            db, self._rows, self.tallies, self.saved.horizon_ms, max_requests, known
+            db=db,
+            rows=self._rows,
+            tallies=self.tallies,
+            horizon_ms=self.saved.horizon_ms,
+            max_requests=max_requests,
+            known=known,
         )
         self._disk_waits = disk_waits
-        self._batch = ApplyBatch(db, commands, self.requests, self.tallies, noted, self._rows)
+        self._batch = ApplyBatch(
+            db=db, commands=commands, dedup=self.requests, tallies=self.tallies, noted=noted, rows=self._rows
+        )
         self.has_failed = False
         """Set by a rollback. Until a commit succeeds, no further entry is left unsaved."""
         self.has_begun_commit = False
@@ -130,7 +139,7 @@ class StateWriter:
                 raise
 
     def connection(self) -> sqlite3.Connection:
-        """The connection, showing every applied entry and no other. Raises CannotApply."""
+        """Return the connection, which shows every applied entry and no other. Raises CannotApply."""
         if self._read_error:
             raise CannotApply(self._read_error)
         try:
@@ -196,6 +205,7 @@ class StateWriter:
         with_contents: bool,
         may_block: bool = True,
     ) -> tuple[ApplyBatch, list[list[bytes]]]:
+        """Apply entries in the open transaction, from `start`, and return the batch and its results."""
         self._is_flushed = False
         batch = self._batch
         batch.begin(start, guarded=guarded, with_contents=with_contents, may_block=may_block)
@@ -203,6 +213,7 @@ class StateWriter:
         return batch, results
 
     def _flush(self, position: Position) -> None:
+        """Write the buffered rows, the tallies and the position into the open transaction."""
         if not self._is_flushed:
             self._rows.flush(self._db)
             self.tallies.save()
@@ -210,6 +221,7 @@ class StateWriter:
             self._is_flushed = True
 
     def _commit(self, position: Position, size_bytes: int) -> None:
+        """Commit the open transaction, and record `position` as saved."""
         self._flush(position)
         if self.has_failed:
             self._db.execute("PRAGMA cache_spill = 1")  # The default: spill once the cache is full.

@@ -36,6 +36,7 @@ _MESSAGES = {
 
 
 def precheck(command: Command, level: int) -> Rejected | None:
+    """Return the rejection that the first release gave a command before applying it, or None."""
     try:
         command.validate()
     except InvalidInput as error:
@@ -67,6 +68,7 @@ def _apply_kv(apply: Apply, db: sqlite3.Connection, command: Command, context: C
 
 
 def _key_event(event: Event) -> Event:
+    """Convert a lock's event to the event of its key, as the first release emitted it."""
     if isinstance(event, kv.LockTaken):
         return kv.KeyWritten(kv.LOCKED + event.name, 1)
     if isinstance(event, kv.LockFreed):
@@ -75,7 +77,7 @@ def _key_event(event: Event) -> Event:
 
 
 def _apply_member(apply: Apply, db: sqlite3.Connection, command: Command, context: Context) -> Result:
-    """The result omits a level of 1."""
+    """Apply a command on a member, and omit a level of 1 from its result, as the first release did."""
     result = apply(db, command, context)
     if isinstance(result, Ok) and result.value.level == 1:
         fields = msgspec.structs.asdict(result.value)
@@ -85,12 +87,14 @@ def _apply_member(apply: Apply, db: sqlite3.Connection, command: Command, contex
 
 
 def _apply_enable(db: sqlite3.Connection, command: cluster.Enable, context: Context) -> Result:
+    """Enable a feature level, but reject level 1, which the first release had from the start."""
     if command.level == 1 and not context.counts[CLUSTER_LEVEL]:
         return Rejected("conflict", "level 1 is enabled already, and levels never go down")
     return apply_enable(db, command, context)
 
 
 def _apply_quota(db: sqlite3.Connection, command: quota.Set, context: Context) -> Result:
+    """Set a quota as the first release did: it had only three, and counted locks as keys."""
     if command.name not in _QUOTAS:
         name = shown(command.name) if context.counts[CLUSTER_LEVEL] >= 2 else repr(command.name)
         return Rejected("not_found", f"there is no quota {name}; there are {', '.join(_QUOTAS)}")

@@ -10,6 +10,7 @@ _KEY_WRITES = (kv.Put, kv.Delete, kv.Touch, kv.DeletePrefix, kv.Txn)
 
 
 def precheck(command: Command, level: int) -> Rejected | None:
+    """Reject a write to a lock's key, as feature levels below `LOCK_KEYS_SINCE` do; otherwise return None."""
     if (
         level < LOCK_KEYS_SINCE
         and isinstance(command, _KEY_WRITES)

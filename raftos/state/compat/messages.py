@@ -120,4 +120,5 @@ def reworded(key: str, template: str, /, **values: Any) -> str:
 
 
 def released_text(message: str) -> str:
+    """Return the wording that older releases gave a message."""
     return message.released if isinstance(message, _Reworded) else message

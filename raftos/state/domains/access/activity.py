@@ -56,6 +56,7 @@ def apply_record_uses(db: sqlite3.Connection, command: RecordUses, context: Cont
 
 
 def record_creation(db: sqlite3.Connection, token_id: str, context: Context) -> None:
+    """Store the creation date of a new token, if the feature level has that column."""
     if context.level >= TOKEN_ACTIVITY_SINCE:
         db.execute(
             "UPDATE tokens SET created_ms = ? WHERE id = ?", (context.wall_of(context.time_ms), token_id)

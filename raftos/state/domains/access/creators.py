@@ -42,13 +42,13 @@ WHERE own.id = ? AND own.used_by = own.name AND other.name = own.name
 
 
 def of_token(db: sqlite3.Connection, token_id: str) -> list[str]:
-    """The creators of all valid secrets of a token."""
+    """Return the creators of all valid secrets of a token."""
     chains = [chain for (chain,) in db.execute(_OF_TOKEN, (token_id, ROTATED)) if chain]
     return list(dict.fromkeys(" ".join(chains).split()))
 
 
 def chain_of(db: sqlite3.Connection, principal: str) -> str:
-    """The value of `creators` for a secret that this principal creates."""
+    """Return the value of `creators` for a secret that this principal creates."""
     kind, _, token_id = principal.partition(":")
     chain = [*(of_token(db, token_id) if kind == "token" else ()), principal]
     del chain[KEPT_AT_EACH_END:-KEPT_AT_EACH_END]
@@ -56,22 +56,26 @@ def chain_of(db: sqlite3.Connection, principal: str) -> str:
 
 
 def record(db: sqlite3.Connection, command: CreateToken) -> None:
+    """Store the chain of creators of a new token, if its command names a creator."""
     if command.creator:
         db.execute("UPDATE tokens SET creators = ? WHERE id = ?", (chain_of(db, command.creator), command.id))
 
 
 def created_by(db: sqlite3.Connection, principal: str) -> list[str]:
-    """The ids of the tokens whose current secret comes from a principal, also expired ones with tasks."""
+    """Return the ids of the tokens whose current secret comes from a principal.
+
+    They include expired tokens that still have tasks.
+    """
     return [token_id for (token_id,) in db.execute(_CREATED, (f" {principal} ", ROTATED))]
 
 
 def replaced_secrets(db: sqlite3.Connection, principal: str) -> dict[str, str]:
-    """The rows of the replaced secrets that come from a principal, each with the id of its token."""
+    """Return the rows of the replaced secrets that come from a principal, each with the id of its token."""
     return dict(db.execute(_REPLACED, (f" {principal} ",)))
 
 
 def latest(db: sqlite3.Connection, token_id: str) -> str | None:
-    """The principal that made a stored token's current secret, if one is recorded."""
+    """Return the principal that made a stored token's current secret, if one is recorded."""
     [(chain,)] = db.execute(_LATEST, (token_id,))
     if not chain or chain.startswith(("agent:", "claim:")):
         return None
@@ -79,12 +83,18 @@ def latest(db: sqlite3.Connection, token_id: str) -> str | None:
 
 
 def unattributed(db: sqlite3.Connection) -> list[str]:
-    """The ids of the tokens from before creators were recorded, without logins and agents' credentials."""
+    """Return the ids of the tokens from before creators were recorded.
+
+    Logins and agents' credentials are left out.
+    """
     return [token_id for (token_id,) in db.execute(_UNATTRIBUTED, (ROTATED,))]
 
 
 def enrollment_of(db: sqlite3.Connection, credential: str) -> str:
-    """Equal for an agent's credentials that were exchanged for one another. Empty if that is not recorded."""
+    """Return a value that is equal for all of an agent's credentials that were exchanged for one another.
+
+    It is empty if that is not recorded.
+    """
     if enabled_level(db) < TOKEN_CREATORS_SINCE:
         return ""
     row = db.execute("SELECT creators FROM tokens WHERE id = ?", (credential,)).fetchone()
@@ -92,12 +102,15 @@ def enrollment_of(db: sqlite3.Connection, credential: str) -> str:
 
 
 def new_claim(db: sqlite3.Connection, credential: str) -> str:
-    """The enrollment of a credential that claims a registered agent's id. Empty if that is not recorded."""
+    """Return the enrollment of a credential that claims a registered agent's id.
+
+    Empty if that is not recorded.
+    """
     return f"claim:{credential}" if enabled_level(db) >= TOKEN_CREATORS_SINCE else ""
 
 
 def later_claims(db: sqlite3.Connection, credential: str) -> set[str]:
-    """The credentials with which others have claimed an agent's id since it got this one."""
+    """Return the credentials with which others have claimed an agent's id since it got this one."""
     if enabled_level(db) < TOKEN_CREATORS_SINCE:
         return set()
     return {token_id for (token_id,) in db.execute(_LATER_CLAIMS, (credential,))}

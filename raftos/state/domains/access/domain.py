@@ -122,27 +122,33 @@ SELECT id FROM tokens WHERE user = ? AND source IS NULL {} ORDER BY created DESC
 _OLDEST_DERIVED = "SELECT id FROM tokens WHERE source = ? AND {} ORDER BY created DESC, id LIMIT -1 OFFSET ?"
 _OF_AGENT = "SELECT id FROM tokens WHERE name = ? AND role = 'agent' ORDER BY id LIMIT ?"
 AGENT_CREDENTIAL = "role = 'agent' AND uses = 1 AND used_by = name"
-"""An SQL condition that tells the credential of an enrolled agent from a join token."""
+"""An SQL condition that distinguishes the credential of an enrolled agent from a join token."""
 _SOURCE = "SELECT name, role, user, expires_ms, source FROM tokens WHERE id = ?"
 _USED = "UPDATE tokens SET used_by = ? WHERE id = ?"
 _IS_EXPIRED = "SELECT 1 FROM tokens WHERE id = ? AND expires_ms <= ?"
 
 
 def _dated(token: Token, ahead_ms: int) -> Token:
-    """The token with its expiry in wall-clock time."""
+    """Return the token with its expiry in wall-clock time."""
     return msgspec.structs.replace(token, expires_ms=token.expires_ms and token.expires_ms + ahead_ms)
 
 
 def _result(token: Token, context: Context) -> Result:
+    """Return a token as a command's result, with a wall-clock expiry from `TOKEN_DATES_SINCE` on."""
     return Ok(_dated(token, context.wall_of(0)) if context.level >= TOKEN_DATES_SINCE else token)
 
 
 def _listed(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
+    """Read tokens for a list, with their creators and wall-clock dates.
+
+    `statement` has a `{}` for the condition that leaves out the rows of rotated secrets.
+    """
     tokens = _read_tokens(db, statement.format(rotation.without_secrets(db)), parameters)
     return _all_dated(db, activity.with_activity(db, tokens))
 
 
 def _all_dated(db: sqlite3.Connection, tokens: list[Token]) -> list[Token]:
+    """Return the tokens with their expiries in wall-clock time."""
     [(ahead_ms,)] = db.execute("SELECT ahead_ms FROM clock ORDER BY from_ms DESC LIMIT 1")
     return [_dated(token, ahead_ms) for token in tokens]
 
@@ -153,7 +159,7 @@ def _invalidate_credentials(context: Context) -> None:
 
 
 def _personal(db: sqlite3.Connection, token_id: str) -> tuple[str, UserRole] | None:
-    """The label and the highest role of a personal token; None for another token."""
+    """Return the label and the highest role of a personal token; None for another token."""
     return db.execute(_PERSONAL, (token_id,)).fetchone() if enabled_level(db) >= TEAMS_SINCE else None
 
 
@@ -209,6 +215,7 @@ def apply_create_token(
 
 
 def _user_of(origin: OriginField) -> str | None:
+    """Return the name of the user that submitted a command; None if the caller is no user."""
     kind, _, name = origin.principal.partition(":") if origin else ("", "", "")
     return name if kind == "user" else None
 
@@ -225,8 +232,11 @@ def apply_create_personal(
         return Rejected(
             "limit_reached", f"you have {user_types.MAX_PERSONAL_TOKENS} personal tokens; revoke one"
         )
-    token = CreateToken(command.id, command.hash, name, command.role, name, command.ttl_ms)
-    if isinstance(result := apply_create_token(db, token, context, is_login=False), Rejected):
+    token = CreateToken(
+        id=command.id, hash=command.hash, name=name, role=command.role, user=name, ttl_ms=command.ttl_ms
+    )
+    result = apply_create_token(db, token, context, is_login=False)
+    if isinstance(result, Rejected):
         return result
     db.execute(_LABEL, (command.name, command.id))
     return _result(_read_tokens(db, _LISTED_ONE, (command.id,))[0], context)
@@ -345,6 +355,7 @@ def apply_revoke_agent(db: sqlite3.Connection, command: RevokeAgent, context: Co
 
 
 def apply_use(db: sqlite3.Connection, command: Use, context: Context) -> Result:
+    """Spend one use of a token. Repeated uses under one name count once."""
     command = Use(rotation.token_of(db, command.id), command.by)
     known = db.execute(_KNOWN, (command.id,)).fetchone()
     expires_ms, uses, used_by = known or (None, None, "")
@@ -398,6 +409,7 @@ _DUE = "SELECT id FROM tokens WHERE expires_ms <= ? ORDER BY expires_ms, source,
 
 
 def _read_tokens(db: sqlite3.Connection, statement: str, parameters: tuple[str | int, ...]) -> list[Token]:
+    """Run a query that begins with `_LISTED`, and return its rows as tokens."""
     tokens = []
     for token_id, name, role, expires_ms, uses, used_by in db.execute(statement, parameters).fetchall():
         token = Token(token_id, name, role, expires_ms, None if uses is None else uses - len(used_by.split()))
@@ -423,16 +435,24 @@ def credential_in(db: sqlite3.Connection, token_id: str) -> Credential | None:
         return Credential(*row) if row else None
     digest, name, user_role, expires_ms, principal = row
     role = principals.lower_role(user_role, personal[1])
-    return Credential(digest, name, role, expires_ms, principal, True, role != user_role)
+    return Credential(
+        hash=digest,
+        name=name,
+        role=role,
+        expires_ms=expires_ms,
+        principal=principal,
+        is_personal=True,
+        is_limited=role != user_role,
+    )
 
 
 def tokens_of(db: sqlite3.Connection, user: str) -> list[Token]:
-    """A user's logins and personal tokens, the newest first."""
+    """Return a user's logins and personal tokens, the newest first."""
     return _listed(db, _LISTED + " WHERE tokens.user = ? AND {} ORDER BY created DESC, tokens.id", (user,))
 
 
 def tokens_by_id(db: sqlite3.Connection, ids: Iterable[str]) -> list[Token]:
-    """These tokens, including expired ones that still have tasks."""
+    """Return the tokens with these ids, including expired ones that still have tasks."""
     found = []
     for token_id in ids:
         expired = former_tokens.find_expired(db, token_id)
@@ -441,7 +461,7 @@ def tokens_by_id(db: sqlite3.Connection, ids: Iterable[str]) -> list[Token]:
 
 
 def credentials_of(db: sqlite3.Connection, agent_id: str) -> list[str]:
-    """The ids of the tokens that an agent got by enrolling."""
+    """Return the ids of the tokens that an agent got by enrolling."""
     query = f"SELECT id FROM tokens WHERE {AGENT_CREDENTIAL} AND name = ?"  # noqa: S608
     return [token_id for (token_id,) in db.execute(query, (agent_id,))]
 
@@ -486,6 +506,7 @@ WHERE derived.expires_ms > source.expires_ms OR source.source IS NOT NULL
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of users, tokens and policies."""
     for name, statement in ((TOKENS, _COUNT_TOKENS), (USERS, _COUNT_USERS)):
         row_count, counted = db.execute(statement, (name,)).fetchone()
         if row_count != counted:

@@ -29,7 +29,10 @@ DELETE FROM former_token_names WHERE name = (SELECT name FROM former_token_names
 
 
 def keep_rights(db: sqlite3.Connection, token_id: str, context: Context) -> None:
-    """Call it before an expired token is deleted, and `delete_finished` afterwards."""
+    """Store the rights of an expired token, so that its unfinished tasks can store their results.
+
+    Call it before an expired token is deleted, and `delete_finished` afterwards.
+    """
     principal = f"token:{token_id}"
     if context.level < FORMER_TOKENS_SINCE or (subject := policies.subject_of(db, principal)) is None:
         return
@@ -41,12 +44,13 @@ def keep_rights(db: sqlite3.Connection, token_id: str, context: Context) -> None
 
 
 def delete_finished(db: sqlite3.Connection, context: Context) -> None:
+    """Delete the stored rights of the expired tokens whose tasks have all ended."""
     if context.level >= FORMER_TOKENS_SINCE:
         db.execute(_DELETE_FINISHED)
 
 
 def grants_of(db: sqlite3.Connection, origin: Origin) -> Grants | None:
-    """What the policies of an expired owner grant now; None for any other owner."""
+    """Return what the policies of an expired owner grant now; None for any other owner."""
     if enabled_level(db) < FORMER_TOKENS_SINCE:
         return None
     query = "SELECT role, grant_name, policies FROM expired_tokens WHERE number = ?"
@@ -57,7 +61,7 @@ def grants_of(db: sqlite3.Connection, origin: Origin) -> Grants | None:
 
 
 def find_expired(db: sqlite3.Connection, token_id: str) -> tuple[int, Token] | None:
-    """The principal's number and the record of an expired token."""
+    """Return the principal's number and the record of an expired token."""
     if enabled_level(db) < FORMER_TOKENS_SINCE:
         return None
     query = "SELECT number, name, role, expires_ms FROM expired_tokens WHERE id = ? ORDER BY number"
@@ -79,7 +83,10 @@ def revoke_expired(db: sqlite3.Connection, token_id: str, context: Context) -> T
 
 
 def remember_name(db: sqlite3.Connection, token_id: str, context: Context) -> None:
-    """Call it before a token is deleted."""
+    """Record a token's name if it has data under `{user}` grants, which a new user must not inherit.
+
+    Call it before a token is deleted.
+    """
     principal = f"token:{token_id}"
     subject = policies.subject_of(db, principal) if context.level >= FORMER_TOKENS_SINCE else None
     if subject is None or subject.name is None or subject.role not in POLICY_ROLES:
@@ -93,7 +100,7 @@ def remember_name(db: sqlite3.Connection, token_id: str, context: Context) -> No
 
 
 def policies_of_name(db: sqlite3.Connection, name: str) -> list[str]:
-    """The policies of the former tokens of this name that left data."""
+    """Return the policies of the former tokens of this name that left data."""
     row = db.execute("SELECT policies FROM former_token_names WHERE name = ?", (name,)).fetchone()
     return row[0].split() if row else []
 

@@ -73,11 +73,12 @@ def check_grant(text: str, mode: Mode) -> None:
 
 
 def canonical(grant: str) -> str:
-    """One spelling for equal grants: a folder's trailing slash makes no difference."""
+    """Return the one spelling of all equal grants: a folder's trailing slash makes no difference."""
     return grant.removesuffix("/") + "/" if grant.startswith("files:") else grant
 
 
 def missing_grant(mode: Mode, kind: Kind, name: str) -> Denied:
+    """Return the error that names the grant that an access needs."""
     resource = kind if kind in ACTIONS else shown(f"{kind}:{name}")
     return Denied(f"missing grant: {mode} {resource}; ask an admin to add it to your policy")
 
@@ -95,6 +96,7 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
     """If set, no other secret can be read, and none written."""
 
     def allows(self, mode: Mode, kind: Kind, name: str = "") -> bool:
+        """Whether these grants permit reading or writing the named resource."""
         if kind == "secret" and self._is_out_of_scope(mode, name):
             return False
         if not self.restricted and kind != "secret":
@@ -102,10 +104,11 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
         return _covers(self.write if mode == "write" else self.read, _normalized(kind, name))
 
     def _is_out_of_scope(self, mode: Mode, secret: str) -> bool:
+        """Whether this credential's list of named secrets forbids the access."""
         return self.named_secrets is not None and (mode == "write" or secret not in self.named_secrets)
 
     def require(self, mode: Mode, kind: Kind, name: str = "") -> None:
-        """Raises Denied, naming the missing grant."""
+        """Raise Denied, naming the missing grant, unless the access is allowed."""
         if not self.allows(mode, kind, name):
             if kind == "secret" and self._is_out_of_scope(mode, name):
                 raise Denied(
@@ -115,7 +118,7 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
             raise missing_grant(mode, kind, name)
 
     def prefixes(self, mode: Mode, kind: Kind, within: str = "") -> list[str]:
-        """The sorted, disjoint prefixes of the granted names that begin with `within`."""
+        """Return the sorted, disjoint prefixes of the granted names that begin with `within`."""
         if kind == "secret" and self.named_secrets is not None:
             named = (each for each in self.named_secrets if each.startswith(within))
             return list(_disjoint(each for each in named if self.allows(mode, kind, each)))
@@ -126,7 +129,7 @@ class Grants(msgspec.Struct, frozen=True, cache_hash=True):
         return [each[len(kind) + 1 :] for each in granted if each.startswith(start)]
 
     def require_range(self, mode: Mode, key: bytes, range_end: bytes = b"") -> None:
-        """Raises Denied unless a range of etcd keys lies inside one grant."""
+        """Raise Denied unless a range of etcd keys lies inside one grant."""
         for text in self.prefixes(mode, "etcd"):
             if not (prefix := text.encode("latin-1")):
                 return
@@ -151,7 +154,10 @@ NO_GRANTS = Grants(restricted=True)
 
 
 def compile_grants(grants: Iterable[str], user: str | None) -> tuple[str, ...]:
-    """The prefixes of valid grants. Without `user`, grants with the variable match nothing."""
+    """Compile valid grants to sorted, disjoint prefixes.
+
+    Without `user`, those with `{user}` match nothing.
+    """
     prefixes = []
     for grant in grants:
         kind, _, pattern = grant.partition(":")
@@ -162,7 +168,7 @@ def compile_grants(grants: Iterable[str], user: str | None) -> tuple[str, ...]:
 
 
 def as_grant(prefix: str) -> str:
-    """The grant that compiles to this prefix."""
+    """Return the grant that compiles to this prefix."""
     kind, _, name = prefix.partition(":")
     if kind == "files":
         name = name.removesuffix("/") or "/"
@@ -174,6 +180,7 @@ def as_grant(prefix: str) -> str:
 
 
 def _disjoint(prefixes: Iterable[str]) -> tuple[str, ...]:
+    """Sort the prefixes, and drop each one that another covers."""
     disjoint: list[str] = []
     for prefix in sorted(prefixes):
         if not disjoint or not prefix.startswith(disjoint[-1]):
@@ -182,6 +189,7 @@ def _disjoint(prefixes: Iterable[str]) -> tuple[str, ...]:
 
 
 def _normalized(kind: str, name: str) -> str:
+    """Return a resource as the string that is compared with compiled prefixes."""
     if kind == "files":
         return f"files:{name.removesuffix('/')}/"
     if kind == "chat":
@@ -192,5 +200,6 @@ def _normalized(kind: str, name: str) -> str:
 
 
 def _covers(prefixes: tuple[str, ...], resource: str) -> bool:
+    """Whether one of the sorted, disjoint prefixes matches a normalized resource."""
     position = bisect_right(prefixes, resource)
     return position > 0 and resource.startswith(prefixes[position - 1])

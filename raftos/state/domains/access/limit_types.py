@@ -26,7 +26,7 @@ class PolicyLimits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     session_ms: Annotated[int | None, described("A session's time, with extensions.", minimum=0)] = None
 
     def given(self) -> dict[str, int]:
-        """The limits that are set, by name."""
+        """Return the limits that are set, by name."""
         return {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
 
     def validate(self) -> None:

@@ -28,7 +28,7 @@ class Limit(NamedTuple):
 
 
 def limits_of(db: sqlite3.Connection, principal: str, level: int) -> dict[str, Limit]:
-    """A principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set."""
+    """Return a principal's limits, by field of `PolicyLimits`: of each, the highest that its policies set."""
     found: dict[str, Limit] = {}
     if level < FAIR_SHARE_SINCE or principals.role_of(db, Origin(principal)) == "admin":
         return found
@@ -41,6 +41,7 @@ def limits_of(db: sqlite3.Connection, principal: str, level: int) -> dict[str, L
 
 
 def apply_set(db: sqlite3.Connection, command: SetLimits, context: Context) -> Result:
+    """Replace the limits of a policy."""
     if rejected := policies.reject_unknown(db, [command.name]):
         return rejected
     db.execute("DELETE FROM policy_limits WHERE policy = ?", (command.name,))
@@ -60,7 +61,7 @@ def apply_remove_policy(db: sqlite3.Connection, command: RemovePolicy, context: 
 
 
 def list_policies(db: sqlite3.Connection, query: ListPolicies) -> AccessPolicies:
-    """All policies, with their limits."""
+    """Return all policies, with their limits."""
     listed = policies.list_policies(db, query)
     if enabled_level(db) < FAIR_SHARE_SINCE:
         return listed

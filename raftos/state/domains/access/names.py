@@ -49,6 +49,7 @@ _decode = msgspec.msgpack.Decoder(RemovedUser).decode
 
 
 def removed(db: sqlite3.Connection, name: str) -> RemovedUser | None:
+    """Return the record of a removed user of this name, or None."""
     if enabled_level(db) < TEAMS_SINCE:
         return None
     row = db.execute("SELECT record FROM removed_users WHERE name = ?", (name,)).fetchone()
@@ -56,12 +57,14 @@ def removed(db: sqlite3.Connection, name: str) -> RemovedUser | None:
 
 
 def save(db: sqlite3.Connection, name: str, record: RemovedUser) -> None:
+    """Store the record of a removed user's name."""
     db.execute(
         "REPLACE INTO removed_users (name, record) VALUES (?, ?)", (name, msgspec.msgpack.encode(record))
     )
 
 
 def remember(db: sqlite3.Connection, name: str, policies: list[str]) -> None:
+    """Record that the user of this name was removed, and reserve the number of the name's next holder."""
     earlier = removed(db, name)
     former = earlier.holder if earlier else 1
     numbered = ((number, f"{name}#{number}") for number in count(former + 1))
@@ -74,7 +77,7 @@ def _is_user(db: sqlite3.Connection, name: str) -> bool:
 
 
 def holder_name(db: sqlite3.Connection, principal: str) -> str:
-    """The principal as contracts see it: `user:NAME#2` for the second holder of a name."""
+    """Return the principal as contracts see it: `user:NAME#2` for the second holder of a name."""
     kind, _, name = principal.partition(":")
     record = removed(db, name) if kind == "user" else None
     return f"{principal}#{record.holder}" if record and record.holder > 1 else principal
@@ -87,6 +90,7 @@ def is_holder_name(db: sqlite3.Connection, name: str) -> bool:
 
 
 def overlaps(prefix: str, others: Iterable[str]) -> bool:
+    """Whether a compiled prefix covers one of the others, or is covered by one."""
     return any(prefix.startswith(each) or each.startswith(prefix) for each in others)
 
 
@@ -98,7 +102,7 @@ def has_data(db: sqlite3.Connection, prefix: str) -> bool:
 def count_under(
     db: sqlite3.Connection, prefix: str, limit: int, *, instances_since: int = REPLICATED_SINCE
 ) -> int:
-    """How many items a compiled prefix covers, up to `limit`. Restorable files count as one.
+    """Count the items that a compiled prefix covers, up to `limit`. Restorable files count as one.
 
     Replicated instances share the grants of keys, and count from the level `instances_since`.
     """
@@ -121,5 +125,6 @@ def count_under(
 def _count_between(
     db: sqlite3.Connection, table: str, column: str, bounds: Iterable[str | bytes], limit: int
 ) -> int:
+    """Count the distinct values of a column between two inclusive bounds, up to `limit`."""
     found = f"SELECT DISTINCT {column} FROM {table} WHERE {column} BETWEEN ? AND ? LIMIT ?"  # noqa: S608
     return int(db.execute(f"SELECT count(*) FROM ({found})", (*bounds, limit)).fetchone()[0])  # noqa: S608

@@ -93,7 +93,7 @@ class Subject(NamedTuple):
 
 
 def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
-    """A principal's current grants, at any feature level. A removed principal has none."""
+    """Return a principal's current grants, at any feature level. A removed principal has none."""
     subject = subject_of(db, principal)
     if subject is None:
         return NO_GRANTS
@@ -101,7 +101,7 @@ def grants_of(db: sqlite3.Connection, principal: str) -> Grants:
 
 
 def grants_with(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Grants:
-    """The grants of a role and name under these policies."""
+    """Return the grants of a role and name under these policies."""
     if subject.role == "admin":
         return ADMIN_GRANTS
     if subject.role not in POLICY_ROLES or enabled_level(db) < POLICIES_SINCE:
@@ -116,6 +116,7 @@ def uses_name(db: sqlite3.Connection, principal: str) -> bool:
 
 
 def all_names(db: sqlite3.Connection) -> list[str]:
+    """Return the sorted names of all policies, including the built-in ones."""
     stored = {name for (name,) in db.execute("SELECT name FROM policies")}
     return sorted(stored | {name for name in (UNRESTRICTED, PERSONAL) if _policy(db, name)})
 
@@ -123,7 +124,7 @@ def all_names(db: sqlite3.Connection) -> list[str]:
 def name_prefixes(
     db: sqlite3.Connection, user: str, names: list[str], *, writable: bool = False
 ) -> tuple[str, ...]:
-    """What the `{user}` grants of these policies compile to for a user."""
+    """Return the prefixes that the `{user}` grants of these policies compile to for a user."""
     policies = [policy for name in names if (policy := _policy(db, name, user))]
     grants = (grant for each in policies for grant in each.write + (() if writable else each.read))
     return compile_grants((grant for grant in grants if USER_VARIABLE in grant), _variable(user))
@@ -139,7 +140,7 @@ def owns_path(db: sqlite3.Connection, principal: str, path: str) -> bool:
 
 
 def transferred(db: sqlite3.Connection, user: str) -> tuple[str, ...]:
-    """The prefixes of a removed user of this name that another principal has received."""
+    """Return the prefixes of a removed user of this name that another principal has received."""
     name = heir_policy(user)
     policy = _stored(db, name)
     used = db.execute(_USED_BY, (f" {name} ",)).fetchone()
@@ -147,11 +148,13 @@ def transferred(db: sqlite3.Connection, user: str) -> tuple[str, ...]:
 
 
 def _variable(name: str | None) -> str | None:
+    """Return the value of `{user}` for a name; None if such grants must not apply to it."""
     # The name `ann/x` would reach into the folder or prefix of `ann`.
     return None if "/" in (name or "") else name
 
 
 def _compile(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Grants:
+    """Combine the named policies into the grants of a subject, without its withheld prefixes."""
     policies = [policy for name in names if (policy := _policy(db, name, subject.name or ""))]
     user = _variable(subject.name)
 
@@ -171,6 +174,7 @@ def _compile(db: sqlite3.Connection, subject: Subject, names: list[str]) -> Gran
 
 
 def subject_of(db: sqlite3.Connection, principal: str) -> Subject | None:
+    """Return the role and name by which policies apply to a principal; None if it does not exist."""
     if principal in {CLUSTER_PRINCIPAL, ANONYMOUS}:
         return Subject("user" if principal == ANONYMOUS else "admin", None)
     kind, _, key = principal.partition(":")
@@ -183,11 +187,13 @@ def subject_of(db: sqlite3.Connection, principal: str) -> Subject | None:
 
 
 def _stored(db: sqlite3.Connection, name: str) -> _StoredPolicy | None:
+    """Return the stored policy of this name, or None. A built-in policy is stored only once it is changed."""
     row = db.execute("SELECT body FROM policies WHERE name = ?", (name,)).fetchone()
     return _decode(row[0]) if row else None
 
 
 def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy | None:
+    """Return the stored or built-in policy of this name as it applies to `user`, or None."""
     if name == UNRESTRICTED:
         return AccessPolicy(name)
     stored = _stored(db, name)
@@ -200,17 +206,19 @@ def _policy(db: sqlite3.Connection, name: str, user: str = "") -> AccessPolicy |
 
 
 def _without(grants: Iterable[str], excluded: Iterable[str]) -> tuple[str, ...]:
+    """Return the grants that equal none of `excluded`."""
     unwanted = set(map(canonical, excluded))
     return tuple(each for each in grants if canonical(each) not in unwanted)
 
 
 def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:
+    """Return the names of the policies attached to a principal; None if it has the default policy."""
     row = db.execute("SELECT policies FROM policy_attachments WHERE principal = ?", (principal,)).fetchone()
     return row[0].split() if row else None
 
 
 def effective(db: sqlite3.Connection, principal: str) -> list[str]:
-    """The names of the policies that apply to a principal: those attached, or else the default."""
+    """Return the names of the policies that apply to a principal: those attached, or else the default."""
     names = _attached(db, principal)
     return names if names is not None else _attached(db, ANONYMOUS) or [UNRESTRICTED]
 
@@ -229,10 +237,12 @@ def _no_principal(principal: str) -> Rejected:
 
 
 def reject_unknown(db: sqlite3.Connection, names: Iterable[str]) -> Rejected | None:
+    """Return a rejection for the first name that is no policy, or None."""
     return next((_no_policy(name) for name in names if _policy(db, name) is None), None)
 
 
 def set_attached(db: sqlite3.Connection, principal: str, names: Iterable[str], context: Context) -> None:
+    """Replace the policies that are attached to a principal."""
     db.execute(
         "REPLACE INTO policy_attachments (principal, policies) VALUES (?, ?)",
         (principal, " ".join(sorted(set(names)))),
@@ -241,17 +251,19 @@ def set_attached(db: sqlite3.Connection, principal: str, names: Iterable[str], c
 
 
 def delete_attached(db: sqlite3.Connection, principal: str, context: Context) -> None:
-    """Call it when a principal is removed: a later one of that name must not inherit its policies."""
+    """Delete a removed principal's attachments, so that a later one of that name does not inherit them."""
     if context.level >= POLICIES_SINCE:
         db.execute("DELETE FROM policy_attachments WHERE principal = ?", (principal,))
 
 
 def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> Result:
+    """Create or replace a policy."""
     policy = AccessPolicy(command.name, command.read, command.write, command.rate)
     return _store(db, policy, context) or Ok(policy)
 
 
 def apply_update(db: sqlite3.Connection, command: UpdatePolicy, context: Context) -> Result:
+    """Add grants to a policy or remove some, and change its rate."""
     name = command.name
     if (before := _policy(db, name)) is None:
         return _no_policy(name)
@@ -273,6 +285,7 @@ def apply_update(db: sqlite3.Connection, command: UpdatePolicy, context: Context
 
 
 def _store(db: sqlite3.Connection, policy: AccessPolicy, context: Context) -> Rejected | None:
+    """Create or replace a policy's row. Return a rejection if a new one would exceed the quota."""
     if _stored(db, policy.name) is None:
         if context.counts[POLICIES] >= context.most[POLICIES]:
             return Rejected("limit_reached", f"there are {context.counts[POLICIES]} policies; remove some")
@@ -355,6 +368,7 @@ def list_policies(db: sqlite3.Connection, _query: ListPolicies) -> AccessPolicie
 
 
 def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
+    """Decide whether a principal may read or write a resource, and say why. Raises NotFound."""
     if (subject := subject_of(db, query.principal)) is None:
         raise NotFound(_no_principal(query.principal).message)
     kind, name = parse_resource(query.resource)
@@ -371,6 +385,7 @@ def check_access(db: sqlite3.Connection, query: CheckAccess) -> Decision:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message if policies are miscounted, or an attachment names something missing."""
     if enabled_level(db) < POLICIES_SINCE:
         return
     counts = "SELECT (SELECT count(*) FROM policies), value FROM tallies WHERE name = ?"

@@ -39,7 +39,7 @@ Grant = Annotated[str, described("`KIND:PATTERN`, `tasks` or `compact`.", exampl
 
 
 def personal_grants(user: str) -> tuple[str, ...]:
-    """The grants of the built-in `personal`, without those that would reach other users with this name."""
+    """Return a user's grants under the built-in `personal`, without any that would reach other users."""
     unsafe: tuple[str, ...] = ()
     if user in {"lock", ".flows"}:
         unsafe = ("kv:{user}/",)
@@ -51,7 +51,7 @@ def personal_grants(user: str) -> tuple[str, ...]:
 
 
 def heir_policy(user: str) -> str:
-    """The name of the policy that grants a removed user's data to another user."""
+    """Return the name of the policy that grants a removed user's data to another user."""
     return re.sub("[^A-Za-z0-9._-]", "_", f"from-{user}")[:64]
 
 
@@ -63,6 +63,7 @@ def check_policy_name(name: str) -> None:
 
 
 def _check_editable(name: str) -> None:
+    """Raise InvalidInput unless this is a valid name of a policy that may be changed."""
     check_policy_name(name)
     if name == UNRESTRICTED:
         raise InvalidInput(f"the policy {UNRESTRICTED} is built in, and cannot be changed or removed")

@@ -47,7 +47,7 @@ DELETE FROM principals WHERE name > 'expired:' AND name < 'expired;' AND NOT EXI
 
 
 def number_of(db: sqlite3.Connection, principal: str) -> int | None:
-    """The number of a current principal; None if it has never owned anything."""
+    """Return the number of a current principal; None if it has never owned anything."""
     if principal == CLUSTER_PRINCIPAL:
         return 0
     row = db.execute(_NUMBER, (principal,)).fetchone()
@@ -55,12 +55,12 @@ def number_of(db: sqlite3.Connection, principal: str) -> int | None:
 
 
 def qualified(name: str) -> str:
-    """The principal that a person means: a bare name is a user."""
+    """Return the principal for a name that a person typed: a bare name is a user."""
     return name if name == CLUSTER_PRINCIPAL or name.startswith(("user:", "token:")) else f"user:{name}"
 
 
 def named(db: sqlite3.Connection, name: str) -> Origin:
-    """The existing principal that a person means. Raises NotFound."""
+    """Return the origin of the existing principal for a name that a person typed. Raises NotFound."""
     origin = Origin(qualified(name))
     if role_of(db, origin) is None:
         raise NotFound(f"there is no principal {shown(origin.principal)}; give a user's name or token:ID")
@@ -68,7 +68,7 @@ def named(db: sqlite3.Connection, name: str) -> Origin:
 
 
 def new_owner(db: sqlite3.Connection, given: str) -> tuple[str, Origin] | Rejected:
-    """The display name and origin of the principal to which an admin gives work."""
+    """Return the display name and origin of the principal to which an admin gives work."""
     origin = Origin(qualified(given))
     if launch_refusal(db, origin):
         return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
@@ -79,7 +79,7 @@ def new_owner(db: sqlite3.Connection, given: str) -> tuple[str, Origin] | Reject
 
 
 def bind(db: sqlite3.Connection, origin: Origin, context: Context) -> Origin:
-    """The origin with its principal's number, for storing. May write."""
+    """Return the origin with its principal's number, for storing. Issue a number if it has none yet."""
     if origin.number is not None:
         return origin
     number = number_of(db, origin.principal)
@@ -96,7 +96,7 @@ def belongs_to(db: sqlite3.Connection, origin: Origin, principal: str) -> bool:
 
 
 def caller_of(origin: Origin | msgspec.UnsetType) -> Origin:
-    """A command without an origin comes from the cluster itself."""
+    """Return a command's origin, or the cluster principal if it has none."""
     return Origin(CLUSTER_PRINCIPAL) if origin is msgspec.UNSET else origin
 
 
@@ -111,6 +111,7 @@ def is_owner(db: sqlite3.Connection, caller: Origin, stored: Origin) -> bool:
 
 
 def _is_within(role: UserRole | None, limit: UserRole) -> bool:
+    """Whether a role is at most `limit`. That of a revoked principal, None, always is."""
     return role is None or lower_role(role, limit) == role
 
 
@@ -121,7 +122,7 @@ def has_non_admin(db: sqlite3.Connection) -> bool:
 
 
 def role_of(db: sqlite3.Connection, origin: Origin) -> UserRole | None:
-    """The principal's current role, capped by the origin's limit; None if it was revoked or has expired."""
+    """Return the principal's current role, capped by the origin's limit; None if revoked or expired."""
     if origin.number is not None and not belongs_to(db, origin, origin.principal):
         return None
     kind, _, name = origin.principal.partition(":")
@@ -144,37 +145,45 @@ def lower_role(one: UserRole, other: UserRole) -> UserRole:
     return min(one, other, key=USER_ROLES.index)
 
 
-def launch_refusal(db: sqlite3.Connection, origin: Origin, image: str | None = None) -> str:
-    """Why the principal cannot launch tasks now; empty if it can. The text is stored, so it never changes."""
+def launch_refusal(db: sqlite3.Connection, origin: Origin, image: str | None = None) -> str | None:
+    """Return why the principal cannot launch tasks now, or None if it can.
+
+    The text is stored, so it never changes.
+    """
     if reason := role_refusal(db, origin):
         return reason
     return budget_refusal(db, origin) or image_refusal(db, origin, image)
 
 
-def budget_refusal(db: sqlite3.Connection, origin: Origin) -> str:
+def budget_refusal(db: sqlite3.Connection, origin: Origin) -> str | None:
+    """Return the reason if the principal's budget is exhausted; otherwise None."""
     if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
         return "its owner's budget is exhausted"
-    return ""
+    return None
 
 
-def role_refusal(db: sqlite3.Connection, origin: Origin) -> str:
-    """The part of `launch_refusal` that changes only with users and tokens."""
+def role_refusal(db: sqlite3.Connection, origin: Origin) -> str | None:
+    """Return why the principal's role or status forbids launching tasks, or None.
+
+    This is the part of `launch_refusal` that changes only with users and tokens.
+    """
     role = role_of(db, origin)
     if role is None:
         return "its owner was revoked or has expired"
     if is_disabled(db, origin.principal):
         return "its owner is disabled"
-    return "its owner now has the role viewer" if role == "viewer" else ""
+    return "its owner now has the role viewer" if role == "viewer" else None
 
 
-def image_refusal(db: sqlite3.Connection, origin: Origin, image: str | None) -> str:
+def image_refusal(db: sqlite3.Connection, origin: Origin, image: str | None) -> str | None:
+    """Return why the principal may not run a container image; None if it may, or without an image."""
     if image is not None and needs_isolation(db, origin):
         return "containers run as root, so their owner must be an admin, without a JWT or task credential"
-    return ""
+    return None
 
 
 def needs_isolation(db: sqlite3.Connection, origin: Origin) -> bool:
-    """Whether its tasks may run only on isolated nodes."""
+    """Whether the tasks of this origin may run only on isolated nodes."""
     return bool(origin.delegate) or role_of(db, origin) != "admin"
 
 

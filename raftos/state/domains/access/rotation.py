@@ -44,12 +44,12 @@ _COUNT_REPLACED = "SELECT count(*) FROM tokens WHERE source = ? AND secret = 're
 _DELETE_ENDED = "DELETE FROM tokens WHERE source = ? AND expires_ms <= ?"
 
 
-class Secret(NamedTuple):
+class RotatedSecret(NamedTuple):
     token: str
     is_current: bool
 
 
-class _Stored(NamedTuple):
+class _TokenRow(NamedTuple):
     hash: str
     role: UserRole
     user: str | None
@@ -61,36 +61,38 @@ class _Stored(NamedTuple):
 
 
 def _alias(token_id: str) -> str:
+    """Return the id of the row that holds a rotated token's first secret."""
     return f"~{hashlib.sha256(token_id.encode()).hexdigest()}"[:MAX_ID_BYTES]
 
 
 def row_of(db: sqlite3.Connection, secret_id: str) -> str:
-    """The id of the row that authenticates a credential with this id, if there still is one."""
+    """Return the id of the row that authenticates a credential with this id, if there still is one."""
     found = db.execute("SELECT 1 FROM tokens WHERE id = ? AND hash = ?", (secret_id, ROTATED)).fetchone()
     return _alias(secret_id) if found else secret_id
 
 
-def secret_in(db: sqlite3.Connection, row_id: str) -> Secret | None:
-    """None unless the row holds a secret of a rotated token."""
+def secret_in(db: sqlite3.Connection, row_id: str) -> RotatedSecret | None:
+    """Return the rotated token whose secret a row holds, and whether that is current; None for other rows."""
     if enabled_level(db) < TOKEN_ROTATION_SINCE:
         return None
     query = "SELECT source, secret FROM tokens WHERE id = ? AND secret IS NOT NULL"
     row = db.execute(query, (row_id,)).fetchone()
-    return Secret(row[0], row[1] == "current") if row else None
+    return RotatedSecret(row[0], row[1] == "current") if row else None
 
 
 def token_of(db: sqlite3.Connection, row_id: str) -> str:
-    """The id of a token, given that or the id of one of its secrets."""
+    """Return the id of a token, given that or the id of one of its secrets."""
     secret = secret_in(db, row_id)
     return secret.token if secret else row_id
 
 
 def without_secrets(db: sqlite3.Connection) -> str:
-    """An SQL condition on the table `tokens`."""
+    """Return an SQL condition on the table `tokens` that leaves out the rows of rotated secrets."""
     return "secret IS NULL" if enabled_level(db) >= TOKEN_ROTATION_SINCE else "1"
 
 
 def delete_secrets(db: sqlite3.Connection, token_id: str, context: Context) -> None:
+    """Delete the rows of all secrets of a rotated token."""
     if context.level >= TOKEN_ROTATION_SINCE:
         statement = "DELETE FROM tokens WHERE source = ? AND secret IS NOT NULL"
         context.counts[TOKENS] -= db.execute(statement, (token_id,)).rowcount
@@ -104,11 +106,14 @@ def revoke_replaced(db: sqlite3.Connection, row_id: str, token_id: str, context:
 
 
 def rotate(db: sqlite3.Connection, token_id: str, command: RotateToken, context: Context) -> Rejected | None:
-    """The quota of tokens does not apply, so that a leaked secret can always be replaced."""
+    """Give a token a new secret, and let its earlier ones expire after the overlap; or return a rejection.
+
+    The quota of tokens does not apply, so that a leaked secret can always be replaced.
+    """
     now_ms = context.time_ms
     if (row := db.execute(_TOKEN, (token_id, now_ms)).fetchone()) is None:
         return _missing(command)
-    stored = _Stored(*row)
+    stored = _TokenRow(*row)
     if rejected := _reject_caller(db, token_id, stored, command) or _reject_secret(
         db, token_id, stored, command, now_ms
     ):
@@ -135,8 +140,9 @@ def _missing(command: RotateToken) -> Rejected:
 
 
 def _reject_caller(
-    db: sqlite3.Connection, token_id: str, stored: _Stored, command: RotateToken
+    db: sqlite3.Connection, token_id: str, stored: _TokenRow, command: RotateToken
 ) -> Rejected | None:
+    """Return a rejection unless the caller may rotate this token."""
     caller = principals.caller_of(command.origin)
     is_personal = isinstance(command, RotatePersonalToken)
     if is_personal and (stored.user is None or caller.principal != f"user:{stored.user}"):
@@ -154,8 +160,9 @@ def _reject_caller(
 
 
 def _reject_secret(
-    db: sqlite3.Connection, token_id: str, stored: _Stored, command: RotateToken, now_ms: int
+    db: sqlite3.Connection, token_id: str, stored: _TokenRow, command: RotateToken, now_ms: int
 ) -> Rejected | None:
+    """Reject a new secret if its id is taken, its lifetime is unknown, or too many old ones are valid."""
     new_ids = (command.secret_id, None if stored.hash == ROTATED else _alias(token_id))
     is_taken = db.execute("SELECT 1 FROM tokens WHERE id IN (?, ?)", new_ids).fetchone()
     if is_taken or command.secret_id == _alias(token_id):

@@ -36,6 +36,7 @@ _DELETE_OTHER_LOGINS = "DELETE FROM tokens WHERE user = ? AND label IS NULL AND 
 
 
 def missing(name: str) -> Rejected:
+    """Return the rejection for a user that does not exist."""
     return Rejected("not_found", f"there is no user {shown(name)}")
 
 
@@ -65,7 +66,7 @@ def _delete_tokens(db: sqlite3.Connection, name: str, context: Context) -> None:
 def _withheld(
     db: sqlite3.Connection, name: str, prefixes: tuple[str, ...], *, inherit: bool = False
 ) -> tuple[str, ...]:
-    """Those of a reused name's prefixes that an heir can access or, unless inherited, that hold data."""
+    """Return the prefixes of a reused name that an heir can access or, unless inherited, that hold data."""
     given = policies.transferred(db, name)
     return tuple(
         each for each in prefixes if names.overlaps(each, given) or (not inherit and names.has_data(db, each))
@@ -73,6 +74,7 @@ def _withheld(
 
 
 def _reject_new(db: sqlite3.Connection, name: str, context: Context) -> Rejected | None:
+    """Return a rejection if no user of this name may be created, or None."""
     if context.counts[USERS] >= context.most[USERS]:
         return Rejected(
             "limit_reached",

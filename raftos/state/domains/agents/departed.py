@@ -36,31 +36,43 @@ _APPLIED_MS = "(SELECT time_ms FROM machine)"
 _UNCLAIMED = f"{AGENT_CREDENTIAL} AND expires_ms IS NULL AND name NOT IN (SELECT id FROM agents)"  # noqa: S608
 
 
-def _is_disposable(db: sqlite3.Connection) -> str:
-    volumes = " AND name NOT IN (SELECT node FROM volumes WHERE node IS NOT NULL)"
-    return "state = 'down' AND endpoint = '' AND NOT draining" + volumes * (
-        enabled_level(db) >= VOLUMES_SINCE
-    )
+def _disposable_condition(db: sqlite3.Connection) -> str:
+    """Return an SQL condition for the agents that are down and may leave.
+
+    A member's agent, a drained one and one with a volume may not.
+    """
+    condition = "state = 'down' AND endpoint = '' AND NOT draining"
+    if enabled_level(db) >= VOLUMES_SINCE:
+        condition += " AND name NOT IN (SELECT node FROM volumes WHERE node IS NOT NULL)"
+    return condition
 
 
 def has_left(db: sqlite3.Connection, now_ms: str = _APPLIED_MS) -> str:
-    """An SQL condition on the table `agents`. `now_ms` is an SQL expression."""
+    """Return an SQL condition on the table `agents` for those that have left.
+
+    `now_ms` is an SQL expression.
+    """
     after_ms = f"iif(instr(more, x'{_SHUT_DOWN}'), {SHUT_DOWN_LEFT_MS}, {LEFT_MS})"
-    return f"({_is_disposable(db)} AND since_ms + {after_ms} <= {now_ms})"
+    return f"({_disposable_condition(db)} AND since_ms + {after_ms} <= {now_ms})"
 
 
 def names(db: sqlite3.Connection) -> set[str]:
-    """The agents that have left."""
+    """Return the names of the agents that have left."""
     return {name for (name,) in db.execute(f"SELECT name FROM agents WHERE {has_left(db)}")}  # noqa: S608
 
 
 def _overdue(db: sqlite3.Connection, now_ms: int) -> list[tuple[str, str]]:
-    query = f"SELECT name, id FROM agents WHERE {_is_disposable(db)} AND since_ms <= ? ORDER BY name LIMIT ?"  # noqa: S608
+    """Return the names and ids of up to `MAX_DELETED` agents that have been down for 90 days."""
+    disposable = _disposable_condition(db)
+    query = f"SELECT name, id FROM agents WHERE {disposable} AND since_ms <= ? ORDER BY name LIMIT ?"  # noqa: S608
     return db.execute(query, (now_ms - KEPT_MS, MAX_DELETED)).fetchall()
 
 
 def due(db: sqlite3.Connection, now_ms: int, term: int) -> list[Command]:
-    """The leader's next command, if one is needed. This reads all agents and tokens."""
+    """Return the command that expires departed agents, or one that advances cluster time, if needed.
+
+    This reads all agents and tokens.
+    """
     unclaimed = f"SELECT 1 FROM tokens WHERE {_UNCLAIMED}"  # noqa: S608
     if enabled_level(db) >= AGENT_EXPIRY_SINCE and (_overdue(db, now_ms) or db.execute(unclaimed).fetchone()):
         return [Expire()]
@@ -79,13 +91,17 @@ def apply_expire(db: sqlite3.Connection, _command: Expire, context: Context) -> 
 
 
 def delete(db: sqlite3.Connection, name: str, context: Context) -> None:
+    """Delete an agent's record, and emit the event."""
     db.execute("DELETE FROM agents WHERE name = ?", (name,))
     context.counts[AGENTS] -= 1
     context.emit(AgentForgotten(name))
 
 
 def may_rename(db: sqlite3.Connection, name: str, context: Context) -> bool:
-    """An agent that has left may return under another name, since no list shows its old one."""
+    """Whether the agent of this name may return under another name.
+
+    An agent that has left may, since no list shows its old one.
+    """
     query = f"SELECT 1 FROM agents WHERE {has_left(db, '?')} AND name = ?"  # noqa: S608
     return context.level >= AGENT_EXPIRY_SINCE and bool(db.execute(query, (context.time_ms, name)).fetchone())
 
@@ -100,5 +116,6 @@ def claim_credentials(db: sqlite3.Connection, agent_id: str, context: Context) -
 def _set_expiry(
     db: sqlite3.Connection, condition: str, parameters: tuple[object, ...], context: Context
 ) -> None:
+    """Set the expiry of the tokens that an SQL condition selects. The first parameter is that expiry."""
     if db.execute(f"UPDATE tokens SET expires_ms = ? WHERE {condition}", parameters).rowcount:  # noqa: S608
         context.counts[CHANGES] += 1

@@ -96,6 +96,7 @@ def find_agent(db: sqlite3.Connection, name: str) -> Agent | None:
 
 
 def with_id(db: sqlite3.Connection, agent_id: str) -> Agent | None:
+    """Return the agent with this id, if any."""
     row = db.execute(_BY_ID, (agent_id,)).fetchone()
     return find_agent(db, row[0]) if row else None
 
@@ -110,20 +111,21 @@ def _agent(
     since_ms: int,
     more: bytes,
 ) -> Agent:
+    """Build an agent from the columns of its row."""
     rest = decode_details(more)
     return Agent(
-        name,
-        agent_id,
-        endpoint,
-        version,
-        state,
-        bool(draining),
-        since_ms,
-        rest.capacity,
-        rest.labels,
-        rest.level,
-        rest.address or msgspec.UNSET,
-        rest.holder,
+        name=name,
+        id=agent_id,
+        endpoint=endpoint,
+        version=version,
+        state=state,
+        draining=bool(draining),
+        since_ms=since_ms,
+        capacity=rest.capacity,
+        labels=rest.labels,
+        level=rest.level,
+        address=rest.address or msgspec.UNSET,
+        holder=rest.holder,
     )
 
 
@@ -137,6 +139,7 @@ def _missing(name: str) -> Rejected:
 
 
 def apply_lead(_db: sqlite3.Connection, command: Lead, context: Context) -> Result:
+    """Record the term of the leader that now runs the planners, unless a later term is recorded."""
     if command.term < context.counts[LEADING_TERM]:
         return Rejected(
             "conflict",
@@ -199,6 +202,7 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
 
 
 def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Result:
+    """Record that an agent went down or came back."""
     if rejected := deposed(command.term, context):
         return rejected
     agent = find_agent(db, command.name)
@@ -248,7 +252,8 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 
 def all_agents(db: sqlite3.Connection, *, only_alive: bool = False) -> list[Agent]:
     """Return all agents without paging, for a newly elected leader to load into its scheduler."""
-    return [_agent(*row) for row in db.execute(_ALL + " WHERE state = 'alive'" * only_alive)]
+    query = f"{_ALL} WHERE state = 'alive'" if only_alive else _ALL
+    return [_agent(*row) for row in db.execute(query)]
 
 
 def with_labels(db: sqlite3.Connection, where: dict[str, str]) -> Iterator[Agent]:
@@ -285,6 +290,7 @@ def name_if_alive(db: sqlite3.Connection, agent_id: str) -> str | None:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message if the tally of agents differs from the number of their rows."""
     [(count,)] = db.execute("SELECT count(*) FROM agents")
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (AGENTS,))
     if count != tallied:

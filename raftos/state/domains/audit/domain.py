@@ -65,10 +65,12 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def _hash(before: bytes, row: tuple[int | str, ...]) -> bytes:
+    """Return the hash that chains an audit entry to the hash of the previous one."""
     return hashlib.sha256(before + _encode(row)).digest()
 
 
 def apply_note(db: sqlite3.Connection, command: Note, context: Context) -> Result:
+    """Append entries to the audit log, and extend its hash chain."""
     number, before = db.execute(_LAST).fetchone() or (0, b"")
     for entry in command.entries:
         number += 1
@@ -102,6 +104,7 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each audit entry that breaks the hash chain."""
     before: bytes | None = None
     expected = 0
     for *row, found in db.execute(_ALL):

@@ -29,6 +29,10 @@ from raftos.state.tally import Tally, enabled_level
 
 
 def load(db: sqlite3.Connection) -> RotationRecord:
+    """Read the record of the cluster secret's rotations; an empty one if there is none.
+
+    Raises DamagedState.
+    """
     if enabled_level(db) < AUTHORITY_LINKS_SINCE:
         return RotationRecord()
     row = db.execute("SELECT record FROM secret_rotation").fetchone()
@@ -41,7 +45,7 @@ def load(db: sqlite3.Connection) -> RotationRecord:
 
 
 def preview(db: sqlite3.Connection, report: ReportSecrets) -> RotationRecord:
-    """The record that a report would lead to."""
+    """Return the record that a report would lead to."""
     members = [member_id for (member_id,) in db.execute("SELECT id FROM members")]
     return after_report(load(db), report, members)
 
@@ -57,6 +61,7 @@ def _write(db: sqlite3.Connection, record: RotationRecord) -> None:
 
 
 def _store(db: sqlite3.Connection, record: RotationRecord, context: Context) -> None:
+    """Write the record of rotations, and update the tallies that follow it."""
     if context.level >= RETIRED_REVISION_SINCE and record.retired != load(db).retired:
         context.counts[RETIRED_REVISION] = context.revision
     _write(db, record)
@@ -69,6 +74,7 @@ def apply_report(db: sqlite3.Connection, command: ReportSecrets, context: Contex
 
 
 def apply_link(db: sqlite3.Connection, command: AddLink, context: Context) -> Result:
+    """Link the CA of a former secret to the current one, and retire that secret."""
     record = load(db)
     old_id = command.link.old_id
     if record.is_rotating or command.link.new_id != record.current or old_id == record.current:
@@ -92,12 +98,14 @@ def apply_drop_links(db: sqlite3.Connection, _command: DropLinks, context: Conte
 
 
 def on_restore(db: sqlite3.Connection, context: Context, _wall_ms: int) -> None:
+    """Drop the pending link back to the old CA, if the backup was made during a rotation."""
     record = load(db)
     if record.pending:
         _store(db, after_restore(record), context)
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of the record of rotations."""
     record = load(db)
     if record.knows(record.retired):
         yield "a retired cluster secret is in use"

@@ -62,6 +62,7 @@ def _with_both_links(record: RotationRecord, report: ReportSecrets) -> RotationR
 
 
 def _can_start_over(record: RotationRecord, secret_ids: tuple[str, ...]) -> bool:
+    """Whether reported secrets that the record does not know may replace the current one."""
     if any(secret_id in record.retired for secret_id in secret_ids):
         return False
     # A rotation from before the upgrade may be in any round, and has clients of both CAs.
@@ -79,6 +80,7 @@ def _start_over(record: RotationRecord, secret_ids: tuple[str, ...]) -> Rotation
 
 
 def _begin(record: RotationRecord, report: ReportSecrets) -> RotationRecord:
+    """Start a rotation if the report has a secret that is neither current nor retired."""
     for secret_id in report.secret_ids:
         if secret_id != record.current and secret_id not in record.retired:
             return replace(record, incoming=secret_id, pending=report.links)
@@ -86,6 +88,7 @@ def _begin(record: RotationRecord, report: ReportSecrets) -> RotationRecord:
 
 
 def _advance(record: RotationRecord, members: Collection[str]) -> RotationRecord:
+    """Update the rotation from the members' reports, and finish, undo or abandon it when they allow."""
     old = record.current
     new = record.incoming
     reported = record.reports.values()
@@ -106,6 +109,7 @@ def _advance(record: RotationRecord, members: Collection[str]) -> RotationRecord
 
 
 def _retire(record: RotationRecord, secret_id: str, successor: str) -> RotationRecord:
+    """End the rotation: retire one secret, publish its link, and make its successor current."""
     links = (*record.links, *(link for link in record.pending if link.old_id == secret_id))
     replaced = "" if record.replaced in {secret_id, successor} else record.replaced
     retired = (*record.retired, secret_id)
@@ -113,9 +117,11 @@ def _retire(record: RotationRecord, secret_id: str, successor: str) -> RotationR
 
 
 def _end(record: RotationRecord) -> RotationRecord:
+    """Clear the fields of the rotation in progress."""
     return _without_confirmed(replace(record, incoming="", is_incoming_used=False, pending=()))
 
 
 def _without_confirmed(record: RotationRecord) -> RotationRecord:
+    """Drop the reports of the members that have only the current secret."""
     reports = {member: ids for member, ids in record.reports.items() if ids != (record.current,)}
     return replace(record, reports=reports)

@@ -69,6 +69,7 @@ class RotationRecord(msgspec.Struct, frozen=True, kw_only=True):
         return len(linked_ids) > 1 and linked_ids[-1] == self.retired[-1]
 
     def knows(self, secret_ids: tuple[str, ...]) -> bool:
+        """Whether the current or the incoming secret is among these."""
         return self.current in secret_ids or self.incoming in secret_ids
 
 

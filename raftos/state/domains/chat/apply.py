@@ -115,17 +115,19 @@ _TRIM = """
 
 
 def missing(room: str) -> Rejected:
+    """Return the rejection for a room that does not exist."""
     return Rejected("not_found", f"there is no room {shown(room)}; create it, or look at the list of rooms")
 
 
 def indexes(level: int) -> tuple[FullText, ...]:
-    """The search indexes that exist at a feature level, the current one first."""
+    """Return the search indexes that exist at a feature level, the current one first."""
     if level >= SPELLINGS_SINCE:
         return SPELLINGS, TERMS, FULL_TEXT
     return (TERMS, FULL_TEXT) if level >= SEARCH_TERMS_SINCE else (FULL_TEXT,)
 
 
 def _is_full(context: Context) -> bool:
+    """Whether the state has reached its size quota."""
     return context.counts[STATE_BYTES] >= context.most[STATE_BYTES]
 
 
@@ -155,6 +157,7 @@ def apply_create(db: sqlite3.Connection, command: Create, context: Context) -> R
 
 
 def apply_archive(db: sqlite3.Connection, command: Archive | Reopen, context: Context) -> Result:
+    """Archive or reopen a room."""
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
@@ -331,6 +334,7 @@ def _replace_text(
 
 
 def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Result:
+    """Move a reader's marker forward, or remove it."""
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
@@ -356,8 +360,11 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
         context.run(_MARK, (number, command.reader, command.sequence))
     else:
         context.run(_UNMARK, (number, command.reader))
-    rows = bool(command.sequence) - bool(read)
-    context.counts[STATE_BYTES] += rows * (ROW_BYTES + len(command.reader.encode()))
+    marker_bytes = ROW_BYTES + len(command.reader.encode())
+    if not read:
+        context.counts[STATE_BYTES] += marker_bytes
+    elif not command.sequence:
+        context.counts[STATE_BYTES] -= marker_bytes
     context.emit(MarkerMoved(command.room, command.reader, command.sequence))
     return Ok(Marked(command.room, command.reader, command.sequence))
 
@@ -396,6 +403,7 @@ class _OldMessage(NamedTuple):
 
 
 def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Result:
+    """Delete a batch of a room's oldest messages that its retention no longer covers."""
     room = db.execute(ROOM_BY_NAME, (command.room,)).fetchone()
     if room is None:
         return missing(command.room)
@@ -417,6 +425,7 @@ def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Resul
 
 
 def apply_sweep(db: sqlite3.Connection, command: Sweep, context: Context) -> Result:
+    """Delete a batch of the messages of a deleted room."""
     number = command.number
     if db.execute("SELECT 1 FROM chat_deleted WHERE number = ?", (number,)).fetchone() is None:
         return Rejected("conflict", "the room's messages are already removed")
@@ -429,6 +438,7 @@ def apply_sweep(db: sqlite3.Connection, command: Sweep, context: Context) -> Res
 
 
 def _delete_oldest(db: sqlite3.Connection, context: Context, number: int, rows: list[_OldMessage]) -> None:
+    """Delete a room's oldest messages, given as `rows`, also from the search indexes."""
     for index in indexes(context.level):
         index.remove(db, context, [row.revision for row in rows])
     context.run(_DELETE, (number, rows[-1].sequence))
@@ -436,6 +446,7 @@ def _delete_oldest(db: sqlite3.Connection, context: Context, number: int, rows: 
 
 
 def apply_index(db: sqlite3.Connection, command: Index, context: Context) -> Result:
+    """Index the next batch of messages, and empty the older search indexes that are no longer needed."""
     index, *replaced = indexes(context.level)
     reached = context.counts[index.tally]
     if command.after != reached:

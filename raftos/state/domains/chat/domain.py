@@ -127,11 +127,13 @@ _VIOLATIONS = {
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Compute how much rooms, messages and read markers count towards `state.bytes`."""
     (size_bytes,) = db.execute(_KEPT_BYTES).fetchone()
     return int(size_bytes)
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of the chat tables and their search indexes."""
     level = enabled_level(db)
     deleted = "UNION ALL SELECT number FROM chat_deleted" if level >= ROOM_CHANGES_SINCE else ""
     for message, statement in _VIOLATIONS.items():

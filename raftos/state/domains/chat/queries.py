@@ -44,6 +44,7 @@ Visible = Callable[[str], bool]
 
 
 def _at(column: str) -> str:
+    """Return SQL that formats a column of cluster times as wall-clock time, in RFC 3339."""
     return f"strftime('%Y-%m-%dT%H:%M:%fZ', ({wall_of(column)}) / 1000.0, 'unixepoch')"
 
 
@@ -106,6 +107,7 @@ def list_rooms(db: sqlite3.Connection, query: Rooms, visible: Visible | None = N
 
 
 def history(db: sqlite3.Connection, query: History) -> Messages:
+    """Return a page of a room's messages. Raises NotFound."""
     limit = query.limit if query.last is None else query.last
     before = MAX_INTEGER if query.before is None else query.before
     conditions = msgspec.structs.asdict(query) | {"before": before, "limit": limit + 1}
@@ -124,7 +126,12 @@ def history(db: sqlite3.Connection, query: History) -> Messages:
     items = [Message(**_fields(each[3:])) for each in kept]
     more = rows.fetchone() is not None
     return Messages(
-        query.room, items if query.last is None else items[::-1], more, first, last, created_revision
+        room=query.room,
+        items=items if query.last is None else items[::-1],
+        more=more,
+        first=first,
+        last=last,
+        created_revision=created_revision,
     )
 
 
@@ -135,6 +142,7 @@ def message_of(db: sqlite3.Connection, posted: Mapping[str, Any], revision: int)
 
 
 def _login_column(db: sqlite3.Connection) -> str:
+    """Return the SQL expression for a message's verified login: NULL before that column exists."""
     return "login" if enabled_level(db) >= POLICIES_SINCE else "NULL"
 
 
@@ -146,6 +154,7 @@ def _fields(columns: Sequence[Any]) -> dict[str, Any]:
 
 
 def markers(db: sqlite3.Connection, query: Markers) -> Readers:
+    """Return a room's read markers, with their counts of unread messages. Raises NotFound."""
     rows = db.execute(_MARKERS, (query.room,)).fetchall()
     if not rows:
         raise NotFound(missing(query.room).message)
@@ -155,6 +164,7 @@ def markers(db: sqlite3.Connection, query: Markers) -> Readers:
 
 
 def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None) -> FoundPage:
+    """Return a page of the messages that match a search, newest first, from the rooms that are `visible`."""
     number: int | list[int] | None = None
     if query.room is not None:
         room = db.execute(ROOM_BY_NAME, (query.room,)).fetchone()
@@ -187,7 +197,7 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
 
 
 def _deleted_rooms(db: sqlite3.Connection) -> list[int]:
-    """The numbers of deleted rooms that still have messages."""
+    """Return the numbers of deleted rooms that still have messages."""
     if enabled_level(db) < ROOM_CHANGES_SINCE:
         return []
     return [number for (number,) in db.execute("SELECT number FROM chat_deleted ORDER BY number")]
@@ -201,12 +211,14 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 
 
 def _sweeps(db: sqlite3.Connection) -> Iterator[Command]:
+    """Yield the commands that remove the remaining messages of deleted rooms."""
     for number in _deleted_rooms(db):
         (count,) = db.execute(_REMAINING, (number, MAX_STEPS * MAX_TRIM)).fetchone()
         yield from [Sweep(number)] * max(1, -(-count // MAX_TRIM))
 
 
 def _trims(db: sqlite3.Connection, now_ms: int) -> Iterator[Command]:
+    """Yield the commands that trim the rooms that have too many or too old messages."""
     for room, trimmed, through in db.execute(_FULL, (MAX_TRIMS,)):
         yield from _trims_of(room, trimmed, through)
     for room, trimmed, keep_ms in db.execute(_AGED, (now_ms, MAX_TRIMS)):
@@ -215,5 +227,6 @@ def _trims(db: sqlite3.Connection, now_ms: int) -> Iterator[Command]:
 
 
 def _trims_of(room: str, trimmed: int, through: int) -> Iterator[Command]:
+    """Yield the commands that delete a room's messages after `trimmed`, up to `through`, in batches."""
     for first in range(trimmed, through, MAX_TRIM)[:MAX_STEPS]:
         yield Trim(room, min(first + MAX_TRIM, through) + 1)

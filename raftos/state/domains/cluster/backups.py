@@ -32,6 +32,7 @@ TALLIES = {
 
 
 def backup_status(tallies: Mapping[str, int]) -> BackupStatus:
+    """Build the status of backups from the tallies."""
     return BackupStatus(
         completed_ms=tallies.get(_COMPLETED_MS) or None,
         revision=tallies.get(_REVISION) or None,
@@ -42,6 +43,7 @@ def backup_status(tallies: Mapping[str, int]) -> BackupStatus:
 
 
 def apply_record(_db: sqlite3.Connection, command: RecordBackup, context: Context) -> Result:
+    """Record a completed backup, unless one of the same or a later revision is recorded."""
     # Repeated backups of a member that is cut off must not look fresh. Recording raises the revision.
     if context.counts[_REVISION] < command.revision <= context.revision:
         context.counts[_COMPLETED_MS] = context.wall_of(context.time_ms)
@@ -50,6 +52,7 @@ def apply_record(_db: sqlite3.Connection, command: RecordBackup, context: Contex
 
 
 def apply_damage(_db: sqlite3.Connection, command: RecordBackupDamage, context: Context) -> Result:
+    """Record that damage in a backup target was found or repaired."""
     context.counts[_DAMAGE_MS] = context.wall_of(context.time_ms)
     context.counts[_DAMAGED] = int(not command.repaired)
     return Ok(backup_status(context.counts))
@@ -61,6 +64,7 @@ def apply_max_age(_db: sqlite3.Connection, command: SetBackupMaxAge, context: Co
 
 
 def show(db: sqlite3.Connection, _query: ShowBackup) -> BackupStatus:
+    """Return the status of backups, with its dates corrected if the clock was ahead then."""
     tallies = dict(db.execute("SELECT name, value FROM tallies WHERE name GLOB 'backup.*'"))
     for name in (_COMPLETED_MS, _DAMAGE_MS):
         if tallies.get(name):

@@ -73,6 +73,7 @@ def _blocking_members(db: sqlite3.Connection, command: Enable) -> list[str]:
 
 
 def show(db: sqlite3.Connection, _query: Show) -> Level:
+    """Return the enabled feature level."""
     (value,) = db.execute(_LEVEL, (CLUSTER_LEVEL,)).fetchone()
     return Level(value)
 
@@ -81,6 +82,7 @@ def show(db: sqlite3.Connection, _query: Show) -> Level:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message if this version does not support the enabled feature level."""
     if why := levels.unknown(show(db, Show()).level):
         yield why
 

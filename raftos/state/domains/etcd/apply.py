@@ -36,10 +36,10 @@ from raftos.state.domains.etcd.types import (
     LARGE_RESPONSE,
     LEASE_TAKEN,
     LEASES,
-    LEAST_TTL_S,
     MAX_BULK_DELETED,
     MAX_DELETED,
     MAX_RESPONSE_BYTES,
+    MIN_TTL_S,
     NEWEST,
     NO_KEY,
     NO_LEASE,
@@ -135,6 +135,7 @@ class _Writer:
         self.context.count_rows(max(count // per_row, min(count, max_read or 0)))
 
     def count_ranges(self, parts: Sequence[Compare | Step]) -> None:
+        """Count the keys that these comparisons or steps will read against the event loop's limit."""
         for part in parts:
             if isinstance(part, _RANGED) and part.range_end:
                 where, values = within(part.key, part.range_end)
@@ -143,6 +144,7 @@ class _Writer:
                 self.count_keys(f"etcd_rows WHERE until > :at AND until < {NEWEST}", {"at": part.revision})
 
     def current(self, key: bytes, *, with_value: bool = False) -> Pair | None:
+        """Return a key's current pair, or None if the key does not exist."""
         value = self.layout.value if with_value else "x''"
         row = self.db.execute(
             f"SELECT key, created, mod, version, {value}, lease FROM etcd_rows WHERE key = ? AND {CURRENT}",  # noqa: S608
@@ -204,7 +206,7 @@ class _Writer:
 
 
 def _max_read(part: Compare | Step) -> int | None:
-    """How many keys of its range an operation reads, if it only counts the others."""
+    """Return how many keys of its range an operation reads, if it only counts the others; else None."""
     if not isinstance(part, Find) or part.sort_target != "key":
         return None
     if part.count_only:
@@ -247,7 +249,7 @@ def _check_steps(writer: _Writer, txn: Txn, steps: Sequence[Step]) -> Rejected |
 
 
 def _response_bytes(writer: _Writer, steps: Sequence[Step]) -> int:
-    """An upper bound of the keys and values that these steps return, computed without loading them."""
+    """Return an upper bound of the keys and values that these steps return, computed without loading them."""
     size_bytes = 0
     puts = [step for step in steps if isinstance(step, Put)]
     for step in steps:
@@ -332,7 +334,7 @@ def apply_grant(db: sqlite3.Connection, command: Grant, context: Context) -> Res
                 count=context.counts[LEASES],
             ),
         )
-    ttl_s = max(command.ttl_s, LEAST_TTL_S)
+    ttl_s = max(command.ttl_s, MIN_TTL_S)
     expires_ms = context.time_ms + ttl_s * 1000
     context.run(
         "INSERT INTO etcd_leases (id, ttl_ms, expires_ms) VALUES (?, ?, ?)",
@@ -411,6 +413,7 @@ def past(db: sqlite3.Connection, layout: Layout, compacted: int, limit: int) -> 
 
 
 def apply_trim(db: sqlite3.Connection, _command: Trim, context: Context) -> Result:
+    """Delete a batch of the rows that compaction has made unreadable."""
     layout = layout_of(context.level)
     for mod, sub, size_bytes in past(db, layout, context.counts[COMPACTED], MAX_DELETED):
         if layout is not INLINE:

@@ -89,6 +89,7 @@ _VIOLATIONS = f"""
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Compute how much the etcd rows and their values count towards `state.bytes`."""
     (size_bytes,) = db.execute(
         _KEPT_BYTES.format(size=layout_of(enabled_level(db)).size), (ROW_BYTES,)
     ).fetchone()
@@ -96,6 +97,7 @@ def kept_bytes(db: sqlite3.Connection) -> int:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of the etcd tables."""
     for [message] in db.execute(_VIOLATIONS, (COMPACTED, REVISION, LEASES)):
         yield message
     if enabled_level(db) >= ETCD_VALUES_SINCE:
@@ -103,6 +105,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 
 def _stores(command: Txn) -> bool:
+    """Whether a transaction has a put in any branch."""
     return any(isinstance(step, Put) for step in command.steps)
 
 

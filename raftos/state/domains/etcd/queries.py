@@ -108,6 +108,7 @@ def _snapshot(db: sqlite3.Connection) -> Iterator[_Position]:
 
 
 def find(db: sqlite3.Connection, query: Range) -> Found:
+    """Read a range of keys as of a revision. Raises InvalidInput, TooLarge."""
     with _snapshot(db) as position:
         return _find(db, position, query, query.page_bytes or 0, MAX_RESPONSE_BYTES)[0]
 
@@ -129,7 +130,8 @@ def _find(
         for row in rows:
             if 0 < query.limit <= len(pairs) or 0 < page_bytes <= size_bytes:
                 return Found(revision, pairs, count, more=True), size_bytes
-            pairs.append(pair := pair_of(row, bare=query.keys_only))
+            pair = pair_of(row, bare=query.keys_only)
+            pairs.append(pair)
             size_bytes += PAIR_BYTES + len(pair.key) + len(pair.value)
             if size_bytes > max_bytes:
                 raise TooLarge(LARGE_RESPONSE)
@@ -185,6 +187,7 @@ class Wanted(IntEnum):
 
 
 def changes(db: sqlite3.Connection, query: Changes) -> Page:
+    """Return a page of all changes from a revision on, each with the key's previous pair."""
     return wanted_changes(db, query.since, lambda _key: Wanted.WITH_PREVIOUS, limit=query.limit)
 
 
@@ -202,7 +205,9 @@ def wanted_changes(
     Raises TooLarge if finishing a revision would exceed `max_bytes` or `max_changes`.
     """
     found: list[Change] = []
-    last = new_bytes = old_bytes = 0
+    last = 0
+    new_bytes = 0
+    old_bytes = 0
     with _snapshot(db) as (revision, compacted, layout), closing(db.execute(_CHANGES, (since,))) as rows:
         if since < compacted:
             return Page([], revision, compacted)
@@ -218,7 +223,11 @@ def wanted_changes(
             [value] = db.execute(value_of, (mod, sub)).fetchone() if version else [b""]
             row = db.execute(previous_of, (mod, key)).fetchone() if how_much is Wanted.WITH_PREVIOUS else None
             old = pair_of(row) if row else None
-            found.append(Change(Pair(key, created, mod, version, value, lease), old))
+            found.append(
+                Change(
+                    Pair(key=key, created=created, mod=mod, version=version, value=value, lease=lease), old
+                )
+            )
             new_bytes += len(key) + len(value)
             old_bytes += len(old.value) if old else 0
             if new_bytes + old_bytes > max_bytes or len(found) > max_changes:
@@ -229,6 +238,7 @@ def wanted_changes(
 
 
 def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
+    """Return a lease with its remaining TTL and its keys. A missing lease has a TTL of -1."""
     keys = []
     size_bytes = 0
     with closing(db.execute(_LEASE, (query.id, query.now_ms))) as rows:
@@ -244,7 +254,7 @@ def show_lease(db: sqlite3.Connection, query: ShowLease) -> Lease:
 
 
 def next_leased_key(db: sqlite3.Connection, lease: int, start: bytes) -> bytes | None:
-    """The first key of a lease that is not below `start`. A lease that is being revoked has none."""
+    """Return the first key of a lease that is not below `start`. A lease that is being revoked has none."""
     row = db.execute(_NEXT_LEASED, (lease, start)).fetchone()
     return row[0] if row else None
 

@@ -56,6 +56,7 @@ SEPARATE = Layout(
 
 
 def layout_of(level: int) -> Layout:
+    """Return the SQL for etcd's rows at a feature level."""
     return SEPARATE if level >= ETCD_VALUES_SINCE else INLINE
 
 
@@ -109,12 +110,14 @@ def selection(layout: Layout, find: Find | Range, revision: int, *, value: str =
 
 
 def selected_pairs(layout: Layout, find: Find | Range, revision: int) -> Selection:
+    """Build a range read, which loads no values if only keys are requested."""
     return selection(layout, find, revision, value="x''" if find.keys_only else "")
 
 
 def pair_of(row: tuple[bytes, int, int, int, bytes, int], *, bare: bool = False) -> Pair:
+    """Convert a row to a key-value pair; with `bare`, without its value."""
     key, created, mod, version, value, lease = row
-    return Pair(key, created, mod, version, b"" if bare else value, lease)
+    return Pair(key=key, created=created, mod=mod, version=version, value=b"" if bare else value, lease=lease)
 
 
 def out_of_reach(requested: int, revision: int, compacted: int) -> Rejected | None:
@@ -152,5 +155,6 @@ def choose_branches(db: sqlite3.Connection, layout: Layout, txn: Txn, place: int
 
 
 def chosen_steps(txn: Txn, taken: dict[int, bool], place: int) -> Sequence[Step]:
+    """Return the success or the failure steps of the branch at `place`, as its comparisons have decided."""
     branch = txn.branches[place]
     return branch.success if taken[place] else branch.failure

@@ -36,7 +36,7 @@ MAX_BULK_DELETED = 25_000
 """The number of keys that the larger deletes of one log entry may delete together, from level 5."""
 MAX_FOUND = 100_000
 MAX_REQUEST_BYTES = 1_572_864
-LEAST_TTL_S = 2
+MIN_TTL_S = 2
 MAX_TTL_S = 9_000_000_000
 MAX_LEASES = 100_000
 MAX_ENDING = 100
@@ -187,10 +187,11 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
         written(self, self.branches[0].failure, is_strict=is_strict)
 
 
-def _check_branch(txn: Txn, place: int, most: int) -> None:
+def _check_branch(txn: Txn, place: int, max_steps: int) -> None:
+    """Validate a branch and those nested in it, which may have `max_steps` operations together."""
     branch = txn.branches[place]
     largest = max(len(branch.compare), len(branch.success), len(branch.failure))
-    if largest > most:
+    if largest > max_steps:
         raise InvalidInput(TOO_MANY_STEPS)
     if not all(compare.key for compare in branch.compare):
         raise InvalidInput(EMPTY_KEY)
@@ -198,7 +199,7 @@ def _check_branch(txn: Txn, place: int, most: int) -> None:
         check_integers(part)
     for step in (*branch.success, *branch.failure):
         if isinstance(step, Nested):
-            _check_branch(txn, step.branch, most - largest)
+            _check_branch(txn, step.branch, max_steps - largest)
         elif not step.key:
             raise InvalidInput(EMPTY_KEY)
         elif isinstance(step, Put) and step.keep_value and step.value:

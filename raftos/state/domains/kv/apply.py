@@ -93,10 +93,12 @@ def after(prefix: str) -> str | bytes:
 
 
 def missing(key: str) -> Rejected:
+    """Return the rejection for a key that does not exist."""
     return Rejected("not_found", f"key {shown(key)} does not exist")
 
 
 def _value_of(db: sqlite3.Connection, key: str) -> bytes:
+    """Return the value of an existing key, whether it is stored inline or separately."""
     return db.execute(_ROW, (key,)).fetchone()[-1] or contents.read(db, key)
 
 
@@ -230,7 +232,7 @@ def buffer_put(rows: RowBuffer, command: Put, context: Context) -> Ok | None:
 
 
 def _sum(value: bytes, by: int) -> int | None:
-    """None unless both the value and the sum are 64-bit integers."""
+    """Add `by` to a decimal value. Return None unless both the value and the sum are 64-bit integers."""
     if (found := _INTEGER.fullmatch(value)) and LEAST_COLUMN <= (old := int(found[1])) <= MAX_COLUMN:
         return old + by if LEAST_COLUMN <= old + by <= MAX_COLUMN else None
     return None
@@ -323,6 +325,7 @@ def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
 def _apply_write(
     db: sqlite3.Connection, write: TxnPut | TxnDelete, context: Context
 ) -> TxnWritten | TxnDeleted:
+    """Apply one put or delete of a transaction."""
     if isinstance(write, TxnPut):
         return TxnWritten(write.key, _write(context, write))
     row = db.execute(_METADATA, (write.key,)).fetchone()
@@ -377,6 +380,7 @@ def apply_unlock(db: sqlite3.Connection, command: Unlock, context: Context) -> R
 
 
 def _not_held(name: str, row: tuple[int, int, int] | None) -> Rejected:
+    """Return the rejection for a lock that is free, or that is held with another token."""
     if row is None:
         return Rejected(
             "not_found",

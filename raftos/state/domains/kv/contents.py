@@ -25,11 +25,12 @@ _SIZE = "SELECT rowid, length(value) FROM kv_values WHERE key = ?"
 
 
 def are_separate(db: sqlite3.Connection) -> bool:
+    """Whether the enabled feature level stores large values in their own table."""
     return enabled_level(db) >= LARGE_VALUES_SINCE
 
 
 def read(db: sqlite3.Connection, key: str) -> bytes:
-    """The value of a key that is empty in `kv`. Call it in the transaction that read that row."""
+    """Return the value of a key that is empty in `kv`. Call it in the transaction that read that row."""
     row = are_separate(db) and db.execute("SELECT value FROM kv_values WHERE key = ?", (key,)).fetchone()
     return row[0] if row else b""
 
@@ -49,11 +50,15 @@ def replace(context: Context, key: str, value: bytes | None) -> int:
 
 
 def due(db: sqlite3.Connection) -> list[Command]:
+    """Return the command that moves more large values out of `kv`, if any are left to examine."""
     return [MoveValues()] if are_separate(db) and db.execute("SELECT 1 FROM kv_unmoved").fetchone() else []
 
 
 def apply_move(db: sqlite3.Connection, _command: MoveValues, context: Context) -> Result:
-    """Each value frees its pages before it takes new ones, so the file hardly grows."""
+    """Move the next batch of large values from `kv` to `kv_values`.
+
+    Each value frees its pages before it takes new ones, so the file hardly grows.
+    """
     rows = db.execute(
         "SELECT key, length(value) FROM kv WHERE key >= (SELECT first FROM kv_unmoved) ORDER BY key LIMIT ?",
         (STEP_KEYS,),

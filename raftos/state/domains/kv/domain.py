@@ -69,6 +69,7 @@ _KEPT_BYTES = "SELECT ifnull(sum(? + length(key) + length(value)), 0) FROM kv"
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Compute how much the keys and their values count towards `state.bytes`."""
     (size_bytes,) = db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()
     if contents.are_separate(db):
         size_bytes += db.execute("SELECT ifnull(sum(length(value)), 0) FROM kv_values").fetchone()[0]
@@ -76,6 +77,7 @@ def kept_bytes(db: sqlite3.Connection) -> int:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of the key-value tables."""
     counts = {KEYS: 0, LOCKS: 0}
     for key, size_bytes, version, revision, expires_ms in db.execute(
         "SELECT key, length(value), version, revision, expires_ms FROM kv"
@@ -100,6 +102,7 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
 
 
 def _stores(command: Put | Txn) -> bool:
+    """Whether a command writes a value."""
     return isinstance(command, Put) or any(isinstance(write, TxnPut) for write in command.writes)
 
 

@@ -20,7 +20,7 @@ from raftos.state.domains.kv.apply import NO_LOCK, after, missing
 from raftos.state.domains.kv.types import (
     LOCKED,
     MAX_EXPIRING,
-    MAX_EXPIRING_AT_ONCE,
+    MAX_EXPIRING_PER_ROUND,
     MAX_PAGE_BYTES,
     Expire,
     Get,
@@ -40,6 +40,7 @@ _EXPIRED = "SELECT key, revision FROM kv WHERE expires_ms <= ? ORDER BY expires_
 
 @cache
 def _page_statement(value: str, comparison: str, condition: str) -> str:
+    """Return the SELECT for a page of keys, with its value column, lower bound's operator and filter."""
     return f"""
         SELECT key, version, revision, {value}, {_EXPIRES} FROM kv
         WHERE key {comparison} ? AND key < ? AND {condition} ORDER BY key LIMIT ?
@@ -51,6 +52,7 @@ def _cursor_of(key: str) -> str:
 
 
 def _key_of(cursor: str, prefix: str) -> str:
+    """Decode a cursor into the last key of the previous page. Raises InvalidInput."""
     try:
         key = urlsafe_b64decode(cursor.encode("ascii")).decode()
     except ValueError as error:
@@ -63,7 +65,7 @@ def _key_of(cursor: str, prefix: str) -> str:
 
 
 @contextmanager
-def _one_view(db: sqlite3.Connection) -> Iterator[None]:
+def _read_transaction(db: sqlite3.Connection) -> Iterator[None]:
     """Let several statements see the same state."""
     if is_own := not db.in_transaction:
         db.execute("BEGIN")
@@ -75,11 +77,12 @@ def _one_view(db: sqlite3.Connection) -> Iterator[None]:
 
 
 def _row_of(db: sqlite3.Connection, key: str) -> Any:
+    """Return a key's row, with its value even if that is stored separately; None if there is none."""
     if (row := db.execute(_GET, (key,)).fetchone()) is None or row[3]:
         return row
     if db.in_transaction:
         return *row[:3], contents.read(db, key), row[4]
-    with _one_view(db):
+    with _read_transaction(db):
         return _row_of(db, key)
 
 
@@ -96,7 +99,7 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
     `prefixes` must be sorted and disjoint.
     """
     if not db.in_transaction:
-        with _one_view(db):
+        with _read_transaction(db):
             return list_keys(db, query, prefixes)
     value = "NULL" if query.keys_only else "value"
     last = "" if query.cursor is None else _key_of(query.cursor, query.prefix)
@@ -124,7 +127,10 @@ def list_keys(db: sqlite3.Connection, query: List, prefixes: Sequence[str] = ())
 def _list_folder(
     db: sqlite3.Connection, query: List, prefixes: Sequence[str], last: str, condition: str
 ) -> Page:
-    """Each key or folder after `last` takes one seek, however many keys the folders have."""
+    """Return a page of the keys and folders directly below the query's prefix.
+
+    Each key or folder after `last` takes one seek, however many keys the folders have.
+    """
     items: list[Item] = []
     folders: list[str] = []
     [(at_revision,)] = db.execute(_REVISION)
@@ -141,9 +147,11 @@ def _list_folder(
                 return Page(items, _cursor_of(last), at_revision, folders)
             [(key, version, revision, _, expires_ms)] = rows
             if slash := key.find("/", len(query.prefix)) + 1:
-                folders.append(last := key[:slash])
+                last = key[:slash]
+                folders.append(last)
             else:
-                items.append(Item(last := key, version, revision, expires_ms=expires_ms))
+                last = key
+                items.append(Item(key, version, revision, expires_ms=expires_ms))
     return Page(items, None, at_revision, folders)
 
 
@@ -161,6 +169,6 @@ def holder_of(db: sqlite3.Connection, taken: Mapping[str, Any], revision: int) -
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     """Return the commands that delete the keys whose TTL has passed, and move large values."""
-    keys = [Seen(*row) for row in db.execute(_EXPIRED, (now_ms, MAX_EXPIRING_AT_ONCE))]
+    keys = [Seen(*row) for row in db.execute(_EXPIRED, (now_ms, MAX_EXPIRING_PER_ROUND))]
     expiries = (Expire(tuple(keys[at : at + MAX_EXPIRING])) for at in range(0, len(keys), MAX_EXPIRING))
     return [*expiries, *contents.due(db)]

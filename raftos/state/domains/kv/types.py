@@ -39,7 +39,7 @@ MAX_TXN_ITEMS = 128
 MAX_TXN_BYTES = MAX_VALUE_BYTES
 MAX_EXPIRING = 250
 """The maximum number of keys in one `kv.expire`, so that its log entry stays small even with long keys."""
-MAX_EXPIRING_AT_ONCE = 10_000
+MAX_EXPIRING_PER_ROUND = 10_000
 KEYS = "kv.keys"
 """The name of the counter of keys, and of its quota."""
 MAX_KEYS = 10_000_000
@@ -103,6 +103,7 @@ def check_key(key: str) -> None:
 
 
 def _level_to_write(*keys: str) -> int:
+    """Return the feature level at which ordinary commands may write these keys."""
     return LOCK_KEYS_SINCE if any(key.startswith(LOCKED) for key in keys) else FIRST_LEVEL
 
 

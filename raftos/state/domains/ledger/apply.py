@@ -1,6 +1,7 @@
 """Applies the commands for accounts, transfers and holds.
 
-These functions raise a RaftosError to refuse, always before they write; `rejecting` makes it a result.
+These functions raise a RaftosError to reject a command, always before they write. `rejecting` turns it
+into a result.
 Signatures were verified before the log, so only their key and anchor are compared here.
 """
 
@@ -46,6 +47,7 @@ _CHOWN = "UPDATE ledger_accounts SET principal = ?, principal_number = ? WHERE n
 
 
 def caller_of(origin: OriginField) -> Origin:
+    """Return the caller of a command. Raises Denied unless it used a login's own token."""
     if origin is msgspec.UNSET or origin.delegate:
         raise Denied("a JWT or task credential cannot change the ledger; use a login's own token")
     return origin
@@ -70,10 +72,29 @@ def open_account(
         raise LimitReached(f"the quota `{ACCOUNTS}` of {context.most[ACCOUNTS]} is reached")
     block = BlockBuilder(db, context)
     name = command.name
-    account = AccountRow(name, command.unit, owner.principal, None, command.floor, command.key, contract)
+    account = AccountRow(
+        name=name,
+        unit=command.unit,
+        principal=owner.principal,
+        principal_number=None,
+        floor=command.floor,
+        key=command.key,
+        contract=contract,
+    )
     block.accounts[name] = account
     proof = f"contract:{contract}" if contract else command.key or ""
-    block.add(LedgerEntry("open", "", name, name, command.floor, command.unit, owner.principal, proof=proof))
+    block.add(
+        LedgerEntry(
+            kind="open",
+            id="",
+            debit=name,
+            credit=name,
+            amount=command.floor,
+            unit=command.unit,
+            memo=owner.principal,
+            proof=proof,
+        )
+    )
     account.anchor = block.commit().hash
     account.principal_number = principals.bind(db, owner, context).number
     db.execute(
@@ -88,14 +109,24 @@ def chown_account(db: sqlite3.Connection, command: ChownAccount, context: Contex
     block = BlockBuilder(db, context)
     owner = principals.named(db, command.principal)
     name = command.name
-    block.add(LedgerEntry("owner", "", name, name, 0, block.account(name).unit, owner.principal))
+    block.add(
+        LedgerEntry(
+            kind="owner",
+            id="",
+            debit=name,
+            credit=name,
+            amount=0,
+            unit=block.account(name).unit,
+            memo=owner.principal,
+        )
+    )
     block.commit()
     db.execute(_CHOWN, (owner.principal, principals.bind(db, owner, context).number, name))
     return Ok(records.load(db, name).shown())
 
 
 def authorized_unit(db: sqlite3.Connection, block: BlockBuilder, caller: Origin, transfer: Transfer) -> str:
-    """The unit of a transfer that the caller may make."""
+    """Check that the caller may make a transfer, and return its unit. Raises Denied, NotFound."""
     account = block.account(transfer.debit)
     signature = transfer.signature
     if account.contract:
@@ -112,7 +143,8 @@ def authorized_unit(db: sqlite3.Connection, block: BlockBuilder, caller: Origin,
     return account.unit
 
 
-def refuse_contract(block: BlockBuilder, credit: str) -> None:
+def reject_contract(block: BlockBuilder, credit: str) -> None:
+    """Raise Denied if the credited account is a contract, which only a call can pay."""
     if block.account(credit).contract:
         raise Denied(f"{credit} is a contract; pay it with `raftos ledger contract call --pay`")
 
@@ -127,7 +159,7 @@ def post_transfers(db: sqlite3.Connection, command: PostTransfers, context: Cont
     if (receipt := earlier.pop()) is not None:
         return Ok(receipt)
     for entry in entries:
-        refuse_contract(block, entry.credit)
+        reject_contract(block, entry.credit)
         block.add(entry)
     return Ok(block.commit())
 
@@ -143,7 +175,7 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
         if context.level >= ENDED_HOLDS_SINCE and expires_ms <= context.time_ms:
             return Ok(HoldReceipt(receipt.height, receipt.hash, repeated=True, ended=True))
         return Ok(receipt)
-    refuse_contract(block, entry.credit)
+    reject_contract(block, entry.credit)
     block.add(entry)
     row = (entry.debit, entry.id, entry.amount, context.time_ms + command.timeout_ms)
     db.execute("INSERT INTO ledger_holds (debit, id, amount, expires_ms) VALUES (?, ?, ?, ?)", row)
@@ -151,6 +183,7 @@ def place_hold(db: sqlite3.Connection, command: PlaceHold, context: Context) -> 
 
 
 def end_hold(db: sqlite3.Connection, command: SettleHold | ReleaseHold | ExpireHold, context: Context) -> Ok:
+    """Settle, release or expire a hold. A repeated command gets the first receipt."""
     block = BlockBuilder(db, context)
     key = (command.debit, command.id)
     found = records.entries_with_id(db, *key)
@@ -179,4 +212,5 @@ def end_hold(db: sqlite3.Connection, command: SettleHold | ReleaseHold | ExpireH
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    """Return the commands that release the holds that have timed out."""
     return [ExpireHold(*row) for row in db.execute(_DUE, (now_ms, EXPIRED_PER_ROUND))]

@@ -60,7 +60,10 @@ def block_hash(previous: str, height: int, time_ms: int, entries: Iterable[Ledge
 
 
 def signed_bytes(anchor: str, entry: LedgerEntry) -> bytes:
-    """The bytes that a wallet signs. `anchor`, the account's opening block hash, ties them to one ledger."""
+    """Return the bytes that a wallet signs.
+
+    `anchor`, the account's opening block hash, ties them to one ledger.
+    """
     fields = (
         anchor,
         entry.kind,

@@ -12,7 +12,7 @@ from raftos.state.command import Command, Ok, described
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
 from raftos.state.domains.ledger import records
-from raftos.state.domains.ledger.apply import authorized_unit, caller_of, open_account, refuse_contract
+from raftos.state.domains.ledger.apply import authorized_unit, caller_of, open_account, reject_contract
 from raftos.state.domains.ledger.blocks import LedgerEntry
 from raftos.state.domains.ledger.types import MAX_GROUP, Contract, GetContract, OpenAccount, Transfer
 from raftos.state.limits import check_count
@@ -76,6 +76,7 @@ def store_contract(db: sqlite3.Connection, command: StoreContract, context: Cont
 
 
 def record_call(db: sqlite3.Connection, command: RecordCall, context: Context) -> Ok:
+    """Write a contract call's payment, payouts and new state as one block."""
     block = records.BlockBuilder(db, context)
     call = command.call
     caller = caller_of(command.caller)
@@ -91,8 +92,10 @@ def record_call(db: sqlite3.Connection, command: RecordCall, context: Context) -
             raise Conflict("the id of the payment belongs to another call")
         block.add(payment)
     for credit, amount in command.payouts:
-        refuse_contract(block, credit)
-        block.add(LedgerEntry("payout", "", call.debit, credit, amount, call.unit))
+        reject_contract(block, credit)
+        block.add(
+            LedgerEntry(kind="payout", id="", debit=call.debit, credit=credit, amount=amount, unit=call.unit)
+        )
     db.execute("UPDATE ledger_contracts SET state = ? WHERE name = ?", (command.state, call.debit))
     context.counts[STATE_BYTES] += len(command.state.encode()) - len(contract.state.encode())
     return Ok(block.commit())

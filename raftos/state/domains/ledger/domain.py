@@ -26,10 +26,12 @@ WHERE held != (SELECT ifnull(sum(amount), 0) FROM ledger_holds WHERE debit = nam
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Compute how much the ledger's entries and contracts count towards `state.bytes`."""
     return int(db.execute(_BYTES, (ENTRY_BYTES,)).fetchone()[0])
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each unit that does not sum to 0, and each account that its entries contradict."""
     sums: Counter[str] = Counter()
     for unit, balance in db.execute("SELECT unit, balance FROM ledger_accounts"):
         sums[unit] += balance

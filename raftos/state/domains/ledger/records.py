@@ -1,4 +1,4 @@
-"""Builds a block in memory and then writes it, so that a refusal leaves nothing behind.
+"""Builds a block in memory and then writes it, so that a rejection leaves nothing behind.
 
 An entry's number is `height << 7 | position`. Each row links to the previous entry of both its accounts, so
 an account's history needs no index.
@@ -59,11 +59,12 @@ class AccountRow(msgspec.Struct, gc=False):
         return max(-MAX_INTEGER, min(MAX_INTEGER, self.balance - self.held - self.accrued - self.floor))
 
     def shown(self) -> Account:
+        """Return the account as clients see it."""
         return Account(*(getattr(self, field) for field in Account.__struct_fields__))
 
 
 def load(db: sqlite3.Connection, name: str) -> AccountRow:
-    """Raises NotFound."""
+    """Read an account's row. Raises NotFound."""
     row = db.execute("SELECT * FROM ledger_accounts WHERE name = ?", (name,)).fetchone()
     if row is None:
         raise NotFound(f"there is no account {shown(name)}; `raftos ledger account ls` lists them")
@@ -71,6 +72,7 @@ def load(db: sqlite3.Connection, name: str) -> AccountRow:
 
 
 def head(db: sqlite3.Connection) -> tuple[int, str]:
+    """Return the height and the hash of the latest block."""
     row = db.execute(_HEAD).fetchone()
     if row is None:
         return 0, GENESIS
@@ -86,7 +88,7 @@ class WrittenEntry(NamedTuple):
 
 
 def entries_with_id(db: sqlite3.Connection, debit: str, entry_id: str) -> list[WrittenEntry]:
-    """The entry with an id; for a hold, also the one that ended it."""
+    """Return the entry with an id; for a hold, also the one that ended it."""
     rows = db.execute(_BY_ID, (debit, entry_id))
     return [
         WrittenEntry(LedgerEntry(*columns), Receipt(height, digest.hex(), repeated=True))
@@ -95,7 +97,10 @@ def entries_with_id(db: sqlite3.Connection, debit: str, entry_id: str) -> list[W
 
 
 def repeated(db: sqlite3.Connection, entry: LedgerEntry) -> Receipt | None:
-    """The receipt of an entry that was written before. Raises Conflict if its id has other contents."""
+    """Return the receipt of an entry that was written before.
+
+    Raises Conflict if its id has other contents.
+    """
     found = entries_with_id(db, entry.debit, entry.id)
     if not found:
         return None
@@ -108,7 +113,7 @@ def repeated(db: sqlite3.Connection, entry: LedgerEntry) -> Receipt | None:
 
 
 class BlockBuilder:
-    """The next block. Only `commit` writes; the other methods raise a RaftosError to refuse it."""
+    """The next block. Only `commit` writes; the other methods raise a RaftosError to reject it."""
 
     def __init__(self, db: sqlite3.Connection, context: Context) -> None:
         self._db = db
@@ -120,11 +125,13 @@ class BlockBuilder:
         self._rows: list[tuple[Any, ...]] = []
 
     def account(self, name: str) -> AccountRow:
+        """Return an account as this block has changed it so far. Raises NotFound."""
         if (account := self.accounts.get(name)) is None:
             account = self.accounts[name] = load(self._db, name)
         return account
 
     def add(self, entry: LedgerEntry) -> None:
+        """Validate an entry, add it to the block, and update its accounts in memory."""
         debit = self.account(entry.debit)
         credit = self.account(entry.credit)
         amount = entry.amount
@@ -151,6 +158,7 @@ class BlockBuilder:
         debit.last = credit.last = number
 
     def commit(self) -> Receipt:
+        """Write the block and the changed accounts, and return its receipt."""
         context = self._context
         time_ms = context.wall_of(context.time_ms)
         digest = block_hash(self._previous, self._height, time_ms, self._entries)
@@ -165,6 +173,6 @@ class BlockBuilder:
 
 
 def owned_by(db: sqlite3.Connection, principal: str) -> list[tuple[str, int]]:
-    """The names of the accounts of every holder of a principal's name, each with that holder's number."""
+    """Return the account names of every holder of a principal's name, each with that holder's number."""
     owned = "SELECT name, principal_number FROM ledger_accounts WHERE principal = ? ORDER BY name"
     return db.execute(owned, (principal,)).fetchall()

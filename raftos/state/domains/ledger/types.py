@@ -88,7 +88,15 @@ class Transfer(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True
         kind = "hold" if timeout_ms else "transfer"
         proof = self.signature.value if self.signature else ""
         return LedgerEntry(
-            kind, self.id, self.debit, self.credit, self.amount, unit, self.memo, timeout_ms, proof
+            kind=kind,
+            id=self.id,
+            debit=self.debit,
+            credit=self.credit,
+            amount=self.amount,
+            unit=unit,
+            memo=self.memo,
+            timeout_ms=timeout_ms,
+            proof=proof,
         )
 
 

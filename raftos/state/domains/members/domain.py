@@ -101,6 +101,7 @@ def _check_admission(db: sqlite3.Connection, member_id: str, name: str) -> Rejec
 
 
 def apply_announce(db: sqlite3.Connection, command: Announce, context: Context) -> Result:
+    """Record the name and addresses of a joining member."""
     if rejected := _check_admission(db, command.id, command.name):
         return rejected
     known = db.execute(_VERSION, (command.id,)).fetchone()
@@ -113,6 +114,7 @@ def apply_announce(db: sqlite3.Connection, command: Announce, context: Context) 
 def apply_register(
     db: sqlite3.Connection, command: Register, context: Context, *, enables_level: bool = True
 ) -> Result:
+    """Record a started member as alive. The first one sets a new cluster's feature level."""
     if rejected := _check_admission(db, command.id, command.name):
         return rejected
     if command.level < context.counts[CLUSTER_LEVEL]:
@@ -134,6 +136,7 @@ def apply_register(
 
 
 def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Result:
+    """Record that a member went down or came back."""
     known = db.execute(_STATE, (command.id,)).fetchone()
     if known is None:
         return Rejected("not_found", f"no member has the id {command.id!r}")
@@ -146,6 +149,7 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
 
 
 def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> Result:
+    """Move a member's record to the table of removed members."""
     removed = db.execute(_ONE_REMOVED, (command.id,)).fetchone()
     if removed is not None:
         return Ok(RemovedMember(*removed))
@@ -192,6 +196,7 @@ def list_removed(db: sqlite3.Connection, _query: ListRemoved) -> RemovedMembers:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of current and removed members."""
     for row in db.execute(_ALL):
         member = Member(*row)
         if member.state not in {"joining", "alive", "down"}:
@@ -200,7 +205,12 @@ def check(db: sqlite3.Connection) -> Iterator[str]:
             yield f"{member.id!r} was removed, but is still listed as a member"
         try:
             Register(
-                member.id, member.name, member.endpoint, member.peer_address, member.version, member.level
+                id=member.id,
+                name=member.name,
+                endpoint=member.endpoint,
+                peer_address=member.peer_address,
+                version=member.version,
+                level=member.level,
             ).validate()
         except InvalidInput as error:
             yield f"{member.id!r}: {error.message}"

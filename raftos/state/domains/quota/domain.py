@@ -51,6 +51,7 @@ def list_quotas(db: sqlite3.Connection, _query: List) -> Quotas:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each quota with a negative usage or an invalid limit."""
     for name, value, most in _all(db, LEVEL):
         if value < 0:
             yield f"the tally {name} is negative: {value}"

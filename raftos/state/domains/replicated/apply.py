@@ -132,6 +132,7 @@ def apply_create(db: sqlite3.Connection, command: CreateInstance, context: Conte
 
 
 def apply_append(db: sqlite3.Connection, command: AppendRecord, context: Context) -> Result:
+    """Append a record to an instance's log. An upgrade also begins the next version."""
     name = command.name
     query = _TAIL if context.level >= INSTANCE_HISTORY_SINCE else _TAIL_WITHOUT_HISTORY
     row = db.execute(query, (name,)).fetchone()
@@ -175,11 +176,22 @@ def apply_append(db: sqlite3.Connection, command: AppendRecord, context: Context
             log_bytes=tail.log_bytes + size_bytes,
             stored_bytes=tail.stored_bytes + size_bytes,
         )
-    context.emit(RecordAppended(name, instance.epoch, number, context.time_ms, version, layout), command.data)
+    context.emit(
+        RecordAppended(
+            name=name,
+            epoch=instance.epoch,
+            number=number,
+            cluster_time_ms=context.time_ms,
+            version=version,
+            layout=layout,
+        ),
+        command.data,
+    )
     return Ok(AppendedRecord(instance, context.time_ms))
 
 
 def apply_store_snapshot(db: sqlite3.Connection, command: StoreSnapshotPart, context: Context) -> Result:
+    """Store the next part of a snapshot. The last part completes it."""
     name = command.name
     instance = _instance(db, name, context)
     if command.epoch != instance.epoch or command.number > instance.last:
@@ -210,6 +222,7 @@ def apply_store_snapshot(db: sqlite3.Connection, command: StoreSnapshotPart, con
 
 
 def apply_trim(db: sqlite3.Connection, command: TrimInstance, context: Context) -> Result:
+    """Delete a batch of the records that a snapshot has superseded, and old or abandoned snapshots."""
     name = command.name
     instance = _instance(db, name, context)
     context.expect_rows(_bytes_with_history(instance) // DELETED_BYTES_PER_ROW)
@@ -233,6 +246,7 @@ def apply_trim(db: sqlite3.Connection, command: TrimInstance, context: Context) 
 
 
 def apply_rewind(db: sqlite3.Connection, command: RewindInstance, context: Context) -> Result:
+    """Delete an instance's snapshots after a record and, unless they are kept, the later records."""
     name = command.name
     instance = _instance(db, name, context)
     if (command.epoch, command.last) != (instance.epoch, instance.last):
@@ -290,6 +304,7 @@ def _with_new_bounds(db: sqlite3.Connection, name: str, first: int, context: Con
 
 
 def _set_last(db: sqlite3.Connection, name: str, last: int, version: int, layout: str, total: int) -> None:
+    """Make an earlier record the last one of an instance."""
     db.execute(
         "UPDATE replicated_instances SET last = ?, version = ?, layout = ?, total_bytes = ? WHERE name = ?",
         (last, version, layout, total, name),

@@ -22,6 +22,7 @@ RETURNING length(parts)
 
 
 def read(db: sqlite3.Connection, name: str, version: int) -> StoredChecksum | None:
+    """Return the stored checksum of one version of an instance, or None."""
     query = "SELECT is_enforced, value, parts FROM replicated_checksums WHERE name = ? AND version = ?"
     row = db.execute(query, (name, version)).fetchone()
     if row is None:
@@ -31,6 +32,7 @@ def read(db: sqlite3.Connection, name: str, version: int) -> StoredChecksum | No
 
 
 def store(db: sqlite3.Connection, name: str, stored: StoredChecksum, context: Context) -> None:
+    """Store the checksum of a version, and count its size."""
     parts = msgspec.msgpack.encode(stored.checksum.parts)
     db.execute(
         "INSERT INTO replicated_checksums (name, version, is_enforced, value, parts) VALUES (?, ?, ?, ?, ?)",
@@ -45,6 +47,7 @@ def delete_unused(db: sqlite3.Connection, name: str, context: Context) -> None:
 
 
 def apply_adopt(db: sqlite3.Connection, command: AdoptChecksum, context: Context) -> Result:
+    """Give an instance's current version a checksum that is not enforced, unless it has one."""
     instance = instance_of(db, command.name, context.counts)
     if (instance.epoch, instance.version) != (command.epoch, command.version):
         raise Conflict(f"{shown(command.name)} was upgraded, rewound or restored meanwhile")

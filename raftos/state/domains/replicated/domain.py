@@ -54,6 +54,7 @@ UNION SELECT name FROM replicated_snapshots s WHERE parts != (
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[TrimInstance]:
+    """Return the commands that trim the instances with superseded records, or with too much history."""
     before_ms = now_ms - KEEP_MS
     query = "SELECT name FROM replicated_instances WHERE trim_ms <= ? ORDER BY trim_ms LIMIT ?"
     names = [name for (name,) in db.execute(query, (before_ms, TRIMS_PER_ROUND))]
@@ -63,6 +64,7 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[TrimInstance]:
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Compute how much the instances count towards `state.bytes`, which excludes their history."""
     [(size_bytes,)] = db.execute(_KEPT_BYTES, (ROW_BYTES,))
     if enabled_level(db) >= INSTANCE_HISTORY_SINCE:
         [(checksum_bytes,)] = db.execute(_CHECKSUM_BYTES, (ROW_BYTES,))
@@ -72,6 +74,7 @@ def kept_bytes(db: sqlite3.Connection) -> int:
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each instance that is missing a record or a part of a snapshot."""
     for (name,) in db.execute(_WITH_GAPS):
         yield f"the replicated instance {shown(name)} is missing a record or a part of a snapshot"
 

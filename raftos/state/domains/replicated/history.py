@@ -129,5 +129,6 @@ def recount(db: sqlite3.Connection, name: str, context: Context) -> None:
 
 
 def _older_snapshots(db: sqlite3.Connection, name: str, first: int) -> list[OlderSnapshot]:
+    """Return the snapshots in an instance's history, the oldest first."""
     rows = db.execute(_OLDER_SNAPSHOTS, {"name": name, "first": first, "row_bytes": row_bytes(name)})
     return [OlderSnapshot(*row) for row in rows]

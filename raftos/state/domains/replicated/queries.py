@@ -55,10 +55,11 @@ SELECT number, version, layout, parts, data FROM replicated_parts JOIN (
 
 
 def read_records(db: sqlite3.Connection, query: ReadRecords) -> LogRecords:
+    """Return an instance with a page of its records, and the checksums of the versions that they begin."""
     records = []
     new_checksums = []
     size_bytes = 0
-    with _one_state(db):
+    with _read_transaction(db):
         tallies = _read_tallies(db)
         instance = instance_of(db, query.name, tallies)
         after = max(query.after, instance.first)
@@ -80,7 +81,7 @@ def read_records(db: sqlite3.Connection, query: ReadRecords) -> LogRecords:
 
 
 def read_snapshot_part(db: sqlite3.Connection, query: ReadSnapshotPart) -> SnapshotPart:
-    with _one_state(db):
+    with _read_transaction(db):
         tallies = _read_tallies(db)
         instance = instance_of(db, query.name, tallies)
         row = db.execute(_SNAPSHOT_PART, (query.name, query.at_most, query.part)).fetchone()
@@ -93,7 +94,7 @@ def read_snapshot_part(db: sqlite3.Connection, query: ReadSnapshotPart) -> Snaps
 
 
 def list_snapshots(db: sqlite3.Connection, query: ListSnapshots) -> StoredSnapshots:
-    with _one_state(db):
+    with _read_transaction(db):
         tallies = _read_tallies(db)
         instance = instance_of(db, query.name, tallies)
         rows = db.execute(_SNAPSHOTS, (tallies[CLOCK_AHEAD], query.name, MAX_ROWS))
@@ -114,7 +115,7 @@ def list_instances(
 
 
 def data_of(db: sqlite3.Connection, event: Mapping[str, Any], revision: int) -> bytes | None:
-    """The data of an event's record, unless that was trimmed or its number may have been reused."""
+    """Return the data of an event's record, unless that was trimmed or its number may have been reused."""
     row = db.execute(
         "SELECT data FROM replicated_records JOIN replicated_instances USING (name) "
         "WHERE name = ? AND number = ? AND epoch < ?",
@@ -131,7 +132,7 @@ def _read_tallies(db: sqlite3.Connection) -> dict[str, int]:
 
 
 @contextmanager
-def _one_state(db: sqlite3.Connection) -> Iterator[None]:
+def _read_transaction(db: sqlite3.Connection) -> Iterator[None]:
     """Let several statements read the same state, also on the reader thread."""
     if db.in_transaction:
         yield

@@ -43,12 +43,13 @@ _ROTATED = Rejected("conflict", "the store key was rotated during this request; 
 
 
 def current_key(db: sqlite3.Connection) -> str | None:
+    """Return the id of the newest store key, or None."""
     row = db.execute("SELECT id FROM secret_keys ORDER BY revision DESC LIMIT 1").fetchone()
     return row[0] if row else None
 
 
 def wrapped_keys(db: sqlite3.Connection) -> dict[str, dict[str, bytes]]:
-    """The current and the used store keys, by their id and the fingerprint of a cluster secret."""
+    """Return the current and the used store keys, by their id and the fingerprint of a cluster secret."""
     found: dict[str, dict[str, bytes]] = {}
     for key_id, fingerprint, wrapped in db.execute(
         "SELECT id, fingerprint, wrapped FROM secret_keys "
@@ -60,7 +61,7 @@ def wrapped_keys(db: sqlite3.Connection) -> dict[str, dict[str, bytes]]:
 
 
 def wrapped_output_keys(db: sqlite3.Connection) -> dict[str, dict[str, bytes]]:
-    """The former keys of task output, by their id and the fingerprint of the key that wraps them."""
+    """Return the former keys of task output, by their id and the fingerprint of the key that wraps them."""
     found: dict[str, dict[str, bytes]] = {}
     if enabled_level(db) >= SECRET_ROTATION_SINCE:
         for key_id, fingerprint, wrapped in db.execute("SELECT id, fingerprint, wrapped FROM output_keys"):
@@ -69,7 +70,7 @@ def wrapped_output_keys(db: sqlite3.Connection) -> dict[str, dict[str, bytes]]:
 
 
 def stored(db: sqlite3.Connection, name: str) -> Store:
-    """Raises NotFound."""
+    """Return a secret's ciphertext, with its key id and nonce. Raises NotFound."""
     row = db.execute("SELECT key_id, nonce, ciphertext FROM secrets WHERE name = ?", (name,)).fetchone()
     if row is None:
         raise NotFound(f"there is no secret {shown(name)}; create it with `raftos secret set`")
@@ -77,19 +78,22 @@ def stored(db: sqlite3.Connection, name: str) -> Store:
 
 
 def metadata(db: sqlite3.Connection, name: str) -> Secret:
-    """A secret's version and the time of its last write; both are 0 if it does not exist."""
+    """Return a secret's version and the time of its last write; both are 0 if it does not exist."""
     version, updated_ms, _ = db.execute(_METADATA, (name,)).fetchone() or (0, 0, 0)
     return Secret(name, version, updated_ms)
 
 
 def outdated(db: sqlite3.Connection, limit: int) -> list[Store]:
-    """Secrets that are encrypted under a former store key."""
+    """Return up to `limit` secrets that are encrypted under a former store key."""
     query = "SELECT name, key_id, nonce, ciphertext FROM secrets WHERE key_id < :id OR key_id > :id LIMIT :n"
     return [Store(*row) for row in db.execute(query, {"id": current_key(db), "n": limit})]
 
 
 def list_secrets(db: sqlite3.Connection, query: List, prefixes: Sequence[str] | None = None) -> Secrets:
-    """`prefixes`, sorted and disjoint, replace that of the query."""
+    """Return a page of the secrets' names and versions.
+
+    `prefixes`, sorted and disjoint, replace that of the query.
+    """
     items: list[Secret] = []
     for prefix in [query.prefix] if prefixes is None else prefixes:
         rows = db.execute(
@@ -102,6 +106,7 @@ def list_secrets(db: sqlite3.Connection, query: List, prefixes: Sequence[str] | 
 
 
 def _key_revision(db: sqlite3.Connection, key_id: str) -> int | None:
+    """Return the revision at which a store key was added; None if there is no such key."""
     row = db.execute("SELECT revision FROM secret_keys WHERE id = ? LIMIT 1", (key_id,)).fetchone()
     return row[0] if row else None
 
@@ -195,11 +200,13 @@ def apply_drop_output_key(db: sqlite3.Connection, command: DropOutputKey, _conte
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Compute how much the secrets count towards `state.bytes`."""
     query = "SELECT total(? + length(CAST(name AS BLOB)) + length(ciphertext)) FROM secrets"
     return int(db.execute(query, (ROW_BYTES,)).fetchone()[0])
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each secret whose store key is missing."""
     for (name,) in db.execute("SELECT name FROM secrets WHERE key_id NOT IN (SELECT id FROM secret_keys)"):
         yield f"the secret {shown(name)} has no store key"
 

@@ -28,7 +28,7 @@ KeyId = Annotated[str, described("The id of a store key.")]
 
 
 def check_secret(name: str, value: bytes = b"") -> None:
-    """Raises InvalidInput, TooLarge."""
+    """Validate a secret's name and the size of its value. Raises InvalidInput, TooLarge."""
     check_name("secret's name", name, MAX_NAME_BYTES)
     if "=" in name:  # Not quoted: what follows may be the value.
         raise InvalidInput("a secret's name cannot contain `=`; give the value separately")
