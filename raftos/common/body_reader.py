@@ -33,17 +33,17 @@ class Inflow(asyncio.BufferedProtocol):
         self._overflow: memoryview | None = None
         self._full: asyncio.Future[None] | None = None
 
-    async def fill(self, buffer: memoryview, patience_s: float = PATIENCE_S) -> int:
+    async def fill(self, buffer: memoryview, idle_timeout_s: float = PATIENCE_S) -> int:
         """Read until the buffer is full or the body ends, and return the byte count.
 
-        Raises ConnectionResetError if the peer disconnects or sends nothing for `patience_s`.
+        Raises ConnectionResetError if the peer disconnects or sends nothing for `idle_timeout_s`.
         """
         count = min(len(buffer), self.left_bytes)
         got = min(len(self._first), count)
         buffer[:got] = self._first[:got]
         self._first = self._first[got:]
         if got < count:
-            await self._read(buffer[:count], got, patience_s)
+            await self._read(buffer[:count], got, idle_timeout_s)
         self.left_bytes -= count
         return count
 
@@ -72,7 +72,7 @@ class Inflow(asyncio.BufferedProtocol):
             self.left_bytes -= self._at
             return self._at
 
-    async def _read(self, target: memoryview, at: int, patience_s: float) -> None:
+    async def _read(self, target: memoryview, at: int, idle_timeout_s: float) -> None:
         self._target = target
         self._at = at
         transport = self._transport
@@ -86,9 +86,9 @@ class Inflow(asyncio.BufferedProtocol):
             while not self._full.done():
                 if seen == self._at:
                     transport.abort()
-                    raise ConnectionResetError(f"no data received for {patience_s:g} s")
+                    raise ConnectionResetError(f"no data received for {idle_timeout_s:g} s")
                 seen = self._at
-                await asyncio.wait([self._full], timeout=patience_s)
+                await asyncio.wait([self._full], timeout=idle_timeout_s)
             self._full.result()
         finally:
             if self._full.done():

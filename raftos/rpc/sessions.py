@@ -11,7 +11,7 @@ import msgspec
 
 from raftos.errors import Conflict, Denied, LimitReached, NotFound, Unavailable
 from raftos.rpc.base import Verb
-from raftos.rpc.machines import PATIENCE_S, After, Execution, Relayable, Wait, Written
+from raftos.rpc.machines import ATTEMPT_TIMEOUT_S, After, Execution, Relayable, Wait, Written
 from raftos.state.command import described
 from raftos.state.domains.sessions import SessionId
 
@@ -76,18 +76,24 @@ class StreamInfo(msgspec.Struct, frozen=True):
 
 _ERRORS = (Denied, NotFound, Conflict, LimitReached, Unavailable)
 CONNECT = Verb(
-    name="sessions.connect", request=ConnectStream, answer=StreamInfo, raises=_ERRORS, patience_s=PATIENCE_S
+    name="sessions.connect",
+    request=ConnectStream,
+    answer=StreamInfo,
+    raises=_ERRORS,
+    patience_s=ATTEMPT_TIMEOUT_S,
 )
-READ = Verb(name="sessions.read", request=ReadStream, answer=Execution, raises=_ERRORS, patience_s=PATIENCE_S)
+READ = Verb(
+    name="sessions.read", request=ReadStream, answer=Execution, raises=_ERRORS, patience_s=ATTEMPT_TIMEOUT_S
+)
 WRITE = Verb(
-    name="sessions.write", request=WriteStream, answer=Written, raises=_ERRORS, patience_s=PATIENCE_S
+    name="sessions.write", request=WriteStream, answer=Written, raises=_ERRORS, patience_s=ATTEMPT_TIMEOUT_S
 )
 DISCONNECT = Verb(
     name="sessions.disconnect",
     request=DisconnectStream,
     answer=StreamInfo,
     raises=_ERRORS,
-    patience_s=PATIENCE_S,
+    patience_s=ATTEMPT_TIMEOUT_S,
 )
 
 VERBS = (CONNECT, READ, WRITE, DISCONNECT)
