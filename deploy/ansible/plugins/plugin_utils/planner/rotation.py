@@ -6,7 +6,7 @@ from .survey import Survey
 from .types import CONTROLLER, Plan, Saved
 
 CONFIRMATION = "`-e raftos_retire_old_secret=true`"
-ROTATION_GUIDE = "docs/operations/access-control.md#rotate-the-cluster-secret"
+ROTATION_GUIDE = "docs/operations/secret-rotation.md"
 MIN_LEVEL = 10
 """Below it, clients cannot follow a rotation."""
 
