@@ -35,6 +35,7 @@ class Accounts(msgspec.Struct, frozen=True):
     """System accounts by raftos user name."""
 
     def choose(self, origin: Origin | None, shared_user: str | None) -> Account:
+        """Return the system account for a task from `origin`, or `shared_user` if it gets none of its own."""
         if origin is None or origin.number is None:
             return Account(shared_user)
         kind, _, name = origin.principal.partition(":")
@@ -51,13 +52,13 @@ class Accounts(msgspec.Struct, frozen=True):
 
 
 def default_uid_base(task_user: str | None) -> int:
-    """The `task_uid_base` of a new node: 0 if it has a `task_user`, or cannot use the uids."""
+    """Return the `task_uid_base` of a new node: 0 if it has a `task_user`, or cannot use the uids."""
     has_task_user = task_user or "task_user" in read_overrides()
     return DEFAULT_UID_BASE if not has_task_user and can_switch_to(DEFAULT_UID_BASE, UID_RANGE) else 0
 
 
 def can_switch_to(uid: int, count: int = 1) -> bool:
-    """Whether this process may use these ids. A user namespace usually maps only 65,536."""
+    """Return whether this process may use these ids. A user namespace usually maps only 65,536."""
     if os.geteuid() != 0:
         return False
     for name in ("uid_map", "gid_map"):

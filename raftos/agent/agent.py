@@ -73,7 +73,7 @@ class Agent:
         kind: str = "cgroup",
         rotation_steps: Sequence[Callable[[], Awaitable[None]]] = (),
     ) -> None:
-        """`rotation_steps` run when the members' cluster secrets have changed."""
+        """Create the agent's parts. `rotation_steps` run when the members' cluster secrets have changed."""
         self._settings = settings
         self._gpus = GpuSampler()
         volumes = settings.volumes or folder / "volumes"
@@ -135,11 +135,11 @@ class Agent:
     def _instance_monitor(self) -> InstanceMonitor:
         return InstanceMonitor(
             self.supervisor,
-            lambda: self.heartbeats.address,
-            self._due.set,
-            self._certificates,
-            self._preparations,
-            lambda run: self._attempts.may_be_paused(run, boot_s()),
+            address=lambda: self.heartbeats.address,
+            on_change=self._due.set,
+            certificates=self._certificates,
+            preparations=self._preparations,
+            is_paused=lambda run: self._attempts.may_be_paused(run, boot_s()),
         )
 
     @property
@@ -153,7 +153,7 @@ class Agent:
         return self._attempts.running
 
     def holds(self, run: str) -> bool:
-        """Whether the attempt is assigned to this node and has not ended."""
+        """Return whether the attempt is assigned to this node and has not ended."""
         return self._attempts.holds(run)
 
     @property
@@ -177,7 +177,7 @@ class Agent:
 
     async def run(self) -> None:
         """Run the agent until cancelled. Commands then keep running until their leases expire."""
-        supervisor = asyncio.create_task(self.supervisor.run(), name="keeping")
+        supervisor = asyncio.create_task(self.supervisor.run(), name="supervisor")
         try:
             self.locks.acquire()
             # Adopt or end the attempts of the previous daemon before sending the first heartbeat.
@@ -232,6 +232,7 @@ class Agent:
         self._due.set()
 
     def _recover_directories(self, *, is_idle: bool) -> None:
+        """Adopt the directories of running tasks, and delete those that the previous daemon left."""
         self._job_directories.recover()
         remove_leftovers(self._settings.work, self._attempts.is_running)
         if self._settings.jobs and is_idle:
@@ -240,6 +241,7 @@ class Agent:
             self._job_directories.reserve_root(self.output_names.cluster_id)
 
     def _lock_job_root(self) -> None:
+        """Lock the root of the job directories, so that systemd-tmpfiles does not clean it."""
         root = str(self._job_directories.root(self.output_names.cluster_id))
         with suppress(OSError):  # It does not exist.
             if is_own_folder(root) and self.locks.add(root):
@@ -248,6 +250,7 @@ class Agent:
     # Starting and stopping task attempts: the `Executor` protocol, which `Attempts` calls.
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None:
+        """Build an attempt's order and send it to the supervisor, after any preparation that it needs."""
         spec = assigned.spec
         scratch = f"{self._settings.work}/{run}"
         allocation = msgspec.structs.replace(
@@ -280,6 +283,7 @@ class Agent:
             self.supervisor.start(order)
 
     async def _in_job_directory(self, order: Order) -> Order:
+        """Move an order to the path that all attempts of its job share, if that path can be claimed."""
         directory = await self._job_directories.claim(self.output_names.cluster_id, order.run)
         if directory is None:
             return order
@@ -295,11 +299,13 @@ class Agent:
         self.supervisor.stop(run, grace_s)
 
     def forget(self, run: str) -> None:
+        """Drop an ended attempt from the supervisor's record."""
         self.supervisor.forget(run)
 
     # Handling the supervisor's reports that a command has started or ended.
 
     def _on_event(self, event: Running | Ended) -> None:
+        """Start or stop monitoring an attempt when the supervisor reports its start or its end."""
         # The supervisor also reports leftover `raftos exec` commands, which are not tasks.
         if event.run.startswith(EXEC_PREFIX):
             self.supervisor.forget(event.run)
@@ -342,6 +348,7 @@ class Agent:
         return self.output_store.page(self.output_names.of(run), after, max_bytes)[0]
 
     def _release_end(self, run: str) -> None:
+        """Let the next heartbeat report an end that was waiting for the upload of its output."""
         if run in self._attempts.withheld:
             self._attempts.withheld.remove(run)
             self._due.set()

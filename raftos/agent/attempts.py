@@ -79,12 +79,15 @@ class Allocation(msgspec.Struct, frozen=True, omit_defaults=True):
         return paths | {each.directory + suffix for each in self.service.volumes for suffix in suffixes}
 
     def grace_for(self, *, cancelled: bool) -> float:
-        """An attempt that the node no longer owns is killed, unless a volume keeps its successor waiting."""
+        """Return the time from the stop signal to SIGKILL, in seconds.
+
+        An attempt that the node no longer owns gets none, unless a volume keeps its successor waiting.
+        """
         return self.grace_s if cancelled or self.volumes else 0.0
 
 
 class Executor(Protocol):
-    """Starts and stops attempts on the node. The `cover` method extends their leases."""
+    """Starts and stops attempts on the node, and extends their leases."""
 
     def start(self, run: str, assigned: Assigned, allocation: Allocation, until_s: float) -> None: ...
 
@@ -116,11 +119,12 @@ class Held(msgspec.Struct):
 
 
 def run_of(task: str, attempt: int) -> str:
-    """The name of an attempt in paths and cgroups, such as `812.17-1`."""
+    """Return the name of an attempt in paths and cgroups, such as `812.17-1`."""
     return f"{task}-{attempt}"
 
 
 def attempt_of(run: str) -> Attempt:
+    """Parse the name of an attempt, such as `812.17-1`. The inverse of `run_of`."""
     task, _, attempt = run.rpartition("-")
     return Attempt(task, int(attempt))
 
@@ -169,6 +173,7 @@ class Attempts:
         return {run: held.taken.grace_s for run, held in self._held.items() if held.state == "running"}
 
     def grace_of(self, run: str) -> float:
+        """Return an attempt's stop timeout in seconds, or the default for an unknown attempt."""
         return self._held[run].taken.grace_s if run in self._held else GRACE_S
 
     def is_running(self, run: str) -> bool:
@@ -176,10 +181,11 @@ class Attempts:
         return held is not None and held.state in {"running", "dropped"}
 
     def holds(self, run: str) -> bool:
-        """Whether the attempt is assigned to this node and has not ended."""
+        """Return whether the attempt is assigned to this node and has not ended."""
         return run in self._held and self._held[run].state != "ended"
 
     def may_be_paused(self, run: str, now_s: float) -> bool:
+        """Return whether the supervisor may have frozen the attempt because its lease was not renewed."""
         return (held := self._held.get(run)) is not None and held.taken.pauses and now_s >= held.pause_s
 
     # Building heartbeats.
@@ -271,6 +277,7 @@ class Attempts:
         self._return_overdue(now_s)
 
     def _accept(self, assigned: Assigned, now_s: float) -> None:
+        """Queue a newly assigned attempt, unless this agent already holds it."""
         run = run_of(assigned.task, assigned.attempt)
         spec = assigned.spec
         if run not in self._held and assigned.granted and spec.ports:
@@ -295,6 +302,7 @@ class Attempts:
             )
 
     def _stop(self, stop: Stop) -> None:
+        """Carry out the leader's request to stop an attempt, according to the attempt's state."""
         attempt = Attempt(stop.task, stop.attempt)
         run = run_of(attempt.task, attempt.attempt)
         held = self._held.get(run)
@@ -313,6 +321,7 @@ class Attempts:
             self._forget(run)
 
     def _renew_leases(self, runs: set[str], sent_s: float, lease_s: float) -> None:
+        """Extend the leases of these attempts, counted from when the heartbeat was sent."""
         leases = {}
         for run in runs & self._held.keys():
             held = self._held[run]
@@ -356,6 +365,7 @@ class Attempts:
                 held.end = Ended(held.attempt.task, held.attempt.attempt, started=False)
 
     def _free_gpus(self, count: int) -> tuple[int, ...]:
+        """Return the indexes of up to `count` GPUs that no attempt uses."""
         if not count:
             return ()
         used = {gpu for held in self._held.values() for gpu in held.taken.gpus if held.state != "ended"}
@@ -383,9 +393,11 @@ class Attempts:
 
 
 def _fits(free: Mapping[str, int], needs: Mapping[str, int]) -> bool:
+    """Return whether the free capacity covers `needs`."""
     return all(free.get(name, 0) >= amount for name, amount in needs.items())
 
 
 def _take(free: dict[str, int], needs: Mapping[str, int]) -> None:
+    """Subtract `needs` from the free capacity."""
     for name, amount in needs.items():
         free[name] = free.get(name, 0) - amount

@@ -40,6 +40,7 @@ class CacheCleaner:
         self._reported: set[Path] = set()
 
     def watch(self, run: str, account: Account | None) -> None:
+        """Record that an attempt uses this account, so that its home is not removed."""
         if account and account.uid:
             self._running[run] = account.uid
             self._recent.add(account.uid)
@@ -48,6 +49,7 @@ class CacheCleaner:
         self._running.pop(run, None)
 
     async def run(self) -> None:
+        """Evict old entries from each account's job cache, and remove the unused homes."""
         for account in await asyncio.to_thread(self._accounts):
             try:
                 await self._evict(account)
@@ -59,6 +61,7 @@ class CacheCleaner:
         self._recent = set(self._running.values())
 
     def _accounts(self) -> list[User]:
+        """Return the system users under which this node's tasks may have run."""
         accounts = self._settings.accounts
         found = []
         for name in {self._settings.user, *accounts.existing.values()}:
@@ -72,6 +75,7 @@ class CacheCleaner:
         return found
 
     async def _evict(self, account: User) -> None:
+        """Run the launcher's cache eviction as the account's user, if the cache has entries."""
         root = cache_root(self._settings.task_env.get("XDG_CACHE_HOME"), Path(account.home))
         jobs = self._settings.jobs
         if jobs is None or not await asyncio.to_thread(_has_entries, root, account.uid):
@@ -101,6 +105,7 @@ class CacheCleaner:
 
 
 def _has_entries(root: Path, uid: int) -> bool:
+    """Return whether the cache at `root` belongs to `uid` and has anything to evict."""
     with suppress(OSError):
         patterns = ("jobs/*", "files/*", DOWNLOADS, "*.old")
         return root.stat().st_uid == uid and any(any(root.glob(each)) for each in patterns)

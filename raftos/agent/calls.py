@@ -30,11 +30,11 @@ class CallHandler:
         self._in_flight: dict[str, asyncio.Task[None]] = {}
         self._members: dict[str, Core] = {}
 
-    def take(self, errands: Iterable[AgentCall]) -> None:
+    def take(self, calls: Iterable[AgentCall]) -> None:
         """Start the calls that are not already in progress."""
-        for call in errands:
+        for call in calls:
             if call.id not in self._in_flight:
-                task = asyncio.create_task(self._handle(call), name="errand")
+                task = asyncio.create_task(self._handle(call), name="agent call")
                 self._in_flight[call.id] = task
                 task.add_done_callback(lambda _, done=call.id: self._in_flight.pop(done))  # type: ignore[misc]
 
@@ -45,6 +45,7 @@ class CallHandler:
             await core.close()
 
     async def _handle(self, call: AgentCall) -> None:
+        """Run one call, and send its result or error to the member that made it."""
         try:
             outcome = Return(call.id, await self._dispatch(call))
         except RaftosError as error:
@@ -57,6 +58,7 @@ class CallHandler:
             )
 
     async def _dispatch(self, call: AgentCall) -> bytes:
+        """Decode a call's request, run its handler, and return the encoded response."""
         served = self._served.get(call.verb)
         if served is None:
             raise InvalidInput("this node does not support the request; upgrade it")
@@ -68,6 +70,7 @@ class CallHandler:
         return msgspec.msgpack.encode(response)
 
     def _member(self, url: str) -> Core:
+        """Return the cached RPC client of the member at `url`."""
         if url not in self._members:
             target = msgspec.structs.replace(self._access, endpoints=(url,))
             self._members[url] = Core(target, timeout_s=CALL_TIMEOUT_S, attempt_timeout_s=CALL_TIMEOUT_S)

@@ -17,7 +17,7 @@ from raftos.state.domains.tasks import CORE
 
 
 def capacity(more: Mapping[str, int], process: Path = Path("/proc/self")) -> dict[str, int]:
-    """The node's `cpu` in millicores and `memory` in bytes. `more` adds to or overrides them."""
+    """Return the node's `cpu` in millicores and `memory` in bytes. `more` adds to or overrides them."""
     detected = {
         "cpu": min([len(os.sched_getaffinity(0)) * CORE, *_cpu_limits(process)]),
         "memory": min([psutil.virtual_memory().total, *_memory_limits(process)]),

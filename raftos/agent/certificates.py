@@ -54,20 +54,22 @@ class InstanceCertificates:
         self._renewing = asyncio.Lock()
 
     def folder(self, run: str) -> Path:
+        """Return the directory with an attempt's certificate files."""
         return self._work / (run + TLS_SUFFIX)
 
     def identity_of(self, run: str) -> TlsIdentity:
-        """Raises OSError."""
+        """Read an attempt's current key and certificate. Raises OSError."""
         return msgspec.json.decode((self.folder(run) / OWN_FILE).read_bytes(), type=TlsIdentity)
 
     def watch(self, event: Running, options: TlsOptions) -> None:
+        """Start renewing the certificate of a running instance."""
         self._running[event.run] = event.pid, options
 
     def forget(self, run: str) -> None:
         self._running.pop(run, None)
 
     async def keep_renewing(self) -> None:
-        """Run until cancelled."""
+        """Renew the instances' certificates periodically, until cancelled."""
         while True:
             try:
                 await self.renew_all()
@@ -76,7 +78,10 @@ class InstanceCertificates:
             await asyncio.sleep(identity.REFRESH_S)
 
     async def renew_all(self) -> None:
-        """Renew those that are due, or whose roots have changed. Raises the last RaftosError or OSError."""
+        """Renew the certificates that are due, or whose roots have changed.
+
+        Raises the last RaftosError or OSError.
+        """
         failure = None
         async with self._renewing:
             for run in list(self._running):
@@ -88,11 +93,13 @@ class InstanceCertificates:
             raise failure
 
     async def _request(self, run: str, current: TlsIdentity | None) -> TlsIdentity:
+        """Have the cluster sign a certificate for an instance; return `current` if it needs no renewal."""
         return await identity.renewed(
             current, lambda key: self._sign(SignInstance(int(attempt_of(run).task), key))
         )
 
     async def _first_identity(self, run: str) -> TlsIdentity:
+        """Request an instance's first certificate, retrying for up to `ISSUE_S`."""
         deadline = time.monotonic() + ISSUE_S
         while time.monotonic() < deadline:
             with suppress(NotFound, Unavailable):  # The member may not have applied the launch yet.
@@ -112,6 +119,7 @@ class InstanceCertificates:
             raise CannotPrepare(f"cannot provide its certificate: {error}") from error
 
     def _create(self, order: Order, issued: TlsIdentity, cancelled: threading.Event) -> None:
+        """Create an instance's certificate directory, and write its key and certificate there."""
         folder = self.folder(order.run)
         make_scratch(str(folder), user(None))
         try:
@@ -126,6 +134,7 @@ class InstanceCertificates:
                 shutil.rmtree(folder, ignore_errors=True)
 
     async def _renew(self, run: str) -> None:
+        """Renew one instance's certificate if it is due, and send the instance its reload signal."""
         current = self.identity_of(run)
         issued = await self._request(run, current)
         if issued is current or run not in self._running:
@@ -140,13 +149,14 @@ class InstanceCertificates:
 
 
 def _install(folder: Path, issued: TlsIdentity) -> None:
+    """Write the CA roots, the certificate and the daemon's copy of the identity into `folder`."""
     replace_file(folder / identity.ROOTS_FILE, issued.roots.encode(), 0o444)
     replace_file(folder / identity.CERTIFICATE_FILE, issued.certificate.encode(), 0o444)
     replace_file(folder / OWN_FILE, msgspec.json.encode(issued), 0o400)
 
 
 def replace_file(file: Path, content: bytes, mode: int, uid: int = -1) -> None:
-    """Atomic, but not synced: no instance survives a reboot."""
+    """Replace a file atomically. It is not synced, because no instance survives a reboot."""
     staged = file.with_name(".new")
     staged.unlink(missing_ok=True)
     staged.touch(0o600)

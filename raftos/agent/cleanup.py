@@ -23,6 +23,7 @@ _log = structlog.get_logger(__name__)
 
 
 def remove_finished(work: Path, runs: Iterable[str]) -> None:
+    """Remove the scratch, temporary, certificate and token directories of these attempts."""
     for run in runs:
         for left in (f"{work}/{run}{suffix}" for suffix in (*_SUFFIXES, "")):
             if os.access(left, os.F_OK):

@@ -93,7 +93,10 @@ class ContainerEngine:
         )
 
     async def _pull(self, name: str) -> None:
-        """Record only the tags that the pull added, because the others may be a user's."""
+        """Pull an image, and record it for later eviction.
+
+        Only the tags that the pull added are recorded, because the others may be a user's.
+        """
         before = await self._call(
             "images", "--all", "--no-trunc", "--format={{.ID}}={{.Repository}}:{{.Tag}}"
         )
@@ -106,6 +109,7 @@ class ContainerEngine:
             record.write_text("\n".join(tags.union(record.read_text().split() if record.exists() else ())))
 
     def _note_use(self, image_id: str) -> None:
+        """Set an image's time of last use to now, which postpones its eviction."""
         with suppress(OSError):  # The image is the user's own.
             os.utime(self._records / image_id)
 
@@ -124,6 +128,7 @@ class ContainerEngine:
             _log.warning("cannot remove unused images", reason=getattr(error, "stderr", str(error)))
 
     async def _evict(self, image_id: str) -> None:
+        """Delete an image's record, and the image too unless a user has tagged it."""
         self._note_use(image_id)  # If podman fails, the next round continues with the other images.
         record = self._records / image_id
         found = await self._inspect(image_id)
@@ -132,6 +137,7 @@ class ContainerEngine:
         record.unlink()
 
     async def _inspect(self, name: str) -> _Inspected | None:
+        """Return podman's description of an image; None if it is missing or podman fails."""
         with suppress(OSError, subprocess.SubprocessError, msgspec.DecodeError, IndexError):
             return msgspec.json.decode(
                 await self._call("image", "inspect", "--", name), type=list[_Inspected]
@@ -139,7 +145,7 @@ class ContainerEngine:
         return None
 
     def wrap(self, order: Order, image: str, mounts: Sequence[Mount]) -> Order:
-        """The order that runs this one in a container."""
+        """Return the order that runs this one in a container."""
         variables = {**order.environment, "RAFTOS_RESULT": f"{order.scratch}/{RESULT}"}
         # Values stay off the command line. Those that do not fit a line of an env file are inherited.
         inherited = {
@@ -157,11 +163,14 @@ class ContainerEngine:
             "oom-score-adj": oom_score(),
         }
         # `Z` relabels a directory for this container; SELinux would otherwise deny access to it.
+        volumes = [
+            f"--volume={each.source}:{each.target}:{'ro,Z' if each.is_read_only else 'Z'}" for each in mounts
+        ]
         argv = [
             self._podman, "run", "--rm", "--quiet", f"--name={self._prefix}{order.run}", "--network=host",
             "--cgroup-manager=cgroupfs", "--cgroups=no-conmon", "--log-driver=none", "--http-proxy=false",
             "--no-healthcheck", "--env-file=/dev/stdin", f"--volume={order.scratch}:{order.scratch}:Z",
-            *(f"--volume={each.source}:{each.target}:{'ro,' * each.is_read_only}Z" for each in mounts),
+            *volumes,
             *(f"--env={name}" for name in inherited),
             *(f"--{name}={value}" for name, value in optional.items() if value),
             "--", image, *order.argv,

@@ -33,7 +33,7 @@ def environment(
     address: str = "",
     endpoints: Sequence[str] = (),
 ) -> dict[str, str]:
-    """The variables by which a task knows itself; docs/configuration.md lists them."""
+    """Return the variables that describe a task to its program; docs/configuration.md lists them."""
     _, _, number = assigned.task.partition(".")
     own = {
         "RAFTOS_TASK_ID": assigned.task,

@@ -35,7 +35,7 @@ DRAIN_S = 1.0
 """How long output is read after a command exits, if another process holds the pipe open."""
 
 
-class Session(Stream):
+class ExecStream(Stream):
     """One `exec` command, from its start to the last page of its output."""
 
     def __init__(self, connection: socket.socket) -> None:
@@ -84,6 +84,7 @@ class Session(Stream):
         super().close()
 
     async def _follow(self, run: str, stdout: int, stderr: int) -> None:
+        """Copy the command's stdout and stderr until it has ended and its output is drained."""
         copies = {
             asyncio.create_task(self._copy(stdout, "stdout")),
             asyncio.create_task(self._copy(stderr, "stderr")),
@@ -100,9 +101,10 @@ class Session(Stream):
             for copy in copies:
                 copy.cancel()
             self._drained = True
-            self._tell()
+            self._wake_waiters()
 
     async def _wait_for_end(self, run: str) -> End:
+        """Read the supervisor's events until this command has ended, and return its end."""
         received = b""
         while piece := await asyncio.get_running_loop().sock_recv(self._connection, READ_BYTES):
             *lines, received = (received + piece).split(b"\n")
@@ -121,7 +123,7 @@ class ExecCommands:
     def __init__(self, supervisor: SupervisorClient, user: str | None) -> None:
         self._supervisor = supervisor
         self._user = user
-        self._open: dict[str, Session] = {}
+        self._open: dict[str, ExecStream] = {}
         self._idle_timers: dict[str, asyncio.TimerHandle] = {}
 
     async def start(self, wanted: Execute) -> str:
@@ -148,7 +150,7 @@ class ExecCommands:
             folder=wanted.cwd,
         )
         try:
-            session = self._open[name] = Session(connect(self._supervisor.folder))
+            session = self._open[name] = ExecStream(connect(self._supervisor.folder))
             self._supervisor.set_exec_count(len(self._open))
             self._reset_idle_timer(name)
             await session.begin(order)
@@ -179,7 +181,8 @@ class ExecCommands:
         if name := next((name for name, session in self._open.items() if session.is_delivered), None):
             self._close(name)
 
-    def _session(self, name: str) -> Session:
+    def _session(self, name: str) -> ExecStream:
+        """Return an open command, and restart its idle timer. Raises NotFound."""
         if name not in self._open:
             raise NotFound(
                 "there is no such command; a command is stopped if its output is not read for 30 s"
@@ -194,6 +197,7 @@ class ExecCommands:
         self._idle_timers[name] = asyncio.get_running_loop().call_later(UNREAD_S, self._close, name)
 
     def _close(self, name: str) -> None:
+        """Stop a command, and discard its stream and its idle timer."""
         if (session := self._open.pop(name, None)) is not None:
             session.close()
             self._supervisor.set_exec_count(len(self._open))

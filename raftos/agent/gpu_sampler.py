@@ -46,11 +46,13 @@ class GpuSampler:
             await asyncio.sleep(INTERVAL_S)
 
     async def _query(self, program: str) -> str:
+        """Run `nvidia-smi`, and return one CSV line of load figures per GPU."""
         argv = [program, f"--query-gpu=uuid,{','.join(_FIELDS)}", "--format=csv,noheader,nounits"]
         return await programs.run(argv, TIMEOUT_S)
 
 
 def parse(output: str) -> tuple[GpuLoad, ...]:
+    """Parse the CSV output of `nvidia-smi` into one load sample per GPU."""
     rows = (line.split(",") for line in output.splitlines())
     return tuple(
         GpuLoad(uuid[:64], *map(_number, values, _FIELDS.values()))
@@ -60,6 +62,7 @@ def parse(output: str) -> tuple[GpuLoad, ...]:
 
 
 def _number(text: str, factor: float) -> float | None:
+    """Parse a figure of `nvidia-smi` and scale it by `factor`; None if it is unavailable."""
     try:
         value = float(text) * factor
     except ValueError:  # `[N/A]`, `[Not Supported]`

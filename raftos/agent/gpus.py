@@ -24,7 +24,10 @@ _log = structlog.get_logger(__name__)
 
 
 def detect_gpus(devices: Path = Path("/dev")) -> tuple[str, ...]:
-    """One name per GPU: its UUID, or its index where that is unambiguous, as some programs expect numbers."""
+    """Return one name for each GPU of this node.
+
+    The name is its UUID, or its index where that is unambiguous, as some programs expect numbers.
+    """
     uuids = _query_uuids()  # This comes first, because nvidia-smi creates missing device files if it may.
     minors = sorted(int(found[1]) for file in devices.iterdir() if (found := _DEVICE.fullmatch(file.name)))
     needs_uuids = uuids and minors != list(range(len(uuids)))
@@ -33,7 +36,7 @@ def detect_gpus(devices: Path = Path("/dev")) -> tuple[str, ...]:
 
 
 def _visible(names: tuple[str, ...], uuids: tuple[str, ...], listed: str) -> tuple[str, ...]:
-    """The GPUs that the daemon's own variable lists. As in CUDA, an invalid entry ends the list."""
+    """Return the GPUs that the daemon's own variable lists. As in CUDA, an invalid entry ends the list."""
     if listed == "all":  # A common mix-up with NVIDIA_VISIBLE_DEVICES, which must not hide the GPUs.
         return names
     by_index = {str(index): name for index, name in enumerate(names)}
@@ -48,6 +51,7 @@ def _visible(names: tuple[str, ...], uuids: tuple[str, ...], listed: str) -> tup
 
 
 def check_declared(gpus: tuple[str, ...], declared: int) -> None:
+    """Log a warning if the settings declare more GPUs than were found."""
     if declared > len(gpus):
         _log.warning(
             "the setting `resources` has more GPUs than were found, so some tasks get none of their own",
@@ -57,11 +61,15 @@ def check_declared(gpus: tuple[str, ...], declared: int) -> None:
 
 
 def inherited_variables(gpus: tuple[str, ...]) -> dict[str, str]:
-    """A node without GPUs to hand out passes its own list on, so that hidden GPUs stay hidden."""
+    """Return the daemon's `CUDA_VISIBLE_DEVICES` for the tasks of a node without GPUs to allocate.
+
+    Hidden GPUs then stay hidden.
+    """
     return {VISIBLE: os.environ[VISIBLE]} if not gpus and VISIBLE in os.environ else {}
 
 
 def _query_uuids() -> tuple[str, ...]:
+    """Return the UUIDs of the GPUs from `nvidia-smi`; empty if it is missing or fails."""
     if (program := shutil.which("nvidia-smi")) is None:
         return ()
     try:

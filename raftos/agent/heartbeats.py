@@ -195,12 +195,14 @@ class Heartbeats:
             await asyncio.sleep(DRAIN_POLL_S)
 
     async def follow_address(self) -> float:
+        """Look up this node's address for tasks, and return the seconds until the next lookup."""
         found = await asyncio.to_thread(find_address, self._settings.advertised, self.endpoints)
         self.address = found or self.address
         self._looked_up.set()
         return ADDRESS_REFRESH_S if found else REFUSED_S
 
     async def renew_overdue_leases(self) -> None:
+        """Send urgent heartbeats whenever the renewal of leases is overdue, until cancelled."""
         async with asyncio.TaskGroup() as urgent:
             while True:
                 left_s = self._renewed_s + URGENT_SHARE * self._lease_ms / 1000 - boot_s()
@@ -263,6 +265,7 @@ class Heartbeats:
     def _apply_response(
         self, heartbeat: Heartbeat, sent_s: float, response: agents.HeartbeatResponse
     ) -> None:
+        """Apply a heartbeat's response to the attempts, the volumes and the registration."""
         self._introduce = response.introduce
         self._cluster_level = response.level
         if response.is_copy and not self._is_copy:
@@ -279,6 +282,7 @@ class Heartbeats:
     def _usable_part(
         self, heartbeat: Heartbeat, response: agents.HeartbeatResponse
     ) -> agents.HeartbeatResponse:
+        """Return the response without the parts that this agent must not act on yet."""
         is_anonymous = heartbeat.holder != self._settings.holder and not heartbeat.held
         if is_anonymous and response.level >= AGENT_HOLDERS_SINCE:  # A copy may have got the same response.
             return agents.HeartbeatResponse(
@@ -289,6 +293,7 @@ class Heartbeats:
         return response
 
     def _delay_after(self, heartbeat: Heartbeat, response: agents.HeartbeatResponse) -> float:
+        """Return the seconds to wait after this response before the next heartbeat."""
         is_repeated = response.stop == self._stopping
         self._stopping = response.stop
         if response.is_copy and heartbeat.holder and not heartbeat.is_copy:
@@ -303,6 +308,7 @@ class Heartbeats:
         )
 
     def _on_error(self, error: RaftosError) -> None:
+        """Handle a failed heartbeat, and stop instances and sessions if the token stays rejected."""
         # Rediscover the feature level: the cluster may have been restored on an older version.
         if isinstance(error, InvalidInput):
             self._cluster_level = 0
@@ -361,7 +367,7 @@ class Heartbeats:
         return msgspec.structs.replace(about, labels=labels, level=level, address=address)
 
     def _has_unreported(self, heartbeat: Heartbeat) -> bool:
-        """Whether the agent has task starts or ends that this heartbeat did not report."""
+        """Return whether the agent has task starts or ends that this heartbeat did not report."""
         _, starts, ends = self._report()
         return any(each not in heartbeat.starts for each in starts) or any(
             each not in heartbeat.ends for each in ends

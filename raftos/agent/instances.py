@@ -19,7 +19,7 @@ import psutil
 
 from raftos.agent.attempts import Allocation, attempt_of
 from raftos.agent.certificates import InstanceCertificates
-from raftos.agent.exec import EXEC_PREFIX, Session
+from raftos.agent.exec import EXEC_PREFIX, ExecStream
 from raftos.agent.preparations import Preparations
 from raftos.agent.supervisor.run import Order
 from raftos.agent.supervisor_client import SupervisorClient, connect
@@ -59,6 +59,7 @@ class InstanceMonitor:
         self._cpu: dict[str, int] = {}
 
     def watch(self, run: str, taken: Allocation) -> None:
+        """Start the health checks of an attempt, if it is a service instance."""
         if taken.service is not None and run not in self.monitors:
             check = taken.service.check
             self._allocations[run] = taken
@@ -72,6 +73,7 @@ class InstanceMonitor:
             )
 
     def forget(self, run: str) -> None:
+        """Stop the health checks of an attempt."""
         if (monitor := self.monitors.pop(run, None)) is not None:
             monitor.close()
             del self._allocations[run]
@@ -81,6 +83,7 @@ class InstanceMonitor:
             self.forget(run)
 
     def reports(self) -> tuple[InstanceReport, ...]:
+        """Return the health and CPU use of this node's instances, for the next heartbeat."""
         held_back = [each.run for each in self._preparations.orders if each.note.get("service")]
         reports = [
             InstanceReport(attempt_of(run).task, healthy=False, is_preparing=True) for run in held_back
@@ -94,13 +97,22 @@ class InstanceMonitor:
                 running_ms = round(1000 * (time.monotonic() - monitor.began_s))
                 reports.append(
                     InstanceReport(
-                        task, monitor.healthy, monitor.detail, self._cpu.get(run), False, running_ms, image
+                        task,
+                        healthy=monitor.healthy,
+                        detail=monitor.detail,
+                        cpu=self._cpu.get(run),
+                        is_preparing=False,
+                        running_ms=running_ms,
+                        image=image,
                     )
                 )
         return tuple(reports)
 
     async def sample_cpu(self) -> None:
-        """Sample until cancelled. An instance counts once it has been healthy: start-up work is not load."""
+        """Sample the instances' CPU use until cancelled.
+
+        An instance counts once it has been healthy: start-up work is not load.
+        """
         before: dict[str, int] = {}
         before_s = time.monotonic()
         while True:
@@ -123,6 +135,7 @@ class InstanceMonitor:
             before_s = before_s + elapsed_s
 
     async def _check(self, run: str, check: HealthCheck, taken: Allocation, prober: Prober) -> str:
+        """Run one health check of an instance. Return why it failed, or an empty string."""
         if check.kind == "command":
             return await self._run_command(run, check, taken)
         endpoint = _local(self._address()), next(iter(taken.ports.values()), 0)
@@ -133,6 +146,7 @@ class InstanceMonitor:
         return await prober(*endpoint)
 
     async def _run_command(self, run: str, check: HealthCheck, taken: Allocation) -> str:
+        """Run a command health check as the instance's user. Return why it failed, or an empty string."""
         assert taken.account is not None
         variables = {port_variable(name): str(port) for name, port in taken.ports.items()}
         if taken.ports:
@@ -146,7 +160,7 @@ class InstanceMonitor:
             folder=taken.folder,
             **taken.account._asdict(),
         )
-        with closing(Session(connect(self._supervisor.folder))) as session:
+        with closing(ExecStream(connect(self._supervisor.folder))) as session:
             await session.begin(order)
             position = 0
             while not (
@@ -163,7 +177,7 @@ async def _program_start(taken: Allocation) -> None:
 
 
 def _local(address: str) -> str:
-    """The node's address if an interface has it, which behind NAT none does; else loopback."""
+    """Return the node's address if an interface has it, which behind NAT none does; else loopback."""
     with (
         suppress(OSError),
         socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as test,
@@ -174,7 +188,7 @@ def _local(address: str) -> str:
 
 
 def cpu_ms(pids: dict[int, str]) -> dict[str, int]:
-    """The CPU time of each run's processes and of their children that have exited."""
+    """Return the CPU time of each run's processes and of their children that have exited."""
     totals: Counter[str] = Counter()
     for pid, run in pids.items():
         with suppress(psutil.Error):

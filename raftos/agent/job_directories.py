@@ -56,11 +56,12 @@ class JobDirectories:
         self._lock = threading.Lock()
 
     def root(self, cluster_id: str) -> Path:
+        """Return the directory that holds the job directories of a cluster."""
         return self._parent / (ROOT_PREFIX + sha256(cluster_id.encode()).hexdigest()[:12])
 
     def reserve_root(self, cluster_id: str) -> None:
         """Create the root before a task can take its name. A job's claim reports a failure."""
-        with suppress(OSError), self._fit_root(self.root(cluster_id)):
+        with suppress(OSError), self._prepared_root(self.root(cluster_id)):
             pass
 
     async def claim(self, cluster_id: str, run: str) -> Path | None:
@@ -105,8 +106,11 @@ class JobDirectories:
             self.release([run for run in list(self._claimed) if not self._is_running(run)])
 
     def _claim(self, run: str, directory: Path) -> None:
-        """Raises FileExistsError if another attempt holds the path, and OSError if the root is unfit."""
-        with self._lock, self._fit_root(directory.parent) as root:
+        """Create the link that reserves `directory` for an attempt.
+
+        Raises FileExistsError if another attempt holds the path, and OSError if the root is unusable.
+        """
+        with self._lock, self._prepared_root(directory.parent) as root:
             if os.path.lexists(root / directory.name):
                 raise FileExistsError("an earlier attempt holds it")
             if self._is_running(run):  # Otherwise it was cancelled meanwhile, and no release would follow.
@@ -114,7 +118,7 @@ class JobDirectories:
                 self._claimed[run] = directory
 
     @contextmanager
-    def _fit_root(self, root: Path) -> Iterator[Path]:
+    def _prepared_root(self, root: Path) -> Iterator[Path]:
         """Create a root if needed, and open it if it is private and has this node's key. Raises OSError."""
         if self._work.is_mount():  # The parent's filesystem may be smaller, or unencrypted.
             raise OSError(f"jobs stay on the filesystem at {self._work}; mount it at its parent instead")

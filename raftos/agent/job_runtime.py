@@ -41,6 +41,7 @@ class JobRuntime:
         self._cli = self._find("raftos", "--version")
 
     def labels(self) -> dict[str, str]:
+        """Return the node labels that say which kinds of job this node can run."""
         problem = f"no: {self._user or 'the task user'} cannot run any python3 of version 3.11 or later"
         return {
             layout.LAUNCHER_LABEL: "yes" if self._python else problem,
@@ -53,7 +54,7 @@ class JobRuntime:
         }
 
     def prepare(self, argv: list[str]) -> tuple[list[str], dict[str, str]]:
-        """The command and default variables of a task; only those of a job change."""
+        """Return the command and default variables of a task; only those of a job change."""
         if argv[0] != layout.PROGRAM or self._python is None:
             return argv, {}
         try:
@@ -83,10 +84,12 @@ class JobRuntime:
                     archive.unlink()
 
     def _find(self, name: str, *probe: str) -> str | None:
+        """Return the path of the first program of this name that the task user can run, if any."""
         candidates = (f"{each}/{name}" for each in self._directories if each.startswith("/"))
         return next((each for each in candidates if self._can_run(each, probe)), None)
 
     def _can_run(self, program: str, arguments: Sequence[str]) -> bool:
+        """Return whether the task user can run a program with these arguments."""
         if not os.access(program, os.X_OK):
             return False
         if self._user is None:
@@ -101,6 +104,7 @@ class JobRuntime:
         return False
 
     def _write_archive(self) -> None:
+        """Write the launcher's modules into a zip archive that tasks can read, unless it is up to date."""
         if self._is_current and self._archive.exists() and is_own_folder(str(self._archive.parent)):
             return
         import py_compile

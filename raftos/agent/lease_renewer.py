@@ -49,7 +49,7 @@ from raftos.rpc.agents import URGENT_SYNC, Heartbeat, HeartbeatResponse
 MAX_DAEMON_DOWN_S = 10.0
 """How long leases are renewed after the daemon disconnects, in seconds."""
 HEARTBEAT_INTERVAL_S = 0.5
-ANSWER_S = 3.5
+RPC_TIMEOUT_S = 3.5
 KEEP_ALIVE_S = 20.0
 ENDPOINTS_FILE = "endpoints.json"
 """In the supervisor's directory: the current members, which may have changed since the renewer started."""
@@ -66,7 +66,7 @@ class RenewerConfig(msgspec.Struct, frozen=True):
 
 
 def save_endpoints(folder: Path, endpoints: Sequence[str]) -> bool:
-    """Returns whether they are saved. Blocks."""
+    """Store the members' endpoints for the renewer, and return whether that succeeded. Blocks."""
     with suppress(OSError):
         write_json(folder / ENDPOINTS_FILE, endpoints)
         return True
@@ -97,7 +97,8 @@ class LeaseRenewer:
         self._writer.write(b'{"do":"stand_in"}\n')
         listening = asyncio.create_task(self._listen())
         listening.add_done_callback(lambda _: self._updated.set())
-        core = Core(access := self._access(), timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S)
+        access = self._access()
+        core = Core(access, timeout_s=RPC_TIMEOUT_S, attempt_timeout_s=RPC_TIMEOUT_S)
         requests: set[asyncio.Task[None]] = set()
         try:
             while not listening.done():
@@ -108,7 +109,7 @@ class LeaseRenewer:
                 current = self._access()
                 if (current.token, current.authority) != (access.token, access.authority):
                     await core.close()
-                    core = Core(current, timeout_s=ANSWER_S, attempt_timeout_s=ANSWER_S)
+                    core = Core(current, timeout_s=RPC_TIMEOUT_S, attempt_timeout_s=RPC_TIMEOUT_S)
                 elif current != access:
                     core.open_pool().set_members(current.endpoints)
                 access = current
@@ -125,6 +126,7 @@ class LeaseRenewer:
             await core.close()
 
     def _access(self) -> Target:
+        """Return how to reach the cluster, with the endpoints and CAs that the daemon saved last."""
         access = self._config.access
         saved = []
         with suppress(OSError, *UNDECODABLE):
@@ -137,6 +139,7 @@ class LeaseRenewer:
         return msgspec.structs.replace(access, endpoints=tuple(dict.fromkeys((*saved, *access.endpoints))))
 
     async def _listen(self) -> None:
+        """Track the running attempts and the daemon's status from the supervisor's events."""
         while line := await self._reader.readline():
             event = decode_event(line)
             if isinstance(event, Running) and not event.run.startswith(EXEC_PREFIX):
@@ -152,6 +155,7 @@ class LeaseRenewer:
                 self._updated.set()
 
     async def _renew(self, core: Core) -> None:
+        """Send one heartbeat for the running attempts, and pass its response to the supervisor."""
         sync = Heartbeat(
             agent=self._config.agent, held=tuple(map(attempt_of, self._runs)), holder=self._holder
         )
@@ -165,6 +169,7 @@ class LeaseRenewer:
     def _forward_to_supervisor(
         self, response: HeartbeatResponse, sent_s: float, runs: dict[str, Allocation]
     ) -> None:
+        """Send the supervisor the lease extensions and stop requests of a heartbeat's response."""
         stopped = {run_of(each.task, each.attempt): each.cancelled for each in response.stop}
         leases = {
             run: sent_s + max(response.lease_ms / 1000, allocation.lease_s)
@@ -180,6 +185,7 @@ class LeaseRenewer:
 
 
 async def _keep_alive(core: Core) -> None:
+    """Send a cheap request, so that a connection to the cluster stays open."""
     with suppress(RaftosError):
         await core.find_majority()
 

@@ -40,7 +40,7 @@ def is_job(spec: Spec) -> bool:
 
 
 def can_resume(assigned: Assigned) -> bool:
-    """Whether it is a job whose next attempt gets its checkpoint."""
+    """Return whether it is a job whose next attempt gets its checkpoint."""
     return is_job(assigned.spec) and not (assigned.spec.image or assigned.service)
 
 
@@ -69,7 +69,7 @@ class OrderBuilder:
     def build(
         self, run: str, assigned: Assigned, taken: Allocation, variables: dict[str, str], until_s: float
     ) -> Order:
-        """The order for a command on the host. For a container, `prepare` completes it."""
+        """Return the order for a command on the host. For a container, `prepare` completes it."""
         settings = self._settings
         spec = assigned.spec
         needs = taken.needs
@@ -104,6 +104,7 @@ class OrderBuilder:
         return self._with_launcher(order) if spec.image is None and is_job(spec) else order
 
     def _with_launcher(self, order: Order) -> Order:
+        """Change a job's order to run the launcher, with the variables that say how to stop it."""
         argv, defaults = self._settings.jobs.prepare(order.argv) if self._settings.jobs else (order.argv, {})
         stop = {layout.STOP_VARIABLE: f"{order.stop_signal or signal.SIGTERM:d} {order.signals_main_only:d}"}
         stop[layout.GRACE_VARIABLE] = str(order.grace_s or GRACE_S)
@@ -113,13 +114,17 @@ class OrderBuilder:
 
     @staticmethod
     def needs_preparation(assigned: Assigned) -> bool:
+        """Return whether an attempt needs an image, a certificate or volumes before it can start."""
         service = assigned.service
         return assigned.spec.image is not None or bool(
             service and (service.tls or service.volumes or service.transfer)
         )
 
     async def prepare(self, assigned: Assigned, order: Order) -> Order:
-        """Provide its volumes, certificate and container. Raises CannotPrepare."""
+        """Provide an attempt's volumes, certificate and container, and return the completed order.
+
+        Raises CannotPrepare.
+        """
         service = assigned.service
         in_container = assigned.spec.image is not None
         if service and service.transfer:
@@ -143,7 +148,10 @@ class OrderBuilder:
         return await self._in_container(assigned, order, mounts) if in_container else order
 
     async def _as_transfer(self, order: Order, step: TransferStep, volumes: Sequence[VolumeMount]) -> Order:
-        """Only the state machine submits such a task, so no user has chosen its command or variables."""
+        """Change an order to run one step of a volume transfer, as the daemon's user.
+
+        Only the state machine submits such a task, so no user has chosen its command or variables.
+        """
         if not (volumes or order.home):
             raise CannotPrepare("this node keeps no home for you, because your tasks have no private uid")
         await asyncio.to_thread(self._volumes.make_root)
@@ -159,6 +167,7 @@ class OrderBuilder:
         )
 
     async def _in_container(self, assigned: Assigned, order: Order, mounts: list[Mount]) -> Order:
+        """Pull the task's image if necessary, and change its order to run in a container."""
         engine = self._settings.containers
         spec = assigned.spec
         service = assigned.service
@@ -190,7 +199,7 @@ class OrderBuilder:
 
 
 def _files(assigned: Assigned) -> dict[str, str] | None:
-    """The secret files, by their path below the scratch directory."""
+    """Return the secret files, by their path below the scratch directory."""
     prefix = f"{layout.WORK_FOLDER}/" if is_job(assigned.spec) else ""
     return {
         _SECRET_FILE.format(number) if assigned.spec.image else prefix + path: base64.b64encode(

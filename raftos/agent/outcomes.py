@@ -37,6 +37,7 @@ def ended_of(event: Ended, own_reason: str = "") -> agents.Ended:
 
 
 def _outcome(end: End) -> tuple[int | None, str]:
+    """Return the exit code and the reason that are reported for a command's end."""
     match end.reason:
         case "lease" if end.was_paused:
             return None, f"{DISCONNECTED}, and could not keep it paused (--on-disconnect pause)"

@@ -53,7 +53,7 @@ class Piece(NamedTuple):
 
 
 def free_bytes(folder: Path | str) -> int:
-    """The bytes that can be written to a directory's disk before less than a tenth of it is free."""
+    """Return the bytes that can be written to a directory's disk before less than a tenth of it is free."""
     disk = os.statvfs(folder)
     return (disk.f_bavail - int(disk.f_blocks * FREE_SHARE)) * disk.f_frsize
 
@@ -91,6 +91,7 @@ class Writer:
         self._segment_bytes += whole
 
     def _next_segment(self) -> None:
+        """Start a new segment file, and delete old ones that exceed the limit."""
         self.close()
         try:
             os.mkdir(self._folder, 0o700)
@@ -109,6 +110,7 @@ class Writer:
                 self._later.pop(0).unlink()
 
     def _is_over_limit(self) -> bool:
+        """Return whether the oldest segment after the first must be deleted."""
         if len(self._later) <= LATER_SEGMENTS:
             return False
         if self._limit_bytes is None or free_bytes(self._folder) < 0:
@@ -166,6 +168,7 @@ class Reader:
             self._file = None
 
     def _next(self) -> Piece | None:
+        """Return the next piece or gap, moving on to later segments; None at the end of the output."""
         while True:
             if (piece := self._piece()) is not None:
                 return piece
@@ -184,13 +187,14 @@ class Reader:
                 return Piece(self.position, 0, GAP, b"", following - self.position)
 
     def _following(self) -> int | None:
+        """Return the start position of the segment to read next; None if there is none."""
         starts = segments(self._folder)
         if self._start < 0:
             return max((each for each in starts if each <= self.position), default=min(starts, default=None))
         return min((each for each in starts if each > self._start), default=None)
 
     def _piece(self) -> Piece | None:
-        """The next complete record of the current output file that extends beyond `position`."""
+        """Return the next complete record of the current output file that extends beyond `position`."""
         if self._start < 0:
             return None
         if self._file is None:
@@ -244,5 +248,6 @@ def tail(folder: Path, lines: int) -> int:
 
 
 def _segment(folder: Path, start: int, following: int | None) -> list[Piece]:
+    """Read all pieces of the segment that starts at `start`."""
     pieces = Reader(folder, start).read(2 * SEGMENT_BYTES)
     return [piece for piece in pieces if following is None or piece.position < following]

@@ -51,7 +51,7 @@ class OutputNames:
             self._unsaved.set()
 
     async def keep_saving(self) -> None:
-        """Store each switch, until cancelled."""
+        """Write the cluster ids to the file whenever they change, until cancelled."""
         while await self._unsaved.wait():
             clusters = self._clusters
             try:
@@ -64,12 +64,12 @@ class OutputNames:
                     self._unsaved.clear()
 
     def of(self, run: str) -> str:
-        """The directory name of an attempt of the current cluster."""
+        """Return the directory name of an attempt of the current cluster."""
         first = self._clusters.first
         current = self._clusters.current
         return run if current == first else f"{sha256(current.encode()).hexdigest()[:16]}_{run}"
 
 
 def run_in(name: str) -> str:
-    """The attempt that a directory name belongs to, in any cluster."""
+    """Return the attempt that a directory name belongs to, in any cluster."""
     return name.rpartition("_")[2]

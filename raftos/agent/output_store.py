@@ -64,14 +64,14 @@ class OutputStore:
         return pieces, reader.position
 
     def has_more(self, run: str, after: int) -> bool:
-        """Whether any output of the command is stored beyond the byte position `after`."""
+        """Return whether any output of the command is stored beyond the byte position `after`."""
         try:
             return bool(Reader(self._folder / run, after).read(1))
         except FileNotFoundError:
             return False
 
     def tail(self, run: str, lines: int) -> int:
-        """The byte position at which the last `lines` lines of a command's output start."""
+        """Return the byte position at which the last `lines` lines of a command's output start."""
         try:
             return tail(self._folder / run, lines)
         except (FileNotFoundError, IndexError):
@@ -113,6 +113,7 @@ class OutputStore:
         self._sizes[run] = size
 
     def _evict(self) -> None:
+        """Delete the oldest output until the size, the free space and the count are within their limits."""
         spare = self._spare_bytes(self._folder)
         while self._sizes and self._total > MIN_BYTES and (self._total > MAX_BYTES or spare < 0):
             run, size = self._evict_oldest()
@@ -134,7 +135,7 @@ class OutputStore:
 
 
 def size_of(folder: Path) -> int:
-    """The total size in bytes of a directory's files; 0 if the directory is missing."""
+    """Return the total size in bytes of a directory's files; 0 if the directory is missing."""
     try:
         with os.scandir(folder) as files:
             return sum(file.stat().st_size for file in files)

@@ -23,8 +23,8 @@ from raftos.common.backoff import backoff
 from raftos.errors import RaftosError, Unavailable
 from raftos.rpc.machines import STORE_OUTPUT, StoreOutput
 
-FIRST_PAUSE_S = 2.0
-LONGEST_PAUSE_S = 30.0
+MIN_BACKOFF_S = 2.0
+MAX_BACKOFF_S = 30.0
 HOLD_S = 10.0
 RETRY_FOR_S = 3_600.0
 """How long after an attempt's end its upload waits for an unavailable cluster."""
@@ -49,6 +49,7 @@ class OutputUploader:
         """For each watched attempt: whether it has ended with output to store."""
 
     def watch(self, run: str, allocation: Allocation) -> None:
+        """Start uploading an attempt's output, if it may have `--keep-logs`."""
         if run not in self._ends and (allocation.keeps_logs or allocation.logs_marker):
             end = self._ends[run] = asyncio.get_running_loop().create_future()
             self._jobs.start("output upload", partial(self._follow, run, allocation, end))
@@ -64,14 +65,15 @@ class OutputUploader:
         return end.result()
 
     async def _follow(self, run: str, allocation: Allocation, end: asyncio.Future[bool]) -> None:
+        """Upload an attempt's output periodically while it runs, and the rest when it has ended."""
         position = 0
-        pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
+        pauses = backoff(MIN_BACKOFF_S, MAX_BACKOFF_S)
         try:
             while not (await asyncio.wait([end], timeout=next(pauses)))[0]:
                 if _is_wanted(allocation):
                     position, _ = await self._upload(run, position, has_ended=False)
             until_s = time.monotonic() + RETRY_FOR_S
-            pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
+            pauses = backoff(MIN_BACKOFF_S, MAX_BACKOFF_S)
             while end.result() and time.monotonic() < until_s:
                 position, may_retry = await self._upload(run, position, has_ended=True)
                 if not may_retry:
@@ -102,4 +104,5 @@ class OutputUploader:
 
 
 def _is_wanted(allocation: Allocation) -> bool:
+    """Return whether an attempt's output must be copied to the file store."""
     return allocation.keeps_logs or os.path.lexists(allocation.logs_marker)

@@ -29,6 +29,7 @@ class PortReservations:
         self._marks: dict[int, socket.socket] = {}
 
     def reserve(self, names: Iterable[str]) -> dict[str, int]:
+        """Pick and reserve a free port for each name."""
         ports: dict[str, int] = {}
         for name in names:
             for _ in range(TRIES):

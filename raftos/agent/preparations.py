@@ -36,6 +36,7 @@ class Preparations:
         self._tasks[order.run] = asyncio.create_task(self._run(order, prepare), name="prepare")
 
     async def _run(self, order: Order, prepare: Callable[[Order], Awaitable[Order]]) -> None:
+        """Prepare an order and send it to the supervisor, or report why it cannot start."""
         try:
             prepared = await prepare(order)
         except CannotPrepare as error:

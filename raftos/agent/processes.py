@@ -32,7 +32,7 @@ class Processes:
         self._seen: list[Process] = []
 
     def list(self, wanted: ListProcesses, tasks: Mapping[int, str]) -> list[Process]:
-        """The host's processes, sorted and limited as requested. `tasks` maps pids to task ids."""
+        """Return the host's processes, sorted and limited as requested. `tasks` maps pids to task ids."""
         with self._lock:
             if time.monotonic() - self._sampled_s > MAX_SAMPLE_AGE_S:
                 self._sample(tasks)
@@ -42,6 +42,7 @@ class Processes:
             return sorted(self._seen, key=ORDER[wanted.sort])[: wanted.limit]
 
     def _sample(self, tasks: Mapping[int, str]) -> None:
+        """Take a snapshot of the host's processes. `tasks` maps pids to task ids."""
         self._sampled_s = time.monotonic()
         self._seen = [
             Process(

@@ -25,6 +25,7 @@ _OPTIONS: dict[str, Any] = {
 
 
 def run_blocking(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
+    """Run a program, and return its stdout. `options` are those of `subprocess.Popen`."""
     with subprocess.Popen(argv, **_OPTIONS, **options) as process:
         try:
             output, errors = process.communicate(timeout=timeout_s)
@@ -35,7 +36,7 @@ def run_blocking(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
 
 
 async def run(argv: Sequence[str], timeout_s: float, **options: Any) -> str:
-    """Cancelling this kills the program too.
+    """Run a program without blocking, and return its stdout. Cancelling this kills the program too.
 
     It avoids the event loop's own subprocesses, because uvloop rejects options such as `user`.
     """
@@ -89,6 +90,7 @@ def _kill_group(group: int) -> None:
 
 
 def _checked(argv: Sequence[str], code: int | None, output: bytes, errors: bytes) -> str:
+    """Return a program's decoded output. Raises CalledProcessError if its exit code is not 0."""
     if code:
         raise subprocess.CalledProcessError(code, argv, stderr=errors.decode(errors="replace"))
     return output.decode(errors="replace")

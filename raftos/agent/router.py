@@ -51,8 +51,8 @@ CallAgent = Callable[[str, str, bytes, float], Awaitable[bytes]]
 """Calls an agent that has no listener: `(agent_id, verb, request, timeout_s)`, with msgpack bodies."""
 ReadCopy = Callable[[verbs.ReadLogs, Callable[[], Awaitable[verbs.Logs]]], Awaitable[verbs.Logs]]
 """Reads output from its copy in the file store, or with the given function from its node."""
-Answer = TypeVar("Answer")
-Asked = TypeVar("Asked", bound=verbs.Relayable)
+Result = TypeVar("Result")
+RelayedRequest = TypeVar("RelayedRequest", bound=verbs.Relayable)
 Streamed = TypeVar("Streamed", bound=streams.StreamRequest)
 
 
@@ -71,7 +71,10 @@ class NodeRouter:
         read_copy: ReadCopy | None = None,
         avoids: Callable[[str], bool] | None = None,
     ) -> None:
-        """`runs` is whether this node runs commands. `relay_call` reaches agents without a listener."""
+        """Register the RPC handlers.
+
+        `runs` is whether this node runs commands. `relay_call` reaches agents without a listener.
+        """
         self._call_agent = relay_call
         self._read_copy = read_copy
         self._avoids = avoids
@@ -107,13 +110,16 @@ class NodeRouter:
             await core.close()
 
     def _require_open(self) -> None:
-        """The API serves a little longer than the router, and its clients must fail over."""
+        """Raise NotReady if the router is closed.
+
+        The API serves a little longer than the router, and its clients must fail over.
+        """
         if self._is_closed:
             raise NotReady(f"{self._name} is stopping; retry at another member")
 
     # Relaying to other nodes.
 
-    async def _relay(self, node: str, verb: Verb[Asked, Given], request: Asked) -> Given:
+    async def _relay(self, node: str, verb: Verb[RelayedRequest, Given], request: RelayedRequest) -> Given:
         """Relay a request to another node. Raises NotFound, NodeDown, Unavailable or that node's error."""
         if request.relayed:
             raise NotFound(f"this is {self._name}, not {node}; retry shortly")
@@ -131,7 +137,10 @@ class NodeRouter:
             )
             raise NodeDown(f"node {node}{detail} is down; try again when it is back") from error
 
-    async def _relay_to(self, agent: agents.Agent, verb: Verb[Asked, Given], request: Asked) -> Given:
+    async def _relay_to(
+        self, agent: agents.Agent, verb: Verb[RelayedRequest, Given], request: RelayedRequest
+    ) -> Given:
+        """Send a request to an agent's listener, or through its heartbeats if it has none."""
         self._require_open()
         request = msgspec.structs.replace(request, relayed=True)
         if not agent.endpoint:
@@ -149,7 +158,10 @@ class NodeRouter:
         except Unavailable as error:
             raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
 
-    async def _send(self, agent: agents.Agent, verb: Verb[Asked, Given], request: Asked) -> Given:
+    async def _send(
+        self, agent: agents.Agent, verb: Verb[RelayedRequest, Given], request: RelayedRequest
+    ) -> Given:
+        """Send a request to an agent without a listener, inside a heartbeat response."""
         if self._call_agent is None:
             raise Unavailable(f"{agent.name} has no API listener; send the request to a member")
         try:
@@ -158,13 +170,15 @@ class NodeRouter:
             raise Unavailable(f"{agent.name} is not responding ({error.message})") from error
         return msgspec.msgpack.decode(response, type=verb.answer)
 
-    async def _query(self, query: Query, kind: type[Answer]) -> Answer:
+    async def _query(self, query: Query, kind: type[Result]) -> Result:
+        """Query the cluster's state, and decode the response as `kind`."""
         self._require_open()
         return await self._cluster.query(query, msgspec.msgpack.Decoder(kind).decode)
 
     # Serving requests for task output.
 
     async def _logs(self, request: verbs.ReadLogs, _who: Identity, _deadline: float) -> verbs.Logs:
+        """Serve a page of a task's output, from the file store's copy or from the node that ran it."""
         until_s = time.monotonic() + request.wait_ms / 1000
         if request.node is None or request.attempt is None:
             task = await self._task(request.id)
@@ -182,6 +196,7 @@ class NodeRouter:
         return await self._read_copy(request, lambda: self._node_logs(request, until_s))
 
     async def _node_logs(self, request: verbs.ReadLogs, until_s: float) -> verbs.Logs:
+        """Read a page of output from the node that the request names, which may be this one."""
         assert request.node is not None
         if request.node == self._name:
             return await self._own_logs(request, until_s)
@@ -195,6 +210,7 @@ class NodeRouter:
         return task
 
     async def _own_logs(self, request: verbs.ReadLogs, until_s: float) -> verbs.Logs:
+        """Read a page of output that this node stores, waiting for some until `until_s`."""
         assert request.attempt is not None
         output_store = self._agent.output_store
         run = run_of(request.id, request.attempt)
@@ -230,11 +246,12 @@ class NodeRouter:
 
     # Serving `raftos exec` requests.
 
-    async def _execute(self, request: verbs.Execute, who: Identity, _deadline: float) -> verbs.Session:
+    async def _execute(self, request: verbs.Execute, caller: Identity, _deadline: float) -> verbs.Session:
+        """Start a `raftos exec` command here if the caller may, or relay the request to its node."""
         # A request relayed between nodes is authenticated as an admin, whichever client sent it. So the
         # node that the client contacted sets `by_admin` if the client is an admin, and the flag is trusted
         # only if the sender is an admin.
-        by_admin = who.may_learn_secret and (request.by_admin or not request.relayed)
+        by_admin = caller.may_learn_secret and (request.by_admin or not request.relayed)
         request = msgspec.structs.replace(request, by_admin=by_admin)
         if request.node != self._name:
             return await self._relay(request.node, verbs.EXECUTE, request)
@@ -248,16 +265,19 @@ class NodeRouter:
         return verbs.Session(self._name, await self._exec_commands.start(request))
 
     async def _write(self, request: verbs.Write, _who: Identity, _deadline: float) -> verbs.Written:
+        """Write to the stdin of an `exec` command, on the node that runs it."""
         if request.node != self._name:
             return await self._relay(request.node, verbs.WRITE, request)
         return await self._exec_commands.write(request)
 
     async def _read(self, request: verbs.Read, _who: Identity, _deadline: float) -> verbs.Execution:
+        """Read the next page of an `exec` command's output, from the node that runs it."""
         if request.node != self._name:
             return await self._relay(request.node, verbs.READ, request)
         return await self._exec_commands.read(request)
 
     async def _stop(self, request: verbs.Stop, _who: Identity, _deadline: float) -> verbs.Session:
+        """Stop an `exec` command, on the node that runs it."""
         if request.node != self._name:
             return await self._relay(request.node, verbs.STOP, request)
         self._exec_commands.stop(request.session)
@@ -273,14 +293,14 @@ class NodeRouter:
     ) -> Served:
         """Build an RPC handler that admits only a session's owner, checked before any relaying."""
 
-        async def handle(request: Streamed, who: Identity, _deadline: float) -> Given:
-            if not (request.relayed and who.is_holder):
-                if who.is_delegated:
+        async def handle(request: Streamed, caller: Identity, _deadline: float) -> Given:
+            if not (request.relayed and caller.is_holder):
+                if caller.is_delegated:
                     raise Denied(
                         "a JWT or task credential cannot connect to a session; use a login's own token"
                     )
                 session = await self._session(request.id)
-                if session.principal != who.principal:
+                if session.principal != caller.principal:
                     raise Denied(f"only its owner, {session.owner!r}, can connect to session {session.id}")
                 if session.node is None or session.state in {"pending", "closed"}:
                     raise Conflict(f"session {session.id} is {session.state}")
@@ -297,6 +317,7 @@ class NodeRouter:
         return await agents.list_all(lambda page: self._query(page, agents.Agents))
 
     async def _list(self, request: verbs.ListProcesses, _who: Identity, _deadline: float) -> verbs.Processes:
+        """List the processes of one node, or of all nodes that respond."""
         if request.node is not None and request.node != self._name:
             return await self._relay(request.node, verbs.PROCESSES, request)
         if request.node is not None:
@@ -310,6 +331,7 @@ class NodeRouter:
         return verbs.Processes(items=found, silent=silent)
 
     async def _stats(self, request: verbs.GetStats, _who: Identity, _deadline: float) -> verbs.ServiceStats:
+        """Return the CPU and memory use of each instance of a service."""
         service = await self._query(services.ShowService(request.name), services.ServiceDetail)
         nodes = {each.node for each in service.instances}
         wanted = verbs.ListProcesses(limit=10_000)
@@ -328,7 +350,7 @@ class NodeRouter:
     async def _processes_of(
         self, agent: agents.Agent, request: verbs.ListProcesses
     ) -> list[verbs.Process] | None:
-        """The processes of one node; None if it is down or does not respond."""
+        """Return the processes of one node; None if it is down or does not respond."""
         if agent.name == self._name:
             return await self._own_processes(request)
         if agent.state == "down":
@@ -340,13 +362,14 @@ class NodeRouter:
             return None
 
     async def _own_processes(self, request: verbs.ListProcesses) -> list[verbs.Process]:
+        """List this host's processes, each with the task that it belongs to."""
         runs = await self._agent.supervisor.pids()
         of_tasks = {pid: attempt_of(run).task for pid, run in runs.items() if not run.startswith(EXEC_PREFIX)}
         return await asyncio.to_thread(self._processes.list, request, of_tasks)
 
 
 def _node_of(task: tasks.TaskDetail, attempt: int) -> str:
-    """The name of the node that ran an attempt. Raises NotFound."""
+    """Return the name of the node that ran an attempt. Raises NotFound."""
     if attempt == task.attempt and task.node is not None:
         return task.node
     for each in task.attempts:

@@ -31,11 +31,12 @@ _log = structlog.get_logger(__name__)
 
 
 async def is_node_ending() -> bool:
-    """Whether the tasks cannot outlive this daemon, which is about to exit."""
+    """Return whether the tasks cannot outlive this daemon, which is about to exit."""
     return _is_container_command() or await _is_host_stopping()
 
 
 async def _is_host_stopping() -> bool:
+    """Return whether systemd reports that the host is shutting down."""
     if "INVOCATION_ID" not in os.environ:  # systemd sets it for the processes of a unit.
         return False
     _extend_stop_timeout(SYSTEMCTL_S)
@@ -48,7 +49,7 @@ async def _is_host_stopping() -> bool:
 
 
 def _is_container_command() -> bool:
-    """Whether this process is the first of a container, apart from its init."""
+    """Return whether this process is the first of a container, apart from its init."""
     pid = os.getpid()
     while (stat := procfs.read_stat(pid)) and (parent := stat.parent):
         is_first = procfs.read(f"/proc/{parent}/task/{parent}/children").split()[:1] == [str(pid)]

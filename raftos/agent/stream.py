@@ -53,7 +53,7 @@ class Stream:
             )
         while self._confirmed < wanted.after:
             self._confirmed += len(self._output.popleft().data)
-        self._tell()
+        self._wake_waiters()
         if not self._output and not self._drained:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wanted.wait_ms / 1000):
@@ -67,7 +67,7 @@ class Stream:
             pieces=pieces, next=following, ended=True, exit_code=self._end.exit_code, reason=self._end.message
         )
 
-    def _tell(self) -> None:
+    def _wake_waiters(self) -> None:
         """Wake all tasks that are waiting for the stream to change."""
         waited_for, self._change = self._change, asyncio.Event()
         waited_for.set()
@@ -83,7 +83,7 @@ class Stream:
             while data := await _read_some(descriptor):
                 self._output.append(Piece(time_ns() // 1_000_000, stream, data))
                 self._produced += len(data)
-                self._tell()
+                self._wake_waiters()
                 while self._is_full:
                     await self._change.wait()
         finally:
@@ -111,6 +111,7 @@ class Stream:
             return Written(self._written)
 
     async def _write_some(self, pipe: int, data: memoryview) -> int:
+        """Write what the descriptor accepts and return the count, or wait until it is writable."""
         try:
             return os.write(pipe, data)
         except BlockingIOError:
@@ -134,6 +135,7 @@ class SocketStream(Stream):
         self._task = asyncio.create_task(self._follow(connection.detach()), name="forward")
 
     async def _follow(self, descriptor: int) -> None:
+        """Copy the socket's data to the output until the connection ends, and record how it ended."""
         try:
             await self._copy(descriptor, "stdout")
             self._end = End("exited", 0, "")
@@ -141,7 +143,7 @@ class SocketStream(Stream):
             self._end = End("lost", 1, str(error.strerror))
         finally:
             self._drained = True
-            self._tell()
+            self._wake_waiters()
 
     def _close_input(self) -> None:
         if self._input is not None:
@@ -151,6 +153,7 @@ class SocketStream(Stream):
 
 
 async def _read_some(descriptor: int) -> bytes:
+    """Wait for data on a descriptor, and return it; empty at the end."""
     while True:
         await _ready(descriptor, writing=False)
         try:
@@ -163,6 +166,7 @@ async def _read_some(descriptor: int) -> bytes:
 
 
 async def _ready(descriptor: int, *, writing: bool) -> None:
+    """Wait until a descriptor is readable, or with `writing`, writable."""
     loop = asyncio.get_running_loop()
     ready = asyncio.Event()
     if writing:  # The stream may close its input during the wait.

@@ -99,7 +99,7 @@ class ProcessList(msgspec.Struct, frozen=True, tag_field="is", tag="counted"):
 
 
 class DaemonStatus(msgspec.Struct, frozen=True, tag_field="is", tag="away"):
-    """Tells the lease renewer whether the daemon is disconnected."""
+    """Reports to the lease renewer whether the daemon is disconnected."""
 
     away: bool
     say: str = ""
@@ -121,7 +121,9 @@ class SupervisorClient:
         lease_renewer: tuple[Sequence[str], str] | None = None,
         protected: Sequence[str] = (),
     ) -> None:
-        """`lease_renewer` is the argv and stdin of the lease renewer, which acts while this daemon is down.
+        """Create a client that is not connected yet.
+
+        `lease_renewer` is the argv and stdin of the lease renewer, which acts while this daemon is down.
 
         The supervisor keeps the directories `protected` locked; that of version 0.4.0 ignores the message.
         """
@@ -139,7 +141,7 @@ class SupervisorClient:
         self._unsent: set[str] = set()
         """The ids of the commands whose start request has not been sent to any supervisor yet."""
         self._in_use: set[str] = set()
-        """The ids of the commands that the current supervisor knows of and has not been told to delete."""
+        """The ids of the commands that the current supervisor knows of and has not been asked to delete."""
         self._to_forget: set[str] = set()
         """The ids of ended commands to drop from the supervisor's record once it is connected again."""
         self._exec_count = 0
@@ -270,7 +272,7 @@ class SupervisorClient:
             await self._connected.wait()
 
     async def pids(self) -> dict[int, str]:
-        """The run name of each supervised process, by pid."""
+        """Return the run name of each supervised process, by pid."""
         if self._writer is None:
             return {}
         future: asyncio.Future[dict[int, str]] = asyncio.get_running_loop().create_future()
@@ -400,14 +402,14 @@ def stop_supervisor(folder: Path) -> None:
 
 
 def _is_visible(connection: socket.socket) -> bool:
-    """Whether the peer is in this pid namespace. If not, its pid names a different process here."""
+    """Return whether the peer is in this pid namespace. If not, its pid names a different process here."""
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
     pid, _, _ = _UCRED.unpack(credentials)
     return bool(pid)
 
 
 def _is_used(record: Path) -> bool:
-    """Whether a supervisor's record may list commands."""
+    """Return whether a supervisor's record may list commands."""
     try:
         return record.stat().st_size > 0
     except OSError:

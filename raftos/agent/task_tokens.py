@@ -28,7 +28,7 @@ REPORT_S = 3.0
 
 
 def tokens_digest(variables: Mapping[str, str]) -> str:
-    """Identifies the tokens among the leader's variables for an attempt; empty if there are none."""
+    """Return a digest of the tokens among the leader's variables for an attempt; empty if it has none."""
     tokens = [variables[name] for name in layout.TOKEN_VARIABLES if name in variables]
     return keys.digest_of(tokens) if tokens else ""
 
@@ -48,20 +48,24 @@ class TaskTokens:
         self.due = asyncio.Event()
 
     def watch(self, run: str, allocation: Allocation) -> None:
+        """Include an attempt in the renewals of tokens."""
         self._running[run] = allocation
 
     def forget(self, run: str) -> None:
         self._running.pop(run, None)
 
     def note_secrets(self, secret_ids: tuple[str, ...]) -> None:
-        """Take note of the secrets in a heartbeat's response."""
+        """Schedule a renewal if a heartbeat's response lists different cluster secrets than the last."""
         if secret_ids != self._announced:
             if self._announced or self._running or len(secret_ids) > 1:
                 self.due.set()
             self._announced = secret_ids
 
     async def renew(self) -> float | None:
-        """Return the pause until the next call, if one is needed. Raises RaftosError, OSError."""
+        """Renew the credentials, and return the seconds until the next call, if one is needed.
+
+        Raises RaftosError, OSError.
+        """
         if not self._announced:
             return None
         with suppress(Unavailable, NotFound):  # Members are restarting, or this one is older.
@@ -69,6 +73,7 @@ class TaskTokens:
         return REPORT_S if len(self._announced) > 1 or self._finished != self._announced else None
 
     async def _renew(self) -> None:
+        """Fetch and install the attempts' tokens, then run the other steps if the secrets have changed."""
         held = tuple(HeldTokens(attempt_of(run), each.tokens_digest) for run, each in self._running.items())
         response = await self._cluster.ask(RENEW_TOKENS, RenewTokens(self._settings.id, held, self._finished))
         for each in response.attempts:
@@ -81,6 +86,7 @@ class TaskTokens:
             self._finished = response.secret_ids
 
     def _install(self, run: str, allocation: Allocation, tokens: Mapping[str, str]) -> None:
+        """Write an attempt's renewed tokens to files that only its user can read."""
         folder = Path(self._settings.work, run + layout.TOKENS_SUFFIX)
         if not folder.exists():
             if tokens_digest(tokens) == allocation.tokens_digest:

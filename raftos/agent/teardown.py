@@ -103,6 +103,7 @@ def guard_pid(data: Path) -> int | None:
 
 
 def _is_supervisor(pid: int, folder: Path) -> bool:
+    """Return whether a process is the supervisor or the guard of the agent with this directory."""
     if not (found := _SUPERVISOR.search(procfs.read(f"/proc/{pid}/cmdline"))):
         return False
     with suppress(OSError):  # In a container, the same path names another node's directory.
@@ -122,7 +123,7 @@ def _task_processes(folder: Path, marks: set[str]) -> Iterable[procfs.ProcessSta
 
 
 def _with_descendants(processes: Iterable[procfs.ProcessStat]) -> list[procfs.ProcessStat]:
-    """Those that still run, and their descendants."""
+    """Return those of the processes that still run, and their descendants."""
     pids = [
         each.pid
         for each in processes
@@ -133,7 +134,7 @@ def _with_descendants(processes: Iterable[procfs.ProcessStat]) -> list[procfs.Pr
 
 
 def _signal(pid: int, number: int) -> bool:
-    """Returns whether it is permitted."""
+    """Send a signal to a process. Return False if that is not permitted."""
     try:
         os.kill(pid, number)
     except OSError as error:
@@ -142,6 +143,7 @@ def _signal(pid: int, number: int) -> bool:
 
 
 def _wait_until_unlocked(file: Path) -> None:
+    """Wait until no supervisor holds the lock file. Raises Conflict on timeout."""
     deadline_s = time.monotonic() + KILL_TIMEOUT_S
     with suppress(FileNotFoundError, NotADirectoryError), file.open(errors="replace") as lock:
         while time.monotonic() < deadline_s:
@@ -156,5 +158,6 @@ def _wait_until_unlocked(file: Path) -> None:
 
 
 def _still_running(data: Path, processes: Iterable[procfs.ProcessStat]) -> Conflict:
+    """Build the error that names the processes that could not be stopped."""
     names = ", ".join(f"{each.pid} ({procfs.read(f'/proc/{each.pid}/comm').strip()})" for each in processes)
     return Conflict(f"cannot stop the task processes of {data}: {names}; stop them, and try again")

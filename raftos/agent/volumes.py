@@ -45,15 +45,17 @@ class VolumeStore:
         self._deletions.clear()
 
     def path(self, mount: VolumeMount) -> Path:
+        """Return the directory that holds a volume's data."""
         return self._outer(mount.directory) / "data"
 
     def _outer(self, directory: str) -> Path:
+        """Return the daemon's directory around a volume's data. Raises ValueError for an invalid name."""
         if not _DIRECTORY.fullmatch(directory):
             raise ValueError(f"{directory!r} is not the name of a volume's directory")
         return self._root / directory
 
     def make_root(self) -> None:
-        """Blocks. Raises OSError."""
+        """Create the parent directory of all volumes. Blocks. Raises OSError."""
         for folder in (self._root.parent, self._root):
             _make_own(folder, 0o711)
 
@@ -93,7 +95,7 @@ class VolumeStore:
             link.symlink_to(outer)
         return link / "data"
 
-    def reserve_link(self, mount: VolumeMount, *, is_shared: bool) -> str:
+    def reserve_link(self, mount: VolumeMount, *, is_shared: bool) -> str | None:
         """Create the parent of a volume's first path, or return a warning. Blocks.
 
         `is_shared` means that instances run as other users, who must be able to reach it.
@@ -111,7 +113,7 @@ class VolumeStore:
                 f"the volume {mount.name} cannot keep its path {link}/data on the new node ({error}), "
                 "which breaks a program that has stored it"
             )
-        return ""
+        return None
 
     @property
     def deleted(self) -> tuple[str, ...]:
@@ -126,6 +128,7 @@ class VolumeStore:
                 self._deletions[directory] = asyncio.create_task(self._delete(self._outer(directory)))
 
     async def _delete(self, folder: Path) -> None:
+        """Delete a volume's directory in a thread, retrying until that succeeds."""
         while True:
             try:
                 return await asyncio.to_thread(self._remove_tree, folder)
@@ -134,6 +137,7 @@ class VolumeStore:
                 await asyncio.sleep(RETRY_S)
 
     def _remove_tree(self, folder: Path) -> None:
+        """Rename a volume's directory, delete it, and make that durable."""
         unused = Path(f"{folder}{_UNUSED}")
         if os.path.lexists(folder) or unused.exists():
             for parent in (self._root.parent, self._root):
@@ -151,7 +155,10 @@ def _set_aside(folder: Path) -> None:
 
 
 def _make_foreign_root(link: Path, *, is_shared: bool) -> None:
-    """Another node chose this path, so it may create little, and no user may control any part of it."""
+    """Create the parent directories of a volume's first path. Raises OSError if they are unsafe.
+
+    Another node chose this path, so it may create little, and no user may control any part of it.
+    """
     root = link.parent
     home = link.parent.parent
     if (
@@ -175,6 +182,7 @@ def _make_foreign_root(link: Path, *, is_shared: bool) -> None:
 
 
 def _make_own(folder: Path, mode: int) -> None:
+    """Create a directory durably if it is missing. Raises PermissionError if another user owns it."""
     with suppress(FileExistsError):
         folder.mkdir(mode)
         folder.chmod(mode)
@@ -183,7 +191,10 @@ def _make_own(folder: Path, mode: int) -> None:
 
 
 def _require_own(folder: Path) -> None:
-    """The parent may be world-writable, so another user could have put a link there."""
+    """Raise PermissionError unless the path is a directory of the daemon's user.
+
+    The parent may be world-writable, so another user could have put a link there.
+    """
     if not is_own_folder(str(folder)):
         raise PermissionError(f"{folder} belongs to another user")
 

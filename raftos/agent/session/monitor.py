@@ -28,6 +28,7 @@ class SessionMonitor:
         """Reads a session from the cluster."""
 
     def watch(self, run: str, taken: Allocation) -> None:
+        """Start tracking an attempt, if it is an interactive session."""
         if taken.session is not None and run not in self.running:
             self.running[run] = SessionRuntime(self._supervisor, run, taken)
 
@@ -39,12 +40,14 @@ class SessionMonitor:
         return "it was idle" if session.closed_idle else ""
 
     def find(self, session_id: str) -> SessionRuntime:
+        """Return the running session with this id. Raises Conflict."""
         for session in self.running.values():
             if session.id == session_id:
                 return session
         raise Conflict(f"session {session_id} is not running")
 
     async def check(self) -> None:
+        """Sample the activity of all sessions, and update their warnings and idle timeouts."""
         if self.running:
             with suppress(TimeoutError):
                 await self._sample()
@@ -55,6 +58,7 @@ class SessionMonitor:
             self.forget(run)
 
     async def _sample(self) -> None:
+        """Give each session its current CPU time, memory kills and GPU activity."""
         async with asyncio.timeout(CHECK_S):
             pids = await self._supervisor.pids()
         used = await asyncio.to_thread(cpu_ms, {pid: run for pid, run in pids.items() if run in self.running})
@@ -65,6 +69,7 @@ class SessionMonitor:
             session.sample(used.get(run, 0), self._supervisor.memory_kills.get(run, 0), gpus_busy=gpus_busy)
 
     async def _check(self, session: SessionRuntime) -> None:
+        """Read a session's deadlines from the cluster, and check the session against them."""
         if self.show is not None:
             try:
                 await session.check(await self.show(session.id))

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
 from raftos.agent.attempts import GRACE_S, Allocation, attempt_of
-from raftos.agent.exec import EXEC_PREFIX, Session
+from raftos.agent.exec import EXEC_PREFIX, ExecStream
 from raftos.agent.session import tmux
 from raftos.agent.session.sshd import sshd_command
 from raftos.agent.stream import UNREAD_S, SocketStream, Stream
@@ -73,6 +73,7 @@ class SessionRuntime:
     # Streams
 
     async def connect(self, request: ConnectStream) -> StreamInfo:
+        """Open a terminal, command, SSH or port stream to the session. Idempotent per stream name."""
         async with self._connecting:
             if request.stream not in self._streams:
                 is_terminal = request.port is None and request.argv is None and not request.ssh
@@ -95,6 +96,7 @@ class SessionRuntime:
         return StreamInfo(request.stream, path.format(self._taken.password))
 
     async def read(self, request: ReadStream) -> Execution:
+        """Return the next page of a stream's output."""
         stream = self._stream(request.stream)
         page = await stream.read(request)
         if page.pieces and request.stream not in self._terminals:  # A terminal also redraws its clock.
@@ -102,10 +104,11 @@ class SessionRuntime:
         return page
 
     async def write(self, request: WriteStream) -> Written:
+        """Write to a stream, and resize its terminal if the request has a size."""
         stream = self._stream(request.stream)
         if request.data or request.size:  # An empty write only keeps the stream open.
             self.touch()
-        if request.size and request.stream in self._terminals and isinstance(stream, Session):
+        if request.size and request.stream in self._terminals and isinstance(stream, ExecStream):
             stream.resize(request.size)
         return await stream.write(request)
 
@@ -114,6 +117,7 @@ class SessionRuntime:
         return StreamInfo(request.stream)
 
     async def _open(self, request: ConnectStream) -> Stream:
+        """Create the kind of stream that the request asks for."""
         if request.ssh:
             return await self._start_within(sshd_command())
         if request.argv is not None:
@@ -135,9 +139,10 @@ class SessionRuntime:
 
     async def _start(
         self, argv: Sequence[str], variables: dict[str, str], size: TerminalSize | None = None
-    ) -> Session:
+    ) -> ExecStream:
+        """Start a helper command, such as a tmux client, as the session's user and with small limits."""
         assert self._taken.account is not None
-        # A tmux client is outside the session's cgroup and can be told to run programs, so it is limited too.
+        # A tmux client is outside the session's cgroup and can be made to run programs, so it is limited too.
         order = Order(
             f"{EXEC_PREFIX}{secrets.token_hex(8)}",
             list(argv),
@@ -150,7 +155,8 @@ class SessionRuntime:
         )
         return await self._begin(order, size)
 
-    async def _start_within(self, argv: list[str]) -> Session:
+    async def _start_within(self, argv: list[str]) -> ExecStream:
+        """Start a command inside the session's cgroup, with its account and environment."""
         order = Order(f"{EXEC_PREFIX}{secrets.token_hex(8)}", argv, {}, within=self.run)
         if order.level > self._supervisor.level:
             raise NotEnabled(
@@ -158,20 +164,23 @@ class SessionRuntime:
             )
         return await self._begin(order)
 
-    async def _begin(self, order: Order, size: TerminalSize | None = None) -> Session:
+    async def _begin(self, order: Order, size: TerminalSize | None = None) -> ExecStream:
+        """Have the supervisor start an order, and return the command's stream."""
         with ExitStack() as on_failure:
-            command = on_failure.enter_context(closing(Session(connect(self._supervisor.folder))))
+            command = on_failure.enter_context(closing(ExecStream(connect(self._supervisor.folder))))
             await command.begin(order, size)
             on_failure.pop_all()
         return command
 
     def _stream(self, name: str) -> Stream:
+        """Return an open stream, and record that it was used. Raises NotFound."""
         if name not in self._streams:
             raise NotFound(f"the connection to session {self.id} was lost; connect again")
         self._used_s[name] = time.monotonic()
         return self._streams[name]
 
     def _drop(self, name: str) -> None:
+        """Close a stream, if it is open."""
         if stream := self._streams.pop(name, None):
             del self._used_s[name]
             self._terminals.discard(name)
@@ -180,7 +189,7 @@ class SessionRuntime:
     # Periodic checks
 
     def sample(self, cpu_ms: int, memory_kills: int, *, gpus_busy: bool) -> None:
-        """Record its total CPU time and killed programs, and drop abandoned streams."""
+        """Record the session's total CPU time and killed programs, and drop abandoned streams."""
         now_s = time.monotonic()
         if memory_kills > self._memory_kills:
             limit = amount_of("memory", self._taken.needs["memory"])
@@ -202,7 +211,7 @@ class SessionRuntime:
             self._drop(name)
 
     async def check(self, detail: SessionDetail) -> None:
-        """Update its warning, and stop it if it is idle."""
+        """Update the warning in the session's status line, and stop the session if it is idle."""
         left_s = math.inf if detail.closes_ms is None else detail.closes_ms / 1000 - time.time()
         idle_left_s = await self._idle_left_s()
         warning = ""
@@ -221,7 +230,7 @@ class SessionRuntime:
             self._warning = warning
 
     async def _idle_left_s(self) -> float:
-        """The time to its idle timeout; infinite until a warning is due."""
+        """Return the time to the session's idle timeout; infinite until a warning is due."""
         idle_s = self._options.idle_ms / 1000
         quiet_s = idle_s - min(WARNING_S, idle_s / 2)
         if not idle_s or time.monotonic() - self._active_s < quiet_s:
@@ -233,7 +242,7 @@ class SessionRuntime:
         return math.inf if elapsed_s < quiet_s else idle_s - elapsed_s
 
     async def _output(self, argv: Sequence[str]) -> bytes | None:
-        """None if the command fails, for example while tmux starts."""
+        """Run a helper command and return its output; None if it fails, for example while tmux starts."""
         try:
             async with asyncio.timeout(TMUX_S):
                 with closing(await self._start(argv, {})) as command:

@@ -84,20 +84,22 @@ ACTIVITY = (*CLIENT, "list-windows", "-a", "-F", "#{window_activity}")
 
 @cache
 def _cli() -> str:
+    """Return the path of the `raftos` program; empty if it is not found."""
     return shutil.which("raftos", path=sysconfig.get_path("scripts")) or shutil.which("raftos") or ""
 
 
 def script_command(script: str, *arguments: str) -> list[str]:
-    """Run a shell script with the session's `HOME` and `PATH`."""
+    """Return the command line that runs a shell script with the session's `HOME` and `PATH`."""
     return ["/bin/sh", "-c", f"cli={shlex.quote(_cli())}{_PRELUDE}{script}", "sh", *arguments]
 
 
 def exec_command(argv: Sequence[str]) -> list[str]:
+    """Return the command line that runs `argv` in the session's home directory."""
     return script_command(_EXEC, *argv)
 
 
 def server_order(order: Order, taken: Allocation) -> Order:
-    """The order of a task, changed to run its session."""
+    """Return the order of a task, changed to run its session."""
     assert taken.session is not None
     return order._replace(
         argv=script_command(_APPS[taken.session.app] + _SERVER),
@@ -110,7 +112,10 @@ def server_order(order: Order, taken: Allocation) -> Order:
 
 
 def status_command(warning: str) -> list[str]:
-    """Show a warning in place of the status line, where a later attach sees it too; empty removes it."""
+    """Return the tmux command that shows a warning in place of the status line.
+
+    A later attach sees it there too. An empty warning restores the status line.
+    """
     if not warning:
         return [*CLIENT, "set", "-u", "status-format", ";", "set", "-u", "status"]
     return [

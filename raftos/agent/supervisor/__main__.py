@@ -37,7 +37,7 @@ from raftos.agent.supervisor.containment import MARK, Cgroups, Containment, Tree
 from raftos.agent.supervisor.freezer import kill_stopped
 from raftos.agent.supervisor.guard import GUARD_SOCKET, Deadlines, guard
 from raftos.agent.supervisor.loop import Supervisor
-from raftos.agent.supervisor.record import Record
+from raftos.agent.supervisor.record import CommandRecord
 
 PR_SET_CHILD_SUBREAPER = 36
 SOCKET = "keeper.socket"
@@ -93,7 +93,7 @@ def main(folder: str, kind: str) -> int:
         return 1
     cgroups = open_cgroups(Path()) if kind == Cgroups.kind else None
     containment: Containment = cgroups or Tree()
-    record = Record(Path("record"))
+    record = CommandRecord(Path("record"))
     clean_up(record)
     if kind == Cgroups.kind:
         v1_groups = writable_groups()
@@ -154,7 +154,7 @@ def take_lock() -> int | None:
     return None
 
 
-def clean_up(record: Record) -> None:
+def clean_up(record: CommandRecord) -> None:
     """Kill the commands that a previous supervisor left running, and record them as lost.
 
     So is a command whose exit was not reported before a reboot, as the shutdown may have caused that exit.

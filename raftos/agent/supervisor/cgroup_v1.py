@@ -42,11 +42,12 @@ def writable_groups() -> dict[str, Path]:
 
 
 def _mounts(kind: str) -> list[str]:
+    """Return the mount points of the filesystems of this type."""
     return [line.split()[4] for line in read("/proc/self/mountinfo").splitlines() if f" - {kind} " in line]
 
 
 def _mirrors(parent: str) -> list[str]:
-    """The paths of a container's `--cgroup-parent` in every v1 hierarchy."""
+    """Return the paths of a container's `--cgroup-parent` in every v1 hierarchy."""
     # The container runtime creates them, and leaves them there.
     return [mount + parent for mount in _mounts("cgroup")]
 
@@ -72,6 +73,7 @@ class V1Group:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
+        """Move this thread into the command's v1 groups for the block, so that children start in them."""
         # Writing 0 moves the calling thread. The callbacks move it back to the daemon's groups.
         with self._inner.entered(), ExitStack() as stack:
             if self._shared_cpu is not None:
@@ -85,11 +87,13 @@ class V1Group:
             yield
 
     def adopt(self, pid: int) -> None:
+        """Move a process into the command's cgroups."""
         self._inner.adopt(pid)
         for path in self._paths.values():
             write(f"{path}/cgroup.procs", str(pid))
 
     def limit(self, limits: Limits) -> frozenset[str]:
+        """Set the command's resource limits, and return the controllers that enforce them."""
         if "cpu" in self._paths:
             write(f"{self._paths['cpu']}/cpu.cfs_quota_us", str(limits.cpu_quota_us))
         if "pids" in self._paths:
@@ -103,6 +107,7 @@ class V1Group:
         return self._inner.limit(limits).union(self._paths)
 
     def container_parent(self) -> str:
+        """Prepare the cgroup for a container, and return the value of podman's `--cgroup-parent`."""
         parent = self._inner.container_parent()
         self._paths = {}  # podman sets the limits.
         self._mirrors = _mirrors(parent)
@@ -118,6 +123,7 @@ class V1Group:
         return self._inner.cpu_s()
 
     def oom_cause(self) -> OomCause | None:
+        """Return why the OOM killer killed one of the processes; None if it did not."""
         path = self._paths.get("memory")
         if path is None:
             return self._inner.oom_cause()
@@ -135,6 +141,7 @@ class V1Group:
         return counters(f"{path}/memory.oom_control").get("oom_kill", 0)
 
     def remove(self) -> bool:
+        """Remove the command's cgroups. Return False if processes are still exiting."""
         return self._inner.remove() and all(
             remove_group(str(path)) for path in (*self._paths.values(), *self._mirrors)
         )
@@ -168,6 +175,7 @@ class V1Containment:
                     self._shared_cpu = base
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
+        """Return the group for a new command, with a v1 path for each controller that limits it."""
         paths = {name: self._bases[name] / run for name in self._bases.keys() & limits.controllers}
         return V1Group(self._inner.group(run, mark, limits), paths, self._shared_cpu)
 

@@ -22,7 +22,7 @@ from typing import Any
 from raftos.agent.output import STDERR, STDOUT
 from raftos.agent.supervisor import procfs, user_names
 from raftos.agent.supervisor.containment import MARK, Branch, Containment, Group, Tree
-from raftos.agent.supervisor.record import Record
+from raftos.agent.supervisor.record import CommandRecord
 from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
 from raftos.agent.supervisor.spawn import (
     CannotRun,
@@ -60,7 +60,7 @@ class Commands:
     def __init__(
         self,
         selector: selectors.BaseSelector,
-        record: Record,
+        record: CommandRecord,
         containment: Containment,
         notify: Callable[[str], None],
         has_daemon: Callable[[], bool],
@@ -173,7 +173,7 @@ class Commands:
                     open_files=order.open_files,
                 )
             on_failure.pop_all()
-        self._follow(Run(order, account, group, pid, began_s, variables), pipes)
+        self._follow(Run(order, account, group, pid=pid, began_s=began_s, variables=variables), pipes)
 
     def _look_up_account(self, order: Order) -> tuple[User, dict[str, str]]:
         """Return the order's user and the variables that name it, cached for a second. Raises OSError."""
@@ -196,7 +196,8 @@ class Commands:
             order.argv, variables, session.order.working_directory, session.group, streams, session.user
         )
         # A branch of an empty tree has only the descendants of its main process.
-        self._follow(Run(order, session.user, Branch(Tree(), mark), pid, boot_s(), {}), [])
+        run = Run(order, session.user, Branch(Tree(), mark), pid=pid, began_s=boot_s(), variables={})
+        self._follow(run, [])
 
     def _announce(self, order: Order, account: User, mark: str) -> None:
         """Record a command and give the guard its lease, just before launch. Raises LeaseExpired, OSError."""
@@ -257,6 +258,7 @@ class Commands:
                     self._finish_if_drained(run)
 
     def _finish_if_drained(self, run: Run) -> None:
+        """Finish a command that has exited, once its output has ended and its exit counts as its result."""
         is_drained = run.state == "closing" and not run.open_streams
         if is_drained and boot_s() >= run.settled_s(has_daemon=self._has_daemon()):
             self._finish(run)
@@ -300,12 +302,14 @@ class Commands:
         return now_s + EMPTY_S if self._emptying else next_s
 
     def suspend_limits(self) -> None:
+        """Disable the kernel's limits, so that systemd can start a daemon, and sample memory instead."""
         self.containment.suspend_limits()
         for run in self.runs.values():
             # Sample this command's memory from now on: a re-enabled memory controller counts only new pages.
             run.group.limits_memory = False
 
     def resume_limits(self) -> None:
+        """Enable the kernel's limits again, and apply them to the running commands."""
         self.containment.resume_limits()
         for run in self.runs.values():
             run.apply_limits()
@@ -322,7 +326,7 @@ def _check_lease(order: Order) -> None:
 
 
 def account_of(order: Order) -> User:
-    """The system user that a command runs as; creates its home directory if needed. Raises OSError."""
+    """Return the system user that a command runs as; creates its home directory if needed. Raises OSError."""
     if order.uid is None or order.home is None:
         return user(order.user)
     account = User(order.user or str(order.uid), order.uid, order.uid, [], order.home)
@@ -348,7 +352,7 @@ def _write_files(order: Order, account: User) -> None:
 
 
 def _identity(order: Order, account: User) -> dict[str, str]:
-    """The variables that replace the passwd entry of an account that has none."""
+    """Return the variables that replace the passwd entry of an account that has none."""
     shell = {}
     if order.uid is not None:
         shell["SHELL"] = order.environment.get("SHELL", user_names.shell())
@@ -390,7 +394,7 @@ def make_scratch(folder: str, account: User) -> None:
 
 
 def is_own_folder(path: str) -> bool:
-    """Whether the path is a directory, not a symlink, owned by this process's user. Raises OSError."""
+    """Return whether the path is a directory, not a symlink, owned by this process's user. Raises OSError."""
     status = os.lstat(path)
     return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
 
@@ -404,7 +408,7 @@ def starting(order: Order, account: User, mark: str, kind: str) -> dict[str, Any
 
 
 def lost(now_ms: int) -> dict[str, Any]:
-    """The `end` record of a command whose supervisor exited before it."""
+    """Return the `end` record of a command whose supervisor exited before it."""
     return {
         "reason": "lost", "exit_code": None, "ended_ms": now_ms,
         "message": "it was killed because its supervisor exited",

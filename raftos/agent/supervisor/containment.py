@@ -95,13 +95,13 @@ class Group(Protocol):
     def kill(self) -> None: ...
 
     def cpu_s(self) -> float | None:
-        """CPU seconds of all the command's processes, including exited ones; None if not tracked."""
+        """Return CPU seconds of all the command's processes, including exited ones; None if not tracked."""
 
     def oom_cause(self) -> OomCause | None:
-        """Why the kernel's OOM killer killed one of the processes; None if it did not, or that is unknown."""
+        """Return why the OOM killer killed one of the processes; None if it did not, or that is unknown."""
 
     def oom_kills(self) -> int:
-        """How many of the processes the kernel's OOM killer has killed."""
+        """Return how many of the processes the kernel's OOM killer has killed."""
 
     def remove(self) -> bool:
         """Remove the command's cgroup. Return False if processes are still exiting; the caller retries."""
@@ -144,6 +144,7 @@ class Cgroup:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
+        """Move the supervisor into the cgroup for the block, so that children start in it."""
         write(f"{self._entry}/cgroup.procs", "0")
         try:
             yield
@@ -151,9 +152,11 @@ class Cgroup:
             write(f"{self._home}/cgroup.procs", "0")
 
     def adopt(self, pid: int) -> None:
+        """Move a process into the cgroup."""
         write(f"{self._entry}/cgroup.procs", str(pid))
 
     def limit(self, limits: Limits) -> frozenset[str]:
+        """Set the cgroup's resource limits, and return the controllers in effect."""
         if limits.memory is not None and "memory" in self._controllers:
             write(f"{self.cgroup}/memory.oom.group", f"{limits.oom_group:d}")
             with suppress(OSError):  # `memory.swap.max` is missing on a kernel without swap.
@@ -168,6 +171,7 @@ class Cgroup:
         return self._controllers
 
     def container_parent(self) -> str:
+        """Prepare the cgroup for a container, and return the value of podman's `--cgroup-parent`."""
         # A cgroup with processes cannot enable controllers for its children, so podman gets a leaf.
         self._entry = f"{self.cgroup}/engine"
         os.mkdir(self._entry)
@@ -185,6 +189,7 @@ class Cgroup:
         return None if used_us is None else used_us / 1e6
 
     def oom_cause(self) -> OomCause | None:
+        """Return why the OOM killer killed one of the processes; None if it did not, or that is unknown."""
         if "memory" not in self._controllers:
             return None
         # `oom_kill` counts kills for any cause, and `oom` the times that a limit in this subtree was reached.
@@ -213,6 +218,7 @@ class Cgroups:
         self.limits_memory = "memory" in controllers
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
+        """Create the cgroup of a command that is about to start."""
         path = f"{self._base}/{run}"
         try:
             os.mkdir(path)
@@ -221,6 +227,7 @@ class Cgroups:
         return Cgroup(path, self._home, self._controllers)
 
     def suspend_limits(self) -> None:
+        """Disable the cgroup controllers, so that systemd can start a daemon."""
         if self._controllers:
             # Disable controllers in every nested cgroup, because a container runtime enables its own there.
             for group in (*subtree(str(self._base)), self._base.parent):
@@ -231,10 +238,12 @@ class Cgroups:
             self._controllers = frozenset()
 
     def resume_limits(self) -> None:
+        """Enable the cgroup controllers again after `suspend_limits`."""
         if not self._controllers and self._home.name == LEAF:
             self._controllers = _enable(self._base.parent, self._base)
 
     def clean_up(self) -> None:
+        """Kill the processes of every command, and remove their cgroups."""
         if not self._base.exists():
             return
         kill_group(str(self._base))
@@ -248,7 +257,7 @@ class Cgroups:
 
 
 def subtree(path: str) -> list[str]:
-    """A cgroup and its descendants, children first."""
+    """Return a cgroup and its descendants, children first."""
     return [group for group, _, _ in os.walk(path, topdown=False)]
 
 
@@ -280,7 +289,7 @@ def kill_group(path: str) -> None:
 
 
 def writable_cgroup() -> Path | None:
-    """The daemon's cgroup v2, if it may create children there."""
+    """Return the daemon's cgroup v2, if it may create children there."""
     mount = _mount()
     if mount is None:
         return None
@@ -291,14 +300,14 @@ def writable_cgroup() -> Path | None:
 
 
 def delegated_controllers(group: Path | None) -> set[str]:
-    """Those of `CONTROLLERS` that are delegated to this cgroup."""
+    """Return those of `CONTROLLERS` that are delegated to this cgroup."""
     if group is None or not _is_delegated(group):
         return set()
     return set(CONTROLLERS).intersection(read(f"{group}/cgroup.controllers").split())
 
 
 def needs_delegation(group: Path) -> bool:
-    """Whether the cgroup has controllers that its children cannot get, because it holds processes.
+    """Return whether the cgroup has controllers that its children cannot get, because it holds processes.
 
     That rule exempts the root cgroup, which has no `cgroup.type`. In a delegated cgroup, the supervisor moves
     the processes to a leaf.
@@ -309,7 +318,7 @@ def needs_delegation(group: Path) -> bool:
 
 
 def base_name(folder: Path) -> str:
-    """The name of the parent cgroup of the agent with this directory."""
+    """Return the name of the parent cgroup of the agent with this directory."""
     status = folder.stat()
     return f"raftos-{status.st_dev:x}-{status.st_ino:x}"
 
@@ -337,7 +346,7 @@ def open_cgroups(folder: Path) -> Cgroups | None:
 
 
 def _own_group(mount: Path) -> Path:
-    """The cgroup v2 of this process, from the line that starts with `0::` (cgroups(7))."""
+    """Return the cgroup v2 of this process, from the line that starts with `0::` (cgroups(7))."""
     lines = read("/proc/self/cgroup").splitlines()
     path = next((line.removeprefix("0::") for line in lines if line.startswith("0::")), "")
     return mount / path.lstrip("/")
@@ -353,7 +362,7 @@ def _mount() -> Path | None:
 
 
 def _may_enter(group: Path) -> bool:
-    """Whether a process can be moved into the cgroup, tested with a forked child."""
+    """Return whether a process can be moved into the cgroup, tested with a forked child."""
     child = os.fork()
     if child == 0:
         try:
@@ -387,7 +396,7 @@ def _enable(daemon_group: Path, base: Path) -> frozenset[str]:
 
 
 def _is_delegated(group: Path) -> bool:
-    """Whether systemd has marked the cgroup as delegated (`Delegate=yes`)."""
+    """Return whether systemd has marked the cgroup as delegated (`Delegate=yes`)."""
     for attribute in ("user.delegate", "trusted.delegate"):
         with suppress(OSError):
             if os.getxattr(group, attribute) == b"1":
@@ -409,12 +418,14 @@ class Branch:
         self.main_pid: int | None = None
 
     def entered(self) -> AbstractContextManager[None]:
+        """Return a context that does nothing: there is no cgroup to enter."""
         return nullcontext()
 
     def adopt(self, pid: int) -> None:
         """Do nothing: a child of the supervisor with the mark is found as an orphan."""
 
     def limit(self, limits: Limits) -> frozenset[str]:
+        """Return no controllers: without a cgroup, the kernel enforces no limit."""
         return frozenset()
 
     def container_parent(self) -> str:
@@ -462,12 +473,13 @@ class Tree:
         """The value of the `MARK` environment variable of each orphaned process seen so far, by pid."""
 
     def group(self, run: str, mark: str, limits: Limits) -> Group:
+        """Start tracking the processes of a command by its mark."""
         branch = Branch(self, mark)
         self._branches[mark] = branch
         return branch
 
     def orphans_of(self, mark: str) -> list[int]:
-        """The pids of orphaned processes whose marker environment variable equals `mark`.
+        """Return the pids of orphaned processes whose marker environment variable equals `mark`.
 
         If only one command is running, orphans without the variable are included too.
         """
@@ -478,6 +490,7 @@ class Tree:
         return [pid for pid, orphan_mark in self._marks.items() if orphan_mark in wanted]
 
     def _mark_of(self, pid: int) -> str | None:
+        """Return the mark of the command that a process belongs to, from its environment."""
         for mark in self._branches:
             if procfs.has_in_environment(pid, f"{MARK}={mark}".encode()):
                 return mark

@@ -15,14 +15,14 @@ SHEBANG_BYTES = 256
 
 
 def locate(command: str, folder: str, search_path: str) -> str | None:
-    """The file that `command` names when run in `folder`, executable or not."""
+    """Return the file that `command` names when run in `folder`, executable or not."""
     directories = [""] if "/" in command else search_path.split(os.pathsep)
     candidates = (os.path.join(folder, directory, command) for directory in directories)
     return next(filter(os.path.exists, candidates), None)
 
 
 def explain(command: str, file: str | None, error_number: int) -> str:
-    """The message for an error of execve(2); `file` is the result of `locate`."""
+    """Return the message for an error of execve(2); `file` is the result of `locate`."""
     if file is None and error_number == errno.ENOENT:
         message = f"{command}: command not found on this node"
         if "/" not in command:
@@ -39,7 +39,7 @@ def has_crlf_shebang(file: str) -> bool:
 
 
 def _cause(file: str, error_number: int) -> str | None:
-    """Why an existing file cannot be executed; None if inspecting it finds no cause."""
+    """Return why an existing file cannot be executed; None if inspecting it finds no cause."""
     if os.path.isdir(file):
         return "it is a directory"
     if error_number == errno.EACCES and not os.access(file, os.X_OK, effective_ids=True):
@@ -56,7 +56,7 @@ def _cause(file: str, error_number: int) -> str | None:
 
 
 def _shebang(file: str) -> str:
-    """The first line after `#!`, without the LF; empty if there is none or the file is unreadable."""
+    """Return the first line after `#!`, without the LF; empty if there is none or the file is unreadable."""
     with suppress(OSError):
         descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
         try:

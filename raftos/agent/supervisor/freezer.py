@@ -40,6 +40,7 @@ class Freezer:
         return bool(self._group.cgroup) and procfs.read(f"{self._group.cgroup}/cgroup.freeze") == "1\n"
 
     def thaw(self) -> None:
+        """Let the frozen processes of the command continue."""
         # Children go first, because a shell with job control would not wait for a stopped child.
         if not freeze_cgroup(self._group.cgroup, frozen=False):
             _signal_groups(reversed(_process_groups(self._group.pids())), signal.SIGCONT)
@@ -67,7 +68,7 @@ def kill_stopped(pids: Iterable[int]) -> None:
 
 
 def _process_groups(pids: Iterable[int]) -> list[int]:
-    """The process groups of these processes, oldest first, except those of init and of the caller."""
+    """Return the process groups of these processes, oldest first, except those of init and of the caller."""
     processes = [process for process in map(procfs.read_stat, pids) if process]
     processes.sort(key=lambda process: (process.started_ticks, process.pid))
     groups = dict.fromkeys(process.group for process in processes)

@@ -47,6 +47,7 @@ class Deadlines:
         self.publish({})
 
     def publish(self, deadlines: dict[str, Deadline]) -> None:
+        """Write the deadlines to shared memory for the guard, if they have changed."""
         if deadlines == self._published:
             return
         self._published = deadlines

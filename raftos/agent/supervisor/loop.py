@@ -40,7 +40,7 @@ from typing import Any
 from raftos.agent.supervisor.commands import Commands
 from raftos.agent.supervisor.containment import Containment
 from raftos.agent.supervisor.directory_locks import DirectoryLocks
-from raftos.agent.supervisor.record import Record, encode
+from raftos.agent.supervisor.record import CommandRecord, encode
 from raftos.agent.supervisor.run import Deadline, Order, boot_s
 from raftos.levels import LEVEL
 
@@ -127,7 +127,7 @@ class Supervisor:
     def __init__(
         self,
         listener: socket.socket,
-        record: Record,
+        record: CommandRecord,
         containment: Containment,
         publish: Callable[[dict[str, Deadline]], None],
     ) -> None:
@@ -136,7 +136,12 @@ class Supervisor:
         self._publish_deadlines = publish
         self._selector = selectors.DefaultSelector()
         self._commands = Commands(
-            self._selector, record, containment, self._notify, self._has_daemon, self._update_deadline
+            self._selector,
+            record,
+            containment,
+            notify=self._notify,
+            has_daemon=self._has_daemon,
+            publish=self._update_deadline,
         )
         self._locks = DirectoryLocks()
         self._peers: set[Peer] = set()
@@ -215,7 +220,7 @@ class Supervisor:
         return any(peer is not self._renewer for peer in self._peers)
 
     def _is_needed(self) -> bool:
-        """Whether the supervisor still has commands or clients, or awaits its first connection."""
+        """Return whether the supervisor still has commands or clients, or awaits its first connection."""
         if self._peers:
             self._connect_deadline_s = 0.0
         # The lease renewer keeps the node alive until the daemon can report the ends in the record.
@@ -236,6 +241,7 @@ class Supervisor:
         self._next_check_s = 0.0
 
     def _end(self) -> None:
+        """Begin the shutdown after SIGTERM: stop all commands, and start no more."""
         self._is_stopping = True
         self._commands.stop_all(LAST_GRACE_S)
 
@@ -267,6 +273,7 @@ class Supervisor:
     # Client connections.
 
     def _accept(self) -> None:
+        """Accept a client's connection, and send it the state of all runs."""
         with suppress(BlockingIOError, ConnectionError):
             connection, _ = self._listener.accept()
             connection.setblocking(False)
@@ -312,6 +319,7 @@ class Supervisor:
                 self._waiting.append((peer, message))
 
     def _handle(self, peer: Peer, message: dict[str, Any]) -> None:
+        """Carry out one queued message of a client."""
         match message["do"]:
             case "start":
                 # Ignore fields that a daemon of another version may have added.
@@ -378,6 +386,7 @@ class Supervisor:
             os.close(stream)
 
     def _forget(self, run: str) -> None:
+        """Delete an ended run from the record."""
         if run not in self._commands.runs:
             self._owners.pop(run, None)
             self._record.append_best_effort({"run": run, "forgotten": True})
@@ -403,6 +412,7 @@ class Supervisor:
             self._forget(run)
 
     def _event(self, run: str) -> dict[str, Any]:
+        """Build the `running` or `ended` message for a run from its record."""
         entry = self._record.entries[run]
         event = {"run": run, "note": entry.get("note")}
         if "end" in entry:
@@ -410,6 +420,7 @@ class Supervisor:
         return {"is": "running", **event, "pid": entry["pid"]}
 
     def _flush(self, peer: Peer) -> None:
+        """Write a client's buffered messages, and disconnect it if too many are unread."""
         peer.flush()
         if len(peer.unsent) > MAX_UNREAD_BYTES:
             self._disconnect(peer)

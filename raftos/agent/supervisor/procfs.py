@@ -31,7 +31,7 @@ class ProcessStat(NamedTuple):
 
 @cache
 def boot_id() -> str:
-    """The id of the current boot. Process start times are comparable only within one boot."""
+    """Return the id of the current boot. Process start times are comparable only within one boot."""
     return read("/proc/sys/kernel/random/boot_id").strip()
 
 
@@ -58,7 +58,7 @@ def all_processes() -> Iterator[ProcessStat]:
 
 
 def children(pid: int) -> list[int]:
-    """The pids of a process's children, including zombies."""
+    """Return the pids of a process's children, including zombies."""
     pids: list[int] = []
     with suppress(OSError):
         for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -67,7 +67,7 @@ def children(pid: int) -> list[int]:
 
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
-    """These processes, their children, and so on; each parent before its children."""
+    """Return these processes, their children, and so on; each parent before its children."""
     tree = list(pids)
     for pid in tree:  # The loop also visits the children that it appends.
         tree += children(pid)
@@ -75,7 +75,7 @@ def with_descendants(pids: Iterable[int]) -> list[int]:
 
 
 def private_bytes(pid: int) -> int:
-    """The resident memory of a process, without shared pages, which would be counted many times."""
+    """Return the resident memory of a process, without shared pages, which would be counted many times."""
     fields = read(f"/proc/{pid}/statm").split()
     if not fields:
         return 0
@@ -93,6 +93,7 @@ def has_in_environment(pid: int, entry: bytes) -> bool:
 
 
 def belongs_to(pid: int, user: int) -> bool:
+    """Return whether a process runs with the uid `user`."""
     try:
         return Path(f"/proc/{pid}").stat().st_uid == user
     except OSError:
@@ -141,7 +142,7 @@ def write(path: str, text: str) -> None:
 
 
 def cgroups(process: Path, controller: str) -> Iterator[Path]:
-    """The directories of a process's cgroup and of its visible ancestors; see proc_pid_mountinfo(5)."""
+    """Yield the directories of a process's cgroup and of its visible ancestors; see proc_pid_mountinfo(5)."""
     paths: dict[str, Path] = {}
     for line in read(f"{process}/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)

@@ -25,7 +25,7 @@ encode = json.JSONEncoder(separators=(",", ":")).encode
 """A shared JSON encoder; `json.dumps` would create one for each line."""
 
 
-class Record:
+class CommandRecord:
     def __init__(self, file: Path) -> None:
         self._file = file
         self.entries: dict[str, dict[str, Any]] = {}
@@ -53,17 +53,19 @@ class Record:
             self.append(line)
         except OSError:
             self._apply(line)
-        if not self.entries:  # An empty file tells the next agent that it need not start a supervisor.
+        if not self.entries:  # With an empty file, the next agent need not start a supervisor.
             os.ftruncate(self._descriptor, 0)
             self._bytes = 0
 
     def _apply(self, line: dict[str, Any]) -> None:
+        """Merge a line into its run's entry in memory, or delete the entry if the line forgets the run."""
         if line.get("forgotten"):
             self.entries.pop(line["run"], None)
         else:
             self.entries.setdefault(line["run"], {}).update(line)
 
     def _load(self) -> None:
+        """Read the entries from the file, skipping damaged lines."""
         is_damaged = False
         with suppress(FileNotFoundError), self._file.open("rb") as file:
             for line in file:

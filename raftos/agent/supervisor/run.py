@@ -175,6 +175,7 @@ class Order(NamedTuple):
 
 
 def boot_s() -> float:
+    """Return the seconds since boot, including the time during which the host was suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -322,7 +323,7 @@ class Run:
             self.may_resume = self._paused_since_s is not None and left_s >= MIN_LEASE_S
 
     def deadline(self) -> Deadline | None:
-        """The deadline that the guard enforces; None if the command has no lease or was killed."""
+        """Return the deadline that the guard enforces; None if the command has no lease or was killed."""
         if self.until_s is None or self.was_killed:
             return None
         if self._paused_since_s is None and self.order.max_pause_s:
@@ -355,6 +356,7 @@ class Run:
         self.may_resume = False
 
     def _kill(self) -> None:
+        """Kill all processes of the command, without letting frozen ones run."""
         if self._paused_since_s is not None:
             kill_stopped(self.group.pids())
         self.group.kill()
@@ -466,6 +468,7 @@ class Run:
     # Storing the command's output.
 
     def store_output(self, stream: int, output: bytes) -> None:
+        """Append to the command's stored output, and retain the end of stderr for its report."""
         if self.output is not None:
             self.output.write(stream, output, time.time_ns() // 1_000_000)
         if stream == STDERR:
@@ -474,7 +477,7 @@ class Run:
     # Reporting how the command ended.
 
     def settled_s(self, *, has_daemon: bool) -> float:
-        """The time from which the exit of a closing command counts as its result."""
+        """Return the time from which the exit of a closing command counts as its result."""
         if self._reason is not None or self.until_s is None:
             return 0.0
         if not has_daemon or self._exit_code() == 128 + signal.SIGTERM:
@@ -521,12 +524,12 @@ class Run:
         }
 
     def _exit_code(self) -> int:
-        """The exit code as a shell reports it: 128 + N after signal N."""
+        """Return the exit code as a shell reports it: 128 + N after signal N."""
         code = os.waitstatus_to_exitcode(self._status)
         return code if code >= 0 else 128 - code
 
     def _result(self) -> Any:
-        """The JSON in `$RAFTOS_RESULT`, which the command controls. Raises OSError, ValueError."""
+        """Return the JSON in `$RAFTOS_RESULT`, which the command controls. Raises OSError, ValueError."""
         if self.order.scratch is None:
             return None
         try:

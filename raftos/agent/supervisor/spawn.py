@@ -66,6 +66,7 @@ class DescriptorReserve:
 
     @contextmanager
     def released(self) -> Iterator[None]:
+        """Close the placeholders for the block, so that a spawn can use their numbers."""
         while self._held:
             os.close(self._held.pop())
         try:
@@ -102,7 +103,10 @@ def user(name: str | None) -> User:
 
 
 def environment(account: User, variables: dict[str, str]) -> dict[str, str]:
-    """A command's environment: `variables`, plus the user's identity and the daemon's PATH, locale and TZ."""
+    """Return a command's environment.
+
+    It has `variables`, plus the user's identity and the daemon's PATH, locale and TZ.
+    """
     inherited = {name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL", "TZ") if name in os.environ}
     return {
         "PATH": SHELL_PATH, "LANG": "C.UTF-8", **inherited,
@@ -253,7 +257,7 @@ def _become(account: User, streams: Sequence[int]) -> None:
 
 
 def _first_in_path(command: str, search_path: str) -> str | None:
-    """The first match for a command in PATH, found several times faster than by `subprocess`."""
+    """Return the first match for a command in PATH, found several times faster than by `subprocess`."""
     if "/" in command:
         return None
     for folder in search_path.split(":"):

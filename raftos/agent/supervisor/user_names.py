@@ -24,14 +24,14 @@ _GROUP_LINE = re.compile(r"^\w[^:\n]*:[^:\n]*:\d+:[^:\n]*$", re.MULTILINE)
 
 
 def library() -> str | None:
-    """The path of nss_wrapper, if it is installed."""
+    """Return the path of nss_wrapper, if it is installed."""
     directories = (f"/usr/lib/{os.uname().machine}-linux-gnu", "/usr/lib64", "/usr/lib")
     candidates = (f"{directory}/libnss_wrapper.so" for directory in directories)
     return next(filter(os.path.exists, candidates), None)
 
 
 def variables(account: User, parent: str, environment: dict[str, str]) -> dict[str, str]:
-    """The variables that name the account, to add to a command's `environment`. Raises OSError.
+    """Return the variables that name the account, to add to a command's `environment`. Raises OSError.
 
     The files are stored below `parent`, which only the supervisor may write to. The result is empty if the
     uid has a name, the library is missing, or the command sets an empty `LD_PRELOAD` or its own files.
@@ -60,6 +60,7 @@ def variables(account: User, parent: str, environment: dict[str, str]) -> dict[s
 
 
 def shell() -> str:
+    """Return the login shell for tasks: bash if it is installed, and otherwise sh."""
     return "/bin/bash" if os.access("/bin/bash", os.X_OK) else "/bin/sh"
 
 

@@ -23,7 +23,7 @@ from typing import IO
 from raftos.agent.transfer.encrypted import DecryptingReader, frames
 from raftos.agent.transfer.pack import pack, sign
 from raftos.agent.transfer.tree import COPY_BYTES, Omitted, TransferError
-from raftos.agent.transfer.unpack import Unpacker, require_room
+from raftos.agent.transfer.unpack import Unpacker, require_free_space
 from raftos.agent.trees import remove_tree
 from raftos.backup.cipher import Cipher
 from raftos.client import Client
@@ -42,6 +42,7 @@ CIPHER = Cipher(
 def archive_blocks(
     data: Path, path: str, omitted: Omitted, signature: sqlite3.Connection | None = None
 ) -> Iterator[bytes]:
+    """Yield the archive of the directory `data`, as it is to be stored at `path`."""
     try:
         yield from frames(pack(data, signature, omitted), CIPHER, path)
     except OSError as error:
@@ -49,6 +50,7 @@ def archive_blocks(
 
 
 def decrypted(file: IO[bytes], path: str) -> IO[bytes]:
+    """Return a reader of a stored file's plain contents."""
     return io.BufferedReader(DecryptingReader(file, CIPHER, path)) if CIPHER.encrypts else file
 
 
@@ -59,7 +61,7 @@ def download(client: Client, path: str, folder: Path, unpacker: Unpacker) -> Non
     folder.mkdir(0o700)
     descriptor = os.open(folder, os.O_RDONLY)  # `syncfs` reports the write errors from now on.
     with client.files.open(path, "rb") as archive:
-        require_room(folder, archive.seek(0, io.SEEK_END))
+        require_free_space(folder, archive.seek(0, io.SEEK_END))
         archive.seek(0)
         unpacker.unpack(decrypted(archive, path))
     try:
@@ -106,6 +108,7 @@ def run(client: Client, action: str, path: str, data: Path, omitted: Omitted) ->
 
 
 def main(action: str, path: str, *directories: str) -> str | None:
+    """Run a step for each directory. Return the error message, or None on success."""
     omitted: Omitted = {}
     try:
         with Client(timeout_s=TIMEOUT_S) as client:

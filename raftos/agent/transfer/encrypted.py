@@ -17,7 +17,7 @@ FRAME_BYTES = COPY_BYTES + OVERHEAD_BYTES
 
 
 def frames(pieces: Iterable[bytes], cipher: Cipher, path: str) -> Iterator[bytes]:
-    """The contents to store at `path`. Without a key, they are unchanged."""
+    """Yield the encrypted frames to store at `path`. Without a key, the contents are unchanged."""
     buffer = bytearray()
     number = 0
     for piece in pieces:

@@ -41,12 +41,16 @@ def sign(root: Path, signature: sqlite3.Connection) -> None:
                         block_bytes,
                         tree.digests(file.fileno(), status.st_size, block_bytes),
                     )
-                signature.execute("INSERT INTO files VALUES (?, ?, ?)", row)
+                signature.execute("INSERT INTO files (name, block_bytes, digests) VALUES (?, ?, ?)", row)
 
 
 def pack(
     root: Path, signature: sqlite3.Connection | None = None, omitted: Omitted | None = None
 ) -> Iterator[bytes]:
+    """Yield a directory as a pax archive, and add to `omitted` what it cannot hold.
+
+    With a `signature`, only the changed blocks of the files that it lists are included.
+    """
     omitted = {} if omitted is None else omitted
     for entry in tree.walk(root):
         if stat.S_ISSOCK(entry.status.st_mode):
@@ -65,6 +69,7 @@ def pack(
 
 
 def _member_of(entry: Entry, omitted: Omitted) -> tarfile.TarInfo:
+    """Build the tar header for a directory entry, with the extended attributes that are copied."""
     member = tarfile.TarInfo(entry.name)
     status = entry.status
     if (kind := _TYPES.get(stat.S_IFMT(status.st_mode))) is None:
@@ -88,6 +93,7 @@ def _member_of(entry: Entry, omitted: Omitted) -> tarfile.TarInfo:
 def _pack_file(
     member: tarfile.TarInfo, file: int, size_bytes: int, signature: sqlite3.Connection | None
 ) -> Iterator[bytes]:
+    """Yield a regular file's header and data, without its holes and the blocks that `signature` has."""
     headers = dict(member.pax_headers)
     block_bytes = tree.block_size(size_bytes)
     blocks: Iterable[int] = tree.data_blocks(file, size_bytes, block_bytes)
@@ -119,6 +125,7 @@ def _pack_file(
 
 
 def _extents(blocks: Iterable[int], block_bytes: int, size_bytes: int) -> list[Extent]:
+    """Merge ascending block numbers into contiguous byte ranges."""
     extents: list[Extent] = []
     for offset in (number * block_bytes for number in blocks):
         start = extents.pop()[0] if extents and sum(extents[-1]) == offset else offset
@@ -131,4 +138,5 @@ def _header(member: tarfile.TarInfo) -> bytes:
 
 
 def _padding(size_bytes: int) -> bytes:
+    """Return the zeros that pad this many bytes to a whole tar block."""
     return bytes(-size_bytes % tarfile.BLOCKSIZE)

@@ -44,6 +44,7 @@ def walk(root: Path) -> Iterator[Entry]:
         raise TransferError(f"{root} is not a directory")
 
     def visit(parent: int | None, base: str, name: str) -> Iterator[Entry]:
+        """Yield the entry `base` of the directory `parent`, and everything below it."""
         try:
             descriptor = os.open(base, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
         except FileNotFoundError:
@@ -71,11 +72,12 @@ def walk(root: Path) -> Iterator[Entry]:
 
 
 def block_size(size_bytes: int) -> int:
+    """Return the block size for a file of this size, so that it has at most `MAX_BLOCKS` blocks."""
     return MIN_BLOCK_BYTES * (1 + size_bytes // (MIN_BLOCK_BYTES * MAX_BLOCKS))
 
 
 def data_blocks(file: int, size_bytes: int, block_bytes: int) -> Iterator[int]:
-    """The numbers of a file's blocks that are not entirely holes."""
+    """Yield the numbers of a file's blocks that are not entirely holes."""
     number = 0
     try:
         while (start := os.lseek(file, number * block_bytes, os.SEEK_DATA)) < size_bytes:
@@ -88,7 +90,7 @@ def data_blocks(file: int, size_bytes: int, block_bytes: int) -> Iterator[int]:
 
 
 def read_extent(file: int, offset: int, length: int) -> Iterator[bytes]:
-    """Exactly `length` bytes; zeros stand for what the file has lost meanwhile."""
+    """Yield exactly `length` bytes from `offset`; zeros stand for what the file has lost meanwhile."""
     end = offset + length
     while count := min(COPY_BYTES, end - offset):
         yield (data := os.pread(file, count, offset) or bytes(count))

@@ -27,7 +27,8 @@ _SET_ID = stat.S_ISUID | stat.S_ISGID
 _ATTRIBUTE = re.compile(r"(?s)(?:\w+\.xattr|RHT)\.(.+)|SCHILY\.acl\.(.+)")
 
 
-def require_room(folder: Path, size_bytes: int) -> None:
+def require_free_space(folder: Path, size_bytes: int) -> None:
+    """Raise TransferError unless the disk has `size_bytes` free, and a reserve beyond that."""
     if (free := shutil.disk_usage(folder).free) < size_bytes + MIN_FREE_BYTES:
         raise TransferError(
             f"the disk has {free >> 20} MiB free, and {size_bytes + MIN_FREE_BYTES >> 20} MiB are needed"
@@ -48,6 +49,7 @@ class Unpacker:
         self.omitted: Omitted = {}
 
     def unpack(self, archive: IO[bytes]) -> None:
+        """Extract an archive into the root. A decoding error is raised as `tarfile.ReadError`."""
         try:
             self._unpack(archive)
         except (TransferError, RaftosError, OSError):
@@ -56,12 +58,13 @@ class Unpacker:
             raise tarfile.ReadError(str(error) or repr(error)) from error
 
     def _unpack(self, archive: IO[bytes]) -> None:
+        """Extract every member, check that the archive is complete, and set the directories' metadata."""
         self._root.mkdir(0o700)
         with tarfile.open(fileobj=archive, encoding="utf-8") as tar:
             source = cast("IO[bytes]", tar.fileobj)
             while member := tar.next():
                 tar.members.clear()  # type: ignore[attr-defined]
-                require_room(self._root, 0)
+                require_free_space(self._root, 0)
                 self._extract(member, source)
                 if member.isreg():  # tarfile misplaces the end of a sparse member of over 8 GiB.
                     tar.offset = source.tell() + -source.tell() % tarfile.BLOCKSIZE
@@ -99,6 +102,7 @@ class Unpacker:
         return path
 
     def _extract(self, member: tarfile.TarInfo, source: IO[bytes]) -> None:
+        """Create the directory, link, file or FIFO that one member describes."""
         member.name = member.pax_headers.get("GNU.sparse.name", member.name)
         path = self._resolve(self._root, member.name, member)
         if member.isdir():
@@ -125,6 +129,7 @@ class Unpacker:
         self._set_metadata(path, member)
 
     def _write(self, path: Path, member: tarfile.TarInfo, source: IO[bytes]) -> None:
+        """Write a regular file's contents or apply its patch, and verify its checksum if there is a base."""
         size_bytes = int(member.pax_headers.get("GNU.sparse.realsize", member.size))
         extents = [(0, size_bytes)] if member.sparse is None else cast("list[Extent]", member.sparse)
         data_bytes = sum(length for _, length in extents)
@@ -136,7 +141,7 @@ class Unpacker:
                 raise TransferError(f"the archive has only the changes of {member.name!r}")
             old.chmod(0o600)
             os.link(old, path)
-        require_room(self._root, data_bytes)
+        require_free_space(self._root, data_bytes)
         source.seek(member.offset_data)
         with path.open("r+b" if is_patch else "x+b") as file:
             is_unchanged = is_patch and not data_bytes and path.stat().st_size == size_bytes
@@ -154,6 +159,7 @@ class Unpacker:
                     raise TransferError(f"the copy of {member.name!r} differs from the original")
 
     def _set_metadata(self, path: Path, member: tarfile.TarInfo) -> None:
+        """Give an extracted path its owner, extended attributes, mode and modification time."""
         if not self._has_metadata:
             return
         mode = stat.S_IMODE(member.mode)

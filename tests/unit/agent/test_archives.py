@@ -200,7 +200,8 @@ def test_extended_attributes_are_kept(source, tmp_path):
 
 def test_export_reports_sockets(source):
     os.mknod(source / "db.sock", stat.S_IFSOCK)
-    assert b"db.sock" not in b"".join(pack(source, omitted=(omitted := {})))
+    omitted = {}
+    assert b"db.sock" not in b"".join(pack(source, omitted=omitted))
     assert omitted["sockets"] == "./db.sock"
 
 
@@ -209,7 +210,8 @@ def test_export_reports_sockets(source):
 def test_export_reports_other_attributes(source, name):
     os.setxattr(source / name, "trusted.a", b"1", follow_symlinks=False)
     (source / "alias").unlink()
-    assert b"trusted.a" not in b"".join(pack(source, omitted=(omitted := {})))
+    omitted = {}
+    assert b"trusted.a" not in b"".join(pack(source, omitted=omitted))
     assert omitted["the attribute 'trusted.a'"] == f"./{name}"
 
 

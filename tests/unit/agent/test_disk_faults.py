@@ -49,7 +49,8 @@ async def test_failed_save_of_the_output_names_is_retried(tmp_path, monkeypatch)
 
     monkeypatch.setattr(os, "fsync", failing_fsync)
     monkeypatch.setattr("raftos.agent.output_names.RETRY_S", 0)
-    names = OutputNames(file := tmp_path / "clusters.json")
+    file = tmp_path / "clusters.json"
+    names = OutputNames(file)
     names.switch_to("first")
     names.switch_to("restored")
     saving = asyncio.create_task(names.keep_saving())

@@ -16,7 +16,7 @@ from tests.waiting import until
 def test_unavailable_values_and_other_lines_are_skipped():
     output = "WARNING: infoROM\n\nGPU-a, 50, 1, 2, 60, 71.5\r\nGPU-b, [N/A], nan, 2, [Not Supported], \n"
     assert gpu_sampler.parse(output) == (
-        GpuLoad("GPU-a", 0.5, 2**20, 2**21, 60, 71.5),
+        GpuLoad("GPU-a", 0.5, 2**20, 2**21, temperature_celsius=60, power_watts=71.5),
         GpuLoad("GPU-b", memory_total_bytes=2**21),
     )
 

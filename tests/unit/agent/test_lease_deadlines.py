@@ -25,7 +25,9 @@ def start(monkeypatch):
             order = Order("1-1", ["sleep", "600"], {}, until_s=until_s, stop_signal=signal.SIGCONT, **options)
             process = stack.enter_context(subprocess.Popen(order.argv, start_new_session=True))
             stack.callback(process.kill)
-            return Run(order, user(None), Branch(Tree(), "mark"), process.pid, 100.0, {})
+            return Run(
+                order, user(None), Branch(Tree(), "mark"), pid=process.pid, began_s=100.0, variables={}
+            )
 
         yield start
 

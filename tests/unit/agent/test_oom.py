@@ -49,7 +49,7 @@ def test_sampling_kills_only_the_largest_process_of_a_session(tmp_path):
     hog = f"{sys.executable} -Sc 'import time; kept = b\"x\" * (80 << 20); time.sleep(60)'"
     order = Order("1-1", [], {}, memory_bytes=40 * MIB, survives_oom=True)
     with subprocess.Popen(["sh", "-c", f"{hog}; exit $?"], stderr=subprocess.DEVNULL) as shell:
-        run = Run(order, user(None), Branch(Tree(), "mark"), shell.pid, boot_s(), {})
+        run = Run(order, user(None), Branch(Tree(), "mark"), pid=shell.pid, began_s=boot_s(), variables={})
         asyncio.run(until(lambda: run.measure(boot_s()) or run.memory_kills))
     assert shell.returncode == 137
 

@@ -37,7 +37,7 @@ def frozen(monkeypatch):
     monkeypatch.setattr("raftos.agent.supervisor.run.boot_s", lambda: clock.now_s)
     order = Order("1-1", ["sleep", "600"], {}, until_s=104, max_pause_s=1_000, time_limit_s=10)
     with subprocess.Popen(order.argv, start_new_session=True) as process:
-        run = Run(order, None, Branch(Tree(), "mark"), process.pid, 100.0, {})
+        run = Run(order, None, Branch(Tree(), "mark"), pid=process.pid, began_s=100.0, variables={})
         run.check(103)
         os.waitid(os.P_PID, run.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         clock.now_s = 200.0
@@ -107,7 +107,7 @@ pid = subprocess.Popen(["sh", "-c", script], start_new_session=True).pid
 while not (last := procfs.read("pid")) or procfs.read_stat(int(last)).state != "T":
     time.sleep(0.01)
 if sys.argv[1] == "next supervisor":
-    record = main.Record(Path("record"))
+    record = main.CommandRecord(Path("record"))
     record.append({"run": "1-1", "boot": procfs.boot_id(), "kind": main.Tree.kind, "uid": -1})
     record.append({"run": "1-1", "pid": pid, "ticks": procfs.read_stat(pid).started_ticks})
     main.clean_up(record)
@@ -161,9 +161,8 @@ async def written_until_frozen(log):
 @pytest.mark.parametrize("cause", ["revoked", "maximum", "SIGTERM", "SIGKILL", "teardown"])
 async def test_frozen_processes_die_without_running_again(tmp_path, kind, cause):
     async with supervised(tmp_path / "agent", kind) as harness:
-        run = await start_writers(
-            harness, log := tmp_path / "log", max_pause_s=3 if cause == "maximum" else 600
-        )
+        log = tmp_path / "log"
+        run = await start_writers(harness, log, max_pause_s=3 if cause == "maximum" else 600)
         written, pids = await written_until_frozen(log), await harness.client.pids()
         assert len(pids) >= 4
         if cause == "revoked":
@@ -184,7 +183,8 @@ async def test_frozen_processes_die_without_running_again(tmp_path, kind, cause)
 @pytest.mark.parametrize(("kind", "by_guard"), [("cgroup", False), ("tree", False), ("cgroup", True)])
 async def test_frozen_processes_continue_under_a_new_lease(tmp_path, kind, by_guard):
     async with supervised(tmp_path, kind) as harness:
-        run = await start_writers(harness, log := tmp_path / "log", grace_s=1)
+        log = tmp_path / "log"
+        run = await start_writers(harness, log, grace_s=1)
         if harness.client.hello.containment != kind:
             pytest.skip("needs a writable cgroup v2")
         supervisor = await harness.supervisor_pid()

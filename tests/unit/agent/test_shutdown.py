@@ -56,7 +56,8 @@ async def test_exit_without_a_daemon_counts_unless_the_supervisor_is_next(tmp_pa
     cluster = FakeCluster(lease_ms=60_000)
     async with agent(tmp_path, cluster) as instance:
         task, supervisor = await start(tmp_path, cluster, instance, HANDLER)
-    await terminate(task, *[supervisor] * is_shutdown)
+    pids = [task, supervisor] if is_shutdown else [task]
+    await terminate(*pids)
     async with agent(tmp_path, cluster):
         assert (await cluster.end("1")).exit_code == exit_code
 

@@ -10,7 +10,7 @@ import pytest
 
 from raftos.agent.supervisor.containment import Tree
 from raftos.agent.supervisor.loop import Supervisor
-from raftos.agent.supervisor.record import Record
+from raftos.agent.supervisor.record import CommandRecord
 from raftos.agent.supervisor.run import Order, boot_s
 from tests.unit.agent.supervisor_harness import is_alive, supervised
 from tests.waiting import until
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.real_time
 @pytest.fixture
 def idle(tmp_path):
     """A supervisor without its loop, and the deadlines that it published, each with its record by then."""
-    record, published = Record(tmp_path / "record"), []
+    record, published = CommandRecord(tmp_path / "record"), []
     supervisor = Supervisor(None, record, Tree(), lambda due: published.append((due, list(record.entries))))
     with supervisor._selector, ExitStack() as stack:
         yield supervisor, published

@@ -53,7 +53,8 @@ async def test_orphan_that_ignores_the_signal_is_killed_after_the_grace_period(t
 
 
 def test_cancelled_attempt_keeps_its_lease_through_its_stop_timeout():
-    attempts = Attempts(executor := RecordingExecutor(), {"cpu": 1000})
+    executor = RecordingExecutor()
+    attempts = Attempts(executor, {"cpu": 1000})
     task = Assigned(task="1", attempt=1, token=1, granted=True, spec=Spec(("x",), stop_timeout_ms=60_000))
     attempts.apply_response(Heartbeat(agent="a"), 10, HeartbeatResponse(lease_ms=4000, assigned=(task,)), 10)
     response = HeartbeatResponse(lease_ms=4000, stop=(Stop("1", 1, cancelled=True),))
@@ -66,7 +67,8 @@ def test_replaced_instance_stops_cleanly_before_its_successor_gets_the_volume():
         service = InstanceOptions("db", 1, HealthCheck("none"), volumes=(VolumeMount("data", "data-1"),))
         return Assigned(task=task, attempt=1, token=1, granted=True, spec=Spec(("x",)), service=service)
 
-    attempts = Attempts(executor := RecordingExecutor(), {"cpu": 9000})
+    executor = RecordingExecutor()
+    attempts = Attempts(executor, {"cpu": 9000})
     attempts.apply_response(
         Heartbeat(agent="a"), 10, HeartbeatResponse(lease_ms=4000, assigned=(instance("1"),)), 10
     )

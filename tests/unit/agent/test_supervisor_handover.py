@@ -28,7 +28,7 @@ async def test_older_supervisor_is_replaced_only_once_after_a_rollback(tmp_path,
 @pytest.mark.parametrize("message", [{"do": "cover", "runs": {}}, {"do": "forget", "run": "1.1"}])
 async def test_renewer_continues_until_the_new_daemon_has_reached_the_cluster(tmp_path, message):
     async def send(connection, *messages):
-        """Return what the supervisor has told this connection about the daemon, up to these messages."""
+        """Return what the supervisor has sent this connection about the daemon, up to these messages."""
         reader, writer = connection
         writer.write("".join(f"{json.dumps(each)}\n" for each in (*messages, {"do": "count"})).encode())
         events = []

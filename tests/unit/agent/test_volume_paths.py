@@ -20,7 +20,8 @@ CIPHER = Cipher(bytes(32))
 
 def copy_on(home, directory, first_path="", replaces=""):
     store = VolumeStore(home / "volumes")
-    store.prepare(mount := VolumeMount("db", directory, "", True, str(first_path), str(replaces)), None)
+    mount = VolumeMount("db", directory, is_new=True, first_path=str(first_path), replaces=str(replaces))
+    store.prepare(mount, None)
     (store.path(mount) / "copy").write_text(directory)
     return store, replace(mount, is_new=False)
 
@@ -71,7 +72,8 @@ def test_deletion_takes_only_the_name_of_a_volume(tmp_path, directory):
 
 
 def test_another_host_creates_the_path_at_each_start(tmp_path):
-    store, mount = copy_on(tmp_path / "b", "db-1", first := tmp_path / "raftos-a-home/volumes/db-0")
+    first = tmp_path / "raftos-a-home/volumes/db-0"
+    store, mount = copy_on(tmp_path / "b", "db-1", first)
     for _ in range(2):
         assert store.link(mount, is_shared=False) == first / "data"
         assert (first / "data/copy").read_text() == "db-1"
@@ -82,7 +84,8 @@ def test_another_host_creates_the_path_at_each_start(tmp_path):
 def test_path_of_a_copy_that_may_be_in_use_is_not_taken(tmp_path, directory):
     """It belongs to a lost node on this host, or to the cluster that this one was restored from."""
     copy_on(tmp_path / "a", "db-0")
-    store, mount = copy_on(tmp_path / "b", directory, first := tmp_path / "a/volumes/db-0")
+    first = tmp_path / "a/volumes/db-0"
+    store, mount = copy_on(tmp_path / "b", directory, first)
     assert store.link(mount, is_shared=False) == store.path(mount)
     assert not first.is_symlink()
 
