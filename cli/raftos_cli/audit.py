@@ -60,6 +60,7 @@ def audit(run: Invocation, since: int | None, follow: bool) -> None:
 
 
 def _value(entry: Entry) -> dict[str, Any]:
+    """Return the JSON form of an audit entry."""
     return {
         "at_ms": entry.at_ms,
         "who": entry.who,
@@ -71,6 +72,7 @@ def _value(entry: Entry) -> dict[str, Any]:
 
 
 def _line(entry: Entry) -> str:
+    """Format an audit entry on one line."""
     at = local_time(entry.at_ms)
     return one_line(
         f"{at}  {entry.who or '-'}  {entry.address or '-'}  {entry.action} {entry.subject}  {entry.result}"

@@ -205,6 +205,7 @@ def _list_backups(run: Invocation, target: str, passphrase: str | None) -> None:
 
 
 def _row(item: Backup, *, is_damaged: bool) -> list[object]:
+    """Return a backup's row in the table of `backup ls`."""
     sizes = map(readable_size, (item.size_bytes, item.added_bytes))
     state = "incomplete" if not item.complete else "suspect" if item.suspect else "complete"
     return [item.id, item.cluster_id[:8], item.files, *sizes, "damaged" if is_damaged else state]
@@ -454,6 +455,7 @@ def messages(run: Invocation, target: str, room: str, backup_id: str | None, pas
 def _open_backup(
     run: Invocation, target: str, backup_id: str | None, passphrase: str | None
 ) -> Iterator[OpenBackup]:
+    """Open the chosen backup for reading, and print which one it is."""
     from raftos.backup.reader import open_backup
 
     repository = _open(run, target, passphrase)
@@ -566,6 +568,7 @@ def restore(
 def _choose_for_restore(
     run: Invocation, repository: Repository, backup_id: str | None, of_cluster: str | None
 ) -> Backup:
+    """Return the backup to restore: the one named, the one the user picks, or the newest."""
     if of_cluster is not None:
         backup_id = repository.newest_of(of_cluster).backup.id
     backup_id = backup_id or _ask_for_backup(repository)
@@ -578,6 +581,7 @@ def _choose_for_restore(
 def _restore_contents(
     run: Invocation, target: str, passphrase: str | None, *, paused: bool
 ) -> RestoredContents:
+    """Send the running cluster the file contents that it is missing, and print the progress."""
     from raftos.backup.results import periodically
 
     lines = periodically(
@@ -596,7 +600,10 @@ def _restore_contents(
 
 
 def _open(run: Invocation, target: str, passphrase: str | None) -> Repository:
-    """When the command ends, the damage that it has found is reported to the cluster."""
+    """Open the backup repository at `target`.
+
+    When the command ends, the damage that it has found is reported to the cluster.
+    """
     from raftos.backup.repository import Repository, open_target
 
     repository = Repository(open_target(target), passphrase)
@@ -605,6 +612,7 @@ def _open(run: Invocation, target: str, passphrase: str | None) -> Repository:
 
 
 def _report_damage(run: Invocation, repository: Repository) -> None:
+    """Record in the cluster that the repository is damaged, if this command found damage."""
     if not repository.damage.seen:
         return
     from raftos.client.backup import REPORT_S

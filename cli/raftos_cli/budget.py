@@ -25,6 +25,7 @@ budget = Group(
 
 
 def _text(prices: Prices) -> str:
+    """Format a price list on one line."""
     return (
         f"per hour: {prices.cpu} a core, {prices.memory} a GiB, {prices.gpu} a GPU; "
         f"{'CPU as the greater of reserved and used; ' if prices.used_cpu else ''}"

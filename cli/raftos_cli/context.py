@@ -202,6 +202,7 @@ def _find(name: str) -> Any:
 
 
 def _value(name: str, known: Any) -> dict[str, Any]:
+    """Return the JSON form of a saved context, without its token."""
     found = known.contexts[name]
     return {
         "name": name,

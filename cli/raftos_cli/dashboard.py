@@ -68,6 +68,7 @@ def dashboard(run: Invocation, only_print: bool) -> None:
 
 
 def _show(run: Invocation, address: str, *, only_print: bool) -> None:
+    """Open the dashboard's URL in a browser, or print it."""
     import webbrowser
 
     if only_print or not webbrowser.open(address):
@@ -80,6 +81,7 @@ def _show(run: Invocation, address: str, *, only_print: bool) -> None:
 
 
 async def _run_proxy(run: Invocation, endpoints: list[str], fragment: str, *, only_print: bool) -> None:
+    """Serve a loopback proxy to the TLS cluster, and open the dashboard through it."""
     from raftos.client.contexts import resolve
     from raftos.client.http.trust import Trust
     from raftos.security import keys
@@ -147,12 +149,14 @@ class Relay:
                         each.close()
 
     def _record_response(self, endpoint: Endpoint, head: bytes) -> None:
+        """Record that a member responded, and look for another if it has lost its quorum."""
         endpoint.has_quorum = _QUORUM_LOST not in head
         self._pool.record_outcome(endpoint, None)
         if not endpoint.has_quorum and (self._leaving is None or self._leaving.done()):
             self._leaving = asyncio.create_task(self._pool.leave_minority())
 
     async def _connect(self) -> tuple[Endpoint, asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to the preferred member, or to the next reachable one. Raises Unreachable."""
         for _ in self._pool:
             endpoint = self._pool.pick()
             with suppress(OSError, Denied):
@@ -162,6 +166,7 @@ class Relay:
         raise Unreachable("no member is reachable")
 
     async def _open(self, host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Open a verified TLS connection to a member, and refresh the trusted CAs."""
         from raftos.client.http.shared_names import open_connection
 
         reader, writer = await self._trust.connect(

@@ -31,6 +31,7 @@ encryption = Group(
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add --data-dir and --config, which select this host's node, to a command."""
     path = click.Path(path_type=Path)
     config = click.option("--config", metavar="FILE", type=path, help="The node's configuration file.")
     text = "Data directory.  [default: member/ in RAFTOS_HOME]"
@@ -39,6 +40,7 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _config_file(data_dir: Path | None, config: Path | None) -> Path:
+    """Return the configuration file of the selected node. Raises NotFound."""
     file = config or (data_dir or default_folder()) / CONFIG
     if not os.path.lexists(file):
         raise NotFound(
@@ -152,6 +154,7 @@ def status(run: Invocation, local: bool, data_dir: Path | None, config: Path | N
 
 
 def _state_of(storage: NodeStorage) -> str:
+    """Return whether a node's data is unencrypted, converting, locked or unlocked."""
     if (keyring := storage.keyring()) and keyring.converting:
         return "converting"
     if fscrypt.key_id_of(storage.data) is None:

@@ -122,4 +122,5 @@ def _line(event: Event) -> str:
 
 
 def _shown(value: object) -> str:
+    """Format an event's field on one line: text as it is, anything else as JSON."""
     return one_line(value if isinstance(value, str) else msgspec.json.encode(value).decode())

@@ -67,6 +67,7 @@ def exec(ctx: click.Context, run: Invocation, /, node: str, cwd: str | None, **o
 async def _execute(
     run: Invocation, node: str, words: Sequence[str], env: dict[str, str], cwd: str | None
 ) -> int:
+    """Run a command on a node with this process's streams, and return its exit code."""
     from raftos.client import AsyncClient
 
     async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
@@ -123,7 +124,7 @@ async def read_input(run: Invocation) -> AsyncIterator[bytes]:
 
 
 def _is_stdin_pollable() -> bool:
-    """Whether stdin is a pipe or a socket. The event loop cannot poll a regular file."""
+    """Return whether stdin is a pipe or a socket. The event loop cannot poll a regular file."""
     try:
         kind = os.fstat(sys.stdin.fileno()).st_mode
     except UnsupportedOperation:  # Stdin has no file descriptor, as in tests.

@@ -44,6 +44,7 @@ def try_fast_get(arguments: Sequence[str]) -> bool:
 
 
 def _value_of(key: str) -> bytes:
+    """Read a key with one plain HTTP request to the context's first member. Any failure raises."""
     known = json.loads((home() / "contexts.json").read_bytes())
     context = known["contexts"][os.environ.get("RAFTOS_CONTEXT") or known["current"]]
     endpoint = context["endpoints"][0]

@@ -54,7 +54,7 @@ def _print(run: Invocation, status: LevelStatus) -> None:
 
 
 def next_level(status: LevelStatus) -> Iterator[str]:
-    """What a level that is not enabled waits for, and what it will cost."""
+    """Yield messages that say what a level that is not enabled waits for, and what it will cost."""
     if status.migrating:
         yield f"the state is being migrated on {', '.join(status.migrating)}"
     elif status.enabled < status.newest:

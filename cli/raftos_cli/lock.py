@@ -215,6 +215,7 @@ def show(run: Invocation, name: str | None) -> None:
 
 
 def _without_token(name: str) -> click.UsageError:
+    """Build the usage error for a missing --token."""
     return click.UsageError(
         f"Give the --token that `raftos lock acquire` printed; `raftos lock show {name}` shows it."
     )
@@ -245,6 +246,7 @@ def _format_lease(lease: Holding | Renewed) -> str:
 
 
 def _table(held: Sequence[Holding]) -> None:
+    """Print held locks as a table."""
     columns = [Column("NAME", wraps=True), Column("OWNER"), Column("TOKEN", number=True)]
     rows = [[each.name, each.owner, each.token, _time_left(each.expires_in_s)] for each in held]
     print_table([*columns, Column("TIME LEFT", number=True)], rows)

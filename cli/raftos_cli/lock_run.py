@@ -65,6 +65,7 @@ def hold(
     """Run the command `words` while holding the lock, and return the exit code."""
 
     async def holding() -> int:
+        """Acquire the lock, run the command, and release the lock."""
         endpoints = list(run.endpoints) or None
         async with AsyncClient(endpoints, run.context, timeout_s=run.timeout_s) as client:
             if keep_trying:
@@ -132,11 +133,13 @@ def _exit_code(code: int) -> int:
 
 
 def _not_run(run: Invocation, program: str, error: OSError) -> int:
+    """Report that a program could not be started, and return the shell's exit code for that."""
     run.report(RaftosError(f"{program!r} cannot be run: {error.strerror or error}"))
     return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
 
 
 async def _run(held: AsyncLock, words: Sequence[str], run: Invocation, ttl_s: float) -> int:
+    """Run a command under a held lock, and return the exit code. It is stopped if the lock is lost."""
     variables = {"RAFTOS_LOCK_NAME": held.name, "RAFTOS_LOCK_TOKEN": str(held.token)}
     tree = ProcessTree()
     with Watcher(ttl_s) as watcher, tree.adopting(), _Signals(tree) as signals:
@@ -205,6 +208,7 @@ class _Signals:
         self._handlers.close()
 
     def forward_to(self, command: Process) -> None:
+        """Start forwarding signals to the command, beginning with those that arrived earlier."""
         self._command = command
         if sys.platform == "linux":
             loop = asyncio.get_running_loop()
@@ -215,10 +219,12 @@ class _Signals:
             self._on_signal(number)
 
     def _note_termination(self) -> None:
+        """Record that a termination signal arrived, and find the command's descendants."""
         self.was_terminated = True
         self._tree.scan()  # Except on Linux, the children cannot be found once the command has exited.
 
     def _on_signal(self, number: signal.Signals) -> None:
+        """Forward a signal to the command, unless the terminal has sent it there too."""
         if number in TERMINATING:
             self._note_termination()
         if self._command is None:

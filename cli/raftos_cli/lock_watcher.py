@@ -67,6 +67,7 @@ class Watcher:
 
 
 def _marked(mark: str) -> Iterator[int]:
+    """Yield the pids of the processes that have this mark in their environment."""
     for process in psutil.process_iter():
         with suppress(psutil.Error, OSError):
             if process.environ().get(MARK_VARIABLE) == mark:
@@ -74,6 +75,7 @@ def _marked(mark: str) -> Iterator[int]:
 
 
 def _stop(mark: str, grace_s: float, roots: list[int]) -> None:
+    """Stop the command's processes after the CLI was killed, and report any survivors."""
     tree = ProcessTree()
     tree.include([*roots, *_marked(mark)])
     tree.stop(grace_s)

@@ -170,6 +170,7 @@ def _authority(endpoint: str, timeout_s: float, *, yes: bool) -> str:
 
 
 async def _token(access: Target, user: str, password: str, timeout_s: float) -> str:
+    """Exchange a user name and password for a token."""
     from raftos.client.core import Core
     from raftos.rpc.access import LOGIN, LogIn
 

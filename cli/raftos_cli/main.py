@@ -167,7 +167,7 @@ class Root(Group):
 
 
 def wants_json(arguments: Sequence[str], *, otherwise: bool = False) -> bool:
-    """Whether the arguments request `-o json` or `jsonl`, even if the rest cannot be parsed."""
+    """Return whether the arguments request `-o json` or `jsonl`, even if the rest cannot be parsed."""
     before = arguments[: arguments.index("--")] if "--" in arguments else arguments
     as_json = otherwise
     for option, value in pairwise(["", *before]):
@@ -178,6 +178,7 @@ def wants_json(arguments: Sequence[str], *, otherwise: bool = False) -> bool:
 
 
 def _usage(error: click.ClickException, *, as_json: bool) -> int:
+    """Print a usage error with its hint, and return the exit code."""
     context = error.ctx if isinstance(error, click.UsageError) else None
     if context is not None and not as_json:
         click.echo(f"{context.get_usage()}\n", err=True)
@@ -218,6 +219,7 @@ def _report_encoding_error(error: UnicodeEncodeError, arguments: Sequence[str], 
 
 
 def _report_bug(error: Exception, *, as_json: bool) -> int:
+    """Report an unexpected error as a missing module or as a bug, and return the exit code 1."""
     from raftos.common.system import describe_missing_module
 
     if message := describe_missing_module(error):

@@ -197,7 +197,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
 
 
 def _volumes_on(run: Invocation, name: str) -> str:
-    """The volumes on the node with this name or id; empty if the cluster cannot tell."""
+    """Name the volumes on the node with this name or id; empty if they cannot be listed."""
     with suppress(RaftosError), run.client() as client:
         if volumes := [each for each in client.volumes.list(stale=True) if each.state != "removing"]:
             names = {name, *(each.name for each in client.machines.list(stale=True) if each.id == name)}
@@ -206,7 +206,7 @@ def _volumes_on(run: Invocation, name: str) -> str:
 
 
 def _homes_on(run: Invocation, name: str) -> str:
-    """The users who have run tasks under their own uid on this node; empty if the cluster cannot tell."""
+    """Name the users who have run tasks under their own uid on a node; empty if that is unknown."""
     with suppress(RaftosError), run.client() as client:
         name = next((each.name for each in client.machines.list(stale=True) if each.id == name), name)
         if client.machines.show(name, stale=True).labels.get("private_uids") == "yes":
@@ -306,5 +306,6 @@ def undrain(run: Invocation, name: str) -> None:
 
 
 def _unfinished(client: Client, name: str) -> Iterator[Task]:
+    """Yield the tasks that are assigned to a node or run there."""
     yield from client.tasks.list(node=name, state="assigned")
     yield from client.tasks.list(node=name, state="running")

@@ -70,6 +70,7 @@ def set_policy(
 
 
 def _removed_options(before: AccessPolicy, after: AccessPolicy) -> list[str]:
+    """Return the options of `policy update` that restore what replacing a policy removed."""
     from raftos.state.domains.access.grants import canonical
 
     options = []

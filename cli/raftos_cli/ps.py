@@ -85,6 +85,7 @@ def in_order(items: Sequence[Process], sort: str) -> list[Process]:
 
 
 def _row(found: Process) -> list[Any]:
+    """Return a process's row in the table."""
     memory = (
         readable_size(found.memory_bytes) if sys.stdout.isatty() else f"{found.memory_bytes / 2**20:.0f}M"
     )
@@ -142,9 +143,11 @@ def _bars(status: Status, node: str | None) -> list[str]:
 
 
 def _bar(percent: float) -> str:
+    """Draw a percentage as a bar, followed by its number."""
     filled = round(min(percent, 100) * BAR / 100)
     return f"{'█' * filled}{'░' * (BAR - filled)}{percent:4.0f}%"
 
 
 def _busiest(found: Processes, sort: str) -> list[str]:
+    """Render the processes as the lines of a sorted table."""
     return table_lines(COLUMNS, [_row(each) for each in in_order(found.items, sort)])

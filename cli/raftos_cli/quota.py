@@ -67,6 +67,7 @@ def ls(run: Invocation) -> None:
 
 
 def _row(name: str, value: int, most: int) -> list[str]:
+    """Return a quota's row in the table. The parameters are the fields of its JSON form."""
     used = f"{value * 100 // most}%" if most else "-"
     return [name, amount_text(name, value), amount_text(name, most), used]
 
@@ -92,15 +93,15 @@ def set_quota(run: Invocation, name: str, amount: str) -> None:
     A quota below current usage deletes nothing; it only rejects writes that add more. Exits 3 if there is no
     such quota.
     """
-    most = amount_from(name, amount)
+    limit = amount_from(name, amount)
     with run.client() as client:
-        changed = client.quota.set(name, most)
+        changed = client.quota.set(name, limit)
 
-    def told() -> str:
+    def summary() -> str:
         allowed, now = (amount_text(name, number) for number in (changed.most, changed.value))
         return f"{name}: at most {allowed}, now {now}"
 
-    run.output.data(changed, told)
+    run.output.data(changed, summary)
     if changed.value >= changed.most:
         run.output.say("The quota is reached: delete data or raise it.")
 

@@ -25,7 +25,7 @@ revoke_created_option = click.option(
 
 
 def dependents(client: Client, *, user: str = "", token: str = "") -> Dependents | None:
-    """None if the cluster is too old to list them, or the caller may not."""
+    """Return what depends on a user or token; None if the cluster is too old, or the caller may not ask."""
     with suppress(NotEnabled, Denied):
         return client.access.dependents(user=user, token=token)
     return None
@@ -43,6 +43,7 @@ def created_text(found: Dependents) -> str:
 
 
 def _revocation_advice(found: Dependents) -> str:
+    """Return the advice on how to keep or revoke the tokens that a principal created."""
     kind, _, name = found.principal.partition(":")
     command = "user rm" if kind == "user" else "token revoke"
     advice = (
@@ -89,6 +90,7 @@ class Removal:
             self._revoke_created()  # It could create more until its removal.
 
     def _revoke_created(self) -> None:
+        """Revoke the tokens that the principal created, until none is left, and report each."""
         access = self._client.access
         while (found := access.dependents(**self._subject)).created:
             if found.has_created_caller:
@@ -110,6 +112,7 @@ class Removal:
                     report_items(self._output, its)
 
     def report(self) -> None:
+        """Print what the removal has stopped, and what remains valid."""
         if (found := self._found) is None:
             return
         if found.is_owner:
@@ -141,11 +144,13 @@ class Removal:
 
 
 def tasks_text(found: Dependents) -> str:
+    """Format the first ids of a principal's tasks."""
     more = " and more" if len(found.tasks) > MAX_NAMED_TASKS else ""
     return listed(found.tasks[:MAX_NAMED_TASKS]) + more
 
 
 def report_items(output: Output, found: Dependents) -> None:
+    """Print which services and triggers a removal suspends, and what else remains."""
     suspended = [each for each in found.items if each.kind in {"service", "trigger"} and not each.is_prefix]
     if suspended:
         output.warn(f"This suspends {listed(suspended)}. Running instances continue, but none starts.")

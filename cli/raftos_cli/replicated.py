@@ -130,6 +130,7 @@ def rm(run: Invocation, name: str, *, yes: bool) -> None:
 
 
 def _reach(history: InstanceHistory | None) -> str | None:
+    """Format the earliest record that a rewind can reach, with its time."""
     return f"{history.first} ({local_time(history.time_ms)})" if history else None
 
 
@@ -167,6 +168,7 @@ def _import_class(path: str) -> Any:
 
 
 def _described(record: DecodedRecord) -> list[str]:
+    """Return one text for each call in a record, or one that says why it has none."""
     if record.calls is None:
         return ["(unreadable)"]
     return [json.dumps(_as_json(call)) for call in record.calls] or [f"(upgrade to version {record.version})"]

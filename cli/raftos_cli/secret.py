@@ -65,12 +65,14 @@ def set_secret(run: Invocation, name: str, value: str | None, file: str | None) 
 
 
 def _services_using(client: Client, name: str) -> str:
+    """Name the services that use a secret; empty if they cannot be listed."""
     with suppress(RaftosError):
         return ", ".join(each.name for each in client.services.list() if name in each.secrets)
     return ""
 
 
 def _read_value(value: str | None, file: str | None) -> bytes | str:
+    """Return a secret's value from the argument, the file, a hidden prompt or stdin."""
     from raftos.state.domains.secrets import MAX_VALUE_BYTES
 
     if file is not None:

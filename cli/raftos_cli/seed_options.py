@@ -150,10 +150,12 @@ def task_address_of(advertise: str | None) -> str | None:
 
 
 def peer_seeds_of(given: Mapping[str, str | None]) -> str:
+    """Return the peer addresses of the seeds, separated by commas."""
     return ",".join(map(next_port, _seeds_of(given, API_PORT)))
 
 
 def _seeds_of(given: Mapping[str, str | None], port: int) -> list[str]:
+    """Parse --seeds into distinct `host:port` addresses. Raises InvalidInput."""
     listed = [each.strip() for each in (given["seeds"] or "").split(",")]
     seeds = list(dict.fromkeys(with_port(each, port) for each in listed if each))
     for seed in seeds:

@@ -145,8 +145,9 @@ def restore(
             raise click.UsageError(
                 "--config restores one data directory; omit --nodes, --data-dir and --detach"
             )
+        options = ["--paused"] if paused else []
         with phases(run, "restoring the state"):
-            value = run_offline("snapshot", "restore", file, "--config", config, *["--paused"] * paused)
+            value = run_offline("snapshot", "restore", file, "--config", config, *options)
         run.output.data(value, lambda: None)
         run.output.say(f"{value['member']} will start from the state at index {value['index']}.")
         if value["warning"]:
@@ -169,6 +170,7 @@ def _require_intact(value: dict[str, Any]) -> None:
 
 
 def _description(value: dict[str, Any]) -> str:
+    """Format a snapshot's metadata for `snapshot inspect`."""
     facts = {
         "file": value["file"],
         "size": readable_size(value["size_bytes"]),

@@ -169,7 +169,10 @@ def start(
 
 
 def _pass_peer_seeds(home: Home, place: dict[str, str | None]) -> bool:
-    """A member from `init` or `join` uses seeds only to find peers that have moved. False for any other."""
+    """Pass the seeds to a member from `init` or `join`, and return whether this is one.
+
+    Such a member uses seeds only to find peers that have moved.
+    """
     if place["secret_file"] or not home.config_file.exists() or (home.folder / SEAT).exists():
         return False
     os.environ["RAFTOS_PEER_SEEDS"] = peer_seeds_of(place)
@@ -177,6 +180,7 @@ def _pass_peer_seeds(home: Home, place: dict[str, str | None]) -> bool:
 
 
 def _request_rejoin(run: Invocation, home: Home, *, is_valid: bool) -> None:
+    """Write the file that makes a stopped member with seeds rejoin at its next start."""
     if not is_valid:
         raise InvalidInput("--offline needs --rejoin, and takes no option but --data-dir")
     if not (home.folder / SEAT).exists():
@@ -210,7 +214,8 @@ def _advertised(run: Invocation, home: Home, through: tuple[str, ...], given: st
     known = home.plan() or home.config()
     has_tls = known.tls if known else bool(through) and _endpoint(run, through).startswith("https://")
     with suppress(StartupError):
-        host, port = split_address(address := with_port(given, 0))
+        address = with_port(given, 0)
+        host, port = split_address(address)
         if is_host(host) and host not in EVERYWHERE and port < MAX_PORT and (has_tls or is_loopback(address)):
             return given
     expected = "a host, like db1 or db1:4001" if has_tls else "a loopback address, as the cluster has no TLS"
@@ -246,7 +251,7 @@ def _prepare_agent(
 
 
 def _redirected(home: Home, through: tuple[str, ...], name: str | None) -> AgentConfig | None:
-    """The agent, if `--join` names members that accept its own credential."""
+    """Point the agent at the members of `--join`, and return it, if they accept its own credential."""
     from raftos.client import contexts
 
     if not through or (known := home.agent()) is None or name not in {None, known.name}:
@@ -261,6 +266,7 @@ def _redirected(home: Home, through: tuple[str, ...], name: str | None) -> Agent
 def _enrolled(
     run: Invocation, home: Home, through: tuple[str, ...], name: str | None, *, waits: bool
 ) -> AgentConfig:
+    """Return the agent's configuration, enrolling it first if it is new or is given another cluster."""
     from raftos.client import contexts
 
     known = home.agent()
@@ -287,7 +293,10 @@ def _enrolled(
 
 
 def _can_read_join_token(run: Invocation, *, is_needed: bool) -> bool:
-    """False, with a warning, if the token's file is missing or empty. An agent that has joined needs none."""
+    """Return False, with a warning, if the join token's file is missing or empty.
+
+    With `is_needed`, raise InvalidInput instead. An agent that has joined needs no token.
+    """
     from raftos.client import contexts
 
     try:
@@ -353,6 +362,7 @@ def _is_for_another_cluster(run: Invocation, home: Home, known: AgentConfig) -> 
 
 
 def _is_recorded_token(home: Home, token: str) -> bool:
+    """Return whether this is the join token with which the agent last enrolled."""
     from raftos.security import keys
 
     given = keys.read(token)
@@ -361,6 +371,7 @@ def _is_recorded_token(home: Home, token: str) -> bool:
 
 
 def _record_join_token(home: Home) -> None:
+    """Store the id of the environment's join token, so that a new one can be recognized."""
     from raftos.client import contexts
     from raftos.security import keys
 
@@ -369,6 +380,7 @@ def _record_join_token(home: Home) -> None:
 
 
 def _without_member(home: Home) -> InvalidInput:
+    """Build the error for a data directory that contains no member."""
     return InvalidInput(
         f"{home.folder} contains no member; `raftos init` bootstraps a cluster here, `raftos join HOST` "
         "joins one"
@@ -386,6 +398,7 @@ def host_name() -> str:
 
 
 def _check_member(run: Invocation, home: Home, name: str | None) -> None:
+    """Restore the member's configuration if necessary, and reject a --name that differs from it."""
     if restore_config(home.config_file):
         run.output.warn(CONFIG_RESTORED)
     known = home.plan() or home.config()
@@ -403,6 +416,7 @@ def _begin_join(
     name: str | None,
     host: str | None,
 ) -> None:
+    """Plan a new member's join through the endpoints of `--join`. Raises InvalidInput without any."""
     if not through:
         raise _without_member(home)
     bare_host = host and split_address(with_port(host, 0))[0]
@@ -440,6 +454,7 @@ def _begin_rejoin(
 
 
 def _endpoint(run: Invocation, through: tuple[str, ...]) -> str:
+    """Return the first endpoint of the cluster to join."""
     from raftos.client import contexts
 
     return contexts.resolve(list(through or run.endpoints) or None, run.context).endpoints[0]
@@ -459,6 +474,7 @@ def _target(run: Invocation, through: tuple[str, ...]) -> Target:
 
 
 def _finish(run: Invocation, home: Home, through: tuple[str, ...]) -> Config:
+    """Complete the planned join, and return the member's configuration."""
     from raftos.client import Client
 
     _target(run, through)

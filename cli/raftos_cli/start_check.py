@@ -70,6 +70,7 @@ def report_settings(run: Invocation, home: Home, options: Options, place: Mappin
 
 
 def _check(home: Home, options: Options, place: Mapping[str, str | None], *, is_agent: bool) -> None:
+    """Validate the settings that this start would use, in a subprocess. Raises RaftosError, OSError."""
     read_overrides()
     restore = restore_of(place, has_seeds=options.has_seeds, paused=options.paused)
     if is_agent:
@@ -92,6 +93,7 @@ def _check(home: Home, options: Options, place: Mapping[str, str | None], *, is_
 
 
 def _unknown_variables(*, is_agent: bool) -> list[str]:
+    """Return the `RAFTOS_` environment variables that this kind of node does not read."""
     own = variables_of(AgentConfig) if is_agent else variables_of(Config) | MEMBER_VARIABLES
     given = {name for name in os.environ if name.startswith("RAFTOS_")}
     return sorted(given - own - COMMON_VARIABLES)

@@ -165,6 +165,7 @@ def status_of(client: Client, run: Invocation) -> tuple[Value, RaftosError | Non
 
 
 def _unreachable(run: Invocation) -> Value:
+    """Build the placeholder status of a cluster in which no member responds."""
     from raftos.client import contexts
 
     target = contexts.resolve(run.endpoints, run.context)
@@ -218,11 +219,13 @@ def status_lines(value: Value) -> list[str]:
 
 
 def _tiers_of(node: Value) -> str | None:
+    """Format the sizes of a node's hot and cold tiers, if it has tiers."""
     tiers = node["tiers"]
     return f"{readable_size(tiers['hot_bytes'])} / {readable_size(tiers['cold_bytes'])}" if tiers else None
 
 
 def encryption_of(node: Value) -> str | None:
+    """Return `yes` or `no` for a node's encryption at rest; None if it is unknown."""
     return {True: "yes", False: "no"}.get(node["encrypted"])
 
 
@@ -285,6 +288,7 @@ def skew(value: Value) -> list[str]:
 
 
 def node_order(node: Value) -> tuple[bool, str]:
+    """Return a sort key that puts members before agents, each by name."""
     return node["role"] == "agent", natural_order(node["name"] or "")
 
 
@@ -293,6 +297,7 @@ def state_of(node: Value) -> str:
 
 
 def _row(node: Value) -> list[Any]:
+    """Return a node's row in the status table."""
     load = node.get("load") or {}
     return [
         node["name"],
@@ -330,6 +335,7 @@ def _watch(run: Invocation, interval_s: float) -> None:
 
 @contextmanager
 def _drawing(run: Invocation, interval_s: float) -> Iterator[Draw]:
+    """Yield the function that shows each status: as JSON, in place on a terminal, or appended."""
     if run.output.as_json:
         yield lambda value, _error: run.output.line(value, str)
     elif sys.stdout.isatty() and os.environ.get("TERM") != "dumb":
@@ -340,11 +346,13 @@ def _drawing(run: Invocation, interval_s: float) -> Iterator[Draw]:
 
 
 def _append(value: Value, error: RaftosError | None) -> None:
+    """Print a status below the earlier ones, after a line with the time."""
     click.echo("\n".join([f"--- {time.strftime('%H:%M:%S')}", *_lines(value, error)]))
 
 
 @contextmanager
 def _in_place(interval_s: float) -> Iterator[Draw]:
+    """Yield a function that redraws the status on the alternate screen; print the last one afterwards."""
     last: list[str] = []
 
     def draw(value: Value, error: RaftosError | None) -> None:

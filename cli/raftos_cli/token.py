@@ -85,6 +85,7 @@ def print_s3_keys(run: Invocation, client: Client) -> None:
 
 
 def _has_owners_certificate(endpoint: str, authority: str) -> bool:
+    """Return whether HTTPS clients need the system's roots for the endpoint, not the cluster's CA."""
     import asyncio
     from urllib.parse import urlsplit
 
@@ -169,6 +170,7 @@ def create(
 
 
 def _print_secret(run: Invocation, made: NewToken, certificate: Path | None, *, s3: bool) -> None:
+    """Print a new token, its S3 keys, or where its certificate was written."""
     if certificate:
         run.output.data({"id": made.id, "directory": str(certificate)}, lambda: made.id)
         run.output.remark(
@@ -285,6 +287,7 @@ def _age(time_ms: int) -> str:
 
 
 def _last_use(listed: Token) -> str:
+    """Format when a token was last used."""
     if listed.used_ms:
         return f"{_age(listed.used_ms)} ago"
     return "never" if listed.created_ms else "unknown"

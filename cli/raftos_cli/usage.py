@@ -40,7 +40,7 @@ class CsvCommand(Command):
 
 
 def _cell(value: object) -> object:
-    """A leading apostrophe keeps a spreadsheet from reading text as a formula."""
+    """Return a CSV cell, with a leading apostrophe if a spreadsheet would read it as a formula."""
     is_formula = isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@"))
     return f"'{value}" if is_formula else value
 

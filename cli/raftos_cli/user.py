@@ -119,7 +119,7 @@ def put(
 
 
 def _other_policies(client: Client, name: str, kept: tuple[str, ...]) -> list[str]:
-    """The policies that apply to a user now, apart from `kept`."""
+    """Return the policies that apply to a user now, apart from `kept`."""
     listed = client.access.policies()
     principal = f"user:{name}"
     current = [each.name for each in listed.items if principal in each.principals]
@@ -129,13 +129,14 @@ def _other_policies(client: Client, name: str, kept: tuple[str, ...]) -> list[st
 
 
 def _password(prompt: str = "Password", *, twice: bool = True) -> str:
+    """Read a password from a hidden prompt, or from the next line of stdin."""
     if sys.stdin.isatty():
         return str(click.prompt(prompt, hide_input=True, confirmation_prompt=twice, err=True))
     return read_line() or ""
 
 
 def _belongings(client: Client, name: str) -> Belongings:
-    """A user's belongings; none for an unknown user, or if the cluster is too old to list them."""
+    """Return a user's belongings; none for an unknown user, or if the cluster is too old to list them."""
     from raftos.rpc.users import Belongings
 
     try:
@@ -145,17 +146,19 @@ def _belongings(client: Client, name: str) -> Belongings:
 
 
 def _left_under(client: Client, name: str) -> list[Belonging]:
-    """What removed users and former tokens of this name left."""
+    """Return what removed users and former tokens of this name left."""
     found = removal.dependents(client, user=name)
     of_tokens = found.left_by_tokens if found else []
     return [each for each in _belongings(client, name).items if each.is_left] + of_tokens
 
 
 def _counted(item: Belonging) -> str:
+    """Format a belonging, with its number of entries if it is a prefix."""
     return f"{item} ({item.count:,})" if item.is_prefix else str(item)
 
 
 def _describe(run: Invocation, heading: str, items: list[Belonging]) -> None:
+    """Print belongings under a heading, if there are any."""
     if items:
         run.output.say("\n".join([heading, *(f"  {_counted(each)}" for each in items)]))
 

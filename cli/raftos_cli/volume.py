@@ -101,6 +101,7 @@ def chown(run: Invocation, name: str, principal: str) -> None:
 
 
 def _wait(run: Invocation, client: Client, started: Transfer) -> Transfer:
+    """Wait for a transfer that has started, and print its result."""
     run.output.say(f"The {started.kind} has started, and continues without this command.")
     done = client.volumes.wait(started)
     run.output.data(done, lambda: None)
@@ -175,7 +176,10 @@ def move(run: Invocation, name: str, node: str, wait: bool) -> None:
 
 
 def _wait_for_service(run: Invocation, client: Client, name: str) -> None:
-    """A move is no rollout, so nothing else would end the wait for a service that keeps crashing."""
+    """Wait until a moved service is healthy. Raises RaftosError if it keeps crashing.
+
+    A move is no rollout, so nothing else would end the wait for a service that keeps crashing.
+    """
     from raftos.client.outages import Wait
 
     deadline_s = time.monotonic() + run.service_wait_s

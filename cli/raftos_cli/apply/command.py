@@ -71,7 +71,7 @@ def apply(run: Invocation, files: tuple[IO[bytes], ...], dry_run: bool, wait: bo
 
 
 def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
-    """Each definition, with the directory that its paths are relative to."""
+    """Return each definition in the files, with the directory that its paths are relative to."""
     found: dict[str, tuple[Definition, Path]] = {}
     for file in files:
         text = read_text(file, MAX_FILE_BYTES)
@@ -86,6 +86,7 @@ def _read(files: tuple[IO[bytes], ...]) -> list[tuple[Definition, Path]]:
 
 
 def _apply(client: Client, definition: Definition, directory: Path, **how: Any) -> Difference:
+    """Create or update one service or trigger, and return the difference. `how` goes to the SDK."""
     target = client.services if definition.kind == "service" else client.triggers
     with located(definition), chdir(directory):
         return target.apply(definition.name, definition.argv, **how, **definition.arguments)
@@ -100,12 +101,14 @@ def _warn_of_replaced_volumes(run: Invocation, difference: Difference) -> None:
 
 
 def _print(items: list[dict[str, Any]], dry_run: bool) -> None:
+    """Print the result and the changed fields of each definition."""
     for item in items:
         echo(f"{item['kind']}.{item['name']}: {item['result']}{' (dry run)' if dry_run else ''}")
         print_changes(item["changes"])
 
 
 def _wait(run: Invocation, client: Client, items: list[dict[str, Any]]) -> int:
+    """Wait for the rollout of each applied service. Return 1 if one fails, and otherwise 0."""
     exit_code = 0
     for name, version in ((item["name"], item["version"]) for item in items if item["kind"] == "service"):
         run.output.remark(f"Waiting for {name}; `raftos service show {name}` has details.")

@@ -29,7 +29,7 @@ class Definition(NamedTuple):
 
 @contextmanager
 def located(place: object) -> Iterator[None]:
-    """Name the place in any error."""
+    """Prefix the message of any error in the block with `place`."""
     try:
         yield
     except click.UsageError as error:
@@ -39,7 +39,7 @@ def located(place: object) -> Iterator[None]:
 
 
 def parse(text: str) -> list[Definition]:
-    """Raises InvalidInput."""
+    """Parse a TOML document into service and trigger definitions. Raises InvalidInput."""
     from raftos.common.documents import parse_toml
 
     found = []
@@ -65,6 +65,7 @@ def parse(text: str) -> list[Definition]:
 
 
 def _argv(table: dict[str, Any]) -> list[str]:
+    """Return a table's `command`, or the `args` of its script or module. Raises InvalidInput."""
     from raftos.client.options.keys import command_of, words_of
 
     if "command" in table and table.keys() & {"script", "module", "args"}:
@@ -76,7 +77,7 @@ def _argv(table: dict[str, Any]) -> list[str]:
 
 
 def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
-    """The command line that a table stands for."""
+    """Yield the command-line options that a table stands for."""
     from raftos.client.options.keys import flag_of, match_keys
 
     options = {
@@ -99,6 +100,7 @@ def _words(parser: click.Command, table: dict[str, Any]) -> Iterator[str]:
 
 
 def _values(option: click.Option, key: str, value: Any) -> list[str]:
+    """Convert a TOML value to the texts to pass to an option, one for each repetition."""
     from raftos.client.options.keys import pairs_of, texts_of
 
     if isinstance(value, dict) and "=" in (option.metavar or ""):

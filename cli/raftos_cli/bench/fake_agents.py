@@ -67,6 +67,7 @@ class Actor:
         return response
 
     def report(self) -> Heartbeat:
+        """Build the next heartbeat."""
         starts = tuple(Wanted(*key) for key in self.held if key not in self.ran)
         return Heartbeat(
             agent=self.id,
@@ -78,6 +79,7 @@ class Actor:
         )
 
     def handle_response(self, response: HeartbeatResponse) -> None:
+        """Start, stop and forget attempts as a heartbeat's response asks."""
         self._introduce = response.introduce
         self.is_known = response.lease_ms > 0
         for noted in response.noted:
@@ -101,6 +103,7 @@ class Actor:
         self.ended.pop(key, None)
 
     def _run(self, key: Key) -> None:
+        """Start an assigned attempt once, and record its end if it finishes immediately."""
         if key in self.held and key not in self.ran:
             self.ran[key] = time.perf_counter()
             end = self._on_start(self.held[key])

@@ -70,6 +70,7 @@ def dry(count: int, nodes: int) -> Figures:
 
 
 def _raftos(environment: dict[str, str], *arguments: str) -> None:
+    """Run the `raftos` program with these arguments. Raises StartupError if it fails."""
     command = [str(Path(sys.executable).with_name("raftos")), *arguments]
     done = subprocess.run(command, check=False, capture_output=True, text=True, env=environment)
     if done.returncode:
@@ -77,6 +78,7 @@ def _raftos(environment: dict[str, str], *arguments: str) -> None:
 
 
 async def _dry(target: Target, count: int, nodes: int) -> Figures:
+    """Measure how fast the leader assigns `count` tasks to simulated agents, and completes them."""
     slots = math.ceil(count / nodes) + 1
     async with acting(target, nodes, {"cpu": slots * tasks.CORE}) as actors:
         async with connected(target, 30.0) as core:
@@ -87,11 +89,20 @@ async def _dry(target: Target, count: int, nodes: int) -> Figures:
         ending_s = time.perf_counter()
         await report(actors)
         ended_s = time.perf_counter() - ending_s
-    return Figures(count, nodes, count / times[-1], count / ended_s, _ms(times, 0.5), _ms(times, 0.99), 0)
+    return Figures(
+        tasks=count,
+        nodes=nodes,
+        assigned_per_s=count / times[-1],
+        ended_per_s=count / ended_s,
+        p50_ms=_ms(times, 0.5),
+        p99_ms=_ms(times, 0.99),
+        failures=0,
+    )
 
 
 @asynccontextmanager
 async def connected(target: Target, timeout_s: float) -> AsyncIterator[Core]:
+    """Yield an RPC client of the cluster, and close it after the block."""
     core = Core(target, timeout_s=timeout_s, attempt_timeout_s=5.0)
     try:
         yield core
@@ -112,6 +123,7 @@ async def acting(
     ]
 
     async def live(actor: Actor) -> None:
+        """Register a simulated agent, then send its heartbeats until cancelled."""
         async with semaphore:
             while not actor.is_known:
                 await _heartbeat(actor)
@@ -119,7 +131,7 @@ async def acting(
             await _heartbeat(actor)
 
     async with AsyncExitStack() as stack:
-        cores = [await stack.enter_async_context(connected(turn, 30.0)) for turn in targets]
+        cores = [await stack.enter_async_context(connected(each, 30.0)) for each in targets]
         actors = [
             Actor(
                 partial(cores[number % len(cores)].ask, SLOW_HEARTBEAT),
@@ -139,6 +151,7 @@ async def acting(
 
 
 async def _heartbeat(actor: Actor) -> None:
+    """Send one heartbeat of a simulated agent; pause if it is muted or the cluster is unavailable."""
     if actor.is_silent:
         await asyncio.sleep(SILENCE_S)
         return
@@ -172,13 +185,22 @@ def real(run: Invocation, count: int) -> Figures:
 
 
 async def _real(target: Target, count: int, timeout_s: float) -> Figures:
+    """Submit `count` tasks, wait for all of them, and return the completion rate."""
     async with connected(target, timeout_s) as core:
         began_s = time.perf_counter()
         names = await submit(core, count)
         details = [await _wait_for_result(core, name) for name in names]
         took_s = time.perf_counter() - began_s
     failures = count - sum(detail.states.get("succeeded", 0) for detail in details if detail.states)
-    return Figures(count, 0, 0.0, count / took_s, 0.0, 0.0, failures)
+    return Figures(
+        tasks=count,
+        nodes=0,
+        assigned_per_s=0.0,
+        ended_per_s=count / took_s,
+        p50_ms=0.0,
+        p99_ms=0.0,
+        failures=failures,
+    )
 
 
 async def _wait_for_result(core: Core, name: str) -> tasks.TaskDetail:
@@ -214,4 +236,5 @@ async def _until(condition: Callable[[], bool]) -> None:
 
 
 def _ms(times: Sequence[float], share: float) -> float:
+    """Return the quantile `share` of sorted times in seconds, as milliseconds."""
     return round(times[min(int(len(times) * share), len(times) - 1)] * 1000, 1)

@@ -90,12 +90,12 @@ keep_option = click.option(
 
 
 def chosen_name(name: str | None) -> str | None:
-    """The name from --as or RAFTOS_USER, if there is one."""
+    """Return the name from --as or RAFTOS_USER, if there is one."""
     return (os.environ.get("RAFTOS_USER") or None) if name is None else name
 
 
 def effective_name(run: Invocation, chosen: str | None, me: Myself) -> str:
-    """The chosen name, or else the login's. Warns if the members will ignore the choice."""
+    """Return the chosen name, or else the login's. Warns if the members will ignore the choice."""
     if me.role == "user" and chosen not in {None, me.name}:
         run.output.warn(f"the name {chosen!r} is ignored: with the role user, you always chat as {me.name!r}")
         return me.name
@@ -103,6 +103,7 @@ def effective_name(run: Invocation, chosen: str | None, me: Myself) -> str:
 
 
 def _warn_if_ignored(run: Invocation, client: Client, name: str | None) -> None:
+    """Warn if the members ignore the name from --as or RAFTOS_USER."""
     if chosen := chosen_name(name):
         with suppress(RaftosError):  # The write is committed, so the command must not fail now.
             effective_name(run, chosen, client.access.whoami())
@@ -146,6 +147,7 @@ def rooms(run: Invocation, stale: bool) -> None:
 
 
 def _row(room: RoomInfo) -> list[Any]:
+    """Return a room's row in the table of `chat rooms`."""
     posted = None if room.last_posted is None else _time(room.last_posted)
     return [
         room.room,
@@ -158,6 +160,7 @@ def _row(room: RoomInfo) -> list[Any]:
 
 
 def _retention(keep_messages: int | None, keep_s: float | None) -> str:
+    """Format a room's retention limits, such as `last 100, 7d`."""
     kept = [] if keep_messages is None else [f"last {keep_messages}"]
     if keep_s is not None:
         kept.append(duration_text(max(1, round(keep_s * 1000))))
@@ -298,6 +301,7 @@ def send(
 
 
 def _lines(text: str) -> Iterable[str]:
+    """Return the lines of `text` that are not blank, or for `-` those of stdin."""
     from raftos.state.domains.chat import MAX_TEXT_BYTES
 
     lines = read_lines(sys.stdin.buffer, MAX_TEXT_BYTES) if text == "-" else _content(text).split("\n")
@@ -533,15 +537,18 @@ def readers(run: Invocation, room: str) -> None:
 
 
 def _print(messages: Iterable[Any], before: Callable[[Any], str] = lambda _: "") -> None:
+    """Print messages, each after the prefix that `before` returns for it."""
     for message in messages:
         click.echo(before(message) + line_of(message))
 
 
 def _warner(run: Invocation) -> Callable[[object], None]:
+    """Return a callback that warns of a gap in a room's history."""
     return lambda gap: run.output.warn(str(gap))
 
 
 def _formatter(message: Message) -> Callable[[], str]:
+    """Return a function that formats this message for display."""
     return lambda: line_of(message)
 
 

@@ -135,7 +135,7 @@ class Invocation:
 
     @contextmanager
     def limited_wait(self, subject: str, show: str, *, has_begun: bool = True) -> Iterator[None]:
-        """End the block's SDK calls with WaitTimeout after `--wait-timeout`, and suggest `show`.
+        """Limit the block's SDK calls by `--wait-timeout`, then raise WaitTimeout, which suggests `show`.
 
         Until then they outlast an outage. `has_begun` says that the command has reached the cluster.
         """
@@ -152,7 +152,10 @@ class Invocation:
             ) from None
 
     def outlasting(self, *, has_begun: bool = True) -> AbstractContextManager[None]:
-        """Like `limited_wait`, but `--wait-timeout` ends only an outage, and not a download that works."""
+        """Return a context in which SDK calls retry through an outage, until `--wait-timeout`.
+
+        Unlike `limited_wait`, it does not end a call that makes progress, such as a download.
+        """
         from raftos.client.outages import Wait
 
         self.is_served |= has_begun
@@ -248,12 +251,12 @@ class Pair(Parsed):
 
 
 class WholeNumber(Parsed):
-    """An integer parameter from `least` to `most`, inclusive."""
+    """An integer parameter from `minimum` to `maximum`, inclusive."""
 
     name = "number"
 
-    def __init__(self, least: int, most: int | None = None) -> None:
-        super().__init__(lambda text: parsers().whole_number(least, most)(text))  # noqa: PLW0108 - defers the import
+    def __init__(self, minimum: int, maximum: int | None = None) -> None:
+        super().__init__(lambda text: parsers().whole_number(minimum, maximum)(text))  # noqa: PLW0108 - defers the import
 
 
 class Text(ParamType[str]):
@@ -269,12 +272,15 @@ class Text(ParamType[str]):
 
 
 def context_names(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+    """Complete the name of a saved context."""
     from raftos.client import contexts
 
     return [name for name in contexts.load().contexts if name.startswith(incomplete)]
 
 
 def _store_option(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
+    """Return a click callback that stores an option's value in the `Invocation` as `name`."""
+
     def remember(ctx: click.Context, _param: click.Parameter, value: Any) -> None:
         if value not in (None, ()):
             ctx.ensure_object(Invocation).given[name] = value
@@ -338,6 +344,7 @@ class DeferredOptions(click.Option):
 
 
 def expand_options(params: Sequence[click.Parameter]) -> list[click.Parameter]:
+    """Replace each `DeferredOptions` placeholder by the options that it builds."""
     return [
         each
         for param in params

@@ -56,6 +56,7 @@ class Typed(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, line: str) -> Typed:
+        """Parse a command line up to the cursor."""
         start = _last_word(line)
         word = "".join(split_arg_string(line[start:]))
         option = re.match("--[^=]*=", line[start:])

@@ -21,7 +21,7 @@ def cluster_of(run: Invocation) -> str:
 
 
 def overriding_variables(current: str | None) -> list[str]:
-    """The environment variables that take precedence over the current context."""
+    """Return the environment variables that take precedence over the current context."""
     return [name for name in _OVERRIDES if os.environ.get(name, "").strip() not in {"", current}]
 
 
@@ -32,6 +32,7 @@ def report_overrides(run: Invocation, current: str | None) -> None:
 
 
 def _value_of(variable: str) -> str:
+    """Return an environment variable's value, with credentials redacted."""
     from raftos.common.redaction import redacted
 
     return redacted(os.environ[variable])

@@ -9,7 +9,7 @@ import msgspec
 from raftos.errors import InvalidInput
 
 MAX_DOCUMENT_BYTES = 32 << 20
-"""Leaves room for the largest request with every byte written as a JSON escape."""
+"""Leaves space for the largest request with every byte written as a JSON escape."""
 
 Document = TypeVar("Document")
 

@@ -53,14 +53,14 @@ _NAMES: dict[str, Callable[[Client, str], Iterable[str]]] = {
 
 
 def aliases_of(group: str, commands: Collection[str]) -> dict[str, str]:
-    """The command that each alias of a group runs."""
+    """Return the command that each alias of a group runs."""
     verbs = {name: name for name in commands} | ALIASES.get(group, {})
     verbs |= {word: verbs[verb] for word, verb in SYNONYMS.items() if verb in verbs}
     return {word: verb for word, verb in verbs.items() if word not in commands and verb in commands}
 
 
 def creating(group: str, command: click.Command) -> click.Command:
-    """The command as `create` runs it: it raises Conflict if the object exists."""
+    """Return a copy of a command for the alias `create`, which raises Conflict if the object exists."""
 
     def create(**options: Any) -> Any:
         if options.get("expect_version") or (group == "trigger" and options["replace"]):

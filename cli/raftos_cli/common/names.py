@@ -41,6 +41,7 @@ def from_cluster(fetch: Callable[[Client, str], Iterable[str]]) -> Complete:
 
 
 def local_paths(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[CompletionItem[Any]]:
+    """Let the shell complete a local path."""
     from click.shell_completion import CompletionItem
 
     return [CompletionItem(incomplete, type="file")]
@@ -48,7 +49,7 @@ def local_paths(_ctx: click.Context, _param: click.Parameter, incomplete: str) -
 
 @from_cluster
 def keys(client: Client, typed: str) -> list[str]:
-    """Completes up to the next slash, so that a folder with many keys hides no other."""
+    """Complete a key up to the next slash, so that a folder with many keys hides no other."""
     try:
         page = client.kv.page(typed, limit=MAX_COMPLETIONS, by_folder=True, stale=True)
     except (InvalidInput, NotEnabled):  # The member is too old for that.
@@ -60,14 +61,17 @@ def keys(client: Client, typed: str) -> list[str]:
 
 @from_cluster
 def nodes(client: Client, _typed: str) -> list[str]:
+    """Complete the name of a member."""
     return [member.name for member in client.members.list(stale=True)]
 
 
 @from_cluster
 def quotas(client: Client, _typed: str) -> list[str]:
+    """Complete the name of a quota."""
     return [quota.name for quota in client.quota.list()]
 
 
 @from_cluster
 def machines(client: Client, _typed: str) -> list[str]:
+    """Complete the name of a member or an agent."""
     return [machine.name for machine in client.machines.list(stale=True)]

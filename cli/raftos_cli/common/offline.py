@@ -41,6 +41,7 @@ def run_offline(*arguments: str | Path, asks: bool = False) -> dict[str, Any]:
 
 
 def _failure(code: int, stderr: str) -> RaftosError:
+    """Convert the subprocess's exit code and stderr to the matching error."""
     lines = stderr.splitlines()
     if lines and lines[-1].startswith("raftos: "):
         return _FOR_CODE.get(code, StartupError)(lines[-1].removeprefix("raftos: "))

@@ -134,7 +134,7 @@ def check_reader() -> None:
 
 
 def coloured(stream: TextIO) -> bool:
-    """Whether to use colour on a stream: it is a capable terminal, and NO_COLOR is unset."""
+    """Return whether to use colour on a stream: it is a capable terminal, and NO_COLOR is unset."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 

@@ -39,6 +39,7 @@ def words_of(ctx: click.Context) -> list[str]:
 
 
 def _split(args: Sequence[str]) -> tuple[list[str], bool, list[str]]:
+    """Return the arguments before the first `--`, whether there is one, and the arguments after it."""
     if "--" not in args:
         return list(args), False, []
     at = args.index("--")

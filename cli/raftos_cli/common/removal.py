@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 def remove_member(
     run: Invocation, client: Client, target: str, *, force: bool, timeout_s: float | None = None
 ) -> Changed:
-    """Raises Unavailable after `timeout_s`, and the errors of `members.remove`."""
+    """Remove a member, and print the progress of moving its files.
+
+    Raises Unavailable after `timeout_s`, and the errors of `members.remove`.
+    """
     progress: list[str] = []
     next_steps = f"repeat the command to continue, or run `raftos node remove {target} --cancel`"
 

@@ -14,7 +14,7 @@ _JOINERS = "\u200c\u200d"
 
 
 def is_safe(character: str) -> bool:
-    """Whether a character can be printed as part of a line."""
+    """Return whether a character can be printed as part of a line."""
     is_flag_tag = "\U000e0020" <= character <= "\U000e007f"
     return unicodedata.category(character) not in _UNSAFE_CATEGORIES or character in _JOINERS or is_flag_tag
 

@@ -42,7 +42,10 @@ def add_show(
 
 
 def facts_text(found: Mapping[str, Any]) -> str:
-    """One line per field, with nested fields as `outer.inner`, and dates and amounts in their usual form."""
+    """Format an object with one line per field.
+
+    Nested fields are named `outer.inner`, and dates and amounts have their usual form.
+    """
     facts: dict[str, Any] = {}
     for name, value in found.items():
         if isinstance(value, dict):
@@ -54,6 +57,7 @@ def facts_text(found: Mapping[str, Any]) -> str:
 
 
 def _value(name: str, value: Any) -> Any:
+    """Format a field's value by its name and type: as a list, a date, an amount or a size."""
     if isinstance(value, list | tuple):
         return ", ".join(map(str, value)) or None
     if type(value) is not int:

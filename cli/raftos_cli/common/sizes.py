@@ -38,7 +38,7 @@ def counted(number: int, thing: str) -> str:
 
 
 def natural_order(name: str) -> str:
-    """A sort key that puts `x2` before `x10`."""
+    """Return a sort key that puts `x2` before `x10`."""
     return re.sub("[0-9]+", lambda number: number[0].zfill(20), name)
 
 

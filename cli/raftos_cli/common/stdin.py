@@ -7,7 +7,7 @@ import sys
 
 
 def unread_bytes() -> int:
-    """The bytes waiting. Raises OSError for a device."""
+    """Return how many bytes can be read from stdin now. Raises OSError for a device."""
     if sys.platform == "win32":
         import _winapi
         import msvcrt
@@ -24,7 +24,10 @@ def unread_bytes() -> int:
 
 
 async def read_on_thread(size_bytes: int) -> bytes:
-    """Read once. Unlike `asyncio.to_thread`, a read that never ends does not keep the process alive."""
+    """Read once from stdin, in a daemon thread.
+
+    Unlike with `asyncio.to_thread`, a read that never ends does not keep the process alive.
+    """
     import asyncio
     from concurrent.futures import Future
     from threading import Thread

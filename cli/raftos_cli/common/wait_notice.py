@@ -1,6 +1,6 @@
 """The notice shown while a command waits for an unavailable cluster.
 
-The SDK retries until its timeout, because it cannot tell a restarting cluster from a stopped one. To avoid
+The SDK retries until its timeout, because a restarting cluster looks the same as a stopped one. To avoid
 ten silent seconds, the CLI probes the cluster after one second. If every member refuses connections, the
 command fails immediately unless --timeout was given. Otherwise it prints what it is waiting for.
 
@@ -70,6 +70,7 @@ def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
 
 
 def _probe(run: Invocation, left_s: float) -> None:
+    """Print why the command is waiting, or raise Unreachable if no member is listening."""
     if run.is_served:
         return
     from raftos.client import Client, contexts
@@ -98,7 +99,7 @@ def _probe(run: Invocation, left_s: float) -> None:
 
 
 def _refuses(endpoint: str) -> bool:
-    """Whether the endpoint refuses connections, which proves that no member listens there."""
+    """Return whether the endpoint refuses connections, which proves that no member listens there."""
     parts = urlsplit(endpoint)
     try:
         socket.create_connection((parts.hostname or "", parts.port or 0), PROBE_TIMEOUT_S).close()

@@ -251,6 +251,7 @@ def _longest_gap_ms(posts: Sequence[Post], from_s: float, to_s: float) -> int:
 
 
 def _row(kind: str, faults: Sequence[Fault], posts: Sequence[Post]) -> dict[str, Any]:
+    """Summarize the faults of one kind: their count, the writes during them and the longest gap."""
     own = [fault for fault in faults if fault.kind == kind]
     return {
         "fault": kind,
@@ -261,6 +262,7 @@ def _row(kind: str, faults: Sequence[Fault], posts: Sequence[Post]) -> dict[str,
 
 
 def _print_report(value: dict[str, Any]) -> str:
+    """Print the table of faults, and return the closing verdict."""
     rows = [
         [row["fault"], row["times"], row["acknowledged"], f"{row['longest_gap_ms']} ms"]
         for row in value["faults"]

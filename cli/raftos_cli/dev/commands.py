@@ -101,7 +101,8 @@ def start(
     interrupt_on_hangup()
     place = place_of(run)
     with place.exclusively(run.output.say):
-        place.check_available(directory := place.directory(data_dir))
+        directory = place.directory(data_dir)
+        place.check_available(directory)
         cluster = prepare(place.name, directory, nodes, fresh=fresh)
         if tls:
             cluster.enable_tls()
@@ -114,7 +115,10 @@ def start(
 
 @contextmanager
 def start_timeout(run: Invocation) -> Iterator[tuple[float, OnPhase | None]]:
-    """The arguments of a `Deadline`. The default counts from the last progress, and --timeout from now."""
+    """Show the start-up phases during the block, and yield the arguments of a `Deadline`.
+
+    The default timeout counts from the last progress, and --timeout from now.
+    """
     with phases(run) as on_phase:
         yield (run.chosen_timeout_s, None) if run.chosen_timeout_s else (START_TIMEOUT_S, on_phase)
 
@@ -357,6 +361,7 @@ def end(run: Invocation, cluster: DevCluster) -> None:
 
 
 def node_value(cluster: DevCluster, member: Member) -> dict[str, Any]:
+    """Return the JSON form of a node's status."""
     return {
         "name": member.name,
         "pid": member.pid,
@@ -367,6 +372,7 @@ def node_value(cluster: DevCluster, member: Member) -> dict[str, Any]:
 
 
 def partitions_value(cluster: DevCluster) -> list[tuple[list[str], list[str]]]:
+    """Return the node names on the two sides of each partition."""
     from raftos.dev import partitions
 
     return [each.sides(cluster.names) for each in partitions.load(cluster.directory)]
@@ -392,7 +398,6 @@ def show(run: Invocation, cluster: DevCluster) -> None:
             Column("ROLE"),
             Column("PID", number=True),
             Column("ENDPOINT"),
-            *[Column("ETCD")] * cluster.record.etcd,
         ]
         rows = [
             [
@@ -401,10 +406,13 @@ def show(run: Invocation, cluster: DevCluster) -> None:
                 "agent" if node["name"] in agents else _role(node, leader, learners),
                 node["pid"],
                 node["endpoint"],
-                *[node.get("etcd_endpoint")] * cluster.record.etcd,
             ]
             for node in nodes
         ]
+        if cluster.record.etcd:
+            columns.append(Column("ETCD"))
+            for row, node in zip(rows, nodes, strict=True):
+                row.append(node.get("etcd_endpoint"))
         print_table(columns, rows)
         for line in partition_lines(cluster):
             echo(line)
@@ -413,6 +421,7 @@ def show(run: Invocation, cluster: DevCluster) -> None:
 
 
 def _role(node: dict[str, Any], leader: str | None, learners: set[str]) -> str | None:
+    """Return a running member's Raft role; None if it is not running or there is no leader."""
     if node["state"] != "running" or leader is None:
         return None
     if node["name"] == leader:
@@ -427,6 +436,7 @@ def report_member(run: Invocation, cluster: DevCluster, member: Member, message:
 
 
 def greet(run: Invocation, cluster: DevCluster, took_s: float, *, detach: bool) -> None:
+    """Print that the cluster is ready, and some commands to try."""
     endpoints = ", ".join(cluster.etcd_endpoints)
     lines = [
         "",

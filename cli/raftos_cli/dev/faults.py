@@ -39,18 +39,21 @@ FLOOD_CALLS = 1_000
 
 
 def _kill(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    """Kill a member's daemon, and start it again after `duration_s`."""
     cluster.kill([member])
     time.sleep(duration_s)
     _start(cluster, member)
 
 
 def _crash(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    """Kill a member with its tasks, and start it again after `duration_s`."""
     cluster.crash(member)
     time.sleep(duration_s)
     _start(cluster, member)
 
 
 def _partition(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    """Cut a member off from the others for `duration_s`."""
     try:
         cluster.partition([member])
         time.sleep(duration_s)
@@ -60,6 +63,7 @@ def _partition(cluster: DevCluster, member: Member, duration_s: float) -> None:
 
 
 def _pause(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    """Pause a member's daemon for `duration_s`."""
     cluster.pause(member)
     try:
         time.sleep(duration_s)
@@ -69,6 +73,7 @@ def _pause(cluster: DevCluster, member: Member, duration_s: float) -> None:
 
 
 def _restart(cluster: DevCluster, member: Member, _duration_s: float) -> None:
+    """Stop a member's daemon gracefully and start it again, while its tasks keep running."""
     cluster.stop([member], keep_tasks=True)
     _start(cluster, member)
 
@@ -80,6 +85,7 @@ def _transfer_leadership(cluster: DevCluster, member: Member, _duration_s: float
 
 
 def _start(cluster: DevCluster, member: Member) -> None:
+    """Start a member, and wait until it has caught up."""
     cluster.spawn(member)
     _wait_back(cluster, member)
 
@@ -107,6 +113,7 @@ def zero_first_page(data: Path) -> None:
 
 
 def change_state(data: Path, statement: str = "UPDATE machine SET state_hash = zeroblob(16)") -> None:
+    """Run an SQL statement on a member's state; by default, one that corrupts the state hash."""
     import sqlite3
 
     for path in data.glob("state/state*.sqlite3"):
@@ -118,6 +125,7 @@ DAMAGES = (flip_journal_bit, delete_journal, zero_first_page, change_state)
 
 
 def _damage(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    """Damage a member's data in a random way, and wait for its repair."""
     damage = random.Random(duration_s).choice(DAMAGES)  # noqa: S311 - not security-sensitive
     damage_with(cluster, member, damage, is_silent=damage is change_state)
 
@@ -125,7 +133,10 @@ def _damage(cluster: DevCluster, member: Member, duration_s: float) -> None:
 def damage_with(
     cluster: DevCluster, member: Member, damage: Callable[[Path], None], *, is_silent: bool
 ) -> None:
-    """`is_silent` means that the member starts, and the damage is found later."""
+    """Kill a member, damage its data directory, restart it, and wait until it is repaired.
+
+    `is_silent` means that the member starts, and the damage is found later.
+    """
     home = cluster.home(member)
     record = home.config_file.with_suffix(".repairs")
     _wait_healthy(cluster, lambda: True)
@@ -147,6 +158,7 @@ def damage_with(
 
 
 def _wait_healthy(cluster: DevCluster, is_repaired: Callable[[], bool]) -> None:
+    """Wait until `is_repaired()` holds and all members are ready. Raises NotReady on timeout."""
     from raftos.dev.startup import is_ready, require_alive
 
     deadline = time.monotonic() + REPAIR_TIMEOUT_S
@@ -162,6 +174,7 @@ def _slow_disk(_cluster: DevCluster, member: Member, duration_s: float) -> None:
 
 
 def _delay_syncs(member: Member, duration_s: float) -> None:
+    """Delay a member's disk syncs with strace for `duration_s`. Raises Conflict if that fails."""
     if (strace := shutil.which("strace")) is None:
         raise Conflict("the fault slow-disk needs strace; install it (apt install strace)")
     calls = "fsync,fdatasync"
@@ -186,6 +199,7 @@ def _delay_syncs(member: Member, duration_s: float) -> None:
 
 
 def _overload(cluster: DevCluster, member: Member, duration_s: float) -> None:
+    """Flood a member with concurrent writes, for at least `duration_s`."""
     import asyncio
 
     from raftos.client import AsyncClient

@@ -171,7 +171,8 @@ def rejoin(run: Invocation, number: int, learner: bool, yes: bool, purge: bool) 
     contents; the rest of its data is moved aside. Nothing changes if the cluster is unavailable.
     """
     cluster = place_of(run).current()
-    if cluster.process(member := cluster.member(number)) is not None:
+    member = cluster.member(number)
+    if cluster.process(member) is not None:
         confirm(f"{member.name} of {cluster.record.cluster!r} is running; discard its data?", yes=yes)
     with locked_cluster(run) as cluster:
         member = cluster.member(number)
@@ -305,6 +306,7 @@ def _check_recoverable(cluster: DevCluster, member: Member) -> None:
 
 
 def _unfinished(cluster: DevCluster) -> Member | None:
+    """Return the member whose join was interrupted, if there is one."""
     return next((member for member in cluster.members if cluster.home(member).is_joining), None)
 
 
@@ -365,6 +367,7 @@ def join_member(
 def _wait_until_joined(
     cluster: DevCluster, client: Client, member: Member, role: Role, deadline: Deadline
 ) -> bool:
+    """Wait until the member has its role and has caught up. Return False if the deadline passes."""
     from raftos.dev import startup
 
     while not (arrived := _has_role(client, member, role) and startup.has_caught_up(cluster, member)):
@@ -399,6 +402,10 @@ def client_of(cluster: DevCluster, member: Member | None, timeout_s: float) -> C
 
 
 def _endpoints(cluster: DevCluster, member: Member | None) -> list[str]:
+    """Return the endpoints of the members other than `member`, running ones first.
+
+    Its own comes first if it is the only one that runs.
+    """
     others = [each for each in cluster.active if each is not member] or cluster.members
     running = [each for each in others if cluster.state(each) == "running"]
     if not running and member is not None and cluster.state(member) == "running":
@@ -417,6 +424,7 @@ def require_running(cluster: DevCluster, *, but: Member | None = None) -> None:
 
 
 def _refresh(cluster: DevCluster) -> None:
+    """Update the cluster's saved context after a membership change."""
     from raftos.dev.startup import refresh_context
 
     refresh_context(cluster)

@@ -46,7 +46,10 @@ class NodeGroup(ParamType[list[Node]]):
 
 
 def find_node(run: Invocation, cluster: DevCluster, node: Node) -> Member:
-    """`leader` waits for an election. Raises InvalidInput, NotReady."""
+    """Return the node that an argument names. Raises InvalidInput, NotReady.
+
+    For `leader`, it waits for an election.
+    """
     from raftos.dev.startup import wait_for_leader
 
     return cluster.member(node) if isinstance(node, int) else wait_for_leader(cluster, run.timeout_s)

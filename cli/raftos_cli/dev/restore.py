@@ -31,7 +31,8 @@ def restore_cluster(
     began = time.monotonic()
     dev.interrupt_on_hangup()
     with place.exclusively(run.output.say):
-        cluster = _restore_members(run, _create(place, directory, size), file, *["--paused"] * paused)
+        options = ["--paused"] if paused else []
+        cluster = _restore_members(run, _create(place, directory, size), file, *options)
         place.register(cluster)
         with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
@@ -84,6 +85,7 @@ def _unfinished(place: Place, directory: Path, backup_id: str) -> DevCluster | N
 
 
 def _create(place: Place, directory: Path, size: int) -> DevCluster:
+    """Create an empty dev cluster that is marked as being restored."""
     place.check_available(directory)
     _clear(place, directory)
     return DevCluster.create(directory, size, name=place.name, restoring=True)
@@ -108,6 +110,7 @@ def _clear(place: Place, directory: Path) -> None:
 
 
 def _is_current(place: Place, directory: Path) -> bool:
+    """Return whether the existing dev cluster of this name uses `directory`."""
     try:
         return place.current(half_made=True).directory == directory
     except NotFound:

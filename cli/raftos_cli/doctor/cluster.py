@@ -57,6 +57,7 @@ Check = Callable[[Core], AsyncIterator[Finding]]
 
 
 async def check_cluster(target: contexts.Target, timeout_s: float) -> list[Finding]:
+    """Run all checks against a cluster, and return their findings."""
     attempts = 3 if len(target.endpoints) > 1 else 1  # A hung member must leave time for the others.
     core = Core(target, timeout_s=timeout_s, attempt_timeout_s=timeout_s / attempts)
     try:
@@ -66,6 +67,7 @@ async def check_cluster(target: contexts.Target, timeout_s: float) -> list[Findi
 
 
 async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
+    """Yield the findings of every check of the cluster, and a note for each that cannot run."""
     try:
         status = await fetch_status(core)
     except RaftosError as error:
@@ -108,6 +110,7 @@ async def _all(core: Core, timeout_s: float) -> AsyncIterator[Finding]:
 
 
 def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
+    """Yield findings about the quorum, the nodes, alarms, versions and this host's clock."""
     alive = sum(node.state == "alive" for node in status.nodes)
     text = f"{status.cluster}: {alive} of {counted(len(status.nodes), 'node')} alive"
     if status.member:
@@ -148,6 +151,7 @@ def _members(status: Status, ahead_ms: int) -> Iterator[Finding]:
 
 
 def _maintenance(status: Status) -> Iterator[Finding]:
+    """Yield notes about nodes that are leaving, and about why no further member may stop."""
     for node in status.nodes:
         if node.leaving:
             remedy = f"finish with `raftos node remove {shlex.quote(node.name)}`, or add --cancel"
@@ -159,6 +163,7 @@ def _maintenance(status: Status) -> Iterator[Finding]:
 
 
 async def _clients(core: Core) -> AsyncIterator[Finding]:
+    """Yield a finding that names the busiest clients."""
     busiest = (await core.ask(BUSIEST, ShowBusiest())).items[:MAX_WORK]
     rates = [f"{each.principal} {rate:,.0f}/s" for each in busiest if (rate := each.operations_per_s) >= 10]
     if rates:
@@ -166,6 +171,7 @@ async def _clients(core: Core) -> AsyncIterator[Finding]:
 
 
 async def _nodes(core: Core) -> AsyncIterator[Finding]:
+    """Yield findings about nodes that cannot run jobs, enforce limits or isolate /tmp."""
     nodes = [node for node in await AsyncMachines(core).list(stale=True) if node.state == "alive"]
     for node in nodes:
         if (launcher := node.labels.get(LAUNCHER_LABEL, "yes")) != "yes":
@@ -181,6 +187,7 @@ async def _nodes(core: Core) -> AsyncIterator[Finding]:
 
 
 async def _services(core: Core) -> AsyncIterator[Finding]:
+    """Yield a problem for each service with too few healthy instances."""
     for each in await AsyncServices(core).list(stale=True):
         cause = f"waits for {each.waits_for}" if each.waits_for else each.failure and each.failure.reason
         if each.healthy < each.desired and (cause or each.state != "updating"):
@@ -190,6 +197,7 @@ async def _services(core: Core) -> AsyncIterator[Finding]:
 
 
 async def _triggers(core: Core) -> AsyncIterator[Finding]:
+    """Yield a problem for each trigger that fails, or whose run is blocked."""
     for each in await AsyncTriggers(core).list(stale=True):
         reason = each.last.reason if each.last and each.last.state == "pending" else ""
         if each.failing or waits.is_blocked(reason):
@@ -199,6 +207,7 @@ async def _triggers(core: Core) -> AsyncIterator[Finding]:
 
 
 async def _tasks(core: Core) -> AsyncIterator[Finding]:
+    """Yield findings about blocked submissions and recent failures."""
     tasks = AsyncTasks(core)
     pending = await tasks.submissions(state="pending", limit=PAGE, stale=True)
     blocked = [
@@ -219,23 +228,28 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
 
 
 def _is_recent(row: SubmissionRow) -> bool:
-    """A failure is stored for longer than the success that may have followed it."""
+    """Return whether a submission is active, or ended within the retention of successes.
+
+    A failure is stored for longer than the success that may have followed it.
+    """
     return row.state in ACTIVE or time.time() * 1000 - row.since_ms < KEEP_MS
 
 
 async def _is_solved(tasks: AsyncTasks, failed: SubmissionRow) -> bool:
+    """Return whether a later submission of the same kind, name and owner has succeeded."""
     rows = await tasks.submissions(state="succeeded", kind=failed.kind, name=failed.name, stale=True)
     later = (row for row in rows if int(row.id) > int(failed.id) and row.since_ms > failed.since_ms)
     return any((row.state, row.owner) == ("succeeded", failed.owner) for row in later)
 
 
 def _failure(row: SubmissionRow) -> str:
+    """Describe a failed submission: its id, cause and age."""
     cause = f"{row.states.get('failed', 0)} of its tasks failed" if row.states else row.reason or "failed"
     return f"{row.id}: {cause} ({age_text(max(0, time.time() * 1000 - row.since_ms))} ago)"
 
 
 async def _flows(core: Core) -> AsyncIterator[Finding]:
-    """The latest run of each owner and name, if it has failed or is incomplete."""
+    """Yield a note for the latest run of each owner and name, if it has failed or is incomplete."""
     tasks = AsyncTasks(core)
     runs = []
     steps = await tasks.submissions(kind="step", limit=PAGE, stale=True)
@@ -260,7 +274,7 @@ async def _flows(core: Core) -> AsyncIterator[Finding]:
 
 
 def _distinct(rows: list[SubmissionRow]) -> list[SubmissionRow]:
-    """The first row of each kind, name and owner."""
+    """Return the first row of each kind, name and owner."""
     firsts: dict[tuple[str, str, str], SubmissionRow] = {}
     for row in rows:
         firsts.setdefault((row.kind, row.name, row.owner), row)
@@ -268,6 +282,7 @@ def _distinct(rows: list[SubmissionRow]) -> list[SubmissionRow]:
 
 
 async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
+    """Yield notes about the next feature level, and about clients of older versions."""
     if level < ETCD_VALUES_SINCE:  # That level raises the state's format, which older clients refuse.
         for who, address in sorted({(each.who, each.address) for each in await _snapshots(core)}):
             text = f"{who} at {address} makes backups, which versions before 0.4.0 cannot do after an upgrade"
@@ -286,7 +301,7 @@ async def _upgrade(level: int, core: Core) -> AsyncIterator[Finding]:
 
 
 async def _snapshots(core: Core) -> list[audit.Entry]:
-    """Every backup starts with a snapshot download, which the audit log records."""
+    """Return the audit log's successful snapshot downloads. Every backup starts with one."""
     found = []
     after = 0
     while True:
@@ -298,6 +313,7 @@ async def _snapshots(core: Core) -> list[audit.Entry]:
 
 
 async def _backup(core: Core) -> AsyncIterator[Finding]:
+    """Yield findings about the age of the last backup, and about damaged targets."""
     record = BackupStatus(None, None, None)
     with suppress(NotEnabled):
         record = await AsyncBackup(core).status(stale=True)

@@ -66,6 +66,7 @@ def summary(findings: list[Finding]) -> str:
 
 
 def _lines(finding: Finding) -> str:
+    """Format a finding, with its remedy on a second line."""
     lines = [f"{finding.level:<9}{finding.subject}: {finding.text}"]
     if finding.remedy:
         lines.append(f"{'':<9}-> {finding.remedy}")

@@ -28,6 +28,7 @@ CGROUP_REMEDY = "outside containers, run the daemon with the systemd unit in dep
 
 
 def check_host() -> Iterator[Finding]:
+    """Yield findings about this host's Python, programs, cgroups and free disk space."""
     yield from _python()
     for program, (purpose, package) in list(PROGRAMS.items())[: None if sys.platform == "linux" else 2]:
         if not shutil.which(program):
@@ -43,6 +44,7 @@ def check_host() -> Iterator[Finding]:
 
 
 def _python() -> Iterator[Finding]:
+    """Yield findings about this Python's modules, its SQLite and the CA certificates."""
     try:
         for module in ("ssl", "zlib", "ctypes", "sqlite3"):
             importlib.import_module(module)
@@ -66,6 +68,7 @@ def _python() -> Iterator[Finding]:
 
 
 def _cgroups() -> Iterator[Finding]:
+    """Yield whether a daemon started from this shell could enforce resource limits."""
     if sys.platform == "linux":
         from raftos.agent.supervisor import cgroup_v1, containment
 

@@ -91,6 +91,7 @@ def ls(run: Invocation, path: str, stale: bool, deleted: bool) -> None:
 
 
 def _entry_of(client: Client, path: str, stale: bool) -> Entry:
+    """Return the listing entry of one file or folder."""
     from raftos.state.domains.files import Entry
 
     known = client.files.status(path, stale=stale)
@@ -133,12 +134,14 @@ def tree(run: Invocation, path: str, *, stale: bool = False) -> None:
             if not found:
                 raise
             too_long = error
-        report_age(run, client, [remote(path)] * stale)
+        report_age(run, client, [remote(path)] if stale else [])
     depth = remote(path).rstrip("/").count("/") + 1
 
     def lines() -> str:
         return "\n".join(
-            "  " * (each.path.count("/") - depth) + each.entry.name + "/" * (each.entry.kind == "folder")
+            "  " * (each.path.count("/") - depth)
+            + each.entry.name
+            + ("/" if each.entry.kind == "folder" else "")
             for each in found
         )
 
@@ -255,6 +258,7 @@ def stat(run: Invocation, path: str) -> None:
 
 
 def _description(known: FileStatus) -> str:
+    """Format a file's or folder's metadata for `fs stat`."""
     exact = counted(known.size_bytes, "byte")
     facts: dict[str, object] = {
         "path": known.path,
@@ -395,6 +399,7 @@ def fsck(run: Invocation, drop_lost: bool, deep: bool) -> None:
 
 
 def _print_check(found: Checked) -> None:
+    """Print the result of `fs fsck`, with the damaged and lost file versions."""
     click.echo(
         f"{counted(found.files, 'file')} in {counted(found.chunks, 'chunk')}: "
         f"{found.few_copies} with too few copies, {found.missing} missing, {found.damaged} damaged"
@@ -418,6 +423,7 @@ def _print_check(found: Checked) -> None:
 
 
 def _advice(found: Checked) -> str:
+    """Return the next step after an `fs fsck` that found problems."""
     from raftos.rpc.chunks import RESTORE_HINT
 
     if found.restoring:

@@ -76,7 +76,7 @@ def check_mount_point(directory: Path) -> None:
 
 
 def _fusermount(option: str, directory: Path, *channel: int) -> str:
-    """Returns its error message."""
+    """Run `fusermount3` on a directory, and return its error message."""
     return subprocess.run(
         [shutil.which("fusermount3") or "", option, "--", directory], check=False, capture_output=True,
         env=os.environ | {"_FUSE_COMMFD": "".join(map(str, channel))}, pass_fds=channel,
@@ -85,9 +85,15 @@ def _fusermount(option: str, directory: Path, *channel: int) -> str:
 
 
 def _mount(directory: Path, options: Options) -> int:
-    """Returns the descriptor of the FUSE device, which `fusermount3` passes through a socket."""
-    flags = "-ofsname=raftos,subtype=raftos,noatime" + ",ro" * options.read_only
-    flags += ",allow_other,default_permissions" * options.allow_other
+    """Mount a directory, and return the descriptor of the FUSE device.
+
+    `fusermount3` passes the descriptor through a socket.
+    """
+    flags = "-ofsname=raftos,subtype=raftos,noatime"
+    if options.read_only:
+        flags += ",ro"
+    if options.allow_other:
+        flags += ",allow_other,default_permissions"
     ours, theirs = socket.socketpair()
     with ours:
         with theirs:
@@ -99,6 +105,7 @@ def _mount(directory: Path, options: Options) -> int:
 
 
 async def _open_store(core: Core, path: str, options: Options, warn: Callable[[str], None]) -> Store:
+    """Return the mount's access to the cluster: by inode, or by path below feature level 6."""
     try:
         await (store := Store(core)).lookup(path)
     except (InvalidInput, NotEnabled, NotFound):
@@ -129,12 +136,20 @@ async def serve(
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) != signal.SIG_IGN:
                 asyncio.get_running_loop().add_signal_handler(number, stopped.set)
-        stack.callback(os.close, device := _mount(directory, options))
+        device = _mount(directory, options)
+        stack.callback(os.close, device)
         session = Session(device, on_mounted, stopped.set, warn)
         nodes = Nodes[OpenFile](path)
         metadata = Metadata(store, path, caches_missing=options.cache_missing)
         mount = Mount(
-            store, metadata, Blocks(store, cache), buffers, nodes, session, warn, options.allow_other
+            store,
+            metadata,
+            Blocks(store, cache),
+            buffers=buffers,
+            nodes=nodes,
+            session=session,
+            warn=warn,
+            is_shared=options.allow_other,
         )
         files = FileSystem(mount, directory, options.sync_appends)
         stack.push_async_callback(files.close)

@@ -76,7 +76,8 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
                     fuse.serve(core, path, directory, fuse.Options(**options), buffers, mounted, warn)
                 )
         finally:
-            _report_unsent(unsent := buffers.close(), warn)
+            unsent = buffers.close()
+            _report_unsent(unsent, warn)
         if unsent and (lost or cache):
             raise RaftosError(f"files not stored: {len(unsent)}; their contents are in {buffers.path}")
     else:
@@ -84,6 +85,7 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
 
 
 def _report_unsent(unsent: dict[Path, str], warn: Callable[[str], None]) -> None:
+    """Warn of each buffered file that was not stored, with the command that uploads it."""
     for file, path in unsent.items():
         warn(
             f"unsent data; to compare it: {shlex.join(('raftos', 'fs', 'put', str(file), path + '.unsent'))}"

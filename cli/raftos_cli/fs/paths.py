@@ -52,6 +52,7 @@ def matching(
 
 
 def _exists(client: Client, path: str, with_deleted: bool, stale: bool) -> bool:
+    """Return whether a remote path exists, or with `with_deleted`, is still retained."""
     for lookup in (client.files.status, client.files.log) if with_deleted else (client.files.status,):
         with suppress(NotFound, InvalidInput):
             # The version history lookup raises Conflict for a deleted folder, which counts as existing.
@@ -62,6 +63,7 @@ def _exists(client: Client, path: str, with_deleted: bool, stale: bool) -> bool:
 
 
 def _matching(client: Client, parent: str, parts: list[str], stale: bool) -> Iterator[str]:
+    """Yield the remote paths below `parent` that match the components of a glob pattern."""
     part, *rest = parts
     if part == "**":
         tree = client.files.tree(parent or "/", stale=stale)
@@ -83,7 +85,7 @@ def _matching(client: Client, parent: str, parts: list[str], stale: bool) -> Ite
 
 
 def is_folder(client: Client, path: str, *, stale: bool = False) -> bool:
-    """Whether `path` is an existing folder."""
+    """Return whether `path` is an existing folder."""
     try:
         next(iter(client.files.ls(path, stale=stale)), None)
     except (NotFound, Conflict):
@@ -110,6 +112,7 @@ def warn_if_local(run: Invocation, client: Client, text: str) -> None:
 
 
 def _may_be_folder(client: Client, path: str) -> bool:
+    """Return whether a remote path is a folder; True if that cannot be checked."""
     with suppress(Denied, InvalidInput):
         return is_folder(client, path)
     return True

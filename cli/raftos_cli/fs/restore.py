@@ -29,9 +29,10 @@ SHOWN_MOVES = 5
 
 
 def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
+    """Print the deleted files that are retained at or under a path."""
     with run.client() as client:
         found = list(client.files.deleted(path, stale=stale))
-        report_age(run, client, [path] * stale)
+        report_age(run, client, [path] if stale else [])
     columns = [
         Column("PATH"),
         Column("SIZE", number=True),
@@ -119,6 +120,7 @@ def restore(
 
 
 def _warn_of_moves(run: Invocation, restored: RestoredFiles, *, follow_moves: bool) -> None:
+    """Warn that files were moved since the time of the restore, and may have been missed."""
     if not restored.are_moves_known:
         run.output.warn("the history of moves does not reach back to that time, so moved files may be missed")
     if not restored.moves or (follow_moves and (restored.created or restored.replaced)):
@@ -133,6 +135,7 @@ def _warn_of_moves(run: Invocation, restored: RestoredFiles, *, follow_moves: bo
 
 
 def _named(path: str | None) -> str:
+    """Quote a path for a message; None stands for one that the caller cannot read."""
     return "a path that you cannot read" if path is None else repr(path)
 
 
@@ -152,6 +155,7 @@ def _warn_of_other_times(run: Invocation, client: Client, path: str) -> None:
 
 
 def _report(run: Invocation, restored: RestoredFiles, *, dry_run: bool) -> None:
+    """Print what a restore to a time changed. Raises RaftosError if it skipped paths."""
     lines = [
         *(f"mkdir {path}" for path in restored.folders),
         *(f"create {path}" for path in restored.created),

@@ -84,6 +84,7 @@ def put(
 def _put_one(
     client: Client, source: str, path: str, into: bool, force: bool, preserve: bool, progress: Progress | None
 ) -> Uploaded:
+    """Upload one file or stdin to `path`, or with `into`, into that folder."""
     if into and source == STDIO:
         raise click.UsageError(f"{path} is a folder; specify a file name for stdin")
     path = f"{path.rstrip('/')}/{Path(source).name}" if into else path
@@ -105,6 +106,7 @@ def _put_all(
     *,
     links: bool,
 ) -> list[Uploaded | RaftosError]:
+    """Upload several files or directories, and return the result or the error of each file."""
     from raftos.client.files.excludes import Excludes
     from raftos.client.files.trees import scan_local
 
@@ -161,6 +163,7 @@ def _report(
 
 
 def _fail(run: Invocation, errors: Sequence[RaftosError]) -> None:
+    """Print all errors but the first, and raise the first."""
     for error in errors[1:]:
         run.report(error)
     if errors:
@@ -296,6 +299,7 @@ def cat(run: Invocation, path: tuple[str, ...], version: int | None, *, stale: b
 
 
 def _print(run: Invocation, paths: tuple[str, ...], version: int | None, stale: bool) -> None:
+    """Write the contents of the matching remote files to stdout."""
     with run.client() as client:
         found = matching(client, paths, with_deleted=version is not None, stale=stale)
         for each in found:

@@ -31,14 +31,15 @@ class Certificates:
         self._from_file = ""
         self._file_text: str | None = None
         self._versions: dict[str, Secret] = {}
-        self._rejections: dict[str | None, str] = {}
+        self._rejections: dict[str | None, str | None] = {}
         """Why the latest value of a secret, or of the file (None), is not in use."""
 
     def current(self) -> list[str]:
+        """Return the PEM of each usable certificate, that of the file first."""
         return list(filter(None, [self._from_file, *map(self.by_secret.get, self.names)]))
 
     def refresh_file(self) -> None:
-        """Raises RaftosError while the file is unusable."""
+        """Load the certificate file if it has changed. Raises RaftosError while the file is unusable."""
         if self._file is not None and (text := read_text(self._file, MAX_FILE_BYTES)) != self._file_text:
             self._from_file = self._choose(None, text, self._from_file)
             self._file_text = text
@@ -46,7 +47,10 @@ class Certificates:
             raise InvalidInput(f"{self._file} {reason}")
 
     def refresh_secret(self, name: str) -> None:
-        """Raises RaftosError while the secret is unusable. Reads are audited, so it reads only a change."""
+        """Load a secret's certificate if its version has changed, since every read is audited.
+
+        Raises RaftosError while the secret is unusable.
+        """
         version = next((each for each in self._secrets.list(name) if each.name == name), None)
         if version is None:
             raise NotFound(f"the secret {name} does not exist, or the token has no grant for it")
@@ -58,12 +62,14 @@ class Certificates:
             raise InvalidInput(f"the secret {name} (version {version.version}) {reason}")
 
     def _choose(self, source: str | None, text: str, old: str) -> str:
+        """Return the normalized PEM in `text`, or `old` if that is rejected, and record the reason."""
         lines = (line.strip() for block in _PEM_BLOCK.findall(text) for line in block.splitlines())
         pem = "".join(f"{line}\n" for line in lines if line)
         self._rejections[source] = reason = self._find_fault(pem, old)
         return old if reason else pem
 
-    def _find_fault(self, pem: str, old: str) -> str:
+    def _find_fault(self, pem: str, old: str) -> str | None:
+        """Return why a certificate cannot replace `old`; None if it can."""
         if "PRIVATE KEY-----" not in pem or "CERTIFICATE-----" not in pem:
             return "must contain a certificate chain and its private key, as PEM"
         try:
@@ -72,7 +78,7 @@ class Certificates:
                 return "holds an expired certificate"
         except (InvalidInput, ValueError) as error:
             return f"is invalid: {error}"
-        return ""
+        return None
 
 
 def _has_expired(pem: str) -> bool:

@@ -17,6 +17,7 @@ gateway = Group("gateway", help="Route HTTP requests to services.", examples="ra
 
 
 def _address(option: str, text: str) -> tuple[str, int]:
+    """Parse an option's `IP:PORT`. Raises InvalidInput."""
     from raftos.config import split_address
     from raftos.state.domains.services import is_ip_address
 
@@ -28,6 +29,7 @@ def _address(option: str, text: str) -> tuple[str, int]:
 
 
 def _network(text: str) -> str:
+    """Normalize a value of --trusted-proxy to CIDR notation. Raises InvalidInput."""
     with suppress(ValueError):
         if "%" not in text:
             return str(ipaddress.ip_network(text))
@@ -129,4 +131,6 @@ def serve(
         certificates = Certificates(
             cert, secret_names, client.secrets, lambda pem: proxy.check(render(frontend, [], None, [pem]))
         )
-        GatewayController(client, proxy, frontend, certificates, folder / "state.json", run.output).run()
+        GatewayController(
+            client, proxy, frontend, certificates, state_file=folder / "state.json", output=run.output
+        ).run()

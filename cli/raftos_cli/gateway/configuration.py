@@ -113,6 +113,7 @@ class Configuration(NamedTuple):
         return (self.sections, self.support_files) != (loaded.sections, loaded.support_files)
 
     def files(self) -> dict[str, str]:
+        """Return the contents of all of HAProxy's files, by name."""
         sections = {name: [text] for name, text in self.sections.items()}
         for server in self.servers:
             sections[server.backend].append(f"  server {server.name} {server.settings}")
@@ -126,7 +127,9 @@ def render(
     identity: TlsIdentity | None,
     certificates: Sequence[str] = (),
 ) -> Configuration:
-    """`certificates` are chains with their keys, as PEM; the first is the default.
+    """Build HAProxy's configuration for the services' routes.
+
+    `certificates` are chains with their keys, as PEM; the first is the default.
 
     Without an identity, instances with TLS are left out. Raises InvalidInput.
     """
@@ -148,6 +151,7 @@ def render(
 
 
 def _frontend(frontend: Frontend, certificates: Sequence[str]) -> Iterator[str]:
+    """Yield the global, default and frontend lines of the configuration."""
     bind = f"{frontend.address}:{frontend.port:d}"
     if frontend.is_https:
         # Only with strict-sni does HAProxy start without a certificate, as it must for a first ACME order.
@@ -173,6 +177,7 @@ def _frontend(frontend: Frontend, certificates: Sequence[str]) -> Iterator[str]:
 
 
 def _forwarded_headers(frontend: Frontend) -> Iterator[str]:
+    """Yield the rules that set X-Forwarded-* headers, accepting only those of trusted proxies."""
     yield "  acl is_trusted src -f trusted.lst"
     # The client is the last address that no trusted proxy has. It can forge the addresses before its own.
     condition = "is_trusted"
@@ -192,7 +197,10 @@ def _forwarded_headers(frontend: Frontend) -> Iterator[str]:
 
 
 def _routes(services: Sequence[CatalogEntry]) -> Iterator[str]:
-    """Exact hosts come first, and own all their paths. Within a host, the longest path comes first."""
+    """Yield the rules that choose a service's backend by host and path.
+
+    Exact hosts come first, and own all their paths. Within a host, the longest path comes first.
+    """
     yield "  use_backend current_worker if is_relayed"
     routes = [(route, each.name) for each in services for route in (*each.routes, *each.wildcard_routes)]
     routes.sort(key=lambda each: (each[0].is_wildcard, each[0].host, -len(each[0].path)))
@@ -211,6 +219,7 @@ def _routes(services: Sequence[CatalogEntry]) -> Iterator[str]:
 
 
 def _backend(service: CatalogEntry) -> Iterator[str]:
+    """Yield the lines of a service's backend, with its rate limit and without its servers."""
     yield f"backend service_{service.name}"
     yield "  http-request disable-l7-retry unless METH_GET"
     if service.rate_limit:
@@ -222,6 +231,7 @@ def _backend(service: CatalogEntry) -> Iterator[str]:
 
 
 def _servers(service: CatalogEntry, *, has_identity: bool) -> Iterator[Server]:
+    """Yield a server and a fallback server for each usable instance of a service."""
     backend = f"service_{service.name}"
     host = dns_name(service.name)
     # Overloaded instances fail their checks, and a slow response is better than none.

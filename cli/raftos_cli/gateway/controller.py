@@ -60,7 +60,7 @@ class GatewayController:
         self._problems: dict[str, object] = {}
 
     def run(self) -> NoReturn:
-        """Raises RaftosError if HAProxy cannot start, or exits."""
+        """Start HAProxy, and keep it up to date. Raises RaftosError if HAProxy cannot start, or exits."""
         self._certificates.refresh_file()
         self._read_initial_state()
         self._load()
@@ -75,6 +75,7 @@ class GatewayController:
             self._attempt("update HAProxy", self._load)
 
     def _read_initial_state(self) -> None:
+        """Read the routes and certificates from the cluster, or from the saved state if it is down."""
         saved: _State | None = None
         with suppress(FileNotFoundError, msgspec.DecodeError):
             saved = msgspec.json.decode(self._state_file.read_bytes(), type=_State)
@@ -103,10 +104,13 @@ class GatewayController:
                 )
 
     def _read(self) -> None:
+        """Read the routed services from the cluster."""
         # A partitioned member would answer stale reads forever, and the client would never fail over.
         self._state.services = self._services.catalog(routed=True, stale=False)
 
     def _refresh_identity(self) -> None:
+        """Renew the gateway's client certificate when due, if any instance uses TLS."""
+
         def refresh() -> None:
             self._state.identity = self._services.tls_identity()
 
@@ -118,6 +122,7 @@ class GatewayController:
             self._refresh_at = time.monotonic() + (REFRESH_S if succeeded else RETRY_S)
 
     def _refresh_secrets(self) -> None:
+        """Poll the secrets that hold server certificates, when that is due."""
         if time.monotonic() >= self._secrets_at:
             for name in self._certificates.names:
                 refresh = partial(self._certificates.refresh_secret, name)
@@ -125,6 +130,7 @@ class GatewayController:
             self._secrets_at = time.monotonic() + SECRETS_POLL_S
 
     def _load(self) -> None:
+        """Bring HAProxy up to date, without a reload if possible, and save the state."""
         services = self._state.services
         wanted = render(self._frontend, services, self._state.identity, self._certificates.current())
         is_changed = not self._proxy.is_current(wanted)
@@ -147,7 +153,7 @@ class GatewayController:
             self._saved = state
 
     def _attempt(self, what: str, action: Callable[[], None], *, is_certificate: bool = False) -> bool:
-        """Returns whether it succeeded. Reports a lasting failure once."""
+        """Run an action, and return whether it succeeded. A lasting failure is reported once."""
         try:
             action()
         except (RaftosError, OSError) as error:

@@ -46,7 +46,7 @@ _NORMAL_STOP = re.compile(
 
 
 def find_program(name: str) -> str:
-    """Raises InvalidInput."""
+    """Return the absolute path of the HAProxy executable. Raises InvalidInput."""
     if not (found := shutil.which(name) or shutil.which(name, path="/usr/local/sbin:/usr/sbin")):
         raise InvalidInput(f"cannot find {name}; install HAProxy (`apt install haproxy`), or give --haproxy")
     return str(Path(found).absolute())
@@ -79,7 +79,7 @@ class HAProxy:
         return configuration == self._loaded
 
     def check(self, configuration: Configuration) -> None:
-        """Raises InvalidInput if HAProxy rejects it."""
+        """Have HAProxy validate a configuration. Raises InvalidInput if HAProxy rejects it."""
         with tempfile.TemporaryDirectory(dir=self._folder) as staging:
             _write(Path(staging), configuration.files())
             try:
@@ -98,7 +98,10 @@ class HAProxy:
                 raise RaftosError(f"HAProxy did not check its configuration within {LOAD_S:g} s") from error
 
     def update(self, configuration: Configuration) -> None:
-        """Apply it through the runtime API, unless it needs a reload. Raises RaftosError, OSError."""
+        """Apply a configuration through the runtime API, unless it needs a reload.
+
+        Raises RaftosError, OSError.
+        """
         if (loaded := self._loaded) is None or self._api is None or configuration.needs_reload(loaded):
             return
         self._loaded = None
@@ -142,7 +145,7 @@ class HAProxy:
                 each.unlink()
 
     def close(self) -> None:
-        """Stop, after the requests in flight or a timeout."""
+        """Stop HAProxy, after the requests in flight or a timeout, and unlock the directory."""
         if (process := self._process) is not None:
             try:
                 self._responds_to(f"clear acl #{RELAY_ACL}")  # No worker follows this one.
@@ -160,6 +163,7 @@ class HAProxy:
         os.close(self._descriptor)
 
     def _start(self) -> subprocess.Popen[bytes]:
+        """Start HAProxy's master process, and the threads that print its output."""
         (sockets := self._folder / SOCKETS).mkdir(exist_ok=True)
         sockets.chmod(0o711)
         with suppress(FileExistsError):  # HAProxy 2.6 ignores `default-path` for a server's certificate.
@@ -174,11 +178,13 @@ class HAProxy:
             process_group=0,
         )
         for arguments in (process.stdout, False), (process.stderr, True):
-            self._readers.append(reader := threading.Thread(target=_print_log, args=arguments, daemon=True))
+            reader = threading.Thread(target=_print_log, args=arguments, daemon=True)
+            self._readers.append(reader)
             reader.start()
         return process
 
     def _install(self, configuration: Configuration) -> None:
+        """Write a configuration's files into the gateway's directory, replacing each atomically."""
         files = configuration.files()
         api = f"stats socket unix@{self._api_socket} mode 600 level admin expose-fd listeners"
         files[CONFIG_FILE] = f"global\n  {api}\n{files[CONFIG_FILE]}"
@@ -188,6 +194,7 @@ class HAProxy:
                 Path(staging, name).replace(self._folder / name)
 
     def _responds_to(self, command: str) -> bool:
+        """Send a command to the worker's runtime API, and return whether it responded."""
         with suppress(OSError):
             return self._api is not None and bool(self._api.send(command, timeout_s=1))
         return False
@@ -200,7 +207,10 @@ def _write(folder: Path, files: dict[str, str]) -> None:
 
 
 def _print_log(stream: IO[bytes], is_stderr: bool) -> None:
-    """Standard output gets only the access log, so that every line is JSON."""
+    """Copy HAProxy's output to the same stream of this process, without routine messages.
+
+    Standard output gets only the access log, so that every line is JSON.
+    """
     with stream:
         for line in stream:
             is_wanted = not _NORMAL_STOP.match(line) if is_stderr else line.startswith(b"{")

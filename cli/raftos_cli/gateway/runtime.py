@@ -24,6 +24,7 @@ class RuntimeApi:
         self._delete_at = 0.0
 
     def send(self, command: str, timeout_s: float = COMMAND_S) -> str:
+        """Send one command to the runtime API, and return the response."""
         with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as response:
             connection.settimeout(timeout_s)
             connection.connect(self._socket_path)
@@ -31,7 +32,7 @@ class RuntimeApi:
             return response.read().decode(errors="replace")
 
     def set_servers(self, servers: Sequence[Server]) -> None:
-        """Adds before it removes, so that a backend is never empty in between."""
+        """Enable exactly these servers. New ones come first, so that a backend is never empty."""
         for server in servers:
             if server in self._active:
                 continue
@@ -46,6 +47,7 @@ class RuntimeApi:
         self._active = set(servers)
 
     def delete_drained_servers(self) -> None:
+        """Delete the disabled servers that no request uses any more, at most once per interval."""
         if not self._draining or time.monotonic() < self._delete_at:
             return
         self._delete_at = time.monotonic() + DELETE_EVERY_S
@@ -58,16 +60,23 @@ class RuntimeApi:
                 self._draining.remove(server)
 
     def set_certificate(self, name: str, pem: str) -> None:
-        """`pem` ends with a newline and has no empty line, which would end the command."""
+        """Replace a certificate in the running worker.
+
+        `pem` ends with a newline and has no empty line, which would end the command.
+        """
         # The response is not shown, because it could quote the key.
         if "Transaction" not in self.send(f"set ssl cert {name} <<\n{pem}"):
             raise RaftosError(f"`set ssl cert {name}` failed")
         self._run(f"commit ssl cert {name}", "Success!")
 
     def _run(self, command: str, expected: str = "") -> None:
+        """Send a command. Raises RaftosError unless the response shows success."""
         self._require(self.send(command), expected, command)
 
     def _require(self, response: str, expected: str, command: str) -> None:
-        """Without `expected`, success is an empty line; a closed connection gives no line at all."""
+        """Raise RaftosError unless a command's response contains `expected`.
+
+        Without `expected`, success is an empty line; a closed connection gives no line at all.
+        """
         if not (expected in response if expected else response.isspace()):
             raise RaftosError(f"`{command}` failed: {response.strip()[:200] or 'no response'}")

@@ -31,6 +31,7 @@ _otlp_option = click.option(
 
 
 def _submit_options(command: Callback) -> Callback:
+    """Add the options shared by `flow run`, `retry` and `resume` to a command."""
     wait = click.option(
         "--wait/--detach", default=True, help="Follow the run, or print its id and return.  [default: wait]"
     )
@@ -94,7 +95,10 @@ def drive(run: Invocation, id: str, retry_except: str | None) -> None:
 
 
 def _follow_through_outages(run: Invocation, flows: BlockingFlows, id: str) -> FlowRun:
-    """The task's lease is the deadline: its supervisor stops it if an outage lasts longer."""
+    """Follow a run until it ends, retrying through outages, and return its final state.
+
+    The task's lease is the deadline: its supervisor stops it if an outage lasts longer.
+    """
     with run.outlasting():
         _follow(run, flows, id)
         return flows.show(id)
@@ -194,6 +198,7 @@ def _start(
     otlp: str | None,
     cancel_on_exit: bool = False,
 ) -> int:
+    """Submit a run with `submit` and, with `wait`, follow and report it. Return the exit code."""
     from raftos.client.flows.trace import check_export
     from raftos.client.jobs.outputs import check_directory
 
@@ -227,12 +232,14 @@ def _start(
 
 
 def _has_driver(client: Client, id: str) -> bool:
+    """Return whether a run has a driver task, which submits its remaining steps."""
     with suppress(InvalidInput):  # Members before 0.4.0 have no filter by name.
         return bool(client.tasks.submissions(name=f"flow-{id}", limit=1))
     return False
 
 
 def _follow(run: Invocation, flows: BlockingFlows, id: str) -> None:
+    """Print each change of a step's state, until the run ends."""
     for step in flows.follow(id):
         run.output.say(one_line(": ".join(filter(None, (step.name, step.state, step.reason)))))
 
@@ -240,6 +247,7 @@ def _follow(run: Invocation, flows: BlockingFlows, id: str) -> None:
 def _report(
     run: Invocation, flows: BlockingFlows, shown: FlowRun, output_dir: str | None, otlp: str | None
 ) -> None:
+    """Print a run, then fetch its outputs and export its trace if that was requested."""
     run.output.record(shown, shown.id, lambda: _print_run(shown))
     if output_dir:
         count = len(flows.fetch(shown.id, output_dir))

@@ -30,7 +30,7 @@ output_dir_option = click.option(
 
 
 def job_options(command: Callback) -> Callback:
-    """Adds the options in JOB_OPTIONS, as `client.jobs.stage` takes them."""
+    """Add the options in JOB_OPTIONS, as `client.jobs.stage` takes them."""
     inputs = click.option(
         "--input",
         "inputs",
@@ -65,11 +65,12 @@ def job_options(command: Callback) -> Callback:
 
 
 def _parse_need(ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | None:
+    """Parse --need: `all`, `most` or a positive number."""
     return value if value in {None, "all", "most"} else WholeNumber(1).convert(value, param, ctx)
 
 
 def fan_out_options(command: Callback) -> Callback:
-    """Adds `need`, `agree` and `merge`; `fan_out_of` reads them."""
+    """Add --need, --agree and --merge to a command; `fan_out_of` reads them."""
     need = click.option(
         "--need", callback=_parse_need, metavar="all|most|N", help="Answer once this many have succeeded."
     )
@@ -81,7 +82,7 @@ def fan_out_options(command: Callback) -> Callback:
 
 
 def fan_out_of(options: dict[str, Any]) -> FanOut | None:
-    """None if none of the options was given."""
+    """Return the rule that --need, --agree and --merge describe; None if none of them was given."""
     from raftos.client.fanout import FanOut
 
     rule = FanOut(options["need"], options["agree"], options["merge"])

@@ -50,7 +50,7 @@ CONTINUES = "job {0} continues; `raftos run --attach {0}` follows it again"
 @job_options
 @output_dir_option
 @click.option("--resume-outputs", is_flag=True, help="Restore $RAFTOS_OUTPUT together with the checkpoint.")
-@click.option("-d", "--detach", is_flag=True, help="Print the job's id and return at once.")
+@click.option("-d", "--detach", is_flag=True, help="Print the job's id and return immediately.")
 @click.option("--attach", metavar="NAME|ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
 @cancel_on_exit_option
@@ -125,6 +125,7 @@ def _submit(
     arguments: dict[str, Any],
     guard: ExitGuard,
 ) -> Submitted:
+    """Upload a job's script and inputs, and submit it."""
     if project := arguments["project"]:
         invocation.output.say(f"Sending {project} without .git, environments, caches and git-ignored files.")
     arguments["after"] = [task_id(client, each, is_change=True) for each in arguments.get("after") or ()]
@@ -133,6 +134,7 @@ def _submit(
 
 
 def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, Any]) -> dict[str, Any]:
+    """Convert the options of `raftos run` to the keyword arguments of `jobs.submit`."""
     arguments = submit_arguments(options)
     if rule := fan_out_of(options):
         rule.required(len(arguments["items"] or ()) or options["count"] or options["together"] or 1)
@@ -152,6 +154,10 @@ def _follow(
     *,
     may_retry: bool,
 ) -> int:
+    """Wait for a job, print its output or combined result, and deliver its files.
+
+    Return the exit code.
+    """
     output = invocation.output
     code = 0
     only = None
@@ -172,6 +178,7 @@ def _follow(
 def _deliver_outputs(
     invocation: Invocation, client: Client, job: str, output_dir: str | None, only: Sequence[str] | None
 ) -> None:
+    """Fetch a job's outputs into `output_dir`, or without one, say where they are stored."""
     output = invocation.output
     if output_dir is not None:
         count = len(client.jobs.fetch(job, output_dir, only=only))
@@ -197,6 +204,7 @@ def _warn_of_changed_path(invocation: Invocation, client: Client, job: str) -> N
 
 
 def _list_bundled(invocation: Invocation) -> int:
+    """Print the bundled jobs, and return the exit code 0."""
     from raftos.bundled.catalog import JOBS
 
     items = [{"name": job.name, "arguments": job.usage, "summary": job.summary} for job in JOBS.values()]

@@ -156,6 +156,7 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
 
 
 def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: bool) -> None:
+    """Write an export to a file, or for `-` to stdout. Raises Conflict unless it may be replaced."""
     if str(file) == "-":
         sys.stdout.buffer.write(content)
         return
@@ -262,7 +263,7 @@ def _files(folder: Path, prefix: str, items: Sequence[Item]) -> dict[Path, bytes
 
 
 def _has_content(file: Path, value: bytes) -> bool:
-    """Whether a file's contents equal `value`. Raises InvalidInput if it is not a regular file."""
+    """Return whether a file's contents equal `value`. Raises InvalidInput if it is not a regular file."""
     if file.is_symlink() or (file.exists() and not file.is_file()):
         raise InvalidInput(f"{file} is not a regular file; nothing was exported")
     return file.exists() and file.stat().st_size == len(value) and file.read_bytes() == value

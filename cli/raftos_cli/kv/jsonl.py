@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def encode(items: Iterable[Item | kv.Item], prefix: str, at_ms: int | None = None) -> Iterator[bytes]:
-    """One line for each key, without the prefix, and with the time to live left now, or `at_ms`."""
+    """Yield one line for each key, without the prefix, and with the time to live left now, or at `at_ms`."""
     for item in items:
         record: dict[str, Any] = {"key": item.key.removeprefix(prefix), **text_or_base64(item.value or b"")}
         if item.expires_ms is not None:
@@ -34,7 +34,7 @@ def encode(items: Iterable[Item | kv.Item], prefix: str, at_ms: int | None = Non
 
 
 def decode(stream: IO[bytes], prefix: str) -> Iterator[tuple[str, TxnPut]]:
-    """The location and the write of each line. Raises InvalidInput."""
+    """Yield the location and the write of each line. Raises InvalidInput."""
     for number, line in enumerate(read_lines(stream, MAX_DOCUMENT_BYTES), 1):
         if not line.strip():
             continue

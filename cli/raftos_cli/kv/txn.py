@@ -113,6 +113,7 @@ class DocumentDelete(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
     key: str
 
     def write(self) -> TxnDelete:
+        """Convert this delete to a `TxnDelete`."""
         from raftos.state.domains.kv import TxnDelete
 
         return TxnDelete(self.key)
@@ -125,6 +126,7 @@ class DocumentCompare(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: str | None = None
 
     def compare(self) -> Compare:
+        """Convert this comparison to a `Compare`."""
         from raftos.state.domains.kv import Compare
 
         value = None if self.value is None else self.value.encode()
@@ -139,6 +141,7 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _from_document(file: IO[bytes]) -> tuple[list[Compare], list[TxnPut | TxnDelete]]:
+    """Read the comparisons and writes of a JSON transaction. Raises InvalidInput."""
     text = read_text(file, MAX_DOCUMENT_BYTES)
     document = decode_document(text, Document, f"{name_of(file)} is not a valid transaction")
     return [each.compare() for each in document.compare], [write.write() for write in document.writes]
@@ -166,6 +169,7 @@ def _parse_writes(puts: tuple[str, ...], deletes: tuple[str, ...]) -> list[TxnPu
 
 
 def _pair(text: str) -> tuple[str, str]:
+    """Parse `KEY=VALUE`. The value may itself contain `=`."""
     key, equals, value = text.partition("=")
     if not key or not equals:
         raise click.UsageError(f"{text!r} is not KEY=VALUE; write it like a=1.")

@@ -24,6 +24,7 @@ def entry_value(entry: Item, *, with_value: bool = True) -> dict[str, Any]:
 
 
 def text_or_base64(value: bytes) -> dict[str, str]:
+    """Return a value's JSON field: `value` if it is UTF-8, and otherwise `value_base64`."""
     try:
         return {"value": value.decode()}
     except UnicodeDecodeError:

@@ -104,6 +104,7 @@ class _MarkingWatch:
         self._unknown = UnknownKeys()
 
     def news(self) -> list[News[KeyChange]]:
+        """Return the watch's next batch, and record which of its changes complete a revision."""
         from raftos.client.kv.consistent import changes_in
 
         updates = self._changes.news()
@@ -134,6 +135,7 @@ class _Changes:
         return (change.revision, change.key) in self._last
 
     def since(self, start: int | Time | None) -> Iterator[KeyChange]:
+        """Yield the changes after a revision or from a time; without either, from now."""
         from raftos.client.following import Bookmark
 
         return (item for item in read_since(self._run, self._watch, start) if not isinstance(item, Bookmark))
@@ -159,6 +161,7 @@ class _Changes:
                 return
 
     def _differences(self) -> list[KeyChange]:
+        """Read the current values, and return the changes from what has been delivered so far."""
         from raftos.client.kv import KeyChange
 
         self._kv.watch(self._key, prefix=self._is_prefix)  # Validates the key, and does not connect.
@@ -168,7 +171,7 @@ class _Changes:
         now_ms = int(time.time() * 1000)
         current = {item.key: item.revision for item in items}
         changes = [
-            KeyChange("put", item.key, item.version, item.revision, now_ms, item.value)
+            KeyChange("put", item.key, item.version, item.revision, time_ms=now_ms, value=item.value)
             for item in items
             if self._delivered.get(item.key) != item.revision
         ]

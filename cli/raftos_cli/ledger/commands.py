@@ -45,6 +45,7 @@ memo_option = click.option(
 
 
 def _read_group(file: BinaryIO, text: str, group_id: str, memo: str) -> list[Transfer]:
+    """Parse JSON lines into an atomic group of transfers. Raises InvalidInput with the line."""
     from raftos.state.domains.ledger import Transfer
 
     transfers: list[Transfer] = []
@@ -156,6 +157,7 @@ def balance(run: Invocation, name: str) -> None:
 
 
 def _row(name: str, posting: Posting) -> list[Any]:
+    """Return a posting's row in the history of the account `name`."""
     entry = posting.entry
     time = datetime.fromtimestamp(posting.time_ms / 1000, UTC).astimezone()
     other = next((each for each in (entry.debit, entry.credit) if each != name), None)
@@ -173,6 +175,7 @@ def _row(name: str, posting: Posting) -> list[Any]:
 
 
 def _open_holds(name: str, newest_first: Iterable[Posting]) -> Iterator[Posting]:
+    """Yield the holds on the account `name` that are neither settled nor released."""
     ended = set()
     for posting in newest_first:
         entry = posting.entry

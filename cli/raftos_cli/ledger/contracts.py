@@ -24,6 +24,8 @@ arg_option = click.option(
 
 
 def _arguments(pairs: Pairs) -> dict[str, Any]:
+    """Convert --arg pairs to a dict, decoding each value that is valid JSON."""
+
     def value(text: str) -> Any:
         try:
             return msgspec.json.decode(text)

@@ -86,6 +86,7 @@ def logs(
 
 
 def _run_at(runs: list[str], position: int, problem: str) -> str:
+    """Return the run id at `position`. Raises NotFound with `problem` if there is none."""
     if position >= len(runs):
         raise NotFound(problem)
     return runs[position]

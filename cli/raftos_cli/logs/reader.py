@@ -26,12 +26,13 @@ class LogReader:
         self._selection = selection
 
     def previous_attempt(self, task: str) -> int | None:
-        """The attempt before the latest; while a retry is pending, the one that failed."""
+        """Return the attempt before the latest; while a retry is pending, the one that failed."""
         shown = self._client.tasks.show(task)
         earlier = shown.attempts if shown.state == "pending" else shown.attempts[:-1]
         return earlier[-1].attempt if earlier else None
 
     def print_task(self, task: str, attempt: int | None = None) -> None:
+        """Print the output of a task or an array, and why it waits or failed."""
         tasks = self._client.tasks
         follow = self._selection.follow
         tail = self._selection.tail
@@ -51,6 +52,7 @@ class LogReader:
                 self._say(f"{task} was cancelled.")
 
     def print_flow(self, run: str) -> None:
+        """Print the output of each step of a run, then the steps that did not succeed."""
         flows = self._client.flows
         follow = self._selection.follow
         tail = self._selection.tail
@@ -65,6 +67,7 @@ class LogReader:
                 self._say(": ".join(filter(None, (step.name, step.state, step.reason))))
 
     def explain_service(self, name: str) -> None:
+        """Print why a service waits or is unhealthy, if it is."""
         service = self._client.services.show(name)
         if service.waits_for:
             self._say(f"{name} waits for {service.waits_for}.")
@@ -72,6 +75,7 @@ class LogReader:
             self._say(f"{name} is {service.state}. Last failure, {failure.count} in a row: {failure.reason}")
 
     def _print_events(self, events: Iterable[OutputEvent]) -> None:
+        """Print a stream of task output, each task's stdout only once across its attempts."""
         with AttemptFilter.open(self._printer, hold=self._selection.follow) as attempts:
             for event in self._recent(events):
                 attempts.feed(event)
@@ -89,6 +93,7 @@ class LogReader:
         yield from gaps
 
     def _explain_failures(self, task: str) -> None:
+        """Print the outcomes of a submission's first failed tasks."""
         tasks = self._client.tasks
         failed = [each.id for each in tasks.list(submission=task, state="failed", limit=SHOWN_FAILURES + 1)]
         for each in tasks.show_many(failed[:SHOWN_FAILURES]):

@@ -18,7 +18,7 @@ SUBMISSION_KINDS: tuple[Kind, ...] = ("job", "task", "step", "session")
 KINDS = ("service", "trigger", "flow", *SUBMISSION_KINDS)
 MAX_RUNS = 100
 MAX_MATCHES = 1_000
-"""The most submissions that one listing returns."""
+"""The maximum number of submissions that one listing returns."""
 
 
 class Work(NamedTuple):
@@ -35,7 +35,10 @@ class Work(NamedTuple):
 
 
 def resolve(client: Client, text: str, *, stale: bool = False) -> Work:
-    """`text` is ID, NAME or KIND/NAME. Raises NotFound, and InvalidInput if it is ambiguous."""
+    """Find the work that an ID, a NAME or KIND/NAME refers to.
+
+    Raises NotFound, and InvalidInput if it is ambiguous.
+    """
     missing = NotFound(f"there is no work named {text!r}; `raftos task ls` lists the names")
     if TASK_ID.fullmatch(text):
         try:
@@ -64,7 +67,10 @@ def resolve(client: Client, text: str, *, stale: bool = False) -> Work:
 
 
 def _is_id(client: Client, text: str, *, stale: bool = False) -> bool:
-    """A number is a name only if a task has that name, and none has that id."""
+    """Return whether `text` is to be taken as a task's id.
+
+    A number is a name only if a task has that name, and none has that id.
+    """
     if not TASK_ID.fullmatch(text):
         return False
     with suppress(NotEnabled, Denied, InvalidInput):  # Members before 0.4.0 have no filter by name.
@@ -76,6 +82,7 @@ def _is_id(client: Client, text: str, *, stale: bool = False) -> bool:
 
 
 def _resolve_runs(client: Client, text: str, *, is_change: bool, stale: bool = False) -> Work:
+    """Resolve a name to work that has task submissions. Raises InvalidInput, NotFound."""
     try:
         work = resolve(client, text, stale=stale)
     except NotFound as error:  # Text that is no id has always exited 2; 3 means a task that has expired.
@@ -141,17 +148,22 @@ def resolve_flow(client: Client, text: str, *, is_cancel: bool = False) -> str:
 
 
 def warn_of_other_runs(text: str, work: Work) -> None:
-    """A trigger is one thing with many runs, so its name cannot mislead."""
+    """Warn that a name matches older runs too, unless it is a trigger's.
+
+    A trigger is one thing with many runs, so its name cannot mislead.
+    """
     if len(work.runs) > 1 and work.kind != "trigger":
         hint = "" if work.kind == "flow" else "; `raftos task wait --all` waits for all"
         warn(f"{text!r} means the newest, {work.runs[0]}, and also matches {_listed(work.runs[1:])}{hint}")
 
 
 def _listed(ids: list[str]) -> str:
-    return " ".join(ids[:10]) + " ..." * (len(ids) > 10)
+    """Format the first ten ids."""
+    return " ".join(ids[:10]) + (" ..." if len(ids) > 10 else "")
 
 
 def _named(client: Client, kind: str, name: str, *, stale: bool) -> Iterator[Work]:
+    """Yield the work of one kind that has this name."""
     if stale and kind not in SUBMISSION_KINDS:
         return
     if kind == "service":
@@ -169,6 +181,7 @@ def _named(client: Client, kind: str, name: str, *, stale: bool) -> Iterator[Wor
 
 
 def _submitted(client: Client, kind: Kind, name: str, *, stale: bool, with_archived: bool) -> Iterator[Work]:
+    """Yield the submissions of this kind and name, as one `Work` for each owner."""
     rows = client.tasks.submissions(
         kind=kind, name=name, limit=MAX_RUNS, stale=stale, with_archived=with_archived
     )

@@ -48,6 +48,7 @@ wait_option = click.option(
 def _change(
     run: Invocation, text: str, wait: bool, action: Callable[[BlockingServices], ServiceChange]
 ) -> None:
+    """Apply `action` to a service, wait for its rollout if `wait` is set, and print `text`."""
     with run.client() as client:
         change = action(client.services)
         if wait:
@@ -110,6 +111,7 @@ def update(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **opti
     arguments = service_arguments(options)
 
     def action(services: BlockingServices) -> ServiceChange:
+        """Update the service, and warn if that replaces its volumes."""
         volumes = [each.partition(":")[0] for each in arguments.get("volumes", ()) if each]
         old = services.show(name).current if volumes else None
         change = services.update(name, words_of(ctx), **arguments)
@@ -309,6 +311,7 @@ def chown(run: Invocation, name: str, owner: str, wait: bool) -> None:
 
 
 def _endpoint(text: str) -> tuple[str, int]:
+    """Parse `IP:PORT`. Raises InvalidInput."""
     from raftos.config import split_address
 
     try:
@@ -335,6 +338,7 @@ def register(run: Invocation, /, name: str, address: str, routes: tuple[str, ...
     wanted = list(filter(None, routes)) if routes else None
 
     def replace(services: BlockingServices) -> ServiceChange:
+        """Register the instance, and warn if that removes its earlier zone or region."""
         try:
             instances = services.show(name).instances
         except NotFound:

@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 LAST_LINES = 10
 
 
-def replaced_volumes(name: str, old: Collection[str], new: Collection[str]) -> str:
-    """A warning if an update drops some volumes and adds others, as a misspelt name does; otherwise empty."""
+def replaced_volumes(name: str, old: Collection[str], new: Collection[str]) -> str | None:
+    """Return a warning if an update drops some volumes and adds others, as a misspelt name does."""
     dropped = sorted({*old} - {*new})
     added = sorted({*new} - {*old})
     if not (dropped and added):
-        return ""
+        return None
     return (
         f"this detaches the volume {', '.join(dropped)} from {name} and attaches {', '.join(added)}. No data "
         f"is copied or deleted, and a new volume is empty; `raftos service rollback {name}` undoes it"
@@ -64,6 +64,7 @@ def print_services(services: Sequence[Service]) -> None:
 
 
 def outdated_secrets(service: Service) -> str:
+    """Return a message that names the secrets changed since an instance started; empty if none."""
     names = ", ".join(service.outdated_secrets)
     return names and f"{names} changed after an instance started; run `raftos service restart {service.name}`"
 
@@ -99,7 +100,7 @@ def print_instances(instances: Sequence[ServiceInstance], stats: Sequence[Instan
 
 
 def last_lines(client: Client, service: Service) -> list[str]:
-    """The end of the output of the instance that failed last, while that failure matters."""
+    """Return the end of the output of the instance that failed last, while that failure matters."""
     if service.failure is None or (service.state == "healthy" and not service.rollout.reason):
         return []
     try:

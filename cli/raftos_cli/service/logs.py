@@ -32,6 +32,8 @@ def _tasks_of(service: ServiceDetail) -> list[str]:
 
 
 def print_service(run: Invocation, printer: Printer, name: str, selection: Selection) -> None:
+    """Print the output of a service's instances, with a client of its own. Blocks."""
+
     async def read() -> None:
         async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
             await print_logs(client, printer, name, selection)
@@ -40,7 +42,10 @@ def print_service(run: Invocation, printer: Printer, name: str, selection: Selec
 
 
 async def print_logs(client: AsyncClient, printer: Printer, name: str, selection: Selection) -> None:
-    """With `follow`, also print new instances, until the service is removed."""
+    """Print the output of a service's instances.
+
+    With `follow`, also print new instances, until the service is removed.
+    """
     service = await client.services.show(name)
     current = _tasks_of(service)
     ended = [task for task in service.previous if selection.previous and task not in current]
@@ -70,6 +75,7 @@ async def print_logs(client: AsyncClient, printer: Printer, name: str, selection
 
 
 async def _print(client: AsyncClient, printer: Printer, task: str, selection: Selection) -> None:
+    """Print one instance's output, each line prefixed with its task's id."""
     prefix = f"[{task}] ".encode()
     unfinished: dict[str, Piece] = {}
     try:

@@ -16,6 +16,7 @@ Callback = Callable[..., Any]
 
 
 def _duration(flag: str, text: str, *, or_none: bool = False) -> Callable[[Callback], Callback]:
+    """Return a decorator that adds a duration option, whose parameter's name ends in `_s`."""
     name = f"{flag[2:].replace('-', '_')}_s"
     return click.option(flag, name, type=Duration(or_none=or_none), metavar="DURATION", help=text)
 
@@ -85,14 +86,14 @@ _OPTIONS = (
 
 
 def service_options(command: Callback) -> Callback:
-    """Adds the options that `service_arguments` reads."""
+    """Add the options that `service_arguments` reads."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
 
 
 def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
-    """The keyword arguments for the options that were given. Raises InvalidInput."""
+    """Return the keyword arguments for the options that were given. Raises InvalidInput."""
     from raftos.client.services.definition import ServiceOptions
 
     given = {name: value for name, value in options.items() if value not in (None, ())}

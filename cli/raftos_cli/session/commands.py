@@ -228,10 +228,12 @@ def close(run: Invocation, session_id: str) -> None:
 
 
 def _closes(found: SessionDetail) -> str | None:
+    """Format the time at which a session closes, if it has one."""
     return local_time(found.closes_ms) if found.closes_ms else None
 
 
 def _row(found: SessionDetail) -> Sequence[Any]:
+    """Return a session's row in the table."""
     share = f"{found.needs['cpu'] / 1000:g}", readable_size(found.needs["memory"]), found.needs.get("gpu")
     return found.id, found.state, found.owner, found.node, found.app, *share, _closes(found)
 
@@ -241,6 +243,7 @@ def _has_terminal() -> bool:
 
 
 def _is_dev_without_limits(run: Invocation, client: Client) -> bool:
+    """Return whether this is a local dev cluster in which no node can enforce all limits."""
     from raftos.state.domains.agents import ALL_LIMITS, ENFORCES
     from raftos_cli.dev.location import place_of
 
@@ -255,6 +258,7 @@ def _is_dev_without_limits(run: Invocation, client: Client) -> bool:
 
 
 def _wait(run: Invocation, client: Client, session_id: str) -> SessionDetail:
+    """Wait until a session runs, and say what it waits for if that takes a while."""
     with run.limited_wait(f"session {session_id}", f"session show {session_id}"):
         with suppress(TimeoutError):
             return client.sessions.wait_running(session_id, timeout_s=NOTICE_S)
@@ -264,6 +268,7 @@ def _wait(run: Invocation, client: Client, session_id: str) -> SessionDetail:
 
 
 def _attach(run: Invocation, client: Client, session_id: str) -> None:
+    """Wait for a session, and connect this terminal to it until the user detaches or it closes."""
     import asyncio
 
     if sys.platform == "win32":
@@ -286,6 +291,7 @@ def _attach(run: Invocation, client: Client, session_id: str) -> None:
 def _forward(
     run: Invocation, client: Client, session_id: str, port: str, local_port: int, *, browser: bool
 ) -> None:
+    """Forward a local port to a session's port until Ctrl-C, and print or open its URL."""
     import webbrowser
 
     is_app = _wait(run, client, session_id).app != "shell" and port == "app"

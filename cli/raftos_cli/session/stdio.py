@@ -25,6 +25,7 @@ def forward_stdio(run: Invocation, session: str, argv: Sequence[str] | None) -> 
 
 
 async def _forward(run: Invocation, session: str, argv: Sequence[str] | None) -> int:
+    """Connect stdio to a command or to `sshd` in a session, and return the exit code."""
     with _cancelled_by_signals():
         async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
             if argv is None:

@@ -23,7 +23,7 @@ RESET = b"\x1b[r\x1b[m\x1b[?1l\x1b>\x1b[?1000;1002;1003;1004;1006;2004;1049l\x1b
 
 
 async def attach(run: Invocation, session: str) -> None:
-    """Returns when the user detaches. Raises RaftosError."""
+    """Connect this terminal to a session until the user detaches. Raises RaftosError."""
     columns, rows = _size()
     async with (
         AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client,
@@ -39,6 +39,7 @@ async def attach(run: Invocation, session: str) -> None:
 
 
 async def _relay(stream: AsyncSessionStream) -> None:
+    """Put the terminal in raw mode, and copy keys, output and size changes until the stream ends."""
     loop = asyncio.get_running_loop()
     stdin = sys.stdin.fileno()
     typed = asyncio.Queue[bytes]()
@@ -57,6 +58,7 @@ async def _relay(stream: AsyncSessionStream) -> None:
 
 
 async def _send(typed: asyncio.Queue[bytes], stream: AsyncSessionStream) -> None:
+    """Write the typed bytes to the session, in batches. Raises RaftosError at the end of input."""
     while data := await typed.get():
         await stream.write(data + b"".join(typed.get_nowait() for _ in range(typed.qsize())))
     raise RaftosError("the terminal was closed")

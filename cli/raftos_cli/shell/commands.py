@@ -67,6 +67,7 @@ def shell(run: Invocation) -> int:
 
 
 def _run_prompt(run: Invocation, prompt: Prompt) -> None:
+    """Read and run commands from the prompt, until `exit`, `quit` or Ctrl-D."""
     code = 0
     while True:
         try:
@@ -128,6 +129,7 @@ def _report_parse_error(run: Invocation, error: ValueError | click.UsageError) -
 
 
 def _reject(run: Invocation, problem: str, hint: str | None = None) -> int:
+    """Print a usage error, and return its exit code."""
     report_error(ErrorBody("invalid", problem), as_json=run.output.as_json, hint=hint)
     return BAD_USAGE
 

@@ -54,6 +54,7 @@ class Prompt:
         return self._session.prompt(self._text(code))
 
     def _text(self, code: int) -> StyleAndTextTuples:
+        """Return the styled prompt: the cluster's name, and the last exit code unless it is 0."""
         ended: StyleAndTextTuples = [("class:code", f" [{code}]")] if code else []
         return [("class:cluster", self._cluster()), *ended, ("", "> ")]
 
@@ -86,7 +87,7 @@ class ShellCompleter(Completer):
         for item in offers(root, Invocation(self._run), typed):
             if item.type == "plain":
                 # Append a space, as bash does, so that the user can type the next word.
-                word = shlex.quote(str(item.value)) + " " * (not item.value.endswith("/"))
+                word = shlex.quote(str(item.value)) + ("" if item.value.endswith("/") else " ")
                 yield Completion(word, start, item.value, display_meta=item.help)
             else:
                 yield from _paths(typed.word, complete_event, only_directories=item.type == "dir")

@@ -48,10 +48,15 @@ def split(line: str, warn: Callable[[str], None]) -> list[str]:
 
 
 def _is_value(typed: list[str], at: int, *, in_list: bool) -> bool:
+    """Return whether the command takes the word at `at` as a value.
+
+    A parameter with any number of values counts only with `in_list`.
+    """
     return any(in_list or each.nargs > 0 for each in _takers(typed, at, exactly=True))
 
 
 def _is_local_path(typed: list[str], at: int) -> bool:
+    """Return whether the command takes the word at `at` as a local path."""
     from raftos_cli.fs.paths import transfer_paths
 
     return typed[0] == "cd" or any(

@@ -55,13 +55,13 @@ def print_tasks(tasks: Sequence[Task], items: Mapping[str, str | None]) -> None:
 
 
 def outcome_line(done: TaskDetail) -> str:
-    """The id, item and outcome of a task that has ended."""
+    """Return the id, item and outcome of a task that has ended."""
     item = "" if done.item is None else f" ({one_line(done.item)})"
     return f"{done.id}{item}: {state_text(done)}"
 
 
 def state_text(done: TaskDetail) -> str:
-    """The state of a task with its cause, or the number of an array's tasks in each state."""
+    """Return the state of a task with its cause, or the number of an array's tasks in each state."""
     if done.states:
         return ", ".join(f"{count} {state}" for state, count in done.states.items())
     if done.state == "cancelled":
@@ -71,6 +71,7 @@ def state_text(done: TaskDetail) -> str:
 
 
 def _row(found: Task, now_ms: float) -> list[Any]:
+    """Return a task's row in the table."""
     ended = found.exit_code if found.state in {"succeeded", "failed"} else None
     return [
         found.id,
@@ -87,7 +88,7 @@ def _row(found: Task, now_ms: float) -> list[Any]:
 
 
 def without_launcher(command: str) -> str:
-    """A job's own command."""
+    """Return a job's own command, without the launcher's prefix."""
     return re.sub(r"^raftos-job '?/\.jobs/.*?/[0-9a-f]{64}'? ", "", command)
 
 
@@ -103,6 +104,7 @@ def age_text(age_ms: float) -> str:
 def description(
     found: TaskDetail, *, is_node_down: bool = False, checkpoint: StoredCheckpoint | None = None
 ) -> str:
+    """Format a task's details and attempts for `task show`."""
     facts: dict[str, Any] = {
         "id": found.id,
         "name": found.name or None,

@@ -85,6 +85,7 @@ class ExitGuard:
             yield progress
 
     def _on_signal(self, number: int, _: object) -> None:
+        """Record a signal, and interrupt the command unless a submission or a cancellation must finish."""
         self._received.append(number)
         if len(self._received) == 1:
             self._received_s = time.monotonic()
@@ -111,12 +112,14 @@ class ExitGuard:
             signal.raise_signal(self._received[0])
 
     def _leave(self, id: str) -> None:
+        """Cancel the work, or say that it continues, as the command exits after a signal."""
         if self._cancels:
             self._cancel(id)
         else:
             self._warn(self._notice)
 
     def _leave_closed_pipe(self, id: str) -> None:
+        """Cancel the work after stdout was closed, and exit 141 unless it had succeeded."""
         if self._cancel(id):
             return
         for stream in (sys.stdout, sys.stderr):

@@ -37,6 +37,7 @@ def read_items(file: IO[bytes], *, null: bool) -> list[str]:
 
 
 def _decode(content: bytes, name: str, *, null: bool) -> str:
+    """Decode a list of items as text. Raises InvalidInput."""
     if null:
         try:
             return content.decode("utf-8-sig")  # Line ends are part of these items.
@@ -51,7 +52,7 @@ def _decode(content: bytes, name: str, *, null: bool) -> str:
 
 
 def placeholder_warnings(words: Sequence[str], replace: str) -> Iterator[str]:
-    """Warnings for a command that seems to expect --placeholders."""
+    """Yield warnings for a command that seems to expect --placeholders."""
     from raftos.client.tasks.template import DERIVED
 
     command = " ".join(words)

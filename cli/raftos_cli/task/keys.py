@@ -21,6 +21,7 @@ class KeyCheck:
         self._latest_id = 0 if key is None else _latest_id(client)
 
     def warn_if_repeated(self, run: Invocation, id: str) -> None:
+        """Warn if the submission `id` existed before, which means that its key was already used."""
         if int(id) > self._latest_id:
             return
         message = f"this key was already submitted as {id}"
@@ -33,6 +34,7 @@ class KeyCheck:
 
 
 def _latest_id(client: Client) -> int:
+    """Return the id of the newest visible submission; 0 if there is none, or it cannot be read."""
     try:
         rows = client.tasks.submissions(limit=1)
     except Unavailable:  # The submission would wait for the same timeout again.

@@ -50,11 +50,13 @@ _ITEM_OPTIONS = (
 
 
 def _parse_entry(parse: Callable[[str], Any], text: str) -> tuple[str, Any]:
+    """Parse `NAME=VALUE`, and convert the value with `parse`."""
     name, value = parsers().parse_pair(text)
     return name, parse(value)
 
 
 def _flag(option: Option) -> click.Parameter:
+    """Build the click option for a row of the table of task options."""
     if option.parse is bool:
         return click.Option([f"--{option.name}/--no-{option.name}"], default=None, help=option.help)
     value_type: click.ParamType[Any]
@@ -75,7 +77,10 @@ def _flag(option: Option) -> click.Parameter:
 
 
 def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
-    """A decorator that adds the flags that `task_arguments` reads. `helps` replace their help, by name."""
+    """Return a decorator that adds the flags that `task_arguments` reads.
+
+    `helps` replace their help, by name.
+    """
 
     def build() -> list[click.Parameter]:
         from raftos.client.options.table import options_of
@@ -93,7 +98,7 @@ def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
 
 
 def retry_options(command: Callback) -> Callback:
-    """A decorator that adds the flags that a retry can change."""
+    """Add the flags that a retry can change to a command."""
 
     def build() -> list[click.Parameter]:
         from raftos.client.options.table import OPTIONS
@@ -105,7 +110,7 @@ def retry_options(command: Callback) -> Callback:
 
 
 def task_arguments(kind: Kind, options: dict[str, Any]) -> dict[str, Any]:
-    """The SDK's keyword arguments for the task options that were given."""
+    """Return the SDK's keyword arguments for the task options that were given."""
     from raftos.client.options.table import options_of, to_arguments
 
     options = {**options, "env": (*read_env_files(options["env_file"]).items(), *options["env"])}
@@ -125,6 +130,7 @@ def submit_arguments(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _items(options: dict[str, Any]) -> list[str] | None:
+    """Read the items of --each; None without it. Raises InvalidInput for conflicting options."""
     from raftos.state.domains.tasks.spec import MAX_ARRAY
 
     if (options["count"] or 0) > MAX_ARRAY:

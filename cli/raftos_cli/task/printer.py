@@ -44,6 +44,7 @@ class Printer:
         """Precedes the next piece inside a JSON document; None outside one."""
 
     def write(self, task: str, piece: Piece | MissingOutput, *, gap_is_error: bool = True) -> None:
+        """Print a piece of a task's output, or report that output is missing."""
         if isinstance(piece, MissingOutput):
             self.fail(f"the output of {task} is incomplete: {piece.reason}")
             return
@@ -68,6 +69,7 @@ class Printer:
             )
 
     def fail(self, message: str) -> None:
+        """Print an error, and mark the output as incomplete."""
         self.is_complete = False
         self.run.report(RaftosError(message))
 
@@ -101,6 +103,7 @@ class TextPrinter(Printer):
             context.call_on_close(self._reset_colours)
 
     def write(self, task: str, piece: Piece | MissingOutput, *, gap_is_error: bool = True) -> None:
+        """Print a piece of output, without the control sequences that are unsafe on a terminal."""
         if isinstance(piece, Piece) and (decoder := self._decoders.get(piece.stream)):
             parts = _STYLE.split(decoder.decode(piece.data))
             parts[::2] = [sanitize(part, keep="\n\t\r") for part in parts[::2]]
@@ -137,13 +140,17 @@ class AttemptFilter:
     @classmethod
     @contextmanager
     def open(cls, printer: Printer, *, hold: bool) -> Iterator[AttemptFilter]:
-        """With `hold`, stdout that goes to a program is printed only when its task has ended."""
+        """Yield a filter with a temporary spool, and finish its last task after the block.
+
+        With `hold`, stdout that goes to a program is printed only when its task has ended.
+        """
         with tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES) as spool:
             attempts = cls(printer, spool, hold=hold)
             yield attempts
             attempts.finish_task()
 
     def feed(self, event: OutputEvent) -> None:
+        """Handle one event of a task's output: print it, hold it, or skip it as a repetition."""
         if isinstance(event, TaskDetail):
             self._update(event)
         elif isinstance(event, Piece) and event.stream == "gap" and not event.missing_bytes:
@@ -158,6 +165,7 @@ class AttemptFilter:
             self._print(event)
 
     def finish_task(self) -> None:
+        """Report what is missing from the current task's output, and reset for the next task."""
         if self._unmatched_bytes:
             self._diverge()
         if self._lost_end:
@@ -170,6 +178,7 @@ class AttemptFilter:
         self._attempt = 0
 
     def _update(self, task: TaskDetail) -> None:
+        """Apply a change of the task's state: start matching a new attempt, or print the held output."""
         if task.id != self._id:
             self.finish_task()
         self._id = task.id
@@ -206,6 +215,7 @@ class AttemptFilter:
                 self._print(msgspec.structs.replace(piece, data=rest))
 
     def _diverge(self) -> None:
+        """Report that a new attempt's output differs from what was printed, and print all of it."""
         self._has_resumed = self._may_resume
         report = self._printer.run.output.warn if self._may_resume else self._printer.fail
         report(
@@ -216,6 +226,7 @@ class AttemptFilter:
         self._release()
 
     def _print(self, piece: Piece) -> None:
+        """Print a piece, and add it to the digest against which later attempts are compared."""
         if self._may_resume and len(self._head) < SPOOL_MEMORY_BYTES:
             self._head += piece.data
         self._printed.update(piece.data)
@@ -223,15 +234,18 @@ class AttemptFilter:
         self._printer.write(self._id, piece)
 
     def _store(self, piece: Piece) -> None:
+        """Append a piece to the spool of held output."""
         encoded = msgspec.msgpack.encode(piece)
         self._spool.write(len(encoded).to_bytes(4) + encoded)
 
     def _release(self) -> None:
+        """Print the held output, and empty the spool."""
         self._spool.seek(0)
         while length := self._spool.read(4):
             self._print(msgspec.msgpack.decode(self._spool.read(int.from_bytes(length)), type=Piece))
         self._discard()
 
     def _discard(self) -> None:
+        """Empty the spool of held output."""
         self._spool.seek(0)
         self._spool.truncate()

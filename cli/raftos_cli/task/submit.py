@@ -96,7 +96,7 @@ def submit(
 def task_id(
     client: Client, text: str, *, is_change: bool = False, is_cancel: bool = False, stale: bool = False
 ) -> str:
-    """An id as it is, even if no task has it; for a name, see `resolve_task`."""
+    """Return an id as it is, even if no task has it; for a name, see `resolve_task`."""
     from raftos_cli.logs.resolve import resolve_task
 
     return resolve_task(
@@ -119,7 +119,10 @@ def warn_of_unknown_node(
 
 
 def _warn_of_foreign_key(run: Invocation, client: Client, id: str) -> None:
-    """Reads only the latest visible submissions of this name, because a search by key scans them all."""
+    """Warn if another owner's earlier task has the same key.
+
+    This reads only the latest visible submissions of this name, because a search by key scans them all.
+    """
     with suppress(RaftosError):  # The task is submitted, so this must not fail.
         own = client.tasks.show(id)
         earlier = [row.id for row in client.tasks.submissions(name=own.name) if int(row.id) < int(id)]
@@ -131,7 +134,7 @@ def _warn_of_foreign_key(run: Invocation, client: Client, id: str) -> None:
 
 
 def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str, Any]) -> bool:
-    """Whether the submission that holds a key is not the one that was asked for."""
+    """Return whether the submission that holds a key is not the one that was asked for."""
     from raftos.client.tasks.template import compile_command
 
     stored = client.tasks.show(id)
@@ -148,6 +151,7 @@ def _differs(client: Client, id: str, words: Sequence[str], arguments: dict[str,
 
 
 def wait_for_task(run: Invocation, client: Client, id: str, *, may_retry: bool) -> int:
+    """Follow a submission to its end within `--wait-timeout`, and return the exit code."""
     from raftos_cli.task.waiter import wait_and_print
 
     warned = _warn_of_input(run)

@@ -57,6 +57,7 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
 
 
 def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: bool) -> None:
+    """Print why a task waits, or that a task of an array has failed."""
     if task.waits_for and not (
         task.state == "running" and waits.kind_of(task.waits_for) is waits.Wait.CAPACITY
     ):
@@ -72,6 +73,7 @@ def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: b
 
 
 def _task_code(run: Invocation, done: TaskDetail) -> int:
+    """Return the exit code for a single task that has ended, and explain an unusual one."""
     if done.state == "succeeded":
         return 0
     if done.state == "cancelled" or done.exit_code in EXPLAINED_EXIT_CODES:
@@ -80,6 +82,7 @@ def _task_code(run: Invocation, done: TaskDetail) -> int:
 
 
 def _array_code(run: Invocation, done: TaskDetail) -> int:
+    """Print an array's outcome. Return 0 if all its tasks succeeded, and otherwise 1."""
     run.output.say(state_text(done))
     if done.state == "succeeded":
         return 0

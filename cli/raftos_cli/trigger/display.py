@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 
 def _time(trigger: Trigger, time_ms: int | None) -> str | None:
+    """Format a time in the trigger's zone."""
     from raftos.common.cron import zone_of
 
     if time_ms is None:

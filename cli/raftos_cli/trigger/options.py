@@ -38,14 +38,14 @@ _OPTIONS = (
 
 
 def trigger_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the options that `trigger_arguments` reads."""
+    """Add the options that `trigger_arguments` reads."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
 
 
 def trigger_arguments(options: dict[str, Any]) -> dict[str, Any]:
-    """The keyword arguments for the options. Raises InvalidInput."""
+    """Return the keyword arguments for the options. Raises InvalidInput."""
     from raftos.client.triggers import TriggerOptions
 
     known = TriggerOptions.__annotations__.keys() - {"cpu", "memory", "gpu"}  # These go to `needs`.

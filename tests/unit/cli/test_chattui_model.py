@@ -274,7 +274,10 @@ def test_unknown_edit_is_resolved_when_the_new_text_arrives() -> None:
 def test_typing_lists_only_other_users_who_are_typing() -> None:
     model = model_with_room(1, 10)
     states = {"ada": "typing", "bob": "typing", "eve": "here"}
-    model.people = [Beacon("chat/general", name, state, "n1", 0, 6000) for name, state in states.items()]
+    model.people = [
+        Beacon("chat/general", name, state, member="n1", age_ms=0, ttl_ms=6000)
+        for name, state in states.items()
+    ]
     assert model.typing() == ["bob"]
 
 

@@ -30,7 +30,8 @@ def test_create_ls_show_and_rm(raftos, cluster, noun, name, arguments):
     assert name in raftos(noun, "list", "-o", "name").stdout.split()
     shown = raftos(noun, "show", name)
     assert (shown.exit_code, "hunter2" in shown.stdout) == (0, False)
-    assert raftos(noun, "rm", name, *["--yes"] * (noun == "chat")).exit_code == 0
+    options = ["--yes"] if noun == "chat" else []
+    assert raftos(noun, "rm", name, *options).exit_code == 0
     assert raftos(noun, "show", name).exit_code == 3
 
 

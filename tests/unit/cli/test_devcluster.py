@@ -31,7 +31,7 @@ def cluster(tmp_path: Path) -> DevCluster:
 
 
 @pytest.fixture
-def stranger() -> Iterator[psutil.Process]:
+def unrelated() -> Iterator[psutil.Process]:
     """A running process that no dev cluster started."""
     with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"]) as child:
         try:
@@ -106,18 +106,18 @@ def test_new_ports_are_below_the_ephemeral_range() -> None:
     assert all(port in PORTS and port < lowest for port in ports)
 
 
-def test_reused_pid_is_never_signalled(cluster: DevCluster, stranger: psutil.Process) -> None:
+def test_reused_pid_is_never_signalled(cluster: DevCluster, unrelated: psutil.Process) -> None:
     """The process has the recorded pid, but a different start time or command line."""
     member = cluster.members[0]
-    for started_s in (stranger.create_time() - 3600, stranger.create_time()):
-        member.pid, member.started_s = stranger.pid, started_s
+    for started_s in (unrelated.create_time() - 3600, unrelated.create_time()):
+        member.pid, member.started_s = unrelated.pid, started_s
         assert cluster.state(member) == "dead"
         cluster.kill([member])
         cluster.stop([member])
         with pytest.raises(Conflict, match="not running"):
             cluster.pause(member)
-    assert stranger.is_running()
-    assert stranger.status() != psutil.STATUS_STOPPED
+    assert unrelated.is_running()
+    assert unrelated.status() != psutil.STATUS_STOPPED
 
 
 @pytest.mark.parametrize("number", [0, 4, 10**18])

@@ -198,7 +198,8 @@ def test_get_names_or_refuses_links_that_lead_outside(raftos, source, refuses):
     sync(raftos, "tree", "/tree")
     for name, target in {"a": "../../outside/a", "sub": "../../outside", "inner": "real"}.items():
         Path("back/tree", name).symlink_to(target)
-    done = raftos("fs", "get", "-r", *source, *["--confine"] * refuses)
+    options = ["--confine"] if refuses else []
+    done = raftos("fs", "get", "-r", *source, *options)
     assert (done.exit_code, done.stderr.count("outside the destination")) == (int(refuses), 2)
     assert [Path("outside", name).read_text() for name in "ab"] == (["mine"] * 2 if refuses else ["a", "b"])
     assert Path("back/tree/real/c").read_text() == "c"

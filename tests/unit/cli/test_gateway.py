@@ -8,7 +8,9 @@ from raftos_cli.gateway.configuration import CONFIG_FILE, Frontend, render
 
 
 def rendered(name="web", host="web.test", path="/", address="::1", tls=False):
-    instance = ServiceInstance("1", address, 81, {}, "n1", "", "", 1, "healthy", tls=tls)
+    instance = ServiceInstance(
+        "1", address, port=81, ports={}, node="n1", zone="", region="", version=1, state="healthy", tls=tls
+    )
     return render(
         Frontend("127.0.0.1", 80), [CatalogEntry(name, (Route(host, path),), 0, [instance])], None
     ).files()[CONFIG_FILE]

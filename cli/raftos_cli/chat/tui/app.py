@@ -159,6 +159,7 @@ class Chat(App[Exception]):
             self.call_later(self._show)
 
     def _show(self, *, jump_to: int | None = None) -> None:
+        """Redraw all widgets from the model, and scroll to the message `jump_to` if it is given."""
         self._scheduled = False
         if not self._has_widgets:
             return
@@ -182,6 +183,7 @@ class Chat(App[Exception]):
         footer.right = Text(HINTS, style=looks.FAINT)
 
     def _title(self) -> tuple[Text, Text]:
+        """Return the two sides of the title line: the room's name, and its number of messages."""
         room = self.model.room
         if room is None:
             return Text(), Text()
@@ -189,9 +191,11 @@ class Chat(App[Exception]):
         if room.archived:
             title.append("  archived", style=f"italic {looks.WARNING}")
         kept = room.last - room.first + 1
-        return title, Text(f"{kept:,} message{'s' * (kept != 1)}".replace(",", " "), style=looks.FAINT)
+        noun = "message" if kept == 1 else "messages"
+        return title, Text(f"{kept:,} {noun}".replace(",", " "), style=looks.FAINT)
 
     def _above_composer(self) -> Text:
+        """Return the status line above the input field: an edit, a reply, a notice or who is typing."""
         if self._editing is not None:
             return Text(f"editing message {self._editing.sequence}; Escape cancels", looks.ACCENT)
         if self._reply_to is not None:
@@ -209,6 +213,7 @@ class Chat(App[Exception]):
         return _typing(self.model.typing())
 
     def _footer(self) -> Text:
+        """Return the footer's text about the connection to the cluster."""
         link = self.model.link
         behind_s = self.session.behind_s
         now = time.monotonic()
@@ -239,6 +244,7 @@ class Chat(App[Exception]):
         self.run_worker(self._attempt(coroutine))
 
     async def _attempt(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Await a coroutine. Show a RaftosError as a notice, and exit on any other error."""
         try:
             await coroutine
         except RaftosError as error:
@@ -247,10 +253,12 @@ class Chat(App[Exception]):
             self.exit(error)
 
     def open(self, room: str, *, around: int | None = None) -> None:
+        """Start opening a room in the background, at its end or around the message `around`."""
         self._notice = Text(f"opening {looks.one_line(room)} ...", style=looks.DIM)
         self.attempt(self._open(room, around))
 
     async def _open(self, room: str, around: int | None = None) -> None:
+        """Open a room, and swap the input field's draft for that of the new room."""
         if not await self.session.open(room, around=around):
             return
         self._notice = Text()
@@ -267,6 +275,7 @@ class Chat(App[Exception]):
 
     @on(Messages.Edge)
     def fetch_more(self, edge: Messages.Edge) -> None:
+        """Start loading the next page at the edge that the view has reached, unless one is loading."""
         if edge.side not in self._paging:
             self._paging.add(edge.side)
             self.attempt(self._fetch_more(edge.side))
@@ -281,12 +290,14 @@ class Chat(App[Exception]):
 
     @on(TextArea.Changed)
     def typed(self) -> None:
+        """Clear the notice after a keystroke, and report that the user is typing."""
         self._notice = Text()
         if self.composer.text and not self._editing:
             self.session.typed()
 
     @on(Composer.Sent)
     def send(self, sent: Composer.Sent) -> None:
+        """Queue the submitted text as a message, a reply or an edit."""
         if self._editing is not None:
             self.session.send(sent.text, edits=self._editing.sequence)
             self._write(self._saved_draft + self.composer.text)
@@ -304,6 +315,7 @@ class Chat(App[Exception]):
         self._tick()
 
     def _write(self, text: str) -> None:
+        """Replace the text in the input field, and put the cursor at its end."""
         self.composer.load_text(text)
         self.composer.move_cursor(self.composer.document.end)
 
@@ -317,6 +329,7 @@ class Chat(App[Exception]):
 
     @on(Messages.Left)
     def to_newest(self) -> None:
+        """Focus the input field, and show the room's newest messages."""
         self.composer.focus()
         if self.model.window is not None and not self.model.window.follows:
             self.open(self.model.window.room)
@@ -327,6 +340,7 @@ class Chat(App[Exception]):
 
     @on(Messages.Acted)
     async def act(self, acted: Messages.Acted) -> None:
+        """Reply to, edit or redact the selected message."""
         outgoing = self.model.outgoing_of(acted.key)
         if outgoing is not None:
             self._act_on_outgoing(acted.what, outgoing)
@@ -347,6 +361,7 @@ class Chat(App[Exception]):
             await self._confirm_redact(message)
 
     def _act_on_outgoing(self, what: str, outgoing: Outgoing) -> None:
+        """Retry, discard or edit a message that could not be sent."""
         if not outgoing.stuck:
             self.notice("that message is still being sent")
         elif what in {"again", "reply"}:
@@ -371,12 +386,14 @@ class Chat(App[Exception]):
         self._show()
 
     def _reply(self, message: Message) -> None:
+        """Start a reply to a message in the input field."""
         self._reply_to = message
         self._editing = None
         self.composer.focus()
         self._tick()
 
     def _edit(self, message: Message) -> None:
+        """Save the draft, and load a message into the input field for editing."""
         self._saved_draft = self.composer.text if self._editing is None else self._saved_draft
         self._reply_to = None
         self._editing = message
@@ -401,11 +418,13 @@ class Chat(App[Exception]):
             self.open(selected.option.id)
 
     def action_step(self, step: int) -> None:
+        """Open the room `step` places below the open one."""
         room = self.model.neighbour(step)
         if room is not None:
             self.open(room)
 
     def action_swap(self) -> None:
+        """Move the focus between the input field and the room list."""
         if self.composer.has_focus:
             self.query_one(Rooms).focus()
         else:
@@ -415,6 +434,8 @@ class Chat(App[Exception]):
         await self._ask_for_room("", "")
 
     async def _ask_for_room(self, name: str, remark: str) -> None:
+        """Show the dialog that creates a room, and open the new room."""
+
         def created(room: str | None) -> None:
             if room is not None:
                 self.open(room)
@@ -445,6 +466,7 @@ def _placeholder(room: Room | None) -> str:
 
 
 def _typing(names: list[str]) -> Text:
+    """Format the indicator of who is typing."""
     shown = [looks.one_line(name) for name in names]
     match shown:
         case []:

@@ -72,6 +72,7 @@ def blocks(model: Model, width: int) -> list[Block]:
 
 
 def _continues(before: Message, message: Message) -> bool:
+    """Return whether a message follows its sender's previous one closely enough to need no header."""
     elapsed = looks.local(message.sent_at) - looks.local(before.sent_at)
     return (before.sender, before.login) == (message.sender, message.login) and elapsed < GROUPING_INTERVAL
 
@@ -91,6 +92,7 @@ def _quoted(window: Window, message: Message) -> tuple[str, str] | None:
 
 @lru_cache(maxsize=4096)
 def _message(message: Message, quoted: tuple[str, str] | None, setting: Setting) -> Block:
+    """Lay out one message, with its header and quotation."""
     head = [_head(message, setting.width)] if setting.headed else []
     room = setting.width - setting.margin
     quotation = [_quotation(*quoted, room)] if quoted else []
@@ -101,6 +103,7 @@ def _message(message: Message, quoted: tuple[str, str] | None, setting: Setting)
 
 
 def _head(message: Message, width: int) -> Text:
+    """Format a message's header: its sender and time."""
     time = looks.local(message.sent_at).strftime("  %H:%M")
     # Give the login name its space first, so that a long sender name cannot hide it.
     login = looks.clipped(Text(looks.clean(message.attribution), looks.FAINT), (width - len(time)) * 2 // 3)
@@ -109,6 +112,7 @@ def _head(message: Message, width: int) -> Text:
 
 
 def _body(message: Message) -> Text:
+    """Return a message's styled text, marked if it was edited or redacted."""
     if message.redacted:
         return Text("message redacted", style=f"italic {looks.FAINT}")
     text = Text(looks.clean(message.text), style=looks.PLAIN)
@@ -118,6 +122,7 @@ def _body(message: Message) -> Text:
 
 
 def _quotation(sender: str, text: str, width: int) -> Text:
+    """Format the one-line quotation above a reply."""
     colour = looks.sender_colour(sender) if sender else looks.FAINT
     name = (f"{looks.one_line(sender)}  ", colour) if sender else ""
     line = Text.assemble(("\u258f ", colour), name, (looks.one_line(text), looks.DIM))
@@ -144,6 +149,7 @@ def _delivery_status(outgoing: Outgoing, width: int) -> list[Text]:
 
 
 def _beginning(model: Model, width: int) -> Block:
+    """Lay out the first line of the view, which says whether there are older messages."""
     room = model.room
     if room is None:
         return Block(None, ())
@@ -158,10 +164,12 @@ def _beginning(model: Model, width: int) -> Block:
 
 @lru_cache(maxsize=256)
 def _day(day: date, width: int) -> Block:
+    """Lay out the separator before the messages of a day."""
     return _rule(day.strftime(f"%A, {day.day} %B %Y"), width, looks.FAINT)
 
 
 def _rule(title: str, width: int, colour: str) -> Block:
+    """Lay out a horizontal line with a title in its middle."""
     left = max(2, (width - len(title) - 2) // 2)
     right = max(2, width - len(title) - 2 - left)
     line_colour = looks.LINE if colour == looks.FAINT else colour
@@ -184,5 +192,6 @@ def wrapped(text: Text, width: int) -> list[Text]:
 
 
 def _with_margin(line: Text, mark: str, width: int) -> Text:
+    """Pad a line to `width`, with `mark` at its right end."""
     line = looks.clipped(line, width - len(mark) - 1)
     return Text.assemble(line, " " * (width - len(mark) - line.cell_len), (mark, looks.FAINT))

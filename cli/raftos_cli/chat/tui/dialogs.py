@@ -162,6 +162,7 @@ class Search(Dialog[Found | None]):
             results.focus()
 
     def _prompt(self, found: Found) -> Text:
+        """Format a search result as one line of the list."""
         width = self.query_one(OptionList).scrollable_content_region.width - 2
         day = looks.local(found.sent_at).strftime("%d %b")
         place = (f"{looks.one_line(found.room)} {found.sequence}  {day}  ", looks.FAINT)

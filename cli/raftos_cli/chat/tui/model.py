@@ -84,12 +84,13 @@ class Window(msgspec.Struct):
     """Messages that replies quote but that are outside the loaded range; None if no longer retained."""
 
     def message(self, sequence: int) -> Message | None:
+        """Return the loaded or quoted message with this sequence number, if it is cached."""
         if self.low <= sequence <= self.high:
             return self.messages[sequence - self.low]
         return self.quoted.get(sequence)
 
 
-class Link(msgspec.Struct, frozen=True):
+class ConnectionStatus(msgspec.Struct, frozen=True):
     """The connection status: the connected member, and the last disconnected one with the reason.
 
     `since_s` is the monotonic time of the last change.
@@ -110,7 +111,7 @@ class Model:
         self.window: Window | None = None
         self.outgoing: list[Outgoing] = []
         self.people: list[Beacon] = []
-        self.link = Link()
+        self.link = ConnectionStatus()
         self.at_bottom = True
         """Whether the view is scrolled to the last loaded message."""
         self.looking = True
@@ -138,6 +139,7 @@ class Model:
         self.rooms = listed
 
     def read_up_to(self, room: str, sequence: int) -> None:
+        """Set the user's read marker in a room."""
         known = self.rooms.get(room)
         if known is not None:
             known.read = sequence
@@ -185,10 +187,12 @@ class Model:
                 pass
 
     def _invalidate(self, room: Room, sequence: int) -> None:
+        """Mark a cached message as stale, so that it is fetched again."""
         if self.window is not None and self.window.room == room.name and self.window.message(sequence):
             self.stale.add(sequence)
 
     def _trim(self, room: Room, first: int) -> None:
+        """Drop the cached messages before `first`, which the room no longer retains."""
         room.first = max(room.first, first)
         window = self.window
         if window is not None and window.room == room.name and window.low < first:
@@ -296,12 +300,15 @@ class Model:
         """Queue a message or an edit for the open room."""
         assert self.window is not None
         after = max(self.window.high, self.rooms[self.window.room].last)
-        outgoing = Outgoing(-next(self._numbers), self.window.room, text, reply_to, edits, after)
+        outgoing = Outgoing(
+            -next(self._numbers), self.window.room, text, reply_to=reply_to, edits=edits, after=after
+        )
         self.outgoing.append(outgoing)
         self.window.unread_from = None
         return outgoing
 
     def mark_sent(self, outgoing: Outgoing, sequence: int) -> None:
+        """Record that the cluster acknowledged an outgoing message with this sequence number."""
         outgoing.state = "sent"
         outgoing.sequence = sequence
         self._own.add((outgoing.room, sequence))
@@ -328,6 +335,7 @@ class Model:
         self._remove_delivered()
 
     def drop(self, outgoing: Outgoing) -> None:
+        """Discard an outgoing message."""
         self._remove(outgoing)
 
     def next_to_send(self) -> Outgoing | None:
@@ -351,6 +359,7 @@ class Model:
     # Keeping the room's last sequence number and the pending messages up to date.
 
     def _learn_last(self, last: int) -> None:
+        """Raise the open room's last sequence number to `last`."""
         if self.room is not None:
             self.room.last = max(self.room.last, last)
 

@@ -35,7 +35,7 @@ from raftos.errors import (
 )
 from raftos.rpc.beacons import Beacon
 from raftos.state.domains.chat import Messages
-from raftos_cli.chat.tui.model import HERE, TYPING, Link, Model, Outgoing, Room
+from raftos_cli.chat.tui.model import HERE, TYPING, ConnectionStatus, Model, Outgoing, Room
 from raftos_cli.common.error_groups import first_error
 
 PAGE = 100
@@ -174,6 +174,7 @@ class Session:
     # Following the cluster's chat events.
 
     async def _follow(self, ready: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Follow chat events until cancelled, reloading the state after a compaction."""
         try:
             await self._follow_once(ready)
         except InvalidInput:  # 0.1.0 rejects the parameter. Any other cause fails the second attempt too.
@@ -211,6 +212,7 @@ class Session:
         self.model.read_up_to(name, mine[0] if mine else 0)
 
     def _apply_updates(self, updates: list[News[Event]]) -> None:
+        """Apply a batch from the event stream to the model, and schedule a fetch of what is missing."""
         for item in updates:
             if isinstance(item, Event):
                 self.model.apply_event(item)
@@ -225,15 +227,17 @@ class Session:
         self._fetch_soon()
 
     def _on_interruption(self, interruption: Interruption) -> None:
+        """Record in the model that the event stream has lost its member."""
         before = self.model.link
         reason = "lost touch" if isinstance(interruption.error, NotReady) else "is gone"
         lost = interruption.member or before.member or before.lost
-        self.model.link = Link(lost=lost, reason=reason, since_s=time.monotonic())
+        self.model.link = ConnectionStatus(lost=lost, reason=reason, since_s=time.monotonic())
 
     def _on_bookmark(self, bookmark: Bookmark) -> None:
+        """Record in the model which member serves the event stream."""
         before = self.model.link
         if before.member != bookmark.member:
-            self.model.link = Link(bookmark.member, before.lost, before.reason, time.monotonic())
+            self.model.link = ConnectionStatus(bookmark.member, before.lost, before.reason, time.monotonic())
 
     # Fetching new, changed and quoted messages.
 
@@ -247,6 +251,7 @@ class Session:
             asyncio.get_running_loop().call_soon(self._replay, self._overlapping.pop(read))
 
     def _replay(self, events: list[Event]) -> None:
+        """Apply the edits that were reported during a history read again."""
         for event in events:
             self.model.apply_event(event)
             self._to_fetch.set()
@@ -256,6 +261,7 @@ class Session:
         self._changed()
 
     async def _fetch(self) -> None:
+        """Fetch missing messages whenever the model needs some, until cancelled."""
         while True:
             await self._to_fetch.wait()
             self._to_fetch.clear()
@@ -269,12 +275,14 @@ class Session:
             self._changed()
 
     async def _fetch_missing(self) -> None:
+        """Fetch the newest, the changed and the quoted messages that are not cached."""
         while self.model.misses_newer:
             await self.newer()
         for sequence in [*self.model.stale, *self.model.unknown_quotes()]:
             await self._fetch_one(sequence)
 
     async def _fetch_one(self, sequence: int) -> None:
+        """Fetch one message into the cache, or record that it is no longer retained."""
         window = self.model.window
         if window is None:
             return
@@ -293,6 +301,7 @@ class Session:
         self._changed()
 
     async def _send_all(self) -> None:
+        """Send the queued messages in order, until cancelled."""
         while True:
             await self._to_send.wait()
             self._to_send.clear()
@@ -301,6 +310,7 @@ class Session:
                 self._fetch_soon()
 
     async def _send_one(self, outgoing: Outgoing) -> None:
+        """Send an outgoing message, and record the outcome in the model."""
         outgoing.state = "sending"
         try:
             sequence = await self._submit(outgoing)
@@ -312,6 +322,7 @@ class Session:
             self.model.mark_sent(outgoing, sequence)
 
     async def _submit(self, outgoing: Outgoing) -> int:
+        """Send a message or an edit to the cluster, and return its sequence number."""
         chat = self._client.chat
         user = self.model.user
         if outgoing.edits is not None:
@@ -336,6 +347,7 @@ class Session:
             await asyncio.sleep(PRESENCE_INTERVAL_S)
 
     async def _announce(self) -> None:
+        """Announce that the user is present or typing, if that has changed or is about to expire."""
         if self.model.window is None:
             return
         now = time.monotonic()
@@ -356,6 +368,7 @@ class Session:
         return self._send_leave(presence, room, sequence)
 
     async def _send_leave(self, presence: _Presence | None, room: Room | None, sequence: int | None) -> None:
+        """Withdraw the user's presence from a room, and save its read marker."""
         # A failure is harmless: the user's presence expires, and the messages just stay unread.
         with suppress(RaftosError):
             if presence is not None:
@@ -364,6 +377,7 @@ class Session:
                 await self._mark(room, sequence)
 
     async def _poll_room(self) -> None:
+        """Advance the read marker and refresh the list of present users, at most once per interval."""
         window = self.model.window
         now = time.monotonic()
         if window is None or now - self._polled_at < POLL_INTERVAL_S:
@@ -379,14 +393,17 @@ class Session:
             self._changed()
 
     async def _mark(self, room: Room, sequence: int) -> None:
+        """Set the user's read marker in the cluster and in the model."""
         await self._client.chat.mark_read(room.name, sequence, reader=self.model.user)
         self.model.read_up_to(room.name, sequence)
         self._changed()
 
 
 def _seen(people: Sequence[Beacon]) -> list[tuple[str, str]]:
+    """Return the name and state of each present user, for comparison."""
     return [(person.name, person.state) for person in people]
 
 
 def _topic(room: str) -> str:
+    """Return the beacon topic on which a room's users announce their presence."""
     return f"chat/{room}"

@@ -56,6 +56,7 @@ def one_line(text: str) -> str:
 
 @lru_cache(maxsize=4096)
 def _shown(character: str) -> str:
+    """Return what is displayed for a character: itself, a replacement or nothing."""
     if character == "\n" or is_safe(character):
         return character
     if character == "\t":

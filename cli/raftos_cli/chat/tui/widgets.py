@@ -114,6 +114,7 @@ class Messages(ScrollView, can_focus=True):
         return None
 
     def _restore(self, key: int, below: int) -> None:
+        """Scroll so that the message `key` is `below` lines under the top of the view."""
         for block, top in zip(self._blocks, self._tops, strict=False):
             if block.key == key:
                 self.scroll_to(y=top - below, animate=False, immediate=True, force=True)
@@ -170,6 +171,7 @@ class Messages(ScrollView, can_focus=True):
         self.refresh()
 
     def _keys(self) -> list[int]:
+        """Return the keys of the messages that can be selected, from top to bottom."""
         return [block.key for block in self._blocks if block.key is not None]
 
     def _select_end(self) -> None:
@@ -183,6 +185,7 @@ class Messages(ScrollView, can_focus=True):
         self.selected = seen[-1] if seen else None
 
     def action_move(self, step: int) -> None:
+        """Move the selection by `step` messages, and request another page near either end."""
         keys = self._keys()
         if self.selected not in keys:
             self._select_end()
@@ -199,6 +202,7 @@ class Messages(ScrollView, can_focus=True):
             self.post_message(self.Edge(1))
 
     def _reveal(self) -> None:
+        """Scroll the selected message into view."""
         for block, top in zip(self._blocks, self._tops, strict=False):
             if block.key is not None and block.key == self.selected:
                 region = Region(0, top, 1, len(block.lines))
@@ -233,6 +237,7 @@ class Rooms(OptionList):
         self._shown: list[tuple[str, bool, int, bool]] = []
 
     def update(self) -> None:
+        """Redraw the rooms that have changed in the model."""
         opened = self._model.window.room if self._model.window else None
         rooms = self._model.listed()
         shown = [(room.name, room.archived, room.unread, room.name == opened) for room in rooms]
@@ -247,6 +252,7 @@ class Rooms(OptionList):
         self._shown = shown
 
     def _replace_all(self, rooms: Sequence[Room], opened: str | None) -> None:
+        """Rebuild the room list, and keep the same room highlighted."""
         pointed = self.highlighted_option.id if self.highlighted_option else None
         self.set_options([Option(self._prompt(room, opened), id=room.name) for room in rooms])
         self.highlighted = next((at for at, room in enumerate(rooms) if room.name == pointed), None)
@@ -257,6 +263,7 @@ class Rooms(OptionList):
         self.highlighted = names.index(opened) if opened in names else None
 
     def _prompt(self, room: Room, opened: str | None) -> Text:
+        """Format a room's line, with its unread count."""
         width = max(self.scrollable_content_region.width - 2, 10)
         count = _count(room.unread) if room.name != opened else ""
         if room.name == opened:
@@ -271,6 +278,7 @@ class Rooms(OptionList):
 
 
 def _count(unread: int) -> str:
+    """Format an unread count; empty for 0."""
     return "" if not unread else str(unread) if unread < 1000 else "999+"
 
 
@@ -347,6 +355,7 @@ class Composer(TextArea):
             self.replace(looks.sendable(event.text), *self.selection)
 
     def _send(self) -> None:
+        """Submit the text and clear the field, unless it is blank or read-only."""
         text = looks.sendable(self.text)
         if text and not self.read_only:
             self.load_text("")
