@@ -6,6 +6,9 @@ assigns nothing in it, so a plan that is rejected or lost leaves no trace.
 `queues` has the unfinished submissions, and `locations` the location of each task that is on a node.
 The submissions that can be placed are in the index `ready`. Nodes are in `ranking`, a heap with the least
 used first, whose outdated entries are skipped.
+
+Other modules read the cache's fields, and change them only through its methods. `placement` and `preemption`
+hold what those planners keep between rounds.
 """
 
 from __future__ import annotations
@@ -13,28 +16,25 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from typing import Any
 
 import msgspec
 
 from raftos.scheduler.failures import DeadlineOf, Failures
-from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room
+from raftos.scheduler.fit import MAX_TASKS_PER_NODE
 from raftos.scheduler.fleet import Fleet
 from raftos.scheduler.index import ReadyIndex
 from raftos.scheduler.nodes import (
-    FirstSlots,
     Hold,
     Node,
     PreemptionState,
     Ranked,
-    Reservation,
     TaskLocation,
 )
+from raftos.scheduler.placement_state import PlacementState
 from raftos.scheduler.queues import Queue, TaskStats
-from raftos.scheduler.search import Search
 from raftos.scheduler.shares import Shares, SubmissionInfo, add_needs
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
 from raftos.state.domains.tasks import (
@@ -51,6 +51,7 @@ from raftos.state.domains.tasks import (
     task_of,
 )
 from raftos.state.domains.tasks.assign_new import NewTask
+from raftos.state.domains.tasks.causes import Cause
 from raftos.state.domains.tasks.lifecycle import PARKED_MS, WAIT_ENDED_MS
 from raftos.state.domains.tasks.queries import OpenSubmission, OpenTask
 from raftos.state.events import EventBatch
@@ -84,12 +85,7 @@ class SchedulerCache:
         self._info_of = info_of
         self._now_ms = 0
         self.shares = Shares()
-        self.reserving: dict[int, None] = {}
-        """Submissions that keep their turn until a task is placed, because nodes are reserved for them."""
-        self.reservations: dict[str, Reservation] = {}
-        """Those of the last round of placement, by node."""
-        self.first_slots: Callable[[int, int], FirstSlots] = lru_cache(4)(lambda _submission, _second: {})
-        """Returns the memo that `reservations.py` fills for a submission during one second."""
+        self.placement = PlacementState()
         self.placing: dict[asyncio.Task[object], list[Assignment]] = {}
         """The placement rounds whose `tasks.Assign` command is in flight."""
         self.placing_new: dict[int, list[tuple[NewTask, str]]] = {}
@@ -104,12 +100,6 @@ class SchedulerCache:
         self.unloaded = range(0)
         """The ids of the submissions whose pending tasks a new leader has yet to load."""
         self.ready = ReadyIndex()
-        self.searches: defaultdict[tuple[str, int], Search] = defaultdict(Search)
-        """Reused by later rounds. The key is "free" or "reservable", and the number of reservations."""
-        self.searched_rooms: dict[str, Room] = {}
-        """The rooms of the last round of placement, if it spent its budget before it placed a task."""
-        self.withheld: dict[str, set[str]] = {}
-        """The limits that the last round kept free for each principal's large tasks."""
         self.short: set[int] = set()
         """The submissions whose tasks may be prefetched."""
         self.locations: dict[int, TaskLocation] = {}
@@ -147,7 +137,7 @@ class SchedulerCache:
         self.has_blocked = False
         """Whether any submission was blocked in this term because its secrets could not be delivered."""
         self.has_ended = False
-        """Set when a submission ends or its cancellation begins. The scheduler clears it."""
+        """Set when a submission ends or its cancellation begins. `take_has_ended` clears it."""
         self.cancelled: set[int] = set()
         """The submissions with cancelled tasks. One that is cancelled as a whole is no longer placed."""
 
@@ -181,6 +171,10 @@ class SchedulerCache:
         for agent in agents:
             self.update_agent(agent)
         self._rank_changed_nodes()
+
+    def begin_loading(self, last_submission: int) -> None:
+        """Mark the pending tasks of all submissions up to this one as not loaded yet."""
+        self.unloaded = range(1, last_submission + 1)
 
     def note_loaded(self, ids: list[int], before: int) -> None:
         """Record that all submissions below `before` are loaded, and update the readiness of `ids`."""
@@ -260,9 +254,8 @@ class SchedulerCache:
         submission = int(event["id"])
         queue = self._queue(submission, _demand(event["demand"]), now_ms, waits=event["waits"])
         first_task = (submission << NUMBER_BITS) | event["first"]
-        if (
-            submission not in self.unloaded
-        ):  # Otherwise they are loaded later, after the array's earlier tasks.
+        # The tasks of an unloaded submission are loaded later, after the array's earlier tasks.
+        if submission not in self.unloaded:
             queue.waiting.update(dict.fromkeys(range(first_task, first_task + event["count"])))
         self._update_readiness(queue)
 
@@ -411,6 +404,74 @@ class SchedulerCache:
             self.changes += 1
             self._update_readiness(queue)
 
+    def take_has_ended(self) -> bool:
+        """Return whether a submission has ended, or begun its cancellation, since the last call."""
+        has_ended = self.has_ended
+        self.has_ended = False
+        return has_ended
+
+    def pop_cancelled(self) -> int:
+        """Remove and return one of the submissions in `cancelled`."""
+        return self.cancelled.pop()
+
+    def take_changed_services(self) -> dict[str, None]:
+        """Return and clear the names of the services that have changed."""
+        changed = self.changed_services
+        self.changed_services = {}
+        return changed
+
+    # Recording what the planners and heartbeats have found
+
+    def note_placing(self, proposal: asyncio.Task[object], assignments: list[Assignment]) -> None:
+        """Record the assignments of a `tasks.Assign` command that is in flight."""
+        self.placing[proposal] = assignments
+
+    def end_placing(self, proposal: asyncio.Task[object]) -> None:
+        """Remove the assignments of a `tasks.Assign` command that is no longer in flight."""
+        del self.placing[proposal]
+
+    def note_placing_new(self, index: int, placed: list[tuple[NewTask, str]]) -> None:
+        """Record the tasks and nodes of the `tasks.AssignNew` command at a log index."""
+        self.placing_new[index] = placed
+
+    def end_placing_new(self, index: int) -> bool:
+        """Remove the `tasks.AssignNew` commands up to a log index; return whether there were any."""
+        applied_indexes = [plan_index for plan_index in self.placing_new if plan_index <= index]
+        for plan_index in applied_indexes:
+            del self.placing_new[plan_index]
+        return bool(applied_indexes)
+
+    def mark_unchecked(self, submissions: set[int]) -> None:
+        """Require another check of whether the secrets of these submissions can be delivered."""
+        self.unchecked |= submissions
+
+    def mark_checked(self, submission: int) -> None:
+        self.unchecked.remove(submission)
+
+    def move_unstarted_to_end(self, task: int) -> None:
+        self.unstarted[task] = self.unstarted.pop(task)
+
+    def set_instances(self, instances: dict[int, str], replacements: list[int]) -> None:
+        """Record the service of each task that is an instance, and the pending replacements among them."""
+        self.instances = instances
+        self.ready.replacements = replacements
+
+    def note_cause(self, task: int, cause: Cause) -> None:
+        """Record why a task's current attempt has failed."""
+        self.locations[task].cause = cause
+
+    def note_node_fault(self, task: int) -> None:
+        """Record that a task did not start because its node cannot start any."""
+        self.locations[task].node_fault = True
+
+    def note_start_error(self, name: str, reason: str) -> None:
+        """Record why a node could not start a task."""
+        self.nodes[name].start_error = reason
+
+    def deactivate(self, name: str) -> None:
+        """Remove a node that is down and has no tasks from `active`."""
+        del self.active[name]
+
     # Tracking pending and assigned tasks
 
     def _queue(self, submission: int, demand: Demand, since_ms: int, *, waits: bool) -> Queue:
@@ -451,7 +512,7 @@ class SchedulerCache:
             self.ready.changed[queue.submission] = queue
         else:
             self.ready.remove(queue.submission)
-            self.reserving.pop(queue.submission, None)
+            self.placement.end_turn(queue.submission)
         self._track_reason(queue)
         self._note_service(queue)
 
@@ -512,7 +573,7 @@ class SchedulerCache:
         queue = self.queues[task >> NUMBER_BITS]
         queue.placed_count += 1
         self.shares[queue.principal].charge(queue.demand, 1, self._now_ms)
-        self.reserving.pop(queue.submission, None)
+        self.placement.end_turn(queue.submission)
         self._update_readiness(queue)
         self.locations[task] = location
         if location.state == ASSIGNED:
@@ -553,6 +614,10 @@ class SchedulerCache:
                 return ended
         return None
 
+    def add_hold(self, node: str, instance: int, hold: Hold) -> None:
+        """Keep resources on a node for the successor of an instance."""
+        self.holds.setdefault(node, {})[instance] = hold
+
     def release_hold(self, node: str, ended: int) -> None:
         del self.holds[node][ended]
         if not self.holds[node]:
@@ -586,14 +651,14 @@ class SchedulerCache:
         elif any(task in held for held in self.holds.values()):
             return
         principal = self.queues[task >> NUMBER_BITS].principal
-        self.holds.setdefault(node, {})[task] = Hold(self.instances[task], demand, principal)
+        self.add_hold(node, task, Hold(self.instances[task], demand, principal))
 
     def _drop(self, submission: int) -> None:
         """Remove a submission that has ended."""
         for submissions in (self.unchecked, self.unexplained, self.explained, self.short):
             submissions.discard(submission)
         self.ready.remove(submission)
-        self.reserving.pop(submission, None)
+        self.placement.end_turn(submission)
         self.failures.pop(submission, None)
         queue = self.queues.pop(submission, None)
         if queue is not None:

@@ -31,7 +31,14 @@ def ending_of(node: str, ended: Ended) -> Ending:
             result = b""
             reason = f"{RESULT_DROPPED}: it is not JSON, or nested more than {MAX_DEPTH} times"
     return Ending(
-        node, task_of(ended.task), ended.attempt, ended.exit_code, reason, result, ended.usage, ended.started
+        node=node,
+        task=task_of(ended.task),
+        attempt=ended.attempt,
+        exit_code=ended.exit_code,
+        reason=reason,
+        result=result,
+        usage=ended.usage,
+        started=ended.started,
     )
 
 

@@ -73,16 +73,13 @@ class FastPath:
         if not placed:
             return []
         self._unplaced_index = previous_index
-        cache.placing_new[index] = placed
+        cache.note_placing_new(index, placed)
         command = AssignNew(self._term, member.machine.tallies[CHANGES], tuple(placed))
         return [encode_request(self._ids.mint(now_ms), command)]
 
     def applied(self, index: int) -> bool:
-        """Forget the plans up to `index`, whose outcome is in the cache; return whether there were any."""
-        applied_indexes = [plan_index for plan_index in self._cache.placing_new if plan_index <= index]
-        for plan_index in applied_indexes:
-            del self._cache.placing_new[plan_index]
-        return bool(applied_indexes)
+        """Drop the plans up to `index`, whose outcome is in the cache; return whether there were any."""
+        return self._cache.end_placing_new(index)
 
     def _read(self, db: sqlite3.Connection, submits: Sequence[bytes]) -> list[NewTask]:
         """Describe the tasks, and update their owners' limits. Empty unless all can take this path."""

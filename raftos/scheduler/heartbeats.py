@@ -10,7 +10,7 @@ the command when it expires. The leader's side is as follows (docs/decisions/tas
    (`respond`). So every heartbeat that earned a lease was sent before the next leader was elected.
 3. It declares an attempt lost only once the agent has sent no heartbeat for `down_after_ms` (or the task's
    own `lost_after_ms`) within this term. The lease is a fifth shorter, so it has expired by then.
-4. That decision is final: until `tasks.lose` commits, an agent that reports the attempt is told to stop it.
+4. That decision is final: until `tasks.lose` commits, an agent that reports the attempt must stop it.
 
 For example, with `down_after_ms` = 5,000, a heartbeat sent at 0 s extends the lease to 4 s. Without another,
 the command is killed by 4 s, and the task is requeued no earlier than 5 s.
@@ -183,7 +183,7 @@ class HeartbeatTracker:
                 duration_ms = ended.usage.wall_ms if ended.started else UNSTARTED_ESTIMATE_MS
                 self.cache.record_duration(task_of(ended.task), duration_ms)
                 if not ended.started and ended.reason:
-                    self.cache.nodes[name].start_error = ended.reason
+                    self.cache.note_start_error(name, ended.reason)
                 self._note_cause(ended)
             starts += [
                 Starting(name, task_of(start.task), start.attempt, start.ports)
@@ -200,7 +200,7 @@ class HeartbeatTracker:
         if ended.exit_code:
             key = Key(task_of(ended.task), ended.attempt)
             if self._is_open(key):
-                self.cache.locations[key.task].cause = cause_of(ended.exit_code, ended.reason)
+                self.cache.note_cause(key.task, cause_of(ended.exit_code, ended.reason))
 
     def node_of(self, agent_id: str) -> Node:
         """Return an agent's node, or an empty one if the agent is not registered."""
@@ -258,7 +258,7 @@ class HeartbeatTracker:
         if ending.started or not ending.reason or self._is_unstarted_of_group(ending):
             return ending
         if self._is_open(Key(ending.task, ending.attempt)):
-            self.cache.locations[ending.task].node_fault = True
+            self.cache.note_node_fault(ending.task)
         return msgspec.structs.replace(ending, reason="")
 
     def _is_unstarted_of_group(self, ending: Ending) -> bool:
@@ -277,10 +277,16 @@ class HeartbeatTracker:
             fields_kept = ("level", "address") if known.version == about.version else ("address",)
             omitted = [field for field in fields_kept if getattr(about, field) is msgspec.UNSET]
             about = msgspec.structs.replace(about, **{field: getattr(known, field) for field in omitted})
-            if known.state == "alive" and known.holder == holder and about == About(
-                known.name, known.endpoint, known.version, known.capacity, known.labels, known.level,
-                known.address,
-            ):  # fmt: skip
+            registered = About(
+                name=known.name,
+                endpoint=known.endpoint,
+                version=known.version,
+                capacity=known.capacity,
+                labels=known.labels,
+                level=known.level,
+                address=known.address,
+            )
+            if known.state == "alive" and known.holder == holder and about == registered:
                 return []
         namesake = self.cache.nodes.get(about.name)
         is_same = namesake is not None and namesake.agent is not None and namesake.agent.id == agent_id
@@ -447,7 +453,7 @@ class HeartbeatTracker:
         return {(task, locations[task].attempt) for task in node.tasks} - self._declared_lost
 
     def _updates_for(self, node: Node, held: Keys, ended: Keys) -> HeartbeatResponse:
-        """Build the heartbeat response that tells an agent which task attempts to run and which to stop.
+        """Build the heartbeat response that lists the task attempts that an agent must run or stop.
 
         `held` and `ended` are the attempts that the agent reported as still on its node and as finished.
         """
@@ -548,7 +554,7 @@ class HeartbeatTracker:
             if node.alive:
                 commands.append(agents.Mark(self._term, name, "down"))
             elif not node.tasks:
-                del self.cache.active[name]
+                self.cache.deactivate(name)
             self._lose_overdue_attempts(node, heartbeat_age_ms)
         self._lose_undeliverable(clock_s)
         return commands + self._lose_commands()

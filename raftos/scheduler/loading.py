@@ -47,7 +47,7 @@ def read_placed(db: sqlite3.Connection) -> Placed:
 def load_placed(cache: SchedulerCache, placed: Placed, now_ms: int) -> Iterator[None]:
     """Load the result of `read_placed`, yielding after each part. No events may be applied meanwhile."""
     submissions, tasks, agents, last_id = placed
-    cache.unloaded = range(1, last_id + 1)
+    cache.begin_loading(last_id)
     for start in range(0, len(submissions), LOADED_SUBMISSIONS):
         cache.load(submissions[start : start + LOADED_SUBMISSIONS], (), (), now_ms)
         yield

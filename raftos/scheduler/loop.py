@@ -227,8 +227,7 @@ class SchedulerTerm:
             self._follow_one(batch)
         if self._cache.queues and self._cache.shares.is_outdated(self._access_changes()):
             self._wakeup.set()
-        if self._cache.has_ended:
-            self._cache.has_ended = False
+        if self._cache.take_has_ended():
             self._wake_upkeep()
         if self._cache.has_updates:
             self._notify_soon()
@@ -246,7 +245,7 @@ class SchedulerTerm:
             else:
                 self._cache.update_agent(agent)
         while self._cache.cancelled:
-            number = self._cache.cancelled.pop()
+            number = self._cache.pop_cancelled()
             if self._member.read_now(lambda db, number=number: is_ending(db, number)):  # type: ignore[misc]
                 self._cache.begin_cancellation(number)
         if self._cache.changes != changes:
@@ -290,7 +289,7 @@ class SchedulerTerm:
         if now_s - self._periodic_s >= PERIOD_S:
             self._periodic_s = now_s
             self._is_placement_due = True
-            commands += self._forget_commands(now_s, now_ms)
+            commands += self._removal_commands(now_s, now_ms)
         is_paused = self._member.machine.limits.get(SCHEDULING) == 0
         # A gate delays placement until it has checked new submissions, as `secrets.py` does.
         is_checked = all(gate.update(cache) for gate in self._gates)
@@ -337,7 +336,7 @@ class SchedulerTerm:
         if assignments:
             assign = tasks.Assign(self._term, tuple(assignments))
             task = asyncio.create_task(self._submit([assign]), name="assign")
-            cache.placing[task] = assignments
+            cache.note_placing(task, assignments)
             task.add_done_callback(self._on_placed)
         self._is_placement_due = bool(cache.holds)  # They are released without an event.
         return not (budget.is_spent or cache.ready.changed)
@@ -347,7 +346,7 @@ class SchedulerTerm:
         cache = self._cache
         steps = 0
         self._explain_at_s = time.monotonic() + PERIOD_S
-        reserved = list(cache.reserving), cache.withheld
+        reserved = list(cache.placement.reserving), cache.placement.withheld
         inputs = cache.changes, self._access_changes(), reserved, common_reason, now_ms // AGEING_MS
         if inputs == self._explained:
             return
@@ -379,7 +378,7 @@ class SchedulerTerm:
             self._wakeup.set()
 
     def _on_placed(self, task: asyncio.Task[object]) -> None:
-        del self._cache.placing[task]
+        self._cache.end_placing(task)
         if task.cancelled():
             return
         error = task.exception()
@@ -388,7 +387,7 @@ class SchedulerTerm:
         if error or self._cache.ready:
             self._wakeup.set()
 
-    def _forget_commands(self, now_s: float, now_ms: int) -> list[Command]:
+    def _removal_commands(self, now_s: float, now_ms: int) -> list[Command]:
         """The commands that delete departed agents, and the idle agents of removed members."""
         members = self._member.roster.records()
         commands: list[Command] = [
@@ -490,7 +489,7 @@ class SchedulerTerm:
 
     def _notify_soon(self) -> None:
         if not self._notifying:
-            task = asyncio.get_running_loop().create_task(self._notify(), name="news for agents")
+            task = asyncio.get_running_loop().create_task(self._notify(), name="updates for agents")
             self._notifying.add(task)
             task.add_done_callback(self._on_notified)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
@@ -78,6 +79,22 @@ class PreemptionState:
         self.displacers: set[int] = set()
         """The submissions for which tasks were preempted, and that may lack their claims."""
         self.claims: list[Claim] = []
+
+    def add_borrowers(self, tasks: set[int]) -> None:
+        self.borrowers |= tasks
+
+    def add_claims(self, claims: list[Claim]) -> None:
+        self.claims += claims
+
+    def retain_claims(self, is_needed: Callable[[Claim], bool]) -> None:
+        """Drop the claims for which `is_needed` returns False."""
+        self.claims = list(filter(is_needed, self.claims))
+
+    def take_displacers(self) -> set[int]:
+        """Return and clear `displacers`."""
+        displacers = self.displacers
+        self.displacers = set()
+        return displacers
 
 
 class Slot(NamedTuple):

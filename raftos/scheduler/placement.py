@@ -7,7 +7,7 @@ order.
 
 **Large tasks.** Smaller tasks would starve a large task or a group by taking all capacity as it becomes free.
 So after a few seconds, nodes are reserved for it, and take only tasks that can backfill (`reservations.py`).
-Shares change while those nodes empty, so the submission keeps its turn in `cache.reserving`.
+Shares change while those nodes empty, so the submission keeps its turn in `PlacementState.reserving`.
 
 **Preemptible tasks** leave their turn to any submission that fits and could displace them.
 
@@ -64,12 +64,12 @@ def plan(
     """Return up to `max_tasks` assignments of tasks to nodes. If the budget is spent, more may fit.
 
     `in_flight` lists the assignments of earlier rounds that are not known to be committed yet.
-    This assigns nothing in the cache, but updates its reservations, claims and searches for the next round.
+    This assigns no task in the cache. It updates `cache.placement` and `cache.preemption` for the next round.
     """
     budget = budget or Budget(ROUND_STEPS)
     # If the last round ran out of budget in a search, continue with its index and its rooms. Otherwise a
     # stream of new submissions, or of tasks that end, could keep the search from ever finishing.
-    searched_rooms = cache.searched_rooms
+    searched_rooms = cache.placement.searched_rooms
     if not searched_rooms and not cache.ready.refresh():
         return []
     draft = Draft(cache, now_ms, in_flight)
@@ -77,21 +77,18 @@ def plan(
     if cache.holds:
         _place_successors(draft, max_tasks)
     _place_replacements(draft, max_tasks)
-    cache.preemption.claims = [
-        claim for claim in cache.preemption.claims if not _place_claim(draft, claim, max_tasks)
-    ]
+    cache.preemption.retain_claims(lambda claim: not _place_claim(draft, claim, max_tasks))
     for name, old_room in searched_rooms.items():
         if name in draft.rooms and draft.rooms[name].covers(old_room):
             draft.rooms[name] = old_room
     rooms = draft.rooms.copy()
     with suppress(OutOfBudget):
         if _Round(draft, max_tasks, budget).run():
-            cache.reservations = dict(draft.reserved)
-            cache.withheld = draft.withheld
+            cache.placement.record_round(dict(draft.reserved), draft.withheld)
             prefetch(draft, max_tasks, budget)
-    cache.preemption.borrowers |= draft.borrowers
+    cache.preemption.add_borrowers(draft.borrowers)
     is_search_unfinished = budget.is_spent and not draft.count
-    cache.searched_rooms = rooms if is_search_unfinished else {}
+    cache.placement.record_search(rooms if is_search_unfinished else {})
     if searched_rooms:  # Report the budget as spent, so that another round sees what has changed meanwhile.
         budget.limit = budget.steps
     return draft.assignments()
@@ -211,7 +208,7 @@ class _Round:
         """Give turns until none is left, or the draft is full; return whether all were taken."""
         cache = self._cache
         draft = self._draft
-        reserving = list(filter(None, map(cache.ready.entries.get, cache.reserving)))
+        reserving = list(filter(None, map(cache.ready.entries.get, cache.placement.reserving)))
         while True:
             next_in_turn = self._turns.next()
             # A submission with reserved nodes has kept its turn, so it goes first whatever its owner's share.
@@ -253,14 +250,14 @@ class _Round:
         draft = self._draft
         # Each number of reservations has its own searches, which the next round finds unchanged.
         count = len(self._reserved_for)
-        self._free = cache.searches["free", count].update(draft.rooms)
+        self._free = cache.placement.searches["free", count].update(draft.rooms)
         self._reservable: Search | None = None
         self._overdue_rows.clear()
         draft.changed.clear()
         # If all demands are equal, there are no smaller tasks to reserve nodes against.
         if count < MAX_RESERVED and len(cache.ready.shapes) > 1:
             rooms = {node.name: node.emptied for node in cache.fleet.nodes if node.name not in draft.reserved}
-            self._reservable = cache.searches["reservable", count].update(rooms)
+            self._reservable = cache.placement.searches["reservable", count].update(rooms)
 
     def _candidates(self, page: Page) -> list[tuple[int, Search]]:
         """Return the rows that may reserve nodes, start, or reserve a limit, each with its search."""
@@ -352,7 +349,7 @@ class _Round:
             is_out_of_room = self._place(entry, size)
             if is_out_of_room and self._reserve(entry, size):
                 return
-        del self._cache.reserving[queue.submission]
+        self._cache.placement.end_turn(queue.submission)
 
     def _take_turn(self, entry: Entry, size: int) -> None:
         """Place some tasks of a submission, or reserve what it lacks. `size` tasks must start together."""
@@ -423,8 +420,8 @@ class _Round:
         self._reserved_for.append(entry)
         self._passed[entry.page] |= 1 << entry.row
         # It keeps its turn in later rounds only once its reservation has held back another task.
-        if entry.queue.submission in cache.reserving or self._holds_back_others(entry, names):
-            cache.reserving.update({reserver.queue.submission: None for reserver in self._reserved_for})
+        if entry.queue.submission in cache.placement.reserving or self._holds_back_others(entry, names):
+            cache.placement.keep_turns(reserver.queue.submission for reserver in self._reserved_for)
         self._begin_searches()
         return True
 

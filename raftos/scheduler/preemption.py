@@ -170,10 +170,9 @@ class _Pass:
         # The victims of earlier passes are already stopping, so their resources count as free.
         for task in cache.preemption.victims:
             self._use(cache.queues[task >> NUMBER_BITS], [cache.locations[task].node], -1)
-        cache.preemption.claims = list(filter(self._renew, cache.preemption.claims))
+        cache.preemption.retain_claims(self._renew)
         # Restore missing claims, as after a change of leader. This stops nothing: `_victims` is empty.
-        displacers = cache.preemption.displacers - self._claimed.keys()
-        cache.preemption.displacers = set()
+        displacers = cache.preemption.take_displacers() - self._claimed.keys()
         for queue in filter(None, map(cache.queues.get, sorted(displacers))):
             self._serve(queue, has_victims=True)
         if cache.ready or cache.holds:
@@ -303,7 +302,7 @@ class _Pass:
         cache = self._cache
         standing = self._standing(queue)
         # A lender has reserved nodes, on which preemptible tasks (the borrowers) may run meanwhile.
-        is_lender = queue.submission in cache.reserving and not queue.demand.preemptible
+        is_lender = queue.submission in cache.placement.reserving and not queue.demand.preemptible
 
         def may_stop(victim: Victim) -> bool:
             priority_gap, share, order = victim.standing
@@ -326,7 +325,7 @@ class _Pass:
             entry = cache.ready.entries.get(task >> NUMBER_BITS)
             if entry and cache.hold_for(task, entry.queue.demand.where["node"]) is None:
                 yield entry.queue
-        lenders = (cache.queues[submission] for submission in cache.reserving)
+        lenders = (cache.queues[submission] for submission in cache.placement.reserving)
         yield from (queue for queue in lenders if not (queue.demand.preemptible or queue.service))
         yield from heapq.merge(*map(self._in_order, cache.ready.pages()), key=self._standing)
 
@@ -386,7 +385,7 @@ class _Pass:
                     self._release(victim, -1)
                 self._steps = steps_before  # A failure counts towards `MAX_FAILURES` instead.
         if has_victims:
-            self._cache.preemption.claims += claims
+            self._cache.preemption.add_claims(claims)
         return has_room
 
     def _may_claim(self, name: str, queue: Queue) -> bool:
@@ -394,9 +393,9 @@ class _Pass:
         cache = self._cache
         demand = queue.demand
         may_pass = demand.preemptible or queue.service
-        if name in cache.reservations and not may_pass:
-            reserver = cache.reservations[name].submission
-            is_reserved = reserver != queue.submission and reserver in cache.reserving
+        if name in cache.placement.reservations and not may_pass:
+            reserver = cache.placement.reservations[name].submission
+            is_reserved = reserver != queue.submission and reserver in cache.placement.reserving
             if is_reserved and cache.queues[reserver].demand.priority >= demand.priority:
                 return False
         return can_take(cache.nodes[name], demand)

@@ -86,7 +86,7 @@ class Reservations(dict[str, Reservation]):
 
     def _first_slots(self, queue: Queue) -> list[Slot]:
         """The first slot of each node. Within a second, it is computed again only if the node has changed."""
-        memo = self._cache.first_slots(queue.submission, self._now_ms // 1000)
+        memo = self._cache.placement.first_slots(queue.submission, self._now_ms // 1000)
         slots = []
         for node in self._cache.fleet.nodes:
             room, slot = memo.get(node.name, (None, None))

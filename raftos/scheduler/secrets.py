@@ -77,7 +77,7 @@ class SecretGate:
             self._alike[key].add(number)
             self._until_cleanup -= 1
             cache.block(number, self._reasons[key])
-            cache.unchecked.remove(number)
+            cache.mark_checked(number)
 
     def _check_again(self, cache: SchedulerCache, db: sqlite3.Connection, key: object) -> None:
         """Check one submission for all with this key, and queue them for an update if the result changed."""
@@ -90,7 +90,7 @@ class SecretGate:
         reason = self._reason(db, submission.spec, submission.origin)
         if reason != self._reasons[key]:
             self._reasons[key] = reason
-            cache.unchecked |= numbers
+            cache.mark_unchecked(numbers)
 
     def _reason(self, db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> str:
         """Return why a submission's secrets cannot be delivered, or an empty string."""

@@ -18,7 +18,7 @@ def plan(cache: SchedulerCache, now_ms: int) -> list[tuple[int, int]]:
     """The attempts to recall, as (task, attempt), among the next `MAX_BULK` that have not started."""
     recalled = []
     for task in list(islice(cache.unstarted, MAX_BULK)):
-        cache.unstarted[task] = cache.unstarted.pop(task)  # The next round continues with the others.
+        cache.move_unstarted_to_end(task)  # The next round continues with the others.
         location = cache.locations[task]
         queue = cache.queues[task >> NUMBER_BITS]
         node = cache.nodes[location.node]

@@ -82,7 +82,7 @@ class Explanation:
             rows = 0
             if share.has_grant and not self._common:
                 rows = self._fleet.possible.exact(page, self._budget)
-            withheld = dict.fromkeys(cache.withheld.get(page.principal, ()), 0)
+            withheld = dict.fromkeys(cache.placement.withheld.get(page.principal, ()), 0)
             self._awaiting_capacity[page] = page.allowed(rows, share.left(share.held) | withheld)
             self._budget.steps += 1
             yield
@@ -147,7 +147,7 @@ class Explanation:
             if entry.shape not in node_obstacles:
                 node_obstacles[entry.shape] = self._fleet.obstacle(demand)
                 self._budget.steps += self._fleet.obstacle_steps
-            withheld = self._cache.withheld.get(page.principal, ())
+            withheld = self._cache.placement.withheld.get(page.principal, ())
             owner_obstacle = self._cache.shares[page.principal].obstacle(demand, withheld)
             yield entry.queue, self._common or node_obstacles[entry.shape] or owner_obstacle
 
@@ -163,8 +163,8 @@ class Explanation:
         turns = Turns(cache, self._now_ms, held, map(head_of, rows), head_of)
         reserved = {
             name: reservation
-            for name, reservation in cache.reservations.items()
-            if reservation.submission in cache.reserving
+            for name, reservation in cache.placement.reservations.items()
+            if reservation.submission in cache.placement.reserving
         }
         by_submission = {reservation.submission: reservation for reservation in reserved.values()}
         for position, entry in enumerate(islice(iter(turns.next, None), MAX_POSITION), 1):

@@ -116,7 +116,7 @@ class Capacity:
         # This comes first, because the new hold reduces what is free.
         awaited = " and ".join(amount_of(name, needs[name]) for name in sorted(missing(node)))
         hold = Hold(service.record.name, Demand(needs=needs), service.record.origin.principal)
-        self._cache.holds.setdefault(node.name, {})[key] = hold
+        self._cache.add_hold(node.name, key, hold)
         if not awaited:
             return ""
         return f"{awaited} to become free on {node.name}, which is busy with tasks"
@@ -154,8 +154,8 @@ class Capacity:
             elif fits(hold.demand.needs, service.footprint.demand):
                 return node.backoff_until_ms <= now_ms
         # A hold takes precedence over a reservation for a waiting task.
-        reservation = None if holds else self._cache.reservations.get(node.name)
-        if reservation and reservation.submission in self._cache.reserving:
+        reservation = None if holds else self._cache.placement.reservations.get(node.name)
+        if reservation and reservation.submission in self._cache.placement.reserving:
             return False
         return node.backoff_until_ms <= now_ms and _fits(service.footprint, node.free, taken)
 

@@ -142,8 +142,7 @@ class ServiceController:
         if member.machine.level >= StartTransfer.since:
             transfers = member.read_now(unfinished)
         transferring = [view.record.name for view in users_of(transfers, self._services).values()]
-        changed = cache.changed_services
-        cache.changed_services = {}
+        changed = cache.take_changed_services()
         agenda.add(changed)
         names: dict[str, None] | None = None  # None reads all services.
         if self._is_loaded:

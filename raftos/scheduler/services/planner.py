@@ -104,17 +104,17 @@ class ServicePlanner:
 
     def _index_instances(self, services: dict[str, ServiceView]) -> None:
         """Record in the scheduler cache which tasks are instances, and which are pending replacements."""
-        cache = self._tracker.cache
-        cache.instances = {
+        instances = {
             instance.task: name for name, service in services.items() for instance in service.instances
         }
         established = (service for service in services.values() if service.record.stable)
-        cache.ready.replacements = sorted(
+        replacements = sorted(
             instance.task
             for service in established
             for instance in service.instances
             if instance.task_state == PENDING
         )
+        self._tracker.cache.set_instances(instances, replacements)
 
     def _update_holds(self, services: dict[str, ServiceView], chosen: set[str]) -> None:
         """Keep one hold for each instance that a service is missing, the newest first.

@@ -136,7 +136,7 @@ def _view(db: sqlite3.Connection, record: ServiceRecord) -> ServiceView:
         record,
         instances,
         footprint=footprint,
-        suspended=records.suspension(db, record, spec),
+        suspended=records.suspension(db, record, spec) or "",
         volumes=attached,
         held_volumes=held,
         unpinned={version for version, template in templates.items() if _awaits_digest(db, template)},

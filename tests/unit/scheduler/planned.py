@@ -67,7 +67,7 @@ class Cluster(Feeder):
                 _, agent = self._reader.at_once(partial(find_agent, name=name))
                 self.cache.mark_removed(name) if agent is None else self.cache.update_agent(agent)
             while self.cache.cancelled:
-                number = self.cache.cancelled.pop()
+                number = self.cache.pop_cancelled()
                 if self._reader.at_once(partial(is_ending, submission=number))[1]:
                     self.cache.begin_cancellation(number)
 

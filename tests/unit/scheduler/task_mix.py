@@ -39,7 +39,7 @@ def run_mix(cluster, seed, *, nodes, waiting, count):
         for _ in range(waiting - sum(bool(each.waiting) for each in cache.queues.values())):
             submit_any(cluster, rng)
         cluster.round()
-        first = next(iter(cache.reservations.values()), None)
+        first = next(iter(cache.placement.reservations.values()), None)
         if first and first.start_ms < math.inf and cache.queues[first.submission].demand.together:
             promised[first.submission] = min(first.start_ms, promised.get(first.submission, math.inf))
         running = {task for task, place in cache.locations.items() if place.state == RUNNING}

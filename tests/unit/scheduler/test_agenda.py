@@ -28,8 +28,7 @@ def test_every_service_that_needs_a_step_is_due(world, monkeypatch, seed):
         own, cache = own or agenda.Agenda(self._tracker), self._tracker.cache
         own._tracker = self._tracker
         own.tick(now_ms, cache.fleet)
-        own.add(cache.changed_services)
-        cache.changed_services.clear()
+        own.add(cache.take_changed_services())
         own.update(own.due, views)
         steps, due = plan(self, views, now_ms, transfers), list(own.due)
         assert [each for each in steps if each.name not in due] == []

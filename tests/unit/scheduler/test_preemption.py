@@ -202,11 +202,11 @@ def test_reserved_capacity_is_lent_and_taken_back_on_time(team, cluster):
     other = team.submit("bob", firm())
     cluster.now_ms += placement.RESERVE_AFTER_MS
     assert not started(cluster)
-    promised = cluster.cache.reservations["n1"].start_ms
+    promised = cluster.cache.placement.reservations["n1"].start_ms
     end(cluster, dependency, exit_code=0)
     assert started(cluster) == [borrower]
     assert not started(cluster) + stopped(cluster)
-    assert cluster.cache.reservations["n1"].start_ms <= promised
+    assert cluster.cache.placement.reservations["n1"].start_ms <= promised
     end(cluster, blocker, exit_code=0)
     assert not started(cluster)
     assert stopped(cluster) == [borrower]
@@ -223,9 +223,8 @@ def test_only_a_higher_priority_takes_a_borrowers_place(team, cluster, priority)
     cluster.now_ms += placement.RESERVE_AFTER_MS
     borrower = start(team, soft(3), "bob", priority=0)
     team.submit("cy", firm(), priority=priority)
-    cluster.cache.reserving.update(
-        dict.fromkeys(each.submission for each in cluster.cache.reservations.values())
-    )
+    reservations = cluster.cache.placement.reservations.values()
+    cluster.cache.placement.keep_turns(each.submission for each in reservations)
     assert stopped(cluster) == ([borrower] if priority > 50 else [])
 
 

@@ -138,7 +138,7 @@ def test_every_round_keeps_the_rules_of_order(cluster, seed, steps, monkeypatch)
         lab.disturb()
         is_complete = False
         while not is_complete:
-            excused = set(cluster.cache.reserving)
+            excused = set(cluster.cache.placement.reserving)
             assignments, budget = lab.plan(steps)
             is_complete = not budget.is_spent
             if assignments or is_complete:
@@ -165,14 +165,14 @@ def test_remembered_searches_give_the_plan_of_fresh_ones(cluster, seed):
     for _ in range(200 if seed else 50):
         lab.disturb()
         cache = cluster.cache
-        kept = cache.searches.copy(), cache.fleet, cache.reserving.copy()
-        cache.searches.clear()
-        remembered, cache.first_slots = cache.first_slots, lambda *_: {}
+        kept = cache.placement.searches.copy(), cache.fleet, cache.placement.reserving.copy()
+        cache.placement.searches.clear()
+        remembered, cache.placement.first_slots = cache.placement.first_slots, lambda *_: {}
         cache.fleet = Fleet(cache.nodes)
-        fresh = lab.plan()[0], cache.reservations
-        cache.searches, cache.fleet, cache.reserving = kept
-        cache.first_slots = remembered
-        assert (lab.plan()[0], cache.reservations) == fresh
+        fresh = lab.plan()[0], cache.placement.reservations
+        cache.placement.searches, cache.fleet, cache.placement.reserving = kept
+        cache.placement.first_slots = remembered
+        assert (lab.plan()[0], cache.placement.reservations) == fresh
         if lab.random.random() < 0.8:  # Otherwise the command is lost.
             cluster.do(tasks.Assign(1, tuple(fresh[0])))
 
