@@ -217,6 +217,7 @@ def deleted_files(db: sqlite3.Connection, path: str, context: Context) -> list[_
 
 
 def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> Result:
+    """Complete an upload, and write its content as the next version of the file."""
     upload = db.execute(_UPLOAD, (command.upload,)).fetchone()
     if upload is None:
         return Rejected(
@@ -247,6 +248,7 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
 
 
 def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Result:
+    """Write a version's content as the next version of another path. Both share the chunks."""
     source = find(db, command.path)
     if source.folder is not None:
         return Rejected("conflict", f"{shown(command.path)} is a folder; copy the files in it")
@@ -267,6 +269,7 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
 
 
 def content_of(db: sqlite3.Connection, file: int, version: int | None, context: Context) -> Content | None:
+    """Return the content of a file's version, or of its newest if None; None if it is not stored."""
     row = db.execute(_OF_VERSION, (owner_of(db, file, version, context.level), version)).fetchone()
     return row and Content(*row)
 
@@ -287,6 +290,7 @@ def _no_version(path: str, version: int | None) -> Rejected:
 
 
 def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Result:
+    """Create a folder and its ancestors, or make an existing folder persist when empty."""
     spot = find(db, command.path)
     if rejected := check_ancestors(spot):
         return rejected
@@ -307,6 +311,7 @@ def apply_mkdir(db: sqlite3.Connection, command: Mkdir, context: Context) -> Res
 
 
 def apply_loosen(db: sqlite3.Connection, command: Loosen, context: Context) -> Result:
+    """Make a folder without a policy implicit again, and delete it if it is empty."""
     spot = find(db, command.path)
     if spot.folder is None:
         return missing(command.path)
@@ -321,11 +326,14 @@ def apply_loosen(db: sqlite3.Connection, command: Loosen, context: Context) -> R
 _LAST = "UPDATE file_folders SET lasting = 1 WHERE id = ?"
 _LOOSEN = "UPDATE file_folders SET lasting = 0 WHERE id = ?"
 _KEEP = "UPDATE file_folders SET keep_ms = ? WHERE id = ?"
-_RETAINED = "INSERT INTO file_quotas VALUES (?1, ?2, 0) ON CONFLICT (path) DO UPDATE SET quota = ?2"
+_RETAINED = """
+INSERT INTO file_quotas (path, quota, charged) VALUES (?1, ?2, 0) ON CONFLICT (path) DO UPDATE SET quota = ?2
+"""
 _POLICY = "UPDATE file_folders SET lasting = 1, copies = ?, keep_ms = ?, quota_bytes = ? WHERE id = ?"
 
 
 def apply_set(db: sqlite3.Connection, command: Set, _context: Context) -> Result:
+    """Update a folder's replication factor, retention and quotas."""
     spot = find(db, command.path)
     if spot.file is not None:
         return Rejected("conflict", f"{shown(command.path)} is a file; only folders have a policy")
@@ -357,6 +365,7 @@ def _attach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: 
 
 
 def _detach_folder(db: sqlite3.Connection, folder: Folder, spot: Spot, context: Context) -> None:
+    """Unlink `folder` from its parent, and subtract its totals from its ancestors."""
     unlink(db, spot.chain[-1].number, f"{spot.name}/", context)
     add_totals(db, spot.chain, -folder.files, -folder.size_bytes)
 
@@ -377,6 +386,7 @@ def check_free(db: sqlite3.Connection, spot: Spot, more_bytes: int, beside: list
 
 
 def apply_move(db: sqlite3.Connection, command: Move, context: Context, tidy: Tidy = prune) -> Result:
+    """Move a file or folder. `tidy` then handles the folders that it has left."""
     source = find(db, command.path)
     if not source.exists:
         return missing(command.path)
@@ -419,6 +429,7 @@ def apply_move(db: sqlite3.Connection, command: Move, context: Context, tidy: Ti
 
 
 def _move_file(db: sqlite3.Connection, source: Spot, target: Spot, author: str, context: Context) -> None:
+    """Link a file at `target` instead of `source`. A file at `target` goes to the trash."""
     assert source.file is not None
     version, content, size_bytes = current(db, source.file)
     last_version = 0
@@ -471,6 +482,7 @@ def trash_file(
 
 
 def apply_remove(db: sqlite3.Connection, command: Remove, context: Context, tidy: Tidy = prune) -> Result:
+    """Move a file or folder to the trash. `tidy` then handles the folders that it has left."""
     spot = find(db, command.path)
     if spot.file is None and (spot.folder is None or command.only_file):
         return missing(command.path)
@@ -514,6 +526,7 @@ class Removal(NamedTuple):
 
     @property
     def is_within(self) -> bool:
+        """Whether it was deleted together with an ancestor folder."""
         return bool(self.spot.chain)
 
 
@@ -531,7 +544,9 @@ def _removals(db: sqlite3.Connection, path: str) -> Iterator[Removal]:
         for number, kind, subject in db.execute(_TRASHED, (above,)).fetchall():
             if cut == len(parts) and kind != EMPTY_FOLDER:
                 file, folder = (subject, None) if kind == FILE else (None, folder_of(db, subject))
-                yield Removal(number, Spot(path, [], [], parts[-1], file, folder))
+                yield Removal(
+                    number, Spot(path=path, chain=[], missing=[], name=parts[-1], file=file, folder=folder)
+                )
                 break
             if kind == FOLDER and (spot := find(db, rest, subject)).exists:
                 yield Removal(number, spot)
@@ -539,6 +554,7 @@ def _removals(db: sqlite3.Connection, path: str) -> Iterator[Removal]:
 
 
 def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) -> Result:
+    """Restore the last deletion at a path, or write an old version as a file's next one."""
     source = find(db, command.path)
     removal = None
     if command.version is None and source.exists and command.to is None:
@@ -583,6 +599,7 @@ def apply_restore(db: sqlite3.Connection, command: Restore, context: Context) ->
 def _restore_folder(
     db: sqlite3.Connection, path: str, removal: Removal, target: Spot, context: Context
 ) -> Result:
+    """Attach a deleted folder at `target`, unless that exists or would exceed a quota."""
     folder = removal.spot.folder
     assert folder is not None
     if rejected := check_free(db, target, folder.size_bytes, []):

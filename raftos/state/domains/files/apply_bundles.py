@@ -53,9 +53,9 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
 _PLAIN = "SELECT content FROM file_uploads WHERE upload = ? AND segments > 0"
-_NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, ?, ?)"
-_NEW_CONTENT = "INSERT INTO file_contents VALUES (?, ?, ?, ?, ?, ?)"
-_NEW_SEGMENT = "INSERT INTO file_segments VALUES (?, ?, ?)"
+_NEW_UPLOAD = "INSERT INTO file_uploads (content, upload, segments, expires_ms) VALUES (?, ?, ?, ?)"
+_NEW_CONTENT = "INSERT INTO file_contents (id, refs, bytes, chunks, sha256, grp) VALUES (?, ?, ?, ?, ?, ?)"
+_NEW_SEGMENT = "INSERT INTO file_segments (id, bytes, hashes) VALUES (?, ?, ?)"
 _UPLOAD = """
 SELECT content, segments, grp, hashes FROM file_uploads
 JOIN file_contents AS c ON c.id = content JOIN file_segments AS s ON s.id = content << ?
@@ -67,6 +67,7 @@ _LEFT_OVER = "UPDATE file_segments SET hashes = ? WHERE id = ?"
 def apply_claim_many(
     db: sqlite3.Connection, command: ClaimMany, context: Context, segments: int = BUNDLE
 ) -> Result:
+    """Start an upload of one segment, and take a reference on each of its chunks."""
     if db.execute(_TAKEN, (command.upload,)).fetchone():
         return Rejected(
             "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
@@ -84,12 +85,14 @@ def apply_claim_many(
 
 
 def are_new(db: sqlite3.Connection, hashes: Iterable[bytes]) -> bool:
+    """Return whether the state knows none of these chunks."""
     return not any(
         db.execute("SELECT 1 FROM file_chunks WHERE hash = ?", (each,)).fetchone() for each in hashes
     )
 
 
 def apply_claim_stored(db: sqlite3.Connection, command: ClaimStored, context: Context) -> Result:
+    """Claim chunks that are already on disk, unless they may have been collected or reassigned since."""
     if command.is_file is True and (earlier := db.execute(_PLAIN, (command.upload,)).fetchone()):
         # Another attempt's claim, whose chunk may not be stored yet. The commit that follows must not use it.
         abort_upload(db, earlier[0], context)
@@ -107,11 +110,13 @@ def apply_claim_stored(db: sqlite3.Connection, command: ClaimStored, context: Co
 
 
 def apply_fence(_db: sqlite3.Connection, _command: Fence, context: Context) -> Result:
+    """Count a fence, after which the claims of chunks that were stored before it are rejected."""
     context.counts[FENCES] += 1
     return Ok(Fenced(context.counts[FENCES]))
 
 
 def apply_commit_many(db: sqlite3.Connection, command: CommitMany, context: Context) -> Result:
+    """Create the files of a bundle, end its upload, and release the chunks that no file uses."""
     upload = db.execute(_UPLOAD, (SEGMENT_BITS, command.upload)).fetchone()
     if upload is None:
         return Rejected(
@@ -174,6 +179,7 @@ class _BundleWriter:
         """The indexes, in the upload's chunk list, of the chunks that a created file uses."""
 
     def make(self, file: Bundled) -> Made:
+        """Write one file of the bundle; return its new version, or its rejection."""
         db = self._db
         name = self._hashes[file.chunk]
         size_bytes = file.size_bytes
@@ -199,6 +205,7 @@ class _BundleWriter:
         return Made(version)
 
     def _find(self, path: str) -> Spot:
+        """Resolve a path, reusing the previous file's ancestors if both are in one folder."""
         folder, _, name = path.rpartition("/")
         if folder == self._folder:
             return find_in(self._db, self._chain, path, name)
@@ -210,6 +217,7 @@ class _BundleWriter:
         return spot
 
     def _write_totals(self) -> None:
+        """Add the buffered file and byte counts to the current folder and its ancestors."""
         add_totals(self._db, self._chain, self._files, self._bytes)
         self._files = self._bytes = 0
 

@@ -17,7 +17,7 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import Content, check_target, decode_headers, encode_headers, write
 from raftos.state.domains.files.charges import check_retained
-from raftos.state.domains.files.contents import drop_part, forget_join, seal
+from raftos.state.domains.files.contents import drop_join, drop_part, seal
 from raftos.state.domains.files.multipart_types import Begin, BegunFile, FilePart, Join, Part
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.spec import JOINING_MS
@@ -30,9 +30,9 @@ bounds the command's work: deleting each unused part touches four rows.
 """
 
 _TAKEN = "SELECT 1 FROM file_uploads WHERE upload = ?"
-_NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, 0, ?)"
-_NEW_CONTENT = "INSERT INTO file_contents VALUES (?, 0, 0, 0, x'', ?)"
-_NEW_JOIN = "INSERT INTO file_joins VALUES (?, ?, ?, ?)"
+_NEW_UPLOAD = "INSERT INTO file_uploads (content, upload, segments, expires_ms) VALUES (?, ?, 0, ?)"
+_NEW_CONTENT = "INSERT INTO file_contents (id, refs, bytes, chunks, sha256, grp) VALUES (?, 0, 0, 0, x'', ?)"
+_NEW_JOIN = "INSERT INTO file_joins (content, path, headers, began_ms) VALUES (?, ?, ?, ?)"
 BEGUN = f"""
 SELECT upload, path, content, {wall_of("began_ms")}, headers FROM file_joins JOIN file_uploads USING (content)
 """  # noqa: S608 - constants only
@@ -41,7 +41,7 @@ _UPLOAD = """
 SELECT content, segments, bytes, grp FROM file_uploads JOIN file_contents ON id = content WHERE upload = ?
 """
 _OLD_PART = "SELECT content, length(headers) FROM file_parts WHERE whole = ? AND number = ?"
-_NEW_PART = "INSERT INTO file_parts VALUES (?, ?, ?, ?, ?)"
+_NEW_PART = "INSERT INTO file_parts (whole, number, content, time_ms, headers) VALUES (?, ?, ?, ?, ?)"
 _RENEW = "UPDATE file_uploads SET expires_ms = ? WHERE content = ?"
 _GROUP = "UPDATE file_contents SET grp = ? WHERE id = ?"
 PARTS = f"""
@@ -63,6 +63,7 @@ _FIRST_GROUP = 2
 
 
 def begun(db: sqlite3.Connection, upload: bytes) -> BegunFile | None:
+    """Return the incomplete multipart upload with this id, or None."""
     return next(begun_in(db.execute(_BEGUN_ONE, (upload,))), None)
 
 
@@ -89,6 +90,7 @@ def _no_such_upload() -> Rejected:
 
 
 def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Result:
+    """Start a multipart upload, and allocate the content id of its file."""
     if db.execute(_TAKEN, (command.upload,)).fetchone():
         return Rejected(
             "conflict", reworded("upload_exists", "an upload with this id already exists; generate a new id")
@@ -108,6 +110,7 @@ def apply_begin(db: sqlite3.Connection, command: Begin, context: Context) -> Res
 
 
 def apply_part(db: sqlite3.Connection, command: Part, context: Context) -> Result:
+    """Complete an upload as a part of a multipart upload, replacing any part with its number."""
     whole = begun(db, command.whole)
     upload = db.execute(_UPLOAD, (command.upload,)).fetchone()
     if whole is None or upload is None:
@@ -159,6 +162,7 @@ class _PartSizes(NamedTuple):
 
 
 def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Result:
+    """Complete a multipart upload: write the listed parts as a file version, and drop the others."""
     whole = begun(db, command.upload)
     if whole is None:
         return _no_such_upload()
@@ -189,6 +193,6 @@ def apply_join(db: sqlite3.Connection, command: Join, context: Context) -> Resul
             drop_part(db, whole.content, number, content, headers, context)
     db.execute(_SEAL, (size_bytes, sum(row.chunks for row in joined), whole.content))
     db.execute(_NO_UPLOAD, (whole.content,))
-    forget_join(db, whole.content, context)
+    drop_join(db, whole.content, context)
     made = Content(whole.content, size_bytes, "", encode_headers(command.headers))
     return Ok(write(db, spot, made, command.author, context))

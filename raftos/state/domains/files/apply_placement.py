@@ -20,10 +20,10 @@ from raftos.state.domains.files.chunk_types import (
 )
 
 _STORES = "SELECT member, zone, capacity_bytes, leaving FROM file_stores ORDER BY member"
-_ENROLL = "REPLACE INTO file_stores VALUES (?, ?, ?, ?)"
+_ENROLL = "REPLACE INTO file_stores (member, zone, capacity_bytes, leaving) VALUES (?, ?, ?, ?)"
 _WITHDRAW = "DELETE FROM file_stores WHERE member = ?"
 _SEEN = "SELECT revision FROM file_groups WHERE number = ?"
-_PLACE = "REPLACE INTO file_groups VALUES (?, ?, ?, ?)"
+_PLACE = "REPLACE INTO file_groups (number, holders, former, revision) VALUES (?, ?, ?, ?)"
 
 encode = msgspec.msgpack.Encoder().encode
 decode_members = msgspec.msgpack.Decoder(tuple[str, ...]).decode
@@ -36,16 +36,19 @@ def list_stores(db: sqlite3.Connection, _query: Stores) -> Keepers:
 
 
 def apply_enroll(db: sqlite3.Connection, command: Enroll, _context: Context) -> Result:
+    """Create or replace the record of a member's chunk store."""
     db.execute(_ENROLL, (command.member, command.zone, command.capacity_bytes, command.leaving))
     return Ok(Keeper(command.member, command.zone, command.capacity_bytes, command.leaving))
 
 
 def apply_withdraw(db: sqlite3.Connection, command: Withdraw, _context: Context) -> Result:
+    """Delete the record of a member's chunk store, and return the remaining stores."""
     db.execute(_WITHDRAW, (command.member,))
     return Ok(list_stores(db, Stores()))
 
 
 def apply_place(db: sqlite3.Connection, command: Place, context: Context) -> Result:
+    """Set the replica nodes of the placement groups that have not changed since the plan."""
     changed = []
     for group, revision, holders, former in map(msgspec.structs.astuple, command.items):
         (seen,) = db.execute(_SEEN, (group,)).fetchone() or (0,)

@@ -38,6 +38,7 @@ _COPY_POLICY = _COPY_COLUMNS.format("copies, keep_ms, quota_bytes")
 
 
 def apply_restore_many(db: sqlite3.Connection, command: RestoreMany, context: Context) -> Result:
+    """Restore items in order until the row budget is spent, and return the outcome of each."""
     ids = Ids(context)
     outcomes: list[RestoreOutcome] = []
     rows = 0
@@ -57,6 +58,7 @@ def apply_restore_many(db: sqlite3.Connection, command: RestoreMany, context: Co
 
 
 def _is_at_path(db: sqlite3.Connection, item: RestoreItem) -> bool:
+    """Return whether the item's ids identify the current or deleted file or folder at its path."""
     row = db.execute(GET_TRASH, (item.deletion,)).fetchone()
     if row is None:  # The file was not deleted, or has been written again.
         source = find(db, item.path)
@@ -75,6 +77,7 @@ def _is_at_path(db: sqlite3.Connection, item: RestoreItem) -> bool:
 def _restore_file(
     db: sqlite3.Connection, item: RestoreItem, target: Spot, author: str, ids: Ids, context: Context
 ) -> RestoreOutcome:
+    """Write a retained version as the next version at `target`, and return the outcome."""
     content = content_of(db, item.subject, item.version, context)
     if content is None:
         return "not_retained"
@@ -96,6 +99,7 @@ def _restore_file(
 def _restore_folder(
     db: sqlite3.Connection, item: RestoreItem, target: Spot, ids: Ids, context: Context
 ) -> RestoreOutcome:
+    """Create a deleted folder again at `target`, with its attributes, and return the outcome."""
     if target.file is not None or target.obstacle:
         return "blocked"
     if target.folder is None:

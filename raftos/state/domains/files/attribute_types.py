@@ -29,7 +29,10 @@ _MTIME = re.compile("-?[0-9]{1,19}")
 
 
 def is_link(headers: Mapping[str, str], size_bytes: int) -> bool:
-    """Any client can write headers, so a file that cannot be a link counts as a regular one."""
+    """Return whether a file is a symbolic link.
+
+    Any client can write headers, so a file that cannot be a link counts as a regular one.
+    """
     return headers.get(LINK_HEADER) == "1" and 0 < size_bytes <= MAX_TARGET_BYTES
 
 
@@ -52,7 +55,7 @@ class Attributes(msgspec.Struct, frozen=True, gc=False):
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, str]) -> Attributes:
-        """Any client can write headers, so malformed values count as unknown."""
+        """Parse the attributes in a version's headers. Malformed values count as unknown."""
         mode = headers.get("mode", "")
         mtime = headers.get("mtime_ns", "")
         return cls(
@@ -61,6 +64,7 @@ class Attributes(msgspec.Struct, frozen=True, gc=False):
         )
 
     def headers(self) -> dict[str, str]:
+        """Return the known attributes as the headers of a version."""
         headers = {} if self.mode is None else {"mode": f"{self.mode:o}"}
         return headers if self.mtime_ns is None else {**headers, "mtime_ns": str(self.mtime_ns)}
 

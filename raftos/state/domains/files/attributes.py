@@ -49,7 +49,7 @@ def set_headers(db: sqlite3.Connection, file: int, given: dict[str, str], contex
 
 
 def folder_attributes(db: sqlite3.Connection, folder: int) -> Attributes | None:
-    """None if the folder has none."""
+    """Return a folder's mode and modification time, or None if it has neither."""
     if enabled_level(db) < FILE_ATTRIBUTES_SINCE:
         return None
     row = db.execute(_FOLDER, (folder,)).fetchone()

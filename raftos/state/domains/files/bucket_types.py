@@ -47,7 +47,7 @@ def with_tags(headers: Mapping[str, str], tags: Mapping[str, str]) -> dict[str, 
 
 
 def check_tags(tags: Mapping[str, str], max_count: int = MAX_TAGS) -> None:
-    """Raises InvalidInput."""
+    """Check the number, length and characters of S3 tags. Raises InvalidInput."""
     check_count("tags", len(tags), 0, max_count)
     for key, value in tags.items():
         check_count("characters in a tag's key", len(key), 1, MAX_TAG_KEY)

@@ -40,6 +40,7 @@ WHERE path >= ?1 AND path < ?1 || x'ff' AND began_ms < ?2
 
 
 def apply_set_tags(db: sqlite3.Connection, command: SetTags, context: Context) -> Result:
+    """Replace the S3 tags of a bucket, or of a file's newest version."""
     if command.bucket:
         rules = msgspec.structs.replace(
             bucket_rules(db, command.path[1:]), tags=command.tags or msgspec.UNSET
@@ -87,7 +88,7 @@ def uploads_before(db: sqlite3.Connection, prefix: str, time_ms: int) -> list[by
 
 
 def rules_bytes(db: sqlite3.Connection) -> int:
-    """The table's share of the state size."""
+    """Return how many bytes the bucket rules add to the state size."""
     if enabled_level(db) < BUCKET_RULES_SINCE:
         return 0
     return int(db.execute("SELECT total(length(body)) FROM file_rules").fetchone()[0])
@@ -104,13 +105,14 @@ def apply_set_rules(db: sqlite3.Connection, command: SetRules, context: Context)
 
 
 def _store_rules(db: sqlite3.Connection, path: str, rules: BucketRules, context: Context) -> Rejected | None:
+    """Replace a bucket's stored rules. Returns a rejection if the bucket does not exist."""
     folder = find(db, path).folder
     if folder is None:
         return missing(path)
     drop_rules(db, folder.number, context)
     if rules != _NONE:
         body = msgspec.msgpack.encode(rules)
-        db.execute("INSERT INTO file_rules VALUES (?, ?)", (folder.number, body))
+        db.execute("INSERT INTO file_rules (folder, body) VALUES (?, ?)", (folder.number, body))
         # An implicit folder would be deleted, and its rules with it, when its last file expires.
         db.execute("UPDATE file_folders SET lasting = 1 WHERE id = ?", (folder.number,))
         context.counts[STATE_BYTES] += len(body)
@@ -118,7 +120,10 @@ def _store_rules(db: sqlite3.Connection, path: str, rules: BucketRules, context:
 
 
 def apply_expire_file(db: sqlite3.Connection, command: ExpireFile, context: Context) -> Result:
-    """The age is measured in cluster time, so a wall clock that runs ahead deletes nothing early."""
+    """Delete a file if it is older than its bucket's lifecycle rules allow.
+
+    The age is measured in cluster time, so a wall clock that runs ahead deletes nothing early.
+    """
     bucket, _, key = command.path[1:].partition("/")
     file = find(db, command.path).file
     expiry = bucket_rules(db, bucket).expiry(key)

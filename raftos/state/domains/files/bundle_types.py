@@ -118,7 +118,7 @@ class Fence(Command, frozen=True, tag="files.fence"):
     internal: ClassVar[bool] = True
 
     def validate(self) -> None:
-        """It has no fields."""
+        """Accept the command, which has no fields."""
 
 
 class Fenced(msgspec.Struct, frozen=True):

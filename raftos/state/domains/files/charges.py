@@ -36,6 +36,7 @@ SELECT path FROM file_quotas AS q WHERE charged <> (SELECT ifnull(sum(bytes), 0)
 
 
 def _quotas(db: sqlite3.Connection, path: str, context: Context) -> list[tuple[str, int, int]]:
+    """Return the folder, limit and charged bytes of each retention quota at or above `path`."""
     if context.level < OWN_PURGE_SINCE:
         return []
     paths = ["/", *accumulate(f"/{part}" for part in parts_of(path))]
@@ -43,6 +44,7 @@ def _quotas(db: sqlite3.Connection, path: str, context: Context) -> list[tuple[s
 
 
 def check_retained(db: sqlite3.Connection, path: str, size_bytes: int, context: Context) -> Rejected | None:
+    """Reject a non-empty write under a folder whose quota on retained bytes is exceeded."""
     for folder, quota, charged in _quotas(db, path, context) if size_bytes else ():
         if charged > quota:
             usage = f"{shown(folder)} retains {charged} bytes of deleted files and old versions"
@@ -53,18 +55,23 @@ def check_retained(db: sqlite3.Connection, path: str, size_bytes: int, context: 
 def charge(
     db: sqlite3.Connection, path: str, key: tuple[int, int], size_bytes: int, context: Context
 ) -> None:
-    """`key` is a file or folder, and its version."""
+    """Charge retained bytes to each quota above `path`. `key` is a file or folder, and its version."""
     for folder, _, _ in _quotas(db, path, context):
         _add(db, folder, key, size_bytes)
 
 
 def _add(db: sqlite3.Connection, folder: str, key: tuple[int, int], size_bytes: int) -> None:
+    """Record one charge against a folder's quota on retained bytes."""
     if size_bytes > 0:
-        db.execute("INSERT INTO file_charges VALUES (?, ?, ?, ?)", (*key, folder, size_bytes))
+        db.execute(
+            "INSERT INTO file_charges (subject, version, path, bytes) VALUES (?, ?, ?, ?)",
+            (*key, folder, size_bytes),
+        )
         db.execute(_ADD, (size_bytes, folder))
 
 
 def release(db: sqlite3.Connection, key: tuple[int, int], context: Context, max_bytes: int = 2**63) -> None:
+    """Refund up to `max_bytes` of each charge for `key`, a file or folder and its version."""
     for folder, size_bytes in (
         db.execute(_RELEASE, key).fetchall() if context.level >= OWN_PURGE_SINCE else ()
     ):
@@ -73,7 +80,10 @@ def release(db: sqlite3.Connection, key: tuple[int, int], context: Context, max_
 
 
 def charge_write(db: sqlite3.Connection, path: str, file: int, content: int, context: Context) -> None:
-    """Before `content` is added: charge the chunks that it replaces, and release the version it restores."""
+    """Charge the chunks that a new `content` replaces, and refund the version that it restores.
+
+    Call this before the content is added to the file.
+    """
     if _quotas(db, path, context):
         for version, old, size_bytes in db.execute(CURRENT, (file,)).fetchall():
             kept = dict(_chunks(db, content, context))
@@ -84,11 +94,13 @@ def charge_write(db: sqlite3.Connection, path: str, file: int, content: int, con
 
 
 def _chunks(db: sqlite3.Connection, content: int, context: Context) -> Iterator[tuple[bytes, int]]:
+    """Yield the hash and size of each chunk in the first 16 segments of a content."""
     for segment, size_bytes, hashes in db.execute(_SEGMENTS, (content << SEGMENT_BITS,)).fetchall():
         sizes = stored_sizes(db, segment, context.level) or fixed_sizes(size_bytes)
         yield from zip(hashes_in(hashes), sizes, strict=False)
 
 
 def check_charges(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each quota whose total differs from the sum of its charges."""
     for (path,) in db.execute(_WRONG) if enabled_level(db) >= OWN_PURGE_SINCE else ():
         yield f"the bytes charged to {path!r} differ from the charges of what is retained"

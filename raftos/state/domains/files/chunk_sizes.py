@@ -17,7 +17,7 @@ _SIZE = struct.Struct("<I")
 
 
 def stored_sizes(db: sqlite3.Connection, segment: int, level: int) -> list[int]:
-    """Empty for fixed-size chunks."""
+    """Return the size of each chunk of a segment; an empty list if they have the fixed size."""
     if level < VARIABLE_CHUNKS_SINCE:
         return []
     row = db.execute("SELECT sizes FROM file_chunk_sizes WHERE segment = ?", (segment,)).fetchone()
@@ -28,14 +28,17 @@ def store_sizes(db: sqlite3.Connection, segment: int, sizes: Sequence[int], cont
     """Replace a segment's sizes. Without sizes, delete its row."""
     before = stored_sizes(db, segment, context.level)
     if sizes:
-        db.execute("REPLACE INTO file_chunk_sizes VALUES (?, ?)", (segment, b"".join(map(_SIZE.pack, sizes))))
+        db.execute(
+            "REPLACE INTO file_chunk_sizes (segment, sizes) VALUES (?, ?)",
+            (segment, b"".join(map(_SIZE.pack, sizes))),
+        )
     elif before:
         db.execute("DELETE FROM file_chunk_sizes WHERE segment = ?", (segment,))
     context.counts[STATE_BYTES] += _SIZE.size * (len(sizes) - len(before))
 
 
 def sizes_bytes(db: sqlite3.Connection) -> int:
-    """The table's share of the state size."""
+    """Return how many bytes the stored chunk sizes add to the state size."""
     if enabled_level(db) < VARIABLE_CHUNKS_SINCE:
         return 0
     return int(db.execute("SELECT total(length(sizes)) FROM file_chunk_sizes").fetchone()[0])

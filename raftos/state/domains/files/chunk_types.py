@@ -110,9 +110,17 @@ class Claim(Command, frozen=True, tag="files.claim"):
     def of(
         cls, upload: bytes, number: int, group: int, hashes: list[bytes], sizes: list[int], sent: int
     ) -> Claim:
-        """A claim of chunks with these sizes."""
+        """Build a claim of chunks with these sizes. Fixed sizes are omitted."""
         given = msgspec.UNSET if sizes == fixed_sizes(sum(sizes)) else tuple(sizes)
-        return cls(upload, number, group, tuple(hashes), sum(sizes), sent, given)
+        return cls(
+            upload=upload,
+            number=number,
+            group=group,
+            hashes=tuple(hashes),
+            size_bytes=sum(sizes),
+            sent=sent,
+            sizes=given,
+        )
 
     def validate(self) -> None:
         check_upload(self.upload)

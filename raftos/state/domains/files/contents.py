@@ -67,17 +67,17 @@ The id is `content << SEGMENT_BITS | number`.
 _LEAVE = "INSERT INTO file_leaving (due_ms, kind, subject, part) VALUES (?, ?, ?, ?)"
 
 _UPLOAD = "SELECT content, segments FROM file_uploads WHERE upload = ?"
-_NEW_UPLOAD = "INSERT INTO file_uploads VALUES (?, ?, ?, ?)"
+_NEW_UPLOAD = "INSERT INTO file_uploads (content, upload, segments, expires_ms) VALUES (?, ?, ?, ?)"
 _RENEW = "UPDATE file_uploads SET segments = ?, expires_ms = ? WHERE content = ?"
 _NO_UPLOAD = "DELETE FROM file_uploads WHERE content = ?"
-_NEW_CONTENT = "INSERT INTO file_contents VALUES (?, 0, ?, ?, x'', ?)"
+_NEW_CONTENT = "INSERT INTO file_contents (id, refs, bytes, chunks, sha256, grp) VALUES (?, 0, ?, ?, x'', ?)"
 _GROW = "UPDATE file_contents SET bytes = bytes + ?, chunks = chunks + ? WHERE id = ?"
 _SEGMENT = "SELECT bytes, hashes FROM file_segments WHERE id = ?"
-_NEW_SEGMENT = "INSERT INTO file_segments VALUES (?, ?, ?)"
+_NEW_SEGMENT = "INSERT INTO file_segments (id, bytes, hashes) VALUES (?, ?, ?)"
 _REWRITE = "UPDATE file_segments SET bytes = ?, hashes = ? WHERE id = ?"
 _DROP_SEGMENT = "DELETE FROM file_segments WHERE id = ?"
 _CHUNK = "SELECT grp, refs, revision FROM file_chunks WHERE hash = ?"
-_NEW_CHUNK = "INSERT INTO file_chunks VALUES (?, ?, ?, ?, 0)"
+_NEW_CHUNK = "INSERT INTO file_chunks (hash, bytes, grp, refs, revision) VALUES (?, ?, ?, ?, 0)"
 _REFER = "UPDATE file_chunks SET refs = refs + ? WHERE hash = ?"
 # A stored chunk that moves to another placement group gets a new revision, because that group's replica nodes
 # find new chunks by revision.
@@ -98,10 +98,12 @@ _DROP_PART = "DELETE FROM file_parts WHERE whole = ? AND number = ?"
 
 
 def schedule_expiry(db: sqlite3.Connection, due_ms: int, kind: int, subject: int, part: int = 0) -> None:
+    """Queue an item for deletion at `due_ms`. The module's table explains `subject` and `part`."""
     db.execute(_LEAVE, (due_ms, kind, subject, part))
 
 
 def hashes_in(blob: bytes) -> list[bytes]:
+    """Split concatenated chunk hashes into a list."""
     return [blob[at : at + HASH_BYTES] for at in range(0, len(blob), HASH_BYTES)]
 
 
@@ -109,6 +111,10 @@ def hashes_in(blob: bytes) -> list[bytes]:
 
 
 def apply_claim(db: sqlite3.Connection, command: Claim, context: Context) -> Result:
+    """Take references on the chunks of an upload's segment, and return their placement groups.
+
+    The first claim starts the upload, and each claim extends its lifetime.
+    """
     blob = b"".join(command.hashes)
     expires_ms = context.time_ms + UPLOAD_MS
     row = db.execute(_UPLOAD, (command.upload,)).fetchone()
@@ -205,6 +211,7 @@ def claim_chunks(
 
 
 def _groups(db: sqlite3.Connection, hashes: Iterable[bytes]) -> list[int]:
+    """Return the placement group of each chunk."""
     return [db.execute(_CHUNK, (name,)).fetchone()[0] for name in hashes]
 
 
@@ -230,6 +237,7 @@ def seal(db: sqlite3.Connection, content: int, segments: int, sha256: str, conte
 
 
 def end_upload(db: sqlite3.Connection, content: int) -> None:
+    """Delete the record of an upload in progress, but not its content."""
     db.execute(_NO_UPLOAD, (content,))
 
 
@@ -243,14 +251,15 @@ def apply_abandon(db: sqlite3.Connection, command: Abandon, context: Context) ->
 
 
 def abort_upload(db: sqlite3.Connection, content: int, context: Context) -> None:
+    """End an upload, and queue its content for deletion."""
     # Schedule the uploaded data for deletion without a grace period: it was never part of a file, so no
     # client can be reading it.
     end_upload(db, content)
-    forget_join(db, content, context)
+    drop_join(db, content, context)
     schedule_expiry(db, context.time_ms, CONTENT, content)
 
 
-def forget_join(db: sqlite3.Connection, content: int, context: Context) -> None:
+def drop_join(db: sqlite3.Connection, content: int, context: Context) -> None:
     """Delete the `file_joins` row that tracks a multipart upload of `content`, if there is one."""
     for (size,) in db.execute(_JOIN, (content,)).fetchall():
         db.execute(_DROP_JOIN, (content,))
@@ -327,6 +336,7 @@ def release_segment(
 
 
 def _release(db: sqlite3.Connection, hashes: list[bytes], context: Context, kind: int) -> None:
+    """Drop one reference for each occurrence of a chunk, and announce the chunks that have none left."""
     released: list[bytes] = []
     for name, times in Counter(hashes).items():
         _, refs, _ = db.execute(_CHUNK, (name,)).fetchone()

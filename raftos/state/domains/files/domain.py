@@ -229,6 +229,7 @@ SELECT (SELECT ifnull(sum(?1 + length(CAST(name AS BLOB))), 0) FROM file_entries
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Return how many bytes the file tables add to the state size."""
     return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0]) + sizes_bytes(db) + rules_bytes(db)
 
 
@@ -262,6 +263,7 @@ ON a.parent = b.parent AND b.name = a.name || '/'
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each folder total or reference count that does not match the rows."""
     for name, files, size, real_files, real_size in db.execute(_TOTALS):
         if (files, size) != (real_files, real_size):
             yield f"folder {name!r} counts {files} files, {size} bytes, but has {real_files}, {real_size}"

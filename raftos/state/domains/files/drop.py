@@ -24,6 +24,7 @@ _TREE = "SELECT path, subject FROM file_trash WHERE id = ? AND kind = ?"
 
 
 def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Result:
+    """Delete one version permanently. If it is the newest, the file moves to the trash first."""
     found = find_version(db, command.file, command.version)
     if found is None or not found.content:
         return Rejected("not_found", f"{shown(command.path)} has no contents of version {command.version}")
@@ -48,6 +49,7 @@ def apply_drop(db: sqlite3.Connection, command: Drop, context: Context) -> Resul
 
 
 def _in_deleted_folder(db: sqlite3.Connection, command: Drop) -> Spot | None:
+    """Resolve the command's path inside the deleted folder that it names; None if it is not there."""
     row = db.execute(_TREE, (command.deletion, FOLDER)).fetchone()
     if row is None:
         return None

@@ -30,7 +30,7 @@ SELECT version, content FROM file_versions WHERE file = ? AND time_ms < ? ORDER 
 
 
 def record_gap(db: sqlite3.Connection, file: int, first: int, last: int, context: Context) -> None:
-    """Call this before dropping the versions from `first` to `last`."""
+    """Record that the versions `first` to `last` are no longer retained. Call it before dropping them."""
     if context.level >= RESTORE_AT_SINCE:
         db.execute(_WIDEN, (file, first, last))
 

@@ -19,11 +19,15 @@ _PREDECESSOR = "SELECT predecessor, version FROM file_predecessors WHERE file = 
 
 
 def link_predecessor(db: sqlite3.Connection, file: int, predecessor: int, version: int) -> None:
-    db.execute("INSERT INTO file_predecessors VALUES (?, ?, ?)", (file, predecessor, version))
+    """Let a new file share the versions of a deleted one, up to `version`."""
+    db.execute(
+        "INSERT INTO file_predecessors (file, predecessor, version) VALUES (?, ?, ?)",
+        (file, predecessor, version),
+    )
 
 
 def unlink_predecessor(db: sqlite3.Connection, file: int, context: Context) -> int:
-    """Returns the number of rows deleted."""
+    """Delete a file's link to its predecessor, and return the number of rows deleted."""
     if context.level < FILE_HISTORY_SINCE:
         return 0
     return db.execute("DELETE FROM file_predecessors WHERE file = ?", (file,)).rowcount

@@ -55,4 +55,12 @@ def versions_with(db: sqlite3.Connection, is_lost: Callable[[bytes], bool]) -> I
     for file, path, version, content, deleted, deletion in db.execute(_VERSIONS, (FOLDER,)):
         if content in contents:
             [newest] = db.execute(_NEWEST, (file,)).fetchone()
-            yield Affected(path, version, bool(deleted), version == newest, file, deletion, contents[content])
+            yield Affected(
+                path=path,
+                version=version,
+                is_deleted=bool(deleted),
+                is_newest=version == newest,
+                file=file,
+                deletion=deletion,
+                chunks=contents[content],
+            )

@@ -28,6 +28,7 @@ SELECT version FROM file_versions WHERE file = ? AND content = ? AND time_ms >= 
 
 
 def list_moves(db: sqlite3.Connection, query: ListMoves) -> PastMoves:
+    """Return a page of the moves since a time that affect a path."""
     at_ms = cluster_time_of(db, query.at_ms)
     rows = db.execute(
         _MOVES, (query.after, at_ms, query.path.removesuffix("/") + "/", query.limit)

@@ -69,6 +69,7 @@ def last_arrival(db: sqlite3.Connection, path: str, before: Moment) -> Arrival |
 
 
 def record_move(db: sqlite3.Connection, path: str, to: str, context: Context) -> None:
+    """Add a move to the history, if the feature level has one."""
     if context.level >= MOVE_HISTORY_SINCE:
         now = (context.time_ms, context.revision)
         _append(db, _ADD, (path, to, *now, *now), context)
@@ -103,6 +104,7 @@ def record_file_return(db: sqlite3.Connection, path: str, removal: int, context:
 
 
 def _append(db: sqlite3.Connection, statement: str, values: tuple[object, ...], context: Context) -> None:
+    """Insert a row into the history of moves, and start its expiry or enforce its size limit."""
     number = db.execute(statement, values).lastrowid
     assert number is not None
     if number == 1:  # The table was empty.
@@ -112,9 +114,10 @@ def _append(db: sqlite3.Connection, statement: str, values: tuple[object, ...], 
 
 
 def _trim(db: sqlite3.Connection, last: int) -> None:
+    """Delete the moves up to the id `last`, and advance the time from which the history is complete."""
     times_ms = db.execute("DELETE FROM file_moves WHERE id <= ? RETURNING time_ms", (last,)).fetchall()
     if times_ms:
-        db.execute("REPLACE INTO move_horizon VALUES (1, ? + 1)", max(times_ms))
+        db.execute("REPLACE INTO move_horizon (id, time_ms) VALUES (1, ? + 1)", max(times_ms))
 
 
 def expire_moves(db: sqlite3.Connection, now_ms: int) -> int | None:

@@ -53,10 +53,12 @@ def occupants(
     order = count()
 
     def advance(source: Iterator[Occupant]) -> None:
+        """Push the next occupant of `source`, if any, onto the heap."""
         if found := next(source, None):
             heapq.heappush(heap, (found.path, next(order), found, source))
 
     def add_deletions(path: str) -> None:
+        """Start to merge in the occupants of each deletion at `path`."""
         for deletion in _deletions_at(db, path, since_ms):
             advance(_inside(db, deletion, top, after))
 
@@ -77,6 +79,7 @@ def occupants(
 
 
 def _deleted_paths(db: sqlite3.Connection, top: str, after: str) -> Iterator[Occupant]:
+    """Yield a marker for each path in the trash that is under `top` and follows `after`."""
     path = max(after, f"{top}/")
     while row := db.execute(_NEXT_PATH, (path, f"{top}0")).fetchone():  # `0` follows `/`.
         [path] = row
@@ -84,6 +87,7 @@ def _deleted_paths(db: sqlite3.Connection, top: str, after: str) -> Iterator[Occ
 
 
 def _deletions_at(db: sqlite3.Connection, path: str, since_ms: int) -> Iterator[Deletion]:
+    """Yield the trash entries at exactly this path that date from `since_ms` or later."""
     for number, _, kind, subject, time_ms in db.execute(_AT, (since_ms, path)).fetchall():
         deletion = Deletion(time_ms, number, path, kind, subject)
         if time_ms is None:

@@ -62,6 +62,7 @@ JOIN file_contents ON id = p.content WHERE path = ?1 OR (path > ?1 || '/' AND pa
 
 
 def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
+    """Erase retained data under a path until the row budget is spent; return the size and a cursor."""
     step = _Step(db, command, context)
     rows = 0
     released = () if command.only_path else step.released()
@@ -73,7 +74,10 @@ def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Res
 
 
 class _Step:
-    """Each generator yields the rows that an item took. The state is consistent at every yield."""
+    """One command's part of a purge.
+
+    Each generator yields the rows that an item took. The state is consistent at every yield.
+    """
 
     def __init__(self, db: sqlite3.Connection, command: Purge, context: Context) -> None:
         self._db = db
@@ -84,6 +88,7 @@ class _Step:
         self.size_bytes = 0
 
     def trash(self) -> Iterator[int]:
+        """Erase the trash entries at or under the path, and yield the rows that each step took."""
         base = self._path.removesuffix("/")
         for query in _TRASH:
             while row := self._db.execute(f"{query} LIMIT 1", (base,)).fetchone():
@@ -95,6 +100,7 @@ class _Step:
                 yield 2 + VERSION_ROWS
 
     def inside_deleted_folders(self) -> Iterator[int]:
+        """Erase the path from each deleted folder above it, and yield the rows that each step took."""
         for spot in _inside_deleted_folders(self._db, self._path):
             if spot.file is not None:
                 yield from self._drop_old(spot.file)
@@ -114,6 +120,7 @@ class _Step:
             yield 2 + VERSION_ROWS + len(spot.chain)
 
     def old_versions(self) -> Iterator[int]:
+        """Erase the old versions of the files at or under the path, and yield the rows of each step."""
         spot = find(self._db, self._path)
         if spot.file is not None:
             yield from self._drop_old(spot.file)
@@ -124,7 +131,10 @@ class _Step:
             yield 1
 
     def released(self) -> Iterator[int]:
-        """Expired contents wait an hour for readers. They have lost their path, so this takes them all."""
+        """Make expired contents due immediately, and yield the rows that each step took.
+
+        They would wait an hour for readers. They have lost their path, so this takes them all.
+        """
         values = (self._context.time_ms, PURGED_CONTENT, CONTENT, READERS_MS, STEP_ROWS)
         while rows := self._db.execute(_HURRY, values).fetchall():
             self.size_bytes += sum(size_bytes for (size_bytes,) in rows)
@@ -145,13 +155,14 @@ class _Step:
             schedule_expiry(self._db, self._context.time_ms, TREE, subject, IS_PURGED)
 
     def _drop_versions(self, file: int, count: int) -> None:
+        """Erase a file's `count` oldest versions, and add their size to `size_bytes`."""
         before = self._context.counts[OLD_BYTES]
         drop_file(self._db, file, count, self._context, is_purged=True)
         self.size_bytes += before - self._context.counts[OLD_BYTES]
 
 
 def _inside_deleted_folders(db: sqlite3.Connection, path: str) -> Iterator[Spot]:
-    """The path in each deleted folder above it."""
+    """Yield the location of `path` in each deleted ancestor folder that contains it."""
     parts = parts_of(path)
     for cut in range(1, len(parts)):
         for (tree,) in db.execute(_TREES, ("/" + "/".join(parts[:cut]), FOLDER)).fetchall():
@@ -160,7 +171,10 @@ def _inside_deleted_folders(db: sqlite3.Connection, path: str) -> Iterator[Spot]
 
 
 def retained(db: sqlite3.Connection, query: Retained) -> RetainedSize:
-    """Reads every version under the path, except for `/`. Needs a transaction."""
+    """Measure the deleted files and old versions at or under a path.
+
+    Reads every version under the path, except for `/`. Needs a transaction.
+    """
     [(total_bytes,)] = db.execute("SELECT ifnull(sum(value), 0) FROM tallies WHERE name = ?", (OLD_BYTES,))
     row = enabled_level(db) >= OWN_PURGE_SINCE and db.execute(f"{QUOTAS} (?)", (query.path,)).fetchone()
     quota_bytes, charged_bytes = row[1:] if row else (None, None)

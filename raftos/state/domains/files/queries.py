@@ -68,7 +68,7 @@ MAX_EXPIRED = 100
 """The maximum number of expired items (file versions, trash entries, uploads) that the leader puts in one
 `files.expire` command.
 """
-MAX_EXPIRED_AT_ONCE = 2_000
+MAX_EXPIRED_PER_ROUND = 2_000
 
 _TIME = wall_of("time_ms")
 # Read a whole page of a folder listing in one SQL statement: one statement per entry would take three times
@@ -119,22 +119,23 @@ _EXPIRED_UPLOADS = (
 _DUE = "SELECT id FROM file_leaving WHERE due_ms <= ? ORDER BY due_ms, id LIMIT ?"
 
 
-Asked = TypeVar("Asked")
-Answer = TypeVar("Answer")
+QueryType = TypeVar("QueryType")
+Response = TypeVar("Response")
 
 
 def in_one_transaction(
-    ask: Callable[[sqlite3.Connection, Asked], Answer],
-) -> Callable[[sqlite3.Connection, Asked], Answer]:
+    run_query: Callable[[sqlite3.Connection, QueryType], Response],
+) -> Callable[[sqlite3.Connection, QueryType], Response]:
     """Wrap a query function in a read transaction, so that all its statements see one state."""
 
-    @wraps(ask)
-    def run(db: sqlite3.Connection, query: Asked) -> Answer:
+    @wraps(run_query)
+    def run(db: sqlite3.Connection, query: QueryType) -> Response:
+        """Call the query function inside a transaction, and open one if necessary."""
         if db.in_transaction:
-            return ask(db, query)
+            return run_query(db, query)
         db.execute("BEGIN")
         try:
-            return ask(db, query)
+            return run_query(db, query)
         finally:
             db.execute("ROLLBACK")
 
@@ -174,6 +175,7 @@ def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -
 
 @in_one_transaction
 def log(db: sqlite3.Connection, query: Log) -> Versions:
+    """Return a page of a file's versions, newest first, including those of its predecessors."""
     file = _file_at(db, query.path)
     rows = db.execute(_LOG, (file, query.before, query.limit)).fetchall()
     for predecessor, last in predecessors(db, file):
@@ -183,7 +185,14 @@ def log(db: sqlite3.Connection, query: Log) -> Versions:
         rows += db.execute(_LOG, (predecessor, before, query.limit - len(rows)))
     return Versions(
         [
-            Kept(version, size_bytes, sha256, author, modified_ms, bool(deleted))
+            Kept(
+                version=version,
+                size_bytes=size_bytes,
+                sha256=sha256,
+                author=author,
+                modified_ms=modified_ms,
+                deleted=bool(deleted),
+            )
             for version, size_bytes, sha256, author, modified_ms, deleted in rows
         ]
     )
@@ -203,6 +212,7 @@ def _file_at(db: sqlite3.Connection, path: str) -> int:
 
 @in_one_transaction
 def policy(db: sqlite3.Connection, query: Policy) -> Policies:
+    """Return the effective replication factor, retention and free quota of a path."""
     spot = find(db, query.path)
     if rejected := check_ancestors(spot):
         raise Conflict(rejected.message)
@@ -214,6 +224,7 @@ def policy(db: sqlite3.Connection, query: Policy) -> Policies:
 
 @in_one_transaction
 def open_file(db: sqlite3.Connection, query: Open) -> Opened:
+    """Return the metadata and segments of a file version. Raises NotFound, Conflict."""
     spot = find(db, query.path)
     if spot.folder is not None:
         raise Conflict(f"{shown(query.path)} is a folder; name a file in it")
@@ -230,19 +241,20 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
     version, size_bytes, sha256, modified_ms, group, content, headers = row
     segments = pieces_of(db, content)
     return Opened(
-        query.path,
-        version,
-        size_bytes,
-        sha256,
-        modified_ms,
-        group,
-        content,
-        segments,
-        decode_headers(headers),
+        path=query.path,
+        version=version,
+        size_bytes=size_bytes,
+        sha256=sha256,
+        modified_ms=modified_ms,
+        group=group,
+        content=content,
+        segments=segments,
+        headers=decode_headers(headers),
     )
 
 
 def pieces_of(db: sqlite3.Connection, content: int) -> list[Piece]:
+    """Return the segments of a content in order; for a multipart content, those of its parts."""
     first = content << SEGMENT_BITS
     found = db.execute(_SEGMENTS, (first, first + (1 << SEGMENT_BITS))).fetchall()
     return [
@@ -253,6 +265,7 @@ def pieces_of(db: sqlite3.Connection, content: int) -> list[Piece]:
 
 @in_one_transaction
 def segment(db: sqlite3.Connection, query: Segment) -> SegmentChunks:
+    """Return the hashes, placement groups and sizes of a segment's chunks. Raises NotFound."""
     number = query.content << SEGMENT_BITS | query.number
     row = db.execute(_SEGMENT, (number,)).fetchone()
     if row is None:
@@ -274,6 +287,7 @@ def only_chunk(db: sqlite3.Connection, piece: Piece) -> bytes | None:
 
 
 def begun_file(db: sqlite3.Connection, query: Begun) -> BegunFile:
+    """Return an incomplete multipart upload. Raises NotFound."""
     found = begun(db, query.upload)
     if found is None:
         raise NotFound("the multipart upload has expired, or was completed or aborted; start a new upload")
@@ -283,6 +297,7 @@ def begun_file(db: sqlite3.Connection, query: Begun) -> BegunFile:
 def uploads(
     db: sqlite3.Connection, query: Uploads, visible: Callable[[str], bool] = lambda _path: True
 ) -> BegunFiles:
+    """Return a page of the incomplete multipart uploads under a prefix whose paths are `visible`."""
     after = max((query.after, query.after_content), (query.prefix, 0))
     with closing(db.execute(_UPLOADS, after)) as rows:
         found = takewhile(lambda each: each.path.startswith(query.prefix), begun_in(rows))
@@ -296,18 +311,21 @@ def upload_path(db: sqlite3.Connection, content: int) -> str | None:
 
 
 def parts(db: sqlite3.Connection, query: Parts) -> FileParts:
+    """Return a page of the parts of a multipart content."""
     rows = db.execute(_PARTS, (query.content, query.after, query.limit))
     return FileParts(list(parts_in(rows)))
 
 
 @in_one_transaction
 def needed(db: sqlite3.Connection, query: Needed) -> NeededChunks:
+    """Return those of the given chunks that a file or an upload still references."""
     rows = [(name, db.execute(_CHUNK, (name,)).fetchone()) for name in hashes_in(query.hashes)]
     known = [(name, row) for name, row in rows if row]
     return NeededChunks([NeededChunk(name, group, revision > 0) for name, (group, revision) in known])
 
 
 def chunks(db: sqlite3.Connection, query: Chunks) -> StoredChunks:
+    """Return a page of a placement group's stored chunks."""
     # Without `after_hash`, use a value that sorts after every hash, so that the page starts at the next
     # revision.
     after = query.after_hash or b"\xff" * 33
@@ -326,10 +344,12 @@ def groups_in_use(db: sqlite3.Connection) -> set[int]:
 
 
 def any_chunk(db: sqlite3.Connection) -> bool:
+    """Return whether the state references any chunk."""
     return db.execute("SELECT 1 FROM file_chunks LIMIT 1").fetchone() is not None
 
 
 def has_second_segment(db: sqlite3.Connection, upload: bytes) -> bool:
+    """Return whether an upload in progress has claimed more than one segment."""
     row = db.execute(_UPLOAD, (upload,)).fetchone()
     return bool(row and db.execute(_SEGMENT, (row[0] << SEGMENT_BITS | 1,)).fetchone())
 
@@ -384,6 +404,7 @@ def moved_chunks(db: sqlite3.Connection, upload: bytes) -> dict[int, list[bytes]
 
 
 def groups(db: sqlite3.Connection, query: Groups) -> AllGroups:
+    """Return the placement groups that have changed since a revision, with their replica nodes."""
     return AllGroups(
         [
             GroupHolders(number, copies_of(number), decode_members(holders), decode_members(former), revision)
@@ -399,7 +420,9 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     factor of chunks that need more replicas.
     """
     rows = (
-        row for query in (_EXPIRED_UPLOADS, _DUE) for row in db.execute(query, (now_ms, MAX_EXPIRED_AT_ONCE))
+        row
+        for query in (_EXPIRED_UPLOADS, _DUE)
+        for row in db.execute(query, (now_ms, MAX_EXPIRED_PER_ROUND))
     )
     found = [number for (number,) in rows]
     expiries = [Expire(tuple(found[at : at + MAX_EXPIRED])) for at in range(0, len(found), MAX_EXPIRED)]

@@ -21,15 +21,15 @@ from raftos.state.domains.files.tree import ID_BITS, Folder, folder_of, rules_of
 from raftos.state.tally import enabled_level
 
 ENTRIES_PER_STEP = 200
-COMMANDS_AT_ONCE = 16
+COMMANDS_PER_ROUND = 16
 
 _NEXT_CONTENT = "SELECT content, copies, position FROM file_pending_contents ORDER BY content LIMIT 1"
 _NEXT_FOLDER = "SELECT folder, copies, after FROM file_pending_folders ORDER BY folder LIMIT 1"
 _QUEUE_CONTENT = """
-INSERT INTO file_pending_contents VALUES (?1, ?2, 0)
+INSERT INTO file_pending_contents (content, copies, position) VALUES (?1, ?2, 0)
 ON CONFLICT (content) DO UPDATE SET copies = ?2, position = 0 WHERE copies < ?2
 """
-_QUEUE_FOLDER = "REPLACE INTO file_pending_folders VALUES (?, ?, '')"
+_QUEUE_FOLDER = "REPLACE INTO file_pending_folders (folder, copies, after) VALUES (?, ?, '')"
 _ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? AND name > ? ORDER BY name LIMIT ?"
 # A position is the number of a part (0 without parts), shifted, plus the number of a segment in it.
 _SEGMENTS = """
@@ -83,6 +83,7 @@ def replicate_folder(
 
 
 def apply_replicate(db: sqlite3.Connection, _command: Replicate, context: Context) -> Result:
+    """Move queued contents to placement groups with more replicas, until the row budget is spent."""
     rows = 0
     groups = set[int]()
     while rows < MAX_ROWS - MAX_CHUNKS - 10:
@@ -99,10 +100,11 @@ def apply_replicate(db: sqlite3.Connection, _command: Replicate, context: Contex
 
 
 def replication_due(db: sqlite3.Connection) -> list[Command]:
+    """Return the `files.replicate` commands to propose; none if both queues are empty."""
     if enabled_level(db) < FILE_REPLICATION_SINCE:
         return []
     is_due = db.execute(_NEXT_CONTENT).fetchone() or db.execute(_NEXT_FOLDER).fetchone()
-    return [Replicate()] * COMMANDS_AT_ONCE if is_due else []
+    return [Replicate()] * COMMANDS_PER_ROUND if is_due else []
 
 
 def pending_chunks(db: sqlite3.Connection, members: int) -> int:
@@ -114,17 +116,18 @@ def pending_chunks(db: sqlite3.Connection, members: int) -> int:
 
 
 def _has_fewer(db: sqlite3.Connection, content: int, copies: int) -> bool:
+    """Return whether a referenced content has a replication factor below `copies`."""
     row = db.execute("SELECT grp FROM file_contents WHERE id = ? AND refs > 0", (content,)).fetchone()
     return row is not None and copies_of(row[0]) < copies
 
 
 def queue_content(db: sqlite3.Connection, content: int, copies: int) -> bool:
-    """Returns False if it has these copies, or is queued for them already."""
+    """Queue a content to get `copies` replicas; return False if it has them, or is queued already."""
     return _has_fewer(db, content, copies) and db.execute(_QUEUE_CONTENT, (content, copies)).rowcount > 0
 
 
 def _step_folder(db: sqlite3.Connection, folder: int, copies: int, after: str) -> int:
-    """Queue one page of entries; returns the rows touched."""
+    """Queue one page of a folder's entries for more replicas, and return the rows touched."""
     entries = db.execute(_ENTRIES, (folder, after, ENTRIES_PER_STEP)).fetchall()
     for name, number in entries:
         if not name.endswith("/"):
@@ -168,5 +171,6 @@ def _step_content(
 
 
 def _announce(groups: set[int], context: Context) -> None:
+    """Notify the replica nodes of these placement groups that they have new chunks to fetch."""
     if groups:
         context.emit(ChunksStored(sorted(groups)))

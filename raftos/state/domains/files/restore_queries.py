@@ -74,7 +74,10 @@ def list_deleted(db: sqlite3.Connection, query: ListDeleted) -> DeletedFiles:
 
 
 def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequence[str]) -> DeletedFiles:
-    """Read only what is at or under `tops`, so that not even the cursor reveals another path."""
+    """Return a page of the restorable deleted files at or under the paths `tops`.
+
+    It reads nothing else, so that not even the cursor reveals another path.
+    """
     found = heapq.merge(*(occupants(db, top, query.after) for top in tops), key=_path_of)
     paths, cursor = _page(found, query.limit)
     items = []
@@ -87,13 +90,22 @@ def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequenc
                 times = (deletion.time_ms, _expiry_ms(db, path, deletion, version))
                 deleted_ms, expires_ms = db.execute(_DATES, times).fetchone()
                 items.append(
-                    DeletedFile(path, size_bytes, version, deleted_ms, expires_ms, deletion.number, file)
+                    DeletedFile(
+                        path=path,
+                        size_bytes=size_bytes,
+                        version=version,
+                        deleted_ms=deleted_ms,
+                        expires_ms=expires_ms,
+                        deletion=deletion.number,
+                        subject=file,
+                    )
                 )
                 break
     return DeletedFiles(items, cursor)
 
 
 def _expiry_ms(db: sqlite3.Connection, path: str, deletion: Deletion, version: int) -> int:
+    """Return the cluster time at which a version of a deleted file expires."""
     if deletion.kind == FILE:
         return int(db.execute(_DUE, (VERSION, deletion.subject, version)).fetchone()[0])
     due_ms, age_ms = queued_expiry(db, deletion)
@@ -112,6 +124,7 @@ class _Source(NamedTuple):
 
 
 def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
+    """Return a page of the items that bring a path back to its state at a time."""
     place = query.place if isinstance(query, PlanMoved) and query.place else query.path
     top = find(db, place)
     if not top.exists and not any(occupants(db, place, "")):
@@ -141,7 +154,7 @@ def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
 
 
 def _retentions_ms(db: sqlite3.Connection, paths: dict[str, Candidates]) -> Iterator[int]:
-    """The periods of the folders that have their own."""
+    """Yield the retention period of each folder among `paths` that has its own."""
     for path, candidates in paths.items():
         for _, subject in candidates:
             if path.endswith("/") and (keep_ms := folder_of(db, subject).keep_ms) is not None:
@@ -149,6 +162,7 @@ def _retentions_ms(db: sqlite3.Connection, paths: dict[str, Candidates]) -> Iter
 
 
 def _is_too_long(item: RestoreItem) -> bool:
+    """Return whether the item's source or destination exceeds the limits of a path."""
     try:
         for path in {item.path, item.to}:
             check_path(path)
@@ -183,6 +197,7 @@ def _sources(
 
 
 def _plan_folder(source: _Source, target: Spot) -> RestoreItem | RestoreOutcome | None:
+    """Return the item that restores a folder, the reason to skip it, or None if it exists."""
     if target.folder is not None:
         return None
     if target.exists or target.obstacle:
@@ -193,6 +208,7 @@ def _plan_folder(source: _Source, target: Spot) -> RestoreItem | RestoreOutcome 
 def _plan_file(
     db: sqlite3.Connection, source: _Source, origin: str, target: Spot
 ) -> RestoreItem | RestoreOutcome | None:
+    """Return the item that restores a file, the reason to skip it, or None if it is unchanged."""
     if source.version == NOT_RETAINED:
         return "not_retained"
     if target.folder is not None or target.obstacle:
@@ -204,7 +220,14 @@ def _plan_file(
             return None
         if target.path != origin:
             return "blocked"
-    return RestoreItem(source.path, target.path, source.deletion, source.subject, source.version, newest)
+    return RestoreItem(
+        path=source.path,
+        to=target.path,
+        deletion=source.deletion,
+        subject=source.subject,
+        version=source.version,
+        expect_version=newest,
+    )
 
 
 def _are_equal(db: sqlite3.Connection, first: tuple[int, int], second: tuple[int, int]) -> bool:

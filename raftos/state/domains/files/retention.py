@@ -58,8 +58,13 @@ IS_PURGED = 1
 period for reads in progress.
 """
 
-_NEW_VERSION = "INSERT INTO file_versions VALUES (?, ?, ?, ?, ?, ?)"
-_NEW_VERSION_WITH_GAP = "INSERT INTO file_versions VALUES (?, ?, ?, ?, ?, ?, 0)"
+_NEW_VERSION = """
+INSERT INTO file_versions (file, version, content, time_ms, author, headers) VALUES (?, ?, ?, ?, ?, ?)
+"""
+_NEW_VERSION_WITH_GAP = """
+INSERT INTO file_versions (file, version, content, time_ms, author, headers, gap_ms)
+VALUES (?, ?, ?, ?, ?, ?, 0)
+"""
 _VERSIONS = """
 SELECT version, content, ifnull(bytes, 0), length(headers)
 FROM file_versions LEFT JOIN file_contents ON id = content
@@ -71,7 +76,7 @@ FROM file_versions LEFT JOIN file_contents ON id = content
 WHERE file = ? AND version = ?
 """
 _DROP_VERSION = "DELETE FROM file_versions WHERE file = ? AND version = ?"
-_ADD_TRASH = "INSERT INTO file_trash VALUES (?, ?, ?, ?)"
+_ADD_TRASH = "INSERT INTO file_trash (id, path, kind, subject) VALUES (?, ?, ?, ?)"
 _ADD_DATED_TRASH = "INSERT INTO file_trash (id, path, kind, subject, time_ms) VALUES (?, ?, ?, ?, ?)"
 _DELETE_TRASH = "DELETE FROM file_trash WHERE id = ? RETURNING subject"
 GET_TRASH = "SELECT kind, subject, path FROM file_trash WHERE id = ?"
@@ -130,6 +135,7 @@ def add_version(
     context: Context,
     headers: bytes = b"",
 ) -> None:
+    """Insert a version of a file. The content id 0 records a deletion."""
     statement = _NEW_VERSION_WITH_GAP if context.level >= RESTORE_AT_SINCE else _NEW_VERSION
     db.execute(statement, (file, version, content, context.time_ms, author, headers))
     context.counts[STATE_BYTES] += ROW_BYTES + len(headers)
@@ -157,6 +163,7 @@ def add_to_trash(
 
 
 def remove_from_trash(db: sqlite3.Connection, number: int, path: str, context: Context) -> None:
+    """Delete a trash entry, and refund what it was charged to retention quotas."""
     for (subject,) in db.execute(_DELETE_TRASH, (number,)).fetchall():
         release(db, (subject, 0), context)
     context.counts[STATE_BYTES] -= ROW_BYTES + len(path.encode())
@@ -166,6 +173,7 @@ def remove_from_trash(db: sqlite3.Connection, number: int, path: str, context: C
 
 
 def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> Result:
+    """Take the next deletion step for each item that is due, until the row budget is spent."""
     rows = 0
     for number in command.items:
         # A command may touch at most `MAX_ROWS` database rows. Stop if the next item could exceed that limit;
@@ -196,6 +204,7 @@ def _expire_upload(db: sqlite3.Connection, content: int, context: Context) -> in
 def _expire_content(
     db: sqlite3.Connection, number: int, content: int, part: int, context: Context, *, kind: int = CONTENT
 ) -> int:
+    """Delete some parts or the next segment of an unreferenced content; return the rows touched."""
     if dropped := drop_parts(db, content, _MAX_STEP_ITEMS, context, kind):
         return 4 * dropped
     chunks, following = release_segment(db, content, part, context, kind)
@@ -207,6 +216,7 @@ def _expire_content(
 
 
 def _expire_version(db: sqlite3.Connection, number: int, file: int, version: int, context: Context) -> int:
+    """Delete an expired version and its queue entry; return the rows touched."""
     db.execute(_DEQUEUE, (number,))
     found = find_version(db, file, version)
     if found is not None:
@@ -229,6 +239,7 @@ def drop_version(
     *,
     is_purged: bool = False,
 ) -> None:
+    """Delete a version, given as a `VersionRow`, and release its content and its charges."""
     version, content, size_bytes, headers = found
     db.execute(_DROP_VERSION, (file, version))
     release(db, (file, version), context)
@@ -257,7 +268,10 @@ def drop_file(
 
 
 def _expire_trash(db: sqlite3.Connection, number: int, removal: int, age_ms: int, context: Context) -> int:
-    """`age_ms` is the time from the deletion until this step was due; 0 for a deletion before level 9."""
+    """Take the next step in deleting an expired trash entry; return the rows touched.
+
+    `age_ms` is the time from the deletion until this step was due; 0 for a deletion before level 9.
+    """
     found = db.execute(GET_TRASH, (removal,)).fetchone()
     rows = 1
     is_done = True
@@ -363,6 +377,7 @@ def _drop_entries(db: sqlite3.Connection, expired: Expired, context: Context) ->
 
 
 def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, context: Context) -> int:
+    """Delete some entries of an unlinked folder, and at last the folder; return the rows touched."""
     entries = db.execute(_ENTRIES, (folder, _MAX_STEP_ITEMS + 1)).fetchall()
     left = _MAX_STEP_ITEMS
     for name, subject in entries:
@@ -383,6 +398,7 @@ def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, co
 
 
 def _expire_moves(db: sqlite3.Connection, number: int, _subject: int, _part: int, context: Context) -> int:
+    """Trim the history of moves, and schedule the next step; return the rows touched."""
     due_ms = expire_moves(db, context.time_ms)
     if due_ms is None:
         db.execute(_DEQUEUE, (number,))

@@ -162,6 +162,7 @@ def check_file(path: str, what: str = "path") -> None:
 
 
 def check_expected(version: int | None) -> None:
+    """Validate an optional `expect_version`. Raises InvalidInput."""
     if version is not None:
         check_number("expect_version", version, 0)
 

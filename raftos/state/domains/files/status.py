@@ -27,13 +27,32 @@ def status_of(db: sqlite3.Connection, path: str) -> Status:
     if not row:
         raise NotFound(missing(path).message)
     size_bytes, sha256, version, modified_ms, chunks, group = row
-    return Status(path, "file", size_bytes, sha256, version, modified_ms, chunks, copies_of(group), 1)
+    return Status(
+        path=path,
+        kind="file",
+        size_bytes=size_bytes,
+        sha256=sha256,
+        version=version,
+        modified_ms=modified_ms,
+        chunks=chunks,
+        copies=copies_of(group),
+        files=1,
+    )
 
 
 def folder_status(path: str, chain: list[Folder], made_ms: int) -> Status:
     """Return the status of the last folder in `chain`; `made_ms` is its wall-clock creation time."""
     folder = chain[-1]
     return Status(
-        path, "folder", folder.size_bytes, "", 0, made_ms, 0, rules_of(chain).copies, folder.files,
-        folder.keep_ms, folder.quota_bytes,
-    )  # fmt: skip
+        path=path,
+        kind="folder",
+        size_bytes=folder.size_bytes,
+        sha256="",
+        version=0,
+        modified_ms=made_ms,
+        chunks=0,
+        copies=rules_of(chain).copies,
+        files=folder.files,
+        keep_ms=folder.keep_ms,
+        quota_bytes=folder.quota_bytes,
+    )

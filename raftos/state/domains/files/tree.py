@@ -154,6 +154,7 @@ class Rules(NamedTuple):
 
 
 def rules_of(chain: list[Folder]) -> Rules:
+    """Return the effective policy of the last folder in `chain`, which starts at the root."""
     copies: int | None = None
     keep_ms: int | None = None
     room: int | None = None
@@ -221,6 +222,7 @@ class Ids:
         self._next = context.revision << ID_BITS
 
     def mint(self) -> int:
+        """Return the next unused id."""
         self._next += 1
         return self._next
 
@@ -238,25 +240,39 @@ def make_folders(
 def make_folder(
     db: sqlite3.Connection, parent: int, name: str, ids: Ids, context: Context, *, lasting: bool
 ) -> Folder:
+    """Create an empty folder in `parent`. A `lasting` one persists when empty."""
     number = ids.mint()
     db.execute(_NEW_FOLDER, (number, parent, name, lasting, context.time_ms))
     context.counts[STATE_BYTES] += ROW_BYTES
     link(db, parent, f"{name}/", number, context)
-    return Folder(number, 0, 0, int(lasting), None, None, None)
+    return Folder(
+        number=number,
+        files=0,
+        size_bytes=0,
+        lasting=int(lasting),
+        copies=None,
+        keep_ms=None,
+        quota_bytes=None,
+    )
 
 
 def link(
     db: sqlite3.Connection, parent: int, name: str, number: int, context: Context, inode: int | None = None
 ) -> None:
+    """Add an entry to a folder. `inode` is its inode number, if that is not the id `number`."""
     if inode is None:
         db.execute(_LINK, (parent, name, number))
     else:
-        db.execute("INSERT INTO file_entries VALUES (?, ?, ?, ?)", (parent, name, number, inode))
+        db.execute(
+            "INSERT INTO file_entries (parent, name, id, inode) VALUES (?, ?, ?, ?)",
+            (parent, name, number, inode),
+        )
     _touch(db, parent, context)
     context.counts[STATE_BYTES] += ROW_BYTES + len(name.encode())
 
 
 def unlink(db: sqlite3.Connection, parent: int, name: str, context: Context) -> None:
+    """Remove an entry from a folder, without deleting the file or folder that it names."""
     db.execute(_UNLINK, (parent, name))
     _touch(db, parent, context)
     context.counts[STATE_BYTES] -= ROW_BYTES + len(name.encode())
@@ -274,11 +290,13 @@ def change_time_us(context: Context) -> int:
 
 
 def _touch(db: sqlite3.Connection, folder: int, context: Context) -> None:
+    """Set a folder's change time to that of the current command."""
     if context.level >= INODES_SINCE:
         db.execute(_TOUCH, (change_time_us(context), folder))
 
 
 def add_totals(db: sqlite3.Connection, chain: list[Folder], files: int, size_bytes: int) -> None:
+    """Add to the file and byte counts of each folder in `chain`."""
     if files or size_bytes:
         db.executemany(_TOTALS, [(files, size_bytes, folder.number) for folder in chain])
 

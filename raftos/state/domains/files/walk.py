@@ -35,6 +35,7 @@ WHERE file_entries.parent = ? AND file_entries.name = ?
 
 @in_one_transaction
 def walk(db: sqlite3.Connection, query: Walk) -> FoundFiles:
+    """Return one page of a recursive folder listing."""
     return walk_visible(db, query, lambda _name: True)
 
 
@@ -69,7 +70,8 @@ def walk_visible(
 
 
 def _folder(name: str, made_ms: int) -> Found:
-    return Found(name, 0, 0, made_ms, "", {})
+    """Return a folder's item in a listing."""
+    return Found(name=name, size_bytes=0, version=0, modified_ms=made_ms, sha256="", headers={})
 
 
 class _Walker:
@@ -107,7 +109,14 @@ class _Walker:
                 continue
             if lasting is None:
                 size_bytes, version, modified_ms, sha256 = described
-                found = Found(at + name, size_bytes, version, modified_ms, sha256, decode_headers(headers))
+                found = Found(
+                    name=at + name,
+                    size_bytes=size_bytes,
+                    version=version,
+                    modified_ms=modified_ms,
+                    sha256=sha256,
+                    headers=decode_headers(headers),
+                )
                 if name != passed and not self.add(found):
                     return False
                 continue

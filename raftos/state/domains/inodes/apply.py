@@ -59,11 +59,13 @@ UPDATE file_folders SET mode = ifnull(?1, mode), mtime_ns = ifnull(?2, mtime_ns)
 
 
 def _require(result: Result | None) -> None:
+    """Raise the error of a rejected result."""
     if isinstance(result, Rejected):
         raise error_for(result.code, result.message)
 
 
 def _find(db: sqlite3.Connection, path: str, parent: int) -> tuple[tree.Spot, Inode | None]:
+    """Resolve a path and its inode. Raises Conflict if its folder is not the inode `parent` (0: any)."""
     spot = tree.find(db, path)
     if parent and parent != parent_of(spot):
         raise Conflict(f"the folder of {shown(path)} was moved or deleted")
@@ -71,11 +73,13 @@ def _find(db: sqlite3.Connection, path: str, parent: int) -> tuple[tree.Spot, In
 
 
 def _subject(db: sqlite3.Connection, command: InodeCommand) -> tuple[tree.Spot, Inode | None]:
+    """Check a command's fencing token, and resolve its path and inode."""
     require_token(db, command.token)
     return _find(db, command.path, command.parent)
 
 
 def _existing(db: sqlite3.Connection, command: InodeCommand, number: int = 0) -> tuple[tree.Spot, Inode]:
+    """Resolve a command's path, which must exist and be the inode `number` (0: any)."""
     spot, inode = _subject(db, command)
     if inode is None:
         raise NotFound(tree.missing(command.path).message)
@@ -85,11 +89,13 @@ def _existing(db: sqlite3.Connection, command: InodeCommand, number: int = 0) ->
 
 
 def _changed(inode: Inode | None, removed: Inode | None, context: Context) -> Ok:
+    """Return the result of a command that has changed a folder's entries."""
     time_ns = min(tree.change_time_us(context) * 1000, MAX_MTIME_NS)
     return Ok(InodeResult(inode, removed.number if removed else 0, time_ns, context.revision))
 
 
 def _headers(given: InodeAttributes) -> dict[str, str]:
+    """Return the given attributes as the headers of a file version."""
     owner = {
         name: str(value) for name, value in (("uid", given.uid), ("gid", given.gid)) if value is not None
     }
@@ -106,6 +112,7 @@ def _set_attributes(
 
 
 def apply_change(db: sqlite3.Connection, command: ChangeInode, context: Context) -> Result:
+    """Set the mode, time or owner of a file or folder."""
     spot, _ = _existing(db, command, command.number)
     _set_attributes(db, spot, command.attributes, context)
     context.emit(AttributesChanged(command.path))
@@ -115,20 +122,24 @@ def apply_change(db: sqlite3.Connection, command: ChangeInode, context: Context)
 def apply_mkdir(
     db: sqlite3.Connection, command: CreateFolder, context: Context, *, keep_parents: bool = True
 ) -> Result:
+    """Create a folder with its attributes. Raises Conflict if the path exists."""
     if _subject(db, command)[1]:
         raise Conflict(f"{shown(command.path)} exists already")
     _require(apply.apply_mkdir(db, Mkdir(command.path, keep_parents=keep_parents), context))
-    _set_attributes(db, spot := tree.find(db, command.path), command.attributes, context)
+    spot = tree.find(db, command.path)
+    _set_attributes(db, spot, command.attributes, context)
     return _changed(inode_at(db, spot), None, context)
 
 
 def apply_restore_folder(db: sqlite3.Connection, command: RestoreFolder, context: Context) -> Result:
+    """Create a folder with its attributes and its policy."""
     created = apply_mkdir(db, command, context, keep_parents=False)
     _require(apply.apply_set(db, command.policy(), context))
     return created
 
 
 def apply_save(db: sqlite3.Connection, command: SaveInode, context: Context) -> Result:
+    """Commit an upload as a file's next version, unless another client has changed the file."""
     spot, before = _subject(db, command)
     if command.base and not (
         before and before.content == command.base and command.number in {0, before.number}
@@ -148,7 +159,13 @@ def apply_save(db: sqlite3.Connection, command: SaveInode, context: Context) -> 
         group = groups_of(tree.rules_of(spot.chain).copies)[0]
         apply_claim(db, Claim(b"", 0, group, (), 0), context)
     commit = Commit(
-        command.upload, command.path, command.size_bytes, command.sha256, None, command.author, headers
+        upload=command.upload,
+        path=command.path,
+        size_bytes=command.size_bytes,
+        sha256=command.sha256,
+        expect_version=None,
+        author=command.author,
+        headers=headers,
     )
     _require(apply.apply_commit(db, commit, context))
     if before is None or spot.file is None:
@@ -163,6 +180,7 @@ def apply_save(db: sqlite3.Connection, command: SaveInode, context: Context) -> 
 
 
 def _give_number(db: sqlite3.Connection, path: str, number: int) -> Inode | None:
+    """Set the inode number of the file at `path`, unless `number` is 0, and return its inode."""
     spot = tree.find(db, path)
     if number:
         db.execute(_NUMBER, (number, spot.chain[-1].number, spot.name))
@@ -170,6 +188,7 @@ def _give_number(db: sqlite3.Connection, path: str, number: int) -> Inode | None
 
 
 def apply_unlink(db: sqlite3.Connection, command: UnlinkInode, context: Context) -> Result:
+    """Delete a file or an empty folder. Its parent folder stays."""
     _, inode = _existing(db, command)
     version = 0 if command.is_folder else None
     removal = Remove(command.path, False, version, command.author, not command.is_folder)
@@ -178,6 +197,7 @@ def apply_unlink(db: sqlite3.Connection, command: UnlinkInode, context: Context)
 
 
 def apply_rename(db: sqlite3.Connection, command: RenameInode, context: Context) -> Result:
+    """Move a file or folder. A file that replaces another becomes that file's next version."""
     source, inode = _existing(db, command)
     target, replaced = _find(db, command.to, command.to_parent)
     if replaced and not (

@@ -13,6 +13,7 @@ from raftos.state.domains.inodes import apply, locks, queries, types
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each duplicate inode number and each pair of conflicting locks."""
     for (number,) in db.execute("SELECT ifnull(inode, id) FROM file_entries GROUP BY 1 HAVING count(*) > 1"):
         yield f"several entries have the inode number {number}"
     yield from locks.check(db)

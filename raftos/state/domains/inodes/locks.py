@@ -51,11 +51,13 @@ _decode = msgspec.msgpack.Decoder(list[LockedRange]).decode
 
 
 def require_token(db: sqlite3.Connection, token: int) -> None:
+    """Raise Denied if a fencing token is given, and its holder was evicted."""
     if token and not db.execute("SELECT 1 FROM inode_holders WHERE token = ?", (token,)).fetchone():
         raise Denied(LOCKS_LOST)
 
 
 def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Context) -> Result:
+    """Replace a mount's locked ranges in a file and renew its lease, or report a conflicting range."""
     require_token(db, command.token)
     name = "mounts/" + sha256(command.holder.encode()).hexdigest()[:24]
     [token] = db.execute("SELECT token FROM inode_holders WHERE name = ?", (name,)).fetchone() or [0]
@@ -79,7 +81,8 @@ def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Contex
     blob = msgspec.msgpack.encode(command.ranges)
     if command.ranges and len(blob) > len(own[1] if own else b""):
         expired += _make_room(db, [row for row in rows if row[0] != token])
-    if isinstance(renewed := _renew(db, name, command.author, context), Rejected):
+    renewed = _renew(db, name, command.author, context)
+    if isinstance(renewed, Rejected):
         return renewed
     if not token:
         token = context.revision
@@ -87,7 +90,9 @@ def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Contex
         context.counts[STATE_BYTES] += ROW_BYTES
     for other in dict.fromkeys(expired):
         _evict(db, other, context)
-    db.execute("REPLACE INTO inode_holders VALUES (?, ?, ?)", (token, name, context.time_ms))
+    db.execute(
+        "REPLACE INTO inode_holders (token, name, seen_ms) VALUES (?, ?, ?)", (token, name, context.time_ms)
+    )
     _store(db, command, token, own[1] if own else b"", blob, context)
     return Ok(InodeLock(token, None, inode))
 
@@ -95,12 +100,14 @@ def apply_lock_inode(db: sqlite3.Connection, command: LockInode, context: Contex
 def _store(
     db: sqlite3.Connection, command: LockInode, token: int, before: bytes, blob: bytes, context: Context
 ) -> None:
+    """Replace a holder's encoded ranges in a file, `before`, with `blob`."""
     if before:
         db.execute("DELETE FROM inode_locks WHERE number = ? AND token = ?", (command.number, token))
         context.counts[STATE_BYTES] -= ROW_BYTES + len(before)
     if command.ranges:
         db.execute(
-            "INSERT INTO inode_locks VALUES (?, ?, ?, ?)", (command.number, token, command.sequence, blob)
+            "INSERT INTO inode_locks (number, token, sequence, ranges) VALUES (?, ?, ?, ?)",
+            (command.number, token, command.sequence, blob),
         )
         context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
 
@@ -112,7 +119,7 @@ def _is_deleted(db: sqlite3.Connection, number: int, context: Context) -> bool:
 
 
 def _make_room(db: sqlite3.Connection, others: list[Any]) -> list[int]:
-    """The holders to evict if a file has too many locks."""
+    """Return the expired holders to evict if a file has too many locks. Raises LimitReached if none."""
     if len(others) < MAX_HOLDERS and sum(len(blob) for *_, blob in others) < MAX_RANGES_BYTES:
         return []
     if expired := [token for token, name, _, _ in others if not _lease(db, name)]:
@@ -139,17 +146,20 @@ def _lease(db: sqlite3.Connection, name: str) -> int:
 
 
 def _renew(db: sqlite3.Connection, name: str, author: str, context: Context) -> Result:
+    """Renew a holder's cluster lock, or acquire it if it has expired."""
     if lease := _lease(db, name):
         return apply_renew(db, Renew(name, lease, LOCK_TTL_MS), context)
     return apply_lock(db, Lock(name, author.encode(), LOCK_TTL_MS), context)
 
 
 def _held(db: sqlite3.Connection, token: int) -> tuple[int, int]:
+    """Return how many files a holder has locked, and the size of those rows in bytes."""
     [(rows, size_bytes)] = db.execute(f"{_HELD} WHERE token = ?", (token,))
     return rows, size_bytes
 
 
 def _evict(db: sqlite3.Connection, token: int, context: Context) -> None:
+    """Delete a holder and all its locks, which invalidates its fencing token."""
     rows, size_bytes = _held(db, token)
     context.expect_rows(rows)
     db.execute("DELETE FROM inode_locks WHERE token = ?", (token,))
@@ -158,13 +168,16 @@ def _evict(db: sqlite3.Connection, token: int, context: Context) -> None:
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Return how many bytes the file locks add to the state size."""
     [(holders,)] = db.execute("SELECT count(*) FROM inode_holders")
     return int(holders * ROW_BYTES + db.execute(_HELD).fetchone()[1])
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each pair of mounts with conflicting locks."""
     pairs = """SELECT number, a.ranges, b.ranges FROM inode_locks AS a JOIN inode_locks AS b USING (number)
         WHERE a.token < b.token"""
     for number, first, second in db.execute(pairs):
-        if _conflict(ours := _decode(first), [each for each in ours if each.exclusive], _decode(second)):
+        ours = _decode(first)
+        if _conflict(ours, [each for each in ours if each.exclusive], _decode(second)):
             yield f"two mounts hold conflicting locks on inode {number}"

@@ -34,6 +34,7 @@ _CONTENT = "SELECT bytes, lower(hex(sha256)), grp FROM file_contents WHERE id = 
 
 
 def lookup(db: sqlite3.Connection, query: LookupInode, visible: Visible = bool) -> LocatedInode:
+    """Find an inode by its number if its path is visible, or else by the query's path."""
     path = path_to(db, subject_of(db, query.number)) if query.number else None
     spot = find(db, path if path and visible(path) else query.path)
     return LocatedInode(spot.path, inode_at(db, spot), parent_of(spot))
@@ -50,7 +51,7 @@ def list_inodes(db: sqlite3.Connection, query: ListInodes, visible: Visible = bo
 
 
 def open_content(db: sqlite3.Connection, query: OpenContent, visible: Visible = bool) -> Opened:
-    """The contents must belong to a version at a visible path."""
+    """Open a content by id. Raises NotFound unless it belongs to a version at a visible path."""
     row = db.execute(_CONTENT, (query.content,)).fetchone()
     paths = (
         path_to(db, file, or_deleted=True) for (file,) in db.execute(_USERS, (query.content,)).fetchall()
@@ -60,11 +61,20 @@ def open_content(db: sqlite3.Connection, query: OpenContent, visible: Visible = 
         raise NotFound(f"this version of {shown(query.path)} is no longer retained; open the file again")
     size_bytes, sha256, group = row
     return Opened(
-        query.path, 0, size_bytes, sha256, 0, group, query.content, pieces_of(db, query.content), {}
+        path=query.path,
+        version=0,
+        size_bytes=size_bytes,
+        sha256=sha256,
+        modified_ms=0,
+        group=group,
+        content=query.content,
+        segments=pieces_of(db, query.content),
+        headers={},
     )
 
 
 def layout(db: sqlite3.Connection, query: GetLayout, visible: Visible = bool) -> ChunkLayout:
+    """Return the hash and size of each chunk of a content; none if it has too many."""
     found = ChunkLayout([], [])
     for piece in open_content(db, query, visible).segments:
         segment = piece.content << SEGMENT_BITS | piece.number

@@ -34,24 +34,36 @@ UNION ALL SELECT id FROM file_entries WHERE id = ?1 AND inode IS NULL
 
 
 def _inode(row: tuple[Any, ...]) -> Inode:
+    """Convert a row of `_SELECT` to an inode."""
     _, number, wall_ms, changed_us, mtime_ns, mode, uid, gid, size_bytes, version, content, sha256, blob = row
     if version is None:
         mtime_ns = mtime_ns if changed_us is None else changed_us * 1000
-        return Inode(number, "folder", _time_ns(mtime_ns, wall_ms), mode, uid, gid)
+        return Inode(
+            number=number, kind="folder", mtime_ns=_time_ns(mtime_ns, wall_ms), mode=mode, uid=uid, gid=gid
+        )
     headers = decode_headers(blob)
     stored = Attributes.from_headers(headers)
     return Inode(
-        number, "link" if is_link(headers, size_bytes) else "file", _time_ns(stored.mtime_ns, wall_ms),
-        stored.mode, _owner(headers.get("uid", "")), _owner(headers.get("gid", "")),
-        size_bytes, version, content, sha256,
-    )  # fmt: skip
+        number=number,
+        kind="link" if is_link(headers, size_bytes) else "file",
+        mtime_ns=_time_ns(stored.mtime_ns, wall_ms),
+        mode=stored.mode,
+        uid=_owner(headers.get("uid", "")),
+        gid=_owner(headers.get("gid", "")),
+        size_bytes=size_bytes,
+        version=version,
+        content=content,
+        sha256=sha256,
+    )
 
 
 def _time_ns(stored_ns: int | None, wall_ms: int) -> int:
+    """Return the stored modification time, or else the wall-clock time, within the valid range."""
     return max(-MAX_MTIME_NS, min(wall_ms * 10**6 if stored_ns is None else stored_ns, MAX_MTIME_NS))
 
 
 def _owner(text: str) -> int | None:
+    """Parse a uid or gid from a header; None if it is invalid."""
     is_valid = text.isascii() and text.isdigit() and len(text) <= 10 and int(text) <= MAX_OWNER
     return int(text) if is_valid else None
 
@@ -65,6 +77,7 @@ def inode_at(db: sqlite3.Connection, spot: Spot) -> Inode | None:
 
 
 def parent_of(spot: Spot) -> int | None:
+    """Return the id of the folder that contains a path; None for the root or if it is missing."""
     return spot.chain[-1].number if spot.chain and not spot.missing else None
 
 

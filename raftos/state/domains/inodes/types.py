@@ -108,6 +108,7 @@ class RestoreFolder(CreateFolder, frozen=True, kw_only=True, tag="inodes.restore
     quota_bytes: Annotated[int | None, described("The quota for the whole subtree, in bytes.")] = None
 
     def policy(self) -> Set:
+        """Return the command that sets the folder's policy."""
         return Set(self.path, self.copies, self.keep_ms, self.quota_bytes)
 
     def validate(self) -> None:
@@ -185,7 +186,8 @@ class LockInode(InodeCommand, frozen=True, kw_only=True, tag="inodes.lock"):
         end = -2
         for each in self.ranges:
             check_number("start", each.start, end + 1, 2**63 - 1)
-            check_number("end", end := each.end, each.start, 2**63 - 1)
+            check_number("end", each.end, each.start, 2**63 - 1)
+            end = each.end
 
 
 class InodeResult(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -45,7 +45,8 @@ WHERE ?2 = '*' || substr(host, instr(host, '.')) AND service != ?3
 _EXTERNALS = "SELECT address, port FROM service_externals WHERE service = ?"
 _EXTERNAL = "SELECT options FROM service_externals WHERE service = ? AND address = ? AND port = ?"
 _REGISTER = """
-INSERT INTO service_externals VALUES (?1, ?2, ?3, 'starting', '', ?4)
+INSERT INTO service_externals (service, address, port, phase, detail, options)
+VALUES (?1, ?2, ?3, 'starting', '', ?4)
 ON CONFLICT (service, address, port) DO UPDATE SET options = ?4
 """
 _DEREGISTER = "DELETE FROM service_externals WHERE service = ? AND address = ? AND port = ?"
@@ -54,7 +55,7 @@ _DEREGISTER = "DELETE FROM service_externals WHERE service = ? AND address = ? A
 def editable(
     db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
 ) -> ServiceRecord | Rejected:
-    """The service, if the caller may change it."""
+    """Return the service's record if the caller may change it, or else a rejection."""
     record = records.load(db, name)
     caller = principals.caller_of(origin)
     if record is None:
@@ -79,6 +80,7 @@ def _editable_or_new(
     settings: ServiceSettings,
     context: Context,
 ) -> ServiceRecord | Rejected:
+    """Return the record that the caller may change, or a new, unsaved one if the name is unused."""
     if records.load(db, command.name) is None:
         if context.counts[SERVICES] >= context.most[SERVICES]:
             return Rejected("limit_reached", f"the quota `{SERVICES}` of {context.most[SERVICES]} is reached")
@@ -93,6 +95,7 @@ def _editable_or_new(
 
 
 def refuse_mode(record: ServiceRecord, settings: ServiceSettings) -> Rejected | None:
+    """Reject settings that would change the service's mode."""
     if (mode := record.settings.mode) != settings.mode:
         return Rejected("conflict", f"{record.name} has the mode {mode}; remove the service to change that")
     return None
@@ -101,7 +104,9 @@ def refuse_mode(record: ServiceRecord, settings: ServiceSettings) -> Rejected | 
 def refuse_routes(
     db: sqlite3.Connection, record: ServiceRecord, routes: tuple[Route, ...]
 ) -> Rejected | None:
-    """A host belongs to its first owner, because a longer path would take that owner's traffic.
+    """Reject a route that another service has, or whose host belongs to another owner.
+
+    A host belongs to its first owner, because a longer path would take that owner's traffic.
 
     So does a wildcard, with every host that it covers.
     """
@@ -122,7 +127,10 @@ def refuse_routes(
 
 
 def refuse_omissions(record: ServiceRecord, command: PutService, current: Template | None) -> Rejected | None:
-    """An older client, or a file without the line, must not drop a database's volume or a migration."""
+    """Reject an update that omits the service's `before` command or its volumes.
+
+    An older client, or a file without the line, must not drop a database's volume or a migration.
+    """
     if command.before is msgspec.UNSET and current is not None and current.before:
         return Rejected(
             "conflict",
@@ -138,6 +146,7 @@ def refuse_omissions(record: ServiceRecord, command: PutService, current: Templa
 
 
 def refuse_volumes(db: sqlite3.Connection, record: ServiceRecord, command: PutService) -> Rejected | None:
+    """Reject an update that names a volume which the service cannot use."""
     node = command.spec.where.get("node")
     return volumes.refuse_use(db, command.volumes or (), record.name, record.origin, node)
 
@@ -145,6 +154,7 @@ def refuse_volumes(db: sqlite3.Connection, record: ServiceRecord, command: PutSe
 def _commit(
     db: sqlite3.Connection, record: ServiceRecord, context: Context, attached: Iterable[str] = ()
 ) -> Ok:
+    """Save a service at a new revision, with its routes, and attach the volumes `attached`."""
     context.counts[SERVICES] += not record.revision
     record.revision = context.revision
     record.origin = principals.bind(db, record.origin, context)
@@ -152,7 +162,7 @@ def _commit(
         volumes.attach(db, name, record.name, record.owner, record.origin, context)
     db.execute("DELETE FROM service_routes WHERE service = ?", (record.name,))
     rows = [(route.host, route.path, record.name, record.origin.number) for route in record.settings.routes]
-    db.executemany("INSERT INTO service_routes VALUES (?, ?, ?, ?)", rows)
+    db.executemany("INSERT INTO service_routes (host, path, service, principal) VALUES (?, ?, ?, ?)", rows)
     return records.save(db, record, context)
 
 
@@ -176,12 +186,22 @@ def resolve(
         settings = replace(settings, replicas=min(max(record.settings.replicas, scale.min), scale.max))
     mounts = command.volumes or {}
     before = command.before or ""
-    template = Template(spec, command.check, command.fixed_ports, command.tls, mounts, before)
+    template = Template(
+        spec=spec,
+        check=command.check,
+        fixed_ports=command.fixed_ports,
+        tls=command.tls,
+        volumes=mounts,
+        before=before,
+    )
     return replace(template, check_host=_check_host(command, current)), settings
 
 
 def _check_host(command: PutService | RegisterInstance, current: Template | External | None) -> str:
-    """A client that does not know the option must not drop it."""
+    """Return the `Host` header for health checks: the given one, or else the current one.
+
+    A client that does not know the option must not drop it.
+    """
     if command.check_host is not msgspec.UNSET:
         return command.check_host
     return current.check_host if current and command.check and command.check.kind == "http" else ""
@@ -193,6 +213,7 @@ def needs_restart(record: ServiceRecord) -> bool:
 
 
 def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> Result:
+    """Create or update a service. A changed template becomes a new version, and is rolled out."""
     record = _editable_or_new(db, command, command.settings, context)
     if isinstance(record, Rejected):
         return record
@@ -230,6 +251,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
 
 
 def apply_restart(db: sqlite3.Connection, command: RestartService, context: Context) -> Result:
+    """Replace a service's instances, by rolling out its current template as a new version."""
     record = editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
@@ -245,6 +267,7 @@ def apply_restart(db: sqlite3.Connection, command: RestartService, context: Cont
 
 
 def apply_scale(db: sqlite3.Connection, command: ScaleService, context: Context) -> Result:
+    """Set the number of a service's instances, and start the service if it is stopped."""
     record = editable(db, command.name, command.origin, by_operators=True)
     if isinstance(record, Rejected):
         return record
@@ -267,6 +290,7 @@ def apply_scale(db: sqlite3.Connection, command: ScaleService, context: Context)
 
 
 def apply_rollback(db: sqlite3.Connection, command: RollBackService, context: Context) -> Result:
+    """Roll out an earlier version: the given one, or else the last healthy one."""
     record = editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
@@ -287,6 +311,7 @@ def apply_rollback(db: sqlite3.Connection, command: RollBackService, context: Co
 
 
 def apply_stop(db: sqlite3.Connection, command: StopService, context: Context) -> Result:
+    """Mark a service as stopped. The planner then drains its instances."""
     record = editable(db, command.name, command.origin, by_operators=True)
     if isinstance(record, Rejected):
         return record
@@ -297,6 +322,7 @@ def apply_stop(db: sqlite3.Connection, command: StopService, context: Context) -
 
 
 def apply_remove(db: sqlite3.Connection, command: RemoveService, context: Context) -> Result:
+    """Stop a service, and mark it for deletion once its last instance has ended."""
     record = editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
@@ -308,10 +334,12 @@ def apply_remove(db: sqlite3.Connection, command: RemoveService, context: Contex
 
 
 def apply_chown(db: sqlite3.Connection, command: ChownService, context: Context) -> Result:
+    """Give a service and its volumes to another principal, and replace its instances."""
     record = editable(db, command.name, msgspec.UNSET)
     if isinstance(record, Rejected):
         return record
-    if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
+    owner = principals.new_owner(db, command.principal)
+    if isinstance(owner, Rejected):
         return owner
     record.owner, record.origin = owner
     if (template := records.template_of(db, record.name, record.version)) is not None:
@@ -321,6 +349,7 @@ def apply_chown(db: sqlite3.Connection, command: ChownService, context: Context)
 
 
 def apply_register(db: sqlite3.Connection, command: RegisterInstance, context: Context) -> Result:
+    """Add or update an external instance, and create its service if necessary."""
     record = _editable_or_new(db, command, ServiceSettings(mode="external"), context)
     if isinstance(record, Rejected):
         return record
@@ -338,6 +367,7 @@ def apply_register(db: sqlite3.Connection, command: RegisterInstance, context: C
 
 
 def apply_deregister(db: sqlite3.Connection, command: DeregisterInstance, context: Context) -> Result:
+    """Remove an external instance from its service."""
     record = records.load(db, command.name)
     if record is None:
         return records.missing(command.name)

@@ -1,4 +1,4 @@
-"""The invariants of services, and `DOMAIN`. The tables are in `state/format12.py`."""
+"""The invariants of services, and `DOMAIN`. The tables are in `state/migrations/level4.py`."""
 
 from __future__ import annotations
 
@@ -21,12 +21,14 @@ _VERSIONS = "SELECT version FROM service_versions WHERE service = ?"
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Return how many bytes the versions of services add to the state size."""
     return int(
         db.execute("SELECT total(? + length(template)) FROM service_versions", (ROW_BYTES,)).fetchone()[0]
     )
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each violated invariant of the services' tables."""
     services = records.load_all(db)
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (SERVICES,))
     if tallied != len(services):

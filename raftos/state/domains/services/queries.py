@@ -85,19 +85,42 @@ def _location(details: bytes | None) -> tuple[str, str, str]:
 
 @lru_cache(maxsize=2_048)
 def _instance(row: tuple[Any, ...]) -> ServiceInstance:
+    """Convert a row of `_INSTANCES` to a service instance."""
     task, node, version, detail, encoded_ports, details, tls, state = row
     address, zone, region = _location(details)
     ports = _decode_ports(encoded_ports) if encoded_ports else {}
     ports = {name: port for name, port in ports.items() if 0 < port < 2**16}  # As an agent reported them.
     first = next(iter(ports.values()), None)
     return ServiceInstance(
-        str(task), address, first, ports, node, zone, region, version, state, detail, bool(tls)
+        id=str(task),
+        address=address,
+        port=first,
+        ports=ports,
+        node=node,
+        zone=zone,
+        region=region,
+        version=version,
+        state=state,
+        detail=detail,
+        tls=bool(tls),
     )
 
 
 def _external(address: str, port: int, phase: str, detail: str, blob: bytes) -> ServiceInstance:
+    """Convert a row of `_EXTERNALS` to a service instance."""
     options = records.decode_external(blob)
-    instance = ServiceInstance("", address, port, {}, None, options.zone, options.region, None, phase, detail)
+    instance = ServiceInstance(
+        id="",
+        address=address,
+        port=port,
+        ports={},
+        node=None,
+        zone=options.zone,
+        region=options.region,
+        version=None,
+        state=phase,
+        detail=detail,
+    )
     return replace(instance, id=instance.endpoint)
 
 
@@ -108,28 +131,31 @@ def instances_of(db: sqlite3.Connection, name: str) -> list[ServiceInstance]:
 
 
 def _discoverable(db: sqlite3.Connection, name: str) -> list[ServiceInstance]:
+    """Return a service's healthy instances that have an address."""
     return [each for each in instances_of(db, name) if each.state == "healthy" and each.address]
 
 
 def read_catalog(db: sqlite3.Connection, query: ReadCatalog) -> Catalog:
+    """Return the routes and the reachable instances of each service, for proxies."""
     items = []
     for record in records.load_all(db):
         if record.settings.routes or not query.routed:
             routes = record.settings.routes
             instances = [each for each in instances_of(db, record.name) if each.address and each.port]
             entry = CatalogEntry(
-                record.name,
-                tuple(each for each in routes if not each.is_wildcard),
-                record.settings.rate_limit,
-                [each for each in instances if each.state == "healthy"],
-                tuple(each for each in routes if each.is_wildcard),
-                [each for each in instances if each.state == "unhealthy" and each.node],
+                name=record.name,
+                routes=tuple(each for each in routes if not each.is_wildcard),
+                rate_limit=record.settings.rate_limit,
+                instances=[each for each in instances if each.state == "healthy"],
+                wildcard_routes=tuple(each for each in routes if each.is_wildcard),
+                unhealthy=[each for each in instances if each.state == "unhealthy" and each.node],
             )
             items.append(entry)
     return Catalog(items)
 
 
 def find_instances(db: sqlite3.Connection, query: FindInstances) -> ServiceInstances:
+    """Return a service's healthy instances, nearest first. Raises NotFound."""
     healthy = _discoverable(db, query.name)
     if not healthy and records.load(db, query.name) is None:
         raise NotFound(records.missing(query.name).message)
@@ -155,6 +181,7 @@ def distance(instance: ServiceInstance, node: str, zone: str, region: str) -> tu
 
 
 def instance_options(db: sqlite3.Connection, name: str) -> list[InstanceOptions]:
+    """Return the options with which each of a service's instances was launched."""
     return list(filter(None, (decode_kept(blob).service for (blob,) in db.execute(_SUBMISSIONS, (name,)))))
 
 
@@ -171,10 +198,12 @@ def _outdated_secrets(db: sqlite3.Connection, service: str, names: list[str]) ->
 
 
 def _wall(db: sqlite3.Connection, time_ms: int) -> int:
+    """Convert a cluster time to wall-clock time."""
     return int(db.execute(_WALL, (time_ms,)).fetchone()[0])
 
 
 def _summary(db: sqlite3.Connection, record: ServiceRecord, instances: list[ServiceInstance]) -> Service:
+    """Derive a service's status from its record and its instances."""
     is_external = record.settings.mode == "external"
     desired = len(instances) if is_external else record.desired
     healthy = [each for each in instances if each.state == "healthy"]
@@ -215,6 +244,7 @@ def list_services(db: sqlite3.Connection, _query: ListServices) -> Services:
 
 
 def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
+    """Return a service's status, instances and versions. Raises NotFound."""
     record = records.load(db, query.name)
     if record is None:
         raise NotFound(records.missing(query.name).message)
@@ -226,11 +256,19 @@ def show_service(db: sqlite3.Connection, query: ShowService) -> ServiceDetail:
         names = sorted(stored.spec.env)
         versions.append(
             ServiceVersion(
-                version, _wall(db, created_ms), spec, names, stored.check, stored.fixed_ports, stored.tls,
-                stored.volumes, stored.before, stored.image.manifest if stored.image else "",
-                stored.check_host,
+                version=version,
+                created_ms=_wall(db, created_ms),
+                spec=spec,
+                env=names,
+                check=stored.check,
+                fixed_ports=stored.fixed_ports,
+                tls=stored.tls,
+                volumes=stored.volumes,
+                before=stored.before,
+                image_digest=stored.image.manifest if stored.image else "",
+                check_host=stored.check_host,
             )
-        )  # fmt: skip
+        )
     return ServiceDetail(
         **asdict(_summary(db, record, instances)),
         instances=instances,

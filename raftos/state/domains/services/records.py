@@ -90,6 +90,7 @@ class ServiceRecord(msgspec.Struct, omit_defaults=True):
 
     @property
     def desired(self) -> int:
+        """The number of instances that should run."""
         if self.stopped:
             return 0
         return self.nodes if self.settings.mode == "every_node" else self.settings.replicas
@@ -126,7 +127,8 @@ def load_all(db: sqlite3.Connection) -> list[ServiceRecord]:
 
 
 def save(db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Ok:
-    db.execute("REPLACE INTO services VALUES (?, ?)", (record.name, encode(record)))
+    """Store a service's record, release the volumes that it no longer needs, and notify watchers."""
+    db.execute("REPLACE INTO services (name, record) VALUES (?, ?)", (record.name, encode(record)))
     _release_volumes(db, record, context)
     context.emit(ServiceChanged(record.name))
     return Ok(ServiceChange(record.name, record.revision, record.version))
@@ -166,6 +168,7 @@ def delete_if_drained(db: sqlite3.Connection, record: ServiceRecord, context: Co
 
 
 def template_of(db: sqlite3.Connection, name: str, version: int) -> Template | None:
+    """Return what a version of a service runs; None if that version is not stored."""
     row = db.execute(_TEMPLATE, (name, version)).fetchone()
     return decode_template(row[0]) if row else None
 
@@ -207,13 +210,15 @@ def add_version(db: sqlite3.Connection, record: ServiceRecord, template: Templat
         unneeded = [row for row in kept if row.version not in needed]
         _drop_versions(db, record.name, unneeded[:1], context)
     db.execute(
-        "INSERT INTO service_versions VALUES (?, ?, ?, ?)", (record.name, version, context.time_ms, blob)
+        "INSERT INTO service_versions (service, version, created_ms, template) VALUES (?, ?, ?, ?)",
+        (record.name, version, context.time_ms, blob),
     )
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
     begin_rollout(db, record, version, context)
 
 
 def begin_rollout(db: sqlite3.Connection, record: ServiceRecord, version: int, context: Context) -> None:
+    """Start to roll out a version. The current one keeps running until `before` has succeeded."""
     template = template_of(db, record.name, version)
     record.fallback = record.target if template and template.before and not template.is_prepared else None
     record.version = version
@@ -224,16 +229,17 @@ def begin_rollout(db: sqlite3.Connection, record: ServiceRecord, version: int, c
 def _drop_versions(
     db: sqlite3.Connection, name: str, rows: Sequence[tuple[int, int]], context: Context
 ) -> None:
+    """Delete versions of a service, each given with the size of its template."""
     for version, size_bytes in rows:
         db.execute("DELETE FROM service_versions WHERE service = ? AND version = ?", (name, version))
         context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
 
 
-def suspension(db: sqlite3.Connection, record: ServiceRecord, spec: Spec) -> str:
-    """Why the owner cannot start instances now; empty if it can."""
+def suspension(db: sqlite3.Connection, record: ServiceRecord, spec: Spec) -> str | None:
+    """Return why the owner cannot start instances now, or None if it can."""
     if reason := principals.launch_refusal(db, record.origin, spec.image):
         return reason
     grants = grants_of(db, record.origin.principal)
     if grants.allows("write", "tasks") and grants.allows("write", "service", record.name):
-        return ""
+        return None
     return f"its owner needs write grants for tasks and service:{record.name}"

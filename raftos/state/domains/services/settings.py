@@ -60,7 +60,7 @@ class Route(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def parse(cls, text: str) -> Route:
-        """Read `HOST` or `HOST/PATH`. Raises InvalidInput."""
+        """Parse `HOST` or `HOST/PATH`. Raises InvalidInput."""
         host, _, path = text.partition("/")
         route = cls(host.lower(), "/" + path.removesuffix("/"))
         route.validate()
@@ -162,6 +162,7 @@ def check_routes(routes: tuple[Route, ...]) -> None:
 
 
 def check_label(what: str, text: str) -> None:
+    """Raise InvalidInput unless `text` is a DNS label. `what` names it in the message."""
     if not DNS_LABEL.fullmatch(text):
         raise InvalidInput(
             f"{shown(text)} is not a valid {what}; use up to 63 lower-case letters, digits and inner hyphens"

@@ -50,6 +50,10 @@ Healthy = Annotated[bool, described("Whether its check passes.")]
 Reason = Annotated[str, described("The cause of the failure, if any.")]
 
 _STALE = Rejected("conflict", "the service changed after this step was planned")
+_NEW_INSTANCE = """
+INSERT INTO service_instances (task, service, version, node, created_ms, since_ms, phase, detail, tls)
+VALUES (?1, ?2, ?3, ?4, ?5, ?5, 'starting', '', ?6)
+"""
 _MARK = """
 UPDATE service_instances SET since_ms = iif(phase = ?1, since_ms, ?2), phase = ?1, detail = ?3 WHERE task = ?4
 """
@@ -80,7 +84,7 @@ class Step(ServiceCommand, frozen=True):
     revision: Annotated[int, described("The service's revision.")]
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
-        """Change the tables and the record, which the caller saves."""
+        """Apply the step to the tables and to the record, which the caller saves."""
 
 
 class Launch(Step, frozen=True, tag="services.launch"):
@@ -90,6 +94,7 @@ class Launch(Step, frozen=True, tag="services.launch"):
     launches: Annotated[int, described("The number of launches before this one, so that none repeats.")]
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Submit the instance's task and bind its volumes to the node, unless the plan is stale."""
         template = records.template_of(db, record.name, record.target)
         is_singleton = record.settings.mode == "singleton"
         if template is None or self.launches != record.launches:
@@ -128,16 +133,14 @@ class Launch(Step, frozen=True, tag="services.launch"):
                 secret_times={name: secrets.metadata(db, name).updated_ms for name in spec.secret_names},
             )
         submit = Submit(spec, priority=PRIORITY, owner=record.owner, origin=record.origin)
-        if isinstance(result := apply_submit(db, submit, context, service=options), Rejected):
+        result = apply_submit(db, submit, context, service=options)
+        if isinstance(result, Rejected):
             return result
         for volume in attached:
             volumes.save(db, replace(volume, node=self.node))
         record.launches += 1
         row = (context.revision << NUMBER_BITS, record.name, record.target, self.node, context.time_ms)
-        db.execute(
-            "INSERT INTO service_instances VALUES (?1, ?2, ?3, ?4, ?5, ?5, 'starting', '', ?6)",
-            (*row, template.tls is not None),
-        )
+        db.execute(_NEW_INSTANCE, (*row, template.tls is not None))
         return None
 
 
@@ -149,6 +152,7 @@ class MarkInstance(Step, frozen=True, tag="services.mark"):
     detail: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Set the instance's phase from the result of its health check."""
         row = _load_instance(db, self.task, record.name)
         if row is None or row.phase not in ACTIVE:
             return _STALE
@@ -161,7 +165,7 @@ class MarkInstance(Step, frozen=True, tag="services.mark"):
 def _settle_new_volumes(
     db: sqlite3.Connection, record: ServiceRecord, node: str, context: Context, *, were_used: bool
 ) -> None:
-    """New volumes stay on a node once a program has run on them. Otherwise any node may create them."""
+    """Fix a service's new volumes on `node` if a program has used them, or else free them for any node."""
     for volume in volumes.of_service(db, record.name) if context.level >= VOLUMES_SINCE else ():
         if (volume.state, volume.node) == ("new", node):
             volumes.save(db, replace(volume, state="ready") if were_used else replace(volume, node=""))
@@ -178,6 +182,7 @@ class PinImage(Step, frozen=True, tag="services.pin_image"):
     image: Annotated[ImageDigests, described("What its node reported.")]
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Store the image's digests in the version, unless it already has some."""
         template = records.template_of(db, record.name, self.version)
         if template is None or template.image is not None:
             return _STALE
@@ -191,6 +196,7 @@ class RunBefore(Step, frozen=True, tag="services.run_before"):
     since: ClassVar[int] = ROLLOUTS_SINCE
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Submit the `before` command, if the rollout waits for it and none is running."""
         template = records.template_of(db, record.name, record.version)
         has_failed = record.failure is not None and record.failure.version == record.version
         is_due = record.fallback is not None and record.rollout.state == "running" and not has_failed
@@ -201,13 +207,15 @@ class RunBefore(Step, frozen=True, tag="services.run_before"):
         options = InstanceOptions(
             record.name, record.version, HealthCheck("none"), image=template.image, pull=pull
         )
-        if isinstance(result := apply_submit(db, submit, context, service=options), Rejected):
+        result = apply_submit(db, submit, context, service=options)
+        if isinstance(result, Rejected):
             return result
         record.before = BeforeTask(context.revision << NUMBER_BITS, record.version)
         return None
 
 
 def before_spec(template: Template) -> Spec:
+    """Return the spec of the task that runs a template's `before` command."""
     spec = template.spec
     launcher = spec.argv[:2] if spec.argv[:1] == (LAUNCHER,) else ()
     return replace(
@@ -228,6 +236,7 @@ class EndBefore(Step, frozen=True, tag="services.end_before"):
     task: Annotated[int, described("The command's task.")]
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Continue the rollout after the `before` command has ended, or record its failure."""
         state, exit_code, reason, node = db.execute(_TASK, (self.task,)).fetchone() or _GONE
         if record.before is None or record.before.task != self.task or state < SUCCEEDED:
             return _STALE
@@ -242,7 +251,14 @@ class EndBefore(Step, frozen=True, tag="services.end_before"):
             records.begin_rollout(db, record, record.version, context)
         else:
             why = _outcome(exit_code, reason)
-            record.failure = InstanceFailure(name_of(self.task), node or "", version, why, context.time_ms, 1)
+            record.failure = InstanceFailure(
+                task=name_of(self.task),
+                node=node or "",
+                version=version,
+                reason=why,
+                at_ms=context.time_ms,
+                count=1,
+            )
         return None
 
 
@@ -254,6 +270,7 @@ class MarkExternal(Step, frozen=True, tag="services.mark_external"):
     detail: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+        """Set the external instance's phase from the result of its health check."""
         db.execute(
             "UPDATE service_externals SET phase = ?, detail = ? "
             "WHERE service = ? AND address = ? AND port = ?",
@@ -269,6 +286,7 @@ class Retire(Step, frozen=True, tag="services.retire"):
     failure: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Start to drain the instance or cancel its task, unless its phase has changed."""
         row = _load_instance(db, self.task, record.name)
         state, *_ = db.execute(_TASK, (self.task,)).fetchone() or _GONE
         if row is None or row.phase != self.phase or state >= SUCCEEDED:
@@ -288,6 +306,7 @@ class Reap(Step, frozen=True, tag="services.reap"):
     task: TaskNumber
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> Rejected | None:
+        """Delete the ended instance, and record its failure unless it was stopped or lost."""
         row = _load_instance(db, self.task, record.name)
         state, exit_code, reason, node = db.execute(_TASK, (self.task,)).fetchone() or _GONE
         if row is None or state < SUCCEEDED:
@@ -309,15 +328,18 @@ class Reap(Step, frozen=True, tag="services.reap"):
 
 
 def _outcome(exit_code: int | None, reason: str | None) -> str:
+    """Describe how a task has ended, by its exit code and reason."""
     return ": ".join(filter(None, ("" if exit_code is None else f"exit code {exit_code}", reason)))
 
 
 def _note_ended(record: ServiceRecord, task: int, node: str | None, context: Context) -> None:
+    """Add a task that has run to the service's list of its latest ended tasks."""
     if node is not None and context.level >= ROLLOUTS_SINCE:
         record.ended = (*record.ended, task)[-KEPT_ENDED:]
 
 
 def _note_failure(record: ServiceRecord, task: int, row: _InstanceRow, reason: str, context: Context) -> None:
+    """Record the failure of an instance of the target version, and count consecutive failures."""
     _, node, version, created_ms = row
     if version != record.target or (record.failure and record.failure.version == record.version != version):
         return  # The second case keeps the failure of a `before` command.
@@ -325,7 +347,9 @@ def _note_failure(record: ServiceRecord, task: int, row: _InstanceRow, reason: s
     count = 1
     if last is not None and last.version == version and context.time_ms - created_ms < STABLE_MS:
         count = last.count + (created_ms >= last.at_ms)  # Instances that started together count once.
-    record.failure = InstanceFailure(name_of(task), node, version, reason, context.time_ms, count)
+    record.failure = InstanceFailure(
+        task=name_of(task), node=node, version=version, reason=reason, at_ms=context.time_ms, count=count
+    )
 
 
 class EndRollout(Step, frozen=True, tag="services.end_rollout"):
@@ -334,6 +358,7 @@ class EndRollout(Step, frozen=True, tag="services.end_rollout"):
     failure: Reason = ""
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+        """Make the version stable, or after a failure return to the stable one."""
         version = record.version
         state = "failed" if self.failure else "complete"
         if record.stable != version:
@@ -355,6 +380,7 @@ class SetStatus(Step, frozen=True, tag="services.set_status"):
     desired: Annotated[int, described("The qualifying nodes, or the autoscaled count.")]
 
     def run(self, db: sqlite3.Connection, record: ServiceRecord, context: Context) -> None:
+        """Store what the service waits for, and its desired number of instances."""
         record.waits_for = self.waits_for
         if record.settings.mode == "every_node":
             record.nodes = self.desired
@@ -377,6 +403,7 @@ STEPS = (
 
 
 def apply_step(db: sqlite3.Connection, step: Step, context: Context) -> Result:
+    """Apply a step of the service planner, unless the service or the leader has changed."""
     record = records.load(db, step.name)
     if record is None or record.revision != step.revision:
         return _STALE

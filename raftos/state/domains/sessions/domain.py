@@ -48,6 +48,7 @@ _REMEDIES = {
 
 
 def apply_open(db: sqlite3.Connection, command: OpenSession, context: Context) -> Result:
+    """Submit a session's task, unless no node could run it or a limit is reached."""
     context.count_rows(context.counts[AGENTS])  # The checks may read every node.
     origin = principals.caller_of(command.origin)
     where = {**command.where, TMUX: "yes"}
@@ -80,12 +81,15 @@ def _may_share_uid(db: sqlite3.Connection, where: dict[str, str]) -> bool:
     )
 
 
-def _obstacle(db: sqlite3.Connection, spec: Spec) -> str:
-    """The first requirement that leaves no node. Busy and offline nodes count: a session waits for them."""
+def _obstacle(db: sqlite3.Connection, spec: Spec) -> str | None:
+    """Describe the first requirement that no node meets; return None if a node meets all.
+
+    Busy and offline nodes count: a session waits for them.
+    """
     for node in with_labels(db, spec.where):
         is_large = all(node.capacity.get(name, 0) >= amount for name, amount in spec.needs.items())
         if is_large and node.supported_level >= SESSIONS_SINCE:
-            return ""
+            return None
     nodes = [node for node in all_agents(db) if node.supported_level >= SESSIONS_SINCE]
     if not nodes:
         return f"none with feature level {SESSIONS_SINCE} runs tasks; an upgraded node reaches it once idle"
@@ -94,13 +98,14 @@ def _obstacle(db: sqlite3.Connection, spec: Spec) -> str:
         if not nodes:
             return f"it needs the label {label}={value}{_REMEDIES.get(label, '')}"
     for name, amount in spec.needs.items():
-        if (most := max(node.capacity.get(name, 0) for node in nodes)) < amount:
-            return f"it needs {amount_of(name, amount)}, and the largest match has {amount_of(name, most)}"
+        if (largest := max(node.capacity.get(name, 0) for node in nodes)) < amount:
+            return f"it needs {amount_of(name, amount)}, and the largest match has {amount_of(name, largest)}"
         nodes = [node for node in nodes if node.capacity.get(name, 0) >= amount]
-    return ""
+    return None
 
 
 def apply_extend(db: sqlite3.Connection, command: ExtendSession, context: Context) -> Result:
+    """Add to the duration of the caller's open session, within its limits."""
     if (record := queries.load(db, command.id)) is None:
         return Rejected("not_found", queries.missing(command.id))
     if not principals.is_owner(db, principals.caller_of(command.origin), record.origin):
@@ -119,6 +124,7 @@ def apply_extend(db: sqlite3.Connection, command: ExtendSession, context: Contex
 
 
 def apply_expire(db: sqlite3.Connection, command: ExpireSession, context: Context) -> Result:
+    """Close a session whose time or budget is used up, or whose node is lost."""
     record = queries.load(db, command.id)
     if record is None or not (reason := queries.reason_to_close(db, record, context.time_ms)):
         return Rejected("conflict", f"session {command.id} is not due to close")
@@ -135,6 +141,7 @@ def apply_expire(db: sqlite3.Connection, command: ExpireSession, context: Contex
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each open session that has no options or no owner."""
     for session in queries.session_ids(db, ListSessions()):
         kept = submission_of(db, session)
         if kept.session is None or kept.origin is None:

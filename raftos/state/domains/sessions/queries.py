@@ -69,6 +69,7 @@ class SessionRecord(NamedTuple):
 
 
 def load(db: sqlite3.Connection, session: str) -> SessionRecord | None:
+    """Return the record of the session with this id, or None."""
     if (row := db.execute(_LOAD, (int(session),)).fetchone()) is None:
         return None
     blob, state, *columns = row
@@ -79,6 +80,7 @@ def load(db: sqlite3.Connection, session: str) -> SessionRecord | None:
 
 
 def missing(session: str) -> str:
+    """Return the error message for an unknown session."""
     return f"there is no session {session}; `raftos session ls` lists them"
 
 
@@ -89,22 +91,25 @@ def _deadline(db: sqlite3.Connection, record: SessionRecord) -> tuple[int, str]:
     return expiry if closing_ms is None else min(expiry, (closing_ms, OVER_BUDGET))
 
 
-def reason_to_close(db: sqlite3.Connection, record: SessionRecord, now_ms: int) -> str:
+def reason_to_close(db: sqlite3.Connection, record: SessionRecord, now_ms: int) -> str | None:
+    """Return why a session must close at `now_ms`, or None if it may continue."""
     if record.state not in {"running", "closing"}:
-        return ""
+        return None
     if not db.execute(_REACHABLE, (record.node, now_ms - LOST_AFTER_MS)).fetchone():
         return NODE_LOST
     deadline_ms, reason = _deadline(db, record)
-    return reason if record.state == "running" and deadline_ms <= now_ms else ""
+    return reason if record.state == "running" and deadline_ms <= now_ms else None
 
 
 def show(db: sqlite3.Connection, query: ShowSession) -> SessionDetail:
+    """Describe a session, at any feature level. Raises NotFound."""
     if enabled_level(db) < SESSIONS_SINCE:
         raise NotFound(missing(query.id))
     return detail(db, query.id)
 
 
 def detail(db: sqlite3.Connection, session: str) -> SessionDetail:
+    """Describe a session, with its deadline and the reason for its state. Raises NotFound."""
     if (record := load(db, session)) is None:
         raise NotFound(missing(session))
     task = tasks.show(db, Show(session))
@@ -131,7 +136,7 @@ def detail(db: sqlite3.Connection, session: str) -> SessionDetail:
 
 
 def session_ids(db: sqlite3.Connection, query: ListSessions, principal: int | None = None) -> list[str]:
-    """One more than the query's limit, if there are more."""
+    """Return the ids of a page of sessions, newest first, and one extra id if more follow."""
     if enabled_level(db) < SESSIONS_SINCE:
         return []
     values = query.closed, int(query.cursor or MAX_COLUMN), query.limit + 1
@@ -145,6 +150,7 @@ def list_sessions(db: sqlite3.Connection, query: ListSessions, principal: int | 
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    """Return a command for each session that must close at `now_ms`."""
     return [
         ExpireSession(each)
         for (each,) in (db.execute(_MAY_CLOSE, (now_ms,)) if enabled_level(db) >= SESSIONS_SINCE else ())

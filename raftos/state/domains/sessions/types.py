@@ -63,11 +63,17 @@ class OpenSession(Command, frozen=True, tag="sessions.open"):
 
     @property
     def spec(self) -> Spec:
-        """Members check the secrets of every command that has a `spec`."""
+        """The spec of the session's task.
+
+        Members check the secrets of every command that has a `spec`.
+        """
         return self.task_spec()
 
     def task_spec(self) -> Spec:
-        """The lease never ends, so that a shell survives a loss of quorum."""
+        """Return the spec of the session's task.
+
+        The lease never ends, so that a shell survives a loss of quorum.
+        """
         return Spec(
             ("raftos-session", self.app),
             self.env,
@@ -81,7 +87,8 @@ class OpenSession(Command, frozen=True, tag="sessions.open"):
         )
 
     def validate(self) -> None:
-        check_spec(spec := self.task_spec())
+        spec = self.task_spec()
+        check_spec(spec)
         if spec.needs["cpu"] < MIN_CPU or spec.needs["memory"] < MIN_MEMORY_BYTES:
             raise InvalidInput("a session needs at least 0.01 cores and 16 MiB of memory")
         _check_duration(self.duration_ms)

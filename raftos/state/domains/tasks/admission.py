@@ -43,6 +43,7 @@ class Admission:
         self._limits = limits_of(db, origin.principal, level) if origin else {}
 
     def capped(self, priority: int) -> int:
+        """Return the priority, lowered to the owner's limit."""
         return min(priority, self._limits["priority"].amount) if "priority" in self._limits else priority
 
     def check_work(self, spec: Spec, priority: int = DEFAULT_PRIORITY, together: int = 1) -> Rejected | None:
@@ -73,6 +74,7 @@ class Admission:
         return self._reject(limit, f"{limit.amount} queued tasks", problem)
 
     def check_session(self, duration_ms: int) -> Rejected | None:
+        """Check a session's duration against the owner's limit."""
         if (limit := self._limits.get("session_ms")) is None or duration_ms <= limit.amount:
             return None
         problem = f"this one would last {duration_ms / 60_000:g}; request less time"

@@ -88,7 +88,7 @@ _NEW_TASK = """
 INSERT INTO tasks (id, state, attempt, token, since_ms, not_before_ms, failures, losses, item)
 VALUES (?, 0, 0, 0, ?, 0, 0, 0, ?)
 """
-_WAIT = "INSERT INTO task_after VALUES (?, ?)"
+_WAIT = "INSERT INTO task_after (waits_for, submission) VALUES (?, ?)"
 _GROWING = "SELECT count, open, growing, ending, waits, kept FROM submissions WHERE id = ?"
 _GROW = """
 UPDATE submissions SET count = count + ?1, open = open + ?1, growing = ?2,
@@ -104,6 +104,7 @@ def apply_submit(
     service: InstanceOptions | None = None,
     session: SessionOptions | None = None,
 ) -> Result:
+    """Store a submission and its pending tasks, or return the one that has its idempotency key."""
     origin = None if command.origin is msgspec.UNSET else command.origin
     key = command.key and stored_key(db, command.key, origin)
     if key is not None and (known := db.execute(_BY_KEY, (key,)).fetchone()):
@@ -134,19 +135,21 @@ def apply_submit(
         origin = principals.bind(db, origin, context)
         spec = with_isolation(db, spec, origin)
     kept = StoredSubmission(
-        spec,
-        admission.capped(command.priority),
-        command.parallel,
-        command.together,
-        command.after,
-        command.owner,
-        is_array,
-        origin,
-        service,
-        session,
-        command.name or "",
-        _pauses(spec, context),
-        origin is not None and context.level >= DRIVER_UID_SINCE and inherits_uid(db, command, origin),
+        spec=spec,
+        priority=admission.capped(command.priority),
+        parallel=command.parallel,
+        together=command.together,
+        after=command.after,
+        owner=command.owner,
+        array=is_array,
+        origin=origin,
+        service=service,
+        session=session,
+        name=command.name or "",
+        pauses=_pauses(spec, context),
+        inherits_uid=origin is not None
+        and context.level >= DRIVER_UID_SINCE
+        and inherits_uid(db, command, origin),
         keeps_logs=spec.keep_logs or bool(context.counts.get(KEEPS_LOGS)),
         preemptible=not (service or session) and _is_preemptible(spec, context),
     )
@@ -168,12 +171,14 @@ def apply_submit(
 
 
 def with_isolation(db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> Spec:
+    """Return the spec, restricted to isolated nodes if its submitter's tasks need them."""
     if origin is None or not principals.needs_isolation(db, origin):
         return spec
     return msgspec.structs.replace(spec, where={**spec.where, ISOLATED: "yes"})
 
 
 def _pauses(spec: Spec, context: Context) -> bool:
+    """Return whether a task pauses when its lease ends, by its spec or the cluster's default."""
     if spec.on_disconnect is not None:
         return spec.on_disconnect == "pause"
     # The leases of sessions, and of services other than singletons, do not end.
@@ -185,6 +190,7 @@ def _is_preemptible(spec: Spec, context: Context) -> bool:
 
 
 def apply_extend(db: sqlite3.Connection, command: Extend, context: Context) -> Result:
+    """Add tasks to an open array, and close it unless `more` is set."""
     number = int(command.id)
     row = db.execute(_GROWING, (number,)).fetchone()
     if row is None:
@@ -240,6 +246,7 @@ def _check_task_quota(count: int, context: Context) -> Rejected | None:
 def _add_tasks(
     db: sqlite3.Connection, submission: int, first: int, count: int, items: Sequence[str], context: Context
 ) -> None:
+    """Insert `count` pending tasks into a submission, numbered from `first`."""
     at = submission << NUMBER_BITS | first
     now = context.time_ms
     blobs = [item.encode() for item in items]
@@ -266,6 +273,7 @@ WHERE id = ?3 AND attempt = ?4 AND node = ?5 AND state IN ({ASSIGNED}, {RUNNING}
 
 
 def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> Result:
+    """Assign pending tasks to nodes as new attempts, and return those that were assigned."""
     if rejected := deposed(command.term, context):
         return rejected
     noted = context.noted
@@ -287,6 +295,7 @@ def apply_assign(db: sqlite3.Connection, command: Assign, context: Context) -> R
 
 
 def apply_recall(db: sqlite3.Connection, command: Recall, context: Context) -> Result:
+    """Make assigned tasks that have not started pending again."""
     if rejected := deposed(command.term, context):
         return rejected
     db.executemany(_RECALL, [(context.time_ms, *item) for item in command.items])
@@ -297,6 +306,7 @@ def apply_recall(db: sqlite3.Connection, command: Recall, context: Context) -> R
 
 
 def apply_start(db: sqlite3.Connection, command: Start, context: Context) -> Result:
+    """Mark assigned tasks as running, and cancel those that their owner may no longer run."""
     if rejected := deposed(command.term, context):
         return rejected
     rows = [
@@ -328,6 +338,7 @@ _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 
 
 def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> Result:
+    """Record the reported outcomes of attempts, and end or requeue their tasks."""
     endings = {item.task: item for item in command.items}
     meter(db, endings.values(), context)
     successes = [item for item in endings.values() if item.exit_code == 0]
@@ -353,6 +364,7 @@ def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> R
 
 
 def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Result:
+    """End the attempts on an unreachable node as lost, and requeue or fail their tasks."""
     if rejected := deposed(command.term, context):
         return rejected
     ended = Ended(db, context)
@@ -372,6 +384,7 @@ _EXPLAIN = "UPDATE submissions SET explained = ? WHERE id = ? AND open > 0"
 
 
 def apply_explain(db: sqlite3.Connection, command: Explain, context: Context) -> Result:
+    """Store why each of these submissions is pending."""
     if rejected := deposed(command.term, context):
         return rejected
     db.executemany(_EXPLAIN, [(reason or None, submission) for submission, reason in command.items])

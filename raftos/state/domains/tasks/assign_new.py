@@ -56,6 +56,7 @@ def new_task(kept: StoredSubmission) -> NewTask | None:
 
 
 def apply_assign_new(db: sqlite3.Connection, command: AssignNew, context: Context) -> Result:
+    """Assign and start the tasks that this log entry has submitted, unless the plan is outdated."""
     if context.most.get(SCHEDULING) == 0 or context.counts[CHANGES] != command.access_changes:
         return _OUTDATED
     names = [event.id for _, event in context.events if isinstance(event, TasksSubmitted)]

@@ -32,5 +32,6 @@ def get_defaults(db: sqlite3.Connection, _query: GetDefaults) -> TaskDefaults:
 
 
 def _defaults(tally: Callable[[str], int | None]) -> TaskDefaults:
+    """Build the cluster's defaults from a function that reads a tally by name."""
     on_disconnect = "pause" if tally(PAUSES) else "stop"
     return TaskDefaults(on_disconnect, bool(tally(KEEPS_LOGS)), bool(tally(PREEMPTIBLE)))

@@ -165,10 +165,12 @@ SELECT (SELECT ifnull(sum(?1 + length(kept)), 0) FROM submissions)
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Return how many bytes the task tables add to the state size."""
     return int(db.execute(_KEPT_BYTES, (ROW_BYTES,)).fetchone()[0])
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each stored count of tasks that does not match the rows."""
     total = 0
     for (
         number,

@@ -35,10 +35,12 @@ def inherits_uid(db: sqlite3.Connection, command: Submit, origin: Origin) -> boo
 
 
 def _run_of(spec: Spec) -> str | None:
+    """Return the id of the flow run that a spec drives; None if it is not a flow's driver."""
     found = _DRIVER.fullmatch("\0".join(spec.argv))
     return found[1] if found and not spec.env else None
 
 
 def _load(db: sqlite3.Connection, task: str) -> StoredSubmission | None:
+    """Return the submission of the task with this name, or None."""
     row = db.execute("SELECT kept FROM submissions WHERE id = ?", (task.partition(".")[0],)).fetchone()
     return decode_kept(row[0]) if row else None

@@ -24,8 +24,8 @@ from raftos.state.domains.tasks.types import Done, Trim
 from raftos.state.limits import check_count
 from raftos.state.tally import STATE_BYTES, enabled_level
 
-TRIMMED_AT_ONCE = 4_000
-TRIMMED_TOGETHER = 400
+TRIMMED_PER_ROUND = 4_000
+TRIMMED_PER_COMMAND = 400
 
 Finished = tuple[int, int]
 """A submission's id and end time."""
@@ -59,6 +59,7 @@ class Archive(Command, frozen=True, tag="tasks.archive"):
 
 
 def apply_archive(db: sqlite3.Connection, command: Archive, _context: Context) -> Result:
+    """Mark finished submissions as archived, and free their idempotency keys."""
     for number, ended_ms in command.submissions:
         for (key,) in db.execute(_KEY, (number, ended_ms)).fetchall():
             db.execute(_MARK, (released_key(key, number), number))
@@ -66,6 +67,7 @@ def apply_archive(db: sqlite3.Connection, command: Archive, _context: Context) -
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    """Return the commands that delete or archive the submissions that are too old or too many."""
     if enabled_level(db) < ARCHIVE_SINCE:
         return _trims(_ended_by(db, now_ms - KEEP_MS) or _surplus(db, now_ms))
     commands = _trims(_ended_by(db, now_ms - ARCHIVE_MS) or _archived_surplus(db))
@@ -73,17 +75,20 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 
 
 def _ended_by(db: sqlite3.Connection, time_ms: int) -> list[Finished]:
-    return db.execute(_OLD, (time_ms, TRIMMED_AT_ONCE)).fetchall()
+    """Return the oldest submissions that had ended by a cluster time."""
+    return db.execute(_OLD, (time_ms, TRIMMED_PER_ROUND)).fetchall()
 
 
 def _trims(old: list[Finished]) -> list[Command]:
-    return [Trim(tuple(old[at : at + TRIMMED_TOGETHER])) for at in range(0, len(old), TRIMMED_TOGETHER)]
+    """Split submissions into `tasks.trim` commands."""
+    return [Trim(tuple(old[at : at + TRIMMED_PER_COMMAND])) for at in range(0, len(old), TRIMMED_PER_COMMAND)]
 
 
 def _after_a_day(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    """Return the commands that delete or archive the submissions that ended over a day ago."""
     deleted: list[Finished] = []
     archived: list[Finished] = []
-    for number, ended_ms, failed, blob in db.execute(_UNARCHIVED, (now_ms - KEEP_MS, TRIMMED_AT_ONCE)):
+    for number, ended_ms, failed, blob in db.execute(_UNARCHIVED, (now_ms - KEEP_MS, TRIMMED_PER_ROUND)):
         if not _is_retained(decode_kept(blob), failed):
             deleted.append((number, ended_ms))
         elif not deleted:
@@ -92,24 +97,29 @@ def _after_a_day(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 
 
 def _is_retained(kept: StoredSubmission, failed: int) -> bool:
+    """Return whether a submission is archived after a day, instead of deleted."""
     can_be_retried = not (kept.service or kept.session)
     return kept.keeps_logs or (can_be_retried and (failed > 0 or kept.spec.argv[:1] == ("raftos-job",)))
 
 
 def _archived_surplus(db: sqlite3.Connection) -> list[Finished]:
-    """The archive must not use up a quota that suffices for a day's tasks."""
+    """Return the oldest archived submissions that must be deleted early.
+
+    The archive must not use up a quota that suffices for a day's tasks.
+    """
     count, max_count = db.execute(_TALLY, (KEPT,)).fetchone()
     size_bytes, max_bytes = db.execute(_TALLY, (STATE_BYTES,)).fetchone()
     excess = MAX_BULK if size_bytes > max_bytes // 2 else count - min(KEEP_TASKS, max_count // 10)
-    return list(_first(db.execute(_ARCHIVED, (TRIMMED_AT_ONCE,)), excess)) if excess > 0 else []
+    return list(_first(db.execute(_ARCHIVED, (TRIMMED_PER_ROUND,)), excess)) if excess > 0 else []
 
 
 def _surplus(db: sqlite3.Connection, now_ms: int) -> list[Finished]:
+    """Return the oldest finished submissions without a key, while more than `KEEP_TASKS` are stored."""
     count, _ = db.execute(_TALLY, (KEPT,)).fetchone()
     if count <= KEEP_TASKS:
         return []
     least_ms = LEAST_MS if count < MAX_KEPT // 2 else LEAST_MS // 10
-    return list(_first(db.execute(_OLDEST, (now_ms - least_ms, TRIMMED_AT_ONCE)), count - KEEP_TASKS))
+    return list(_first(db.execute(_OLDEST, (now_ms - least_ms, TRIMMED_PER_ROUND)), count - KEEP_TASKS))
 
 
 def _first(rows: Iterable[tuple[int, int, int]], tasks: int) -> Iterator[Finished]:

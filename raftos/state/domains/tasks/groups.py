@@ -45,7 +45,7 @@ UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = 
 WHERE id BETWEEN ? AND ?
 """
 _RESET = f"UPDATE tasks SET failures = {RETRY_REQUESTED}, losses = 0 WHERE id BETWEEN ? AND ?"
-_FORGET = "DELETE FROM task_group_restarts WHERE first = ?"
+_END_RESTART = "DELETE FROM task_group_restarts WHERE first = ?"
 
 
 class RestartGroup(Command, frozen=True, tag="tasks.restart_group"):
@@ -69,6 +69,7 @@ class _Rank(NamedTuple):
 
 
 def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: Context) -> Result:
+    """Stop a restarting group's running tasks, or once none runs, make all of them pending."""
     first = command.first
     now_ms = context.time_ms
     row = db.execute("SELECT last FROM task_group_restarts WHERE first = ?", (first,)).fetchone()
@@ -79,7 +80,7 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
     ranks = [_Rank(*rank) for rank in db.execute(_RANKS, (first, last))]
     states = [rank.state for rank in ranks]
     if not ranks or max(states) > SUCCEEDED:
-        db.execute(_FORGET, (first,))
+        db.execute(_END_RESTART, (first,))
         end_some(db, first, last, CANCELLED, "cancelled", context)
     elif RUNNING in states or STOPPING in states:
         meter(db, range(first, last + 1), context)
@@ -98,7 +99,7 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
         elif any((rank.reason or "").startswith(PREEMPTED) for rank in ranks):
             why = "preempted"
         not_before_ms = now_ms + retry_delay_ms(db, first, failures) if why == "failed" else 0
-        db.execute(_FORGET, (first,))
+        db.execute(_END_RESTART, (first,))
         db.execute(_RELEASE, (now_ms, not_before_ms, failures + (why != "preempted"), first, last))
         db.execute(
             "UPDATE submissions SET open = open + ? WHERE id = ?", (states.count(SUCCEEDED), submission)
@@ -112,9 +113,10 @@ def apply_restart_group(db: sqlite3.Connection, command: RestartGroup, context: 
 def restart(db: sqlite3.Connection, first: int, last: int, context: Context) -> None:
     """Begin a restart with all retries and no backoff. The caller has parked the unsuccessful ranks."""
     db.execute(_RESET, (first, last))
-    db.execute("INSERT OR IGNORE INTO task_group_restarts VALUES (?, ?)", (first, last))
+    db.execute("INSERT OR IGNORE INTO task_group_restarts (first, last) VALUES (?, ?)", (first, last))
     apply_restart_group(db, RestartGroup(first), context)
 
 
 def due(db: sqlite3.Connection) -> list[Command]:
+    """Return a command for each restarting group that has no stopping task."""
     return [RestartGroup(first) for (first,) in db.execute(_DUE, (RESTARTED_PER_ROUND,))]

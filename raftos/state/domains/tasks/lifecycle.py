@@ -92,7 +92,7 @@ SPREAD = 1_024
 """The number of distinct jitter values for a failed task's retry backoff. Jitter adds up to 25 % to the
 backoff, so that tasks that failed together do not retry together.
 """
-RELEASED_AT_ONCE = 100
+RELEASED_PER_COMMAND = 100
 PARKED_MS = 2**52
 """A timestamp in the far future. As a task's earliest start time, it keeps the task pending until its whole
 gang (tasks scheduled together) is restarted.
@@ -135,14 +135,14 @@ def demand_of(kept: StoredSubmission) -> Demand:
     """Return the scheduling requirements (resources, labels, priority) of the stored submission `kept`."""
     spec = kept.spec
     return Demand(
-        kept.priority,
-        {"cpu": CORE, **spec.needs},
-        spec.where if spec.image is None else {**spec.where, CONTAINERS: "yes"},
-        kept.parallel,
-        kept.together,
-        spec.lost_after_ms,
-        bool(spec.ports),
-        max(
+        priority=kept.priority,
+        needs={"cpu": CORE, **spec.needs},
+        where=spec.where if spec.image is None else {**spec.where, CONTAINERS: "yes"},
+        parallel=kept.parallel,
+        together=kept.together,
+        lost_after_ms=spec.lost_after_ms,
+        ports=bool(spec.ports),
+        level=max(
             agent_level(spec),
             max(SERVICES_SINCE, required_level(kept.service)) if kept.service else 0,
             SESSIONS_SINCE if kept.session else 0,
@@ -188,6 +188,7 @@ def take_noted(noted: list[int]) -> list[int]:
 
 
 def by_submission(tasks: Iterable[int]) -> Iterable[tuple[int, list[int]]]:
+    """Group task ids by their submission."""
     found: defaultdict[int, list[int]] = defaultdict(list)
     for task in tasks:
         found[task >> NUMBER_BITS].append(task)
@@ -224,7 +225,10 @@ WHERE id = ?
 _RESTARTING = "SELECT first, last FROM task_group_restarts WHERE ? BETWEEN first AND last"
 _GIVEN_UP = f"SELECT 1 FROM tasks WHERE id BETWEEN ? AND ? AND state IN ({STOPPING}, {FAILED}, {CANCELLED})"
 _KEPT = "SELECT kept FROM submissions WHERE id = ?"
-_STORE_ATTEMPT = "INSERT INTO task_attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+_STORE_ATTEMPT = """
+INSERT INTO task_attempts (task, attempt, node, lost, ended_ms, exit_code, reason, usage)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+"""
 
 _ENDS: dict[int, Literal["succeeded", "failed", "cancelled"]] = {
     SUCCEEDED: "succeeded",
@@ -298,6 +302,7 @@ class Ended:
         return True
 
     def _lose(self, item: Ending, *, may_rerun: bool) -> None:
+        """Record a lost attempt, and requeue its task if it `may_rerun`, or else fail it."""
         self._store_attempt(item, lost=True)
         if may_rerun:
             self._requeue(item, 0, "lost" if item.started else "not_started", failed=0, lost=1)
@@ -318,7 +323,7 @@ class Ended:
             return True
         if not (may_retry and item.started) or self._db.execute(_GIVEN_UP, group).fetchone():
             return False
-        self._db.execute("INSERT INTO task_group_restarts VALUES (?, ?)", group)
+        self._db.execute("INSERT INTO task_group_restarts (first, last) VALUES (?, ?)", group)
         return True
 
     def _group(self, task: int) -> tuple[int, int] | None:
@@ -337,6 +342,7 @@ class Ended:
             self._others += sum(end_some(self._db, first, last, CANCELLED, why, self._context))
 
     def _store_attempt(self, item: Ending, *, lost: bool) -> None:
+        """Add an ended attempt to its task's history."""
         now = self._context.time_ms
         reason = item.reason or None
         row = (item.task, item.attempt, item.node, lost, now, item.exit_code, reason, encode(item.usage))
@@ -344,11 +350,13 @@ class Ended:
         self._context.counts[STATE_BYTES] += ROW_BYTES + len(item.reason.encode())
 
     def _close(self, item: Ending, state: int, *, lost: bool) -> None:
+        """Give a task its final state, with the outcome of its last attempt."""
         row = (state, self._context.time_ms, item.exit_code, item.reason or None, encode(item.usage), lost)
         self._db.execute(_CLOSE, (*row, item.task))
         self.note(item.task, state)
 
     def _requeue(self, item: Ending, not_before_ms: int, why: Why, *, failed: int, lost: int) -> None:
+        """Make a task pending again, and add `failed` and `lost` to its counts."""
         self._db.execute(_REQUEUE, (self._context.time_ms, not_before_ms, failed, lost, item.task))
         self._returned[item.task >> NUMBER_BITS, not_before_ms, why].append(item.task)
 
@@ -362,8 +370,8 @@ class Ended:
         rows = []
         for (submission, state), tasks in self._ended.items():
             count = len(tasks)
-            failed = count * (state == FAILED)
-            cancelled = count * (state == CANCELLED)
+            failed = count if state == FAILED else 0
+            cancelled = count if state == CANCELLED else 0
             rows.append((count, failed, cancelled, context.time_ms, submission))
         self._db.executemany(_COUNT_ENDED, rows)
         for ((submission, state), tasks), left in zip(
@@ -390,11 +398,11 @@ class Ended:
             self._db.execute(_ENDING, (CANCELLING, self._context.time_ms, submission))
 
 
-def _failure_limit_reason(db: sqlite3.Connection, submission: int) -> str:
-    """Return the `reason` for cancelling an array that has reached its `max_failures`; else empty."""
+def _failure_limit_reason(db: sqlite3.Connection, submission: int) -> str | None:
+    """Return the `reason` for cancelling an array that has reached its `max_failures`, or None."""
     failed, blob = db.execute("SELECT failed, kept FROM submissions WHERE id = ?", (submission,)).fetchone()
     limit = decode_kept(blob).spec.max_failures
-    return f"its array reached --max-failures {limit}" if limit and failed >= limit else ""
+    return f"its array reached --max-failures {limit}" if limit and failed >= limit else None
 
 
 def retry_delay_ms(db: sqlite3.Connection, task: int, failures: int) -> int:
@@ -441,6 +449,7 @@ _EXPLAINED = "SELECT explained FROM submissions WHERE id = ?"
 
 
 def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> Result:
+    """Cancel a submission or one task. With `force`, its running tasks are killed."""
     first, last = range_of(command.id)
     submission = first >> NUMBER_BITS
     row = db.execute(_FIND, (submission,)).fetchone()
@@ -523,6 +532,7 @@ def end_some(
 
 
 def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> Result:
+    """Continue to end a submission's tasks, or release or fail the submissions that wait for it."""
     submission = command.submission
     row = db.execute(_FIND, (submission,)).fetchone()
     if row is None:
@@ -538,7 +548,7 @@ def apply_settle(db: sqlite3.Connection, command: Settle, context: Context) -> R
         if sum(end_some(db, first, first | MAX_ARRAY, state, reason, context)) < MAX_BULK:
             db.execute(_SETTLED, (context.time_ms, submission))
     elif ended_ms is not None:
-        for (waiting,) in db.execute(_WAITING, (submission, RELEASED_AT_ONCE)).fetchall():
+        for (waiting,) in db.execute(_WAITING, (submission, RELEASED_PER_COMMAND)).fetchall():
             db.execute(_DROP_DEPENDENCY, (submission, waiting))
             if unsuccessful or ending:
                 db.execute(_DOOM, (failed_dependency(submission), waiting))
@@ -569,6 +579,7 @@ _DROP = "DELETE FROM submissions WHERE id = ?"
 
 
 def apply_trim(db: sqlite3.Connection, command: Trim, context: Context) -> Result:
+    """Delete finished submissions and their tasks, up to `MAX_BULK` rows."""
     left = MAX_BULK
     for submission, ended_ms in command.submissions:
         found = db.execute(_TRIMMABLE, (submission, ended_ms)).fetchone()

@@ -31,6 +31,11 @@ _RUNNING = (
     f"WHERE id = ? AND state IN ({RUNNING}, {STOPPING})"
 )
 _TOTALS = "SELECT * FROM usage WHERE day = ? AND principal = ? AND owner = ? AND node = ?"
+_STORE_TOTALS = """
+REPLACE INTO usage (
+    day, principal, owner, node, attempts, cpu, memory, gpu, used_cpu_ms, used_memory_mib_s, cost
+) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
 _BUDGET = """
 SELECT budgets.account, remainder, cpu, memory, gpu FROM budgets, prices WHERE principal = ?
 """
@@ -50,6 +55,7 @@ class Totals(NamedTuple):
     cost: int = 0
 
     def plus(self, other: Totals) -> Totals:
+        """Return the sum of both totals, field by field."""
         return Totals(*map(add, self, other))
 
 
@@ -65,6 +71,7 @@ class Metered(msgspec.Struct, frozen=True):
     origin: Origin = Origin("")
 
     def reserved(self, duration_ms: int) -> tuple[int, int, int]:
+        """Return the reserved millicores, MiB and GPUs, each multiplied by the duration."""
         needs = self.spec.needs
         cpu = needs.get("cpu", CORE)
         memory = needs.get("memory", 0) >> 20
@@ -123,14 +130,18 @@ def charges_used_cpu(db: sqlite3.Connection) -> bool:
 
 
 def _store(db: sqlite3.Connection, key: tuple[int, str, str, str], added: Totals) -> None:
+    """Add to the usage totals of a day, principal, owner and node."""
     row = db.execute(_TOTALS, key).fetchone()
     totals = added.plus(Totals(*row[4:])) if row else added
     values = (*key, *(min(value, MAX_INTEGER) for value in totals))
-    db.execute("REPLACE INTO usage VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
+    db.execute(_STORE_TOTALS, values)
 
 
 def _accrue(db: sqlite3.Connection, principal: str, added: Totals) -> int:
-    """The whole units that a reservation costs; the fraction is carried to the next one."""
+    """Charge a reservation to the principal's budget, if any, and return its cost in whole units.
+
+    The fraction is carried to the next charge.
+    """
     row = db.execute(_BUDGET, (principal,)).fetchone()
     if row is None:
         return 0

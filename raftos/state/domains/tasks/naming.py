@@ -60,7 +60,9 @@ STATE_RANGES: dict[State | None, tuple[int, int]] = {
 }
 
 
-class Identity(NamedTuple):
+class SubmissionIdentity(NamedTuple):
+    """The kind and name under which a submission is listed."""
+
     kind: Kind
     name: str
 
@@ -80,11 +82,15 @@ def stored_key(db: sqlite3.Connection, key: str, caller: Origin | None) -> str:
 
 
 def given_key(stored: str | None) -> str | None:
+    """Return an idempotency key as its submitter gave it, without the stored suffix."""
     return stored and stored.partition("\n")[0]
 
 
 def released_key(stored: str | None, submission: int) -> str | None:
-    """A form that no submission can match. The key stays visible, because it identifies a flow's step."""
+    """Return the stored key in a form that no new submission can match.
+
+    The key stays visible, because it identifies a flow's step.
+    """
     return stored and f"{given_key(stored)}\n\n{submission}"
 
 
@@ -93,20 +99,21 @@ def not_archived(db: sqlite3.Connection) -> str:
     return "archived IS NULL" if enabled_level(db) >= ARCHIVE_SINCE else "TRUE"
 
 
-def identity_of(kept: StoredSubmission, key: str | None) -> Identity:
+def identity_of(kept: StoredSubmission, key: str | None) -> SubmissionIdentity:
+    """Derive a submission's kind and name from its options, its key and its command."""
     argv = kept.spec.argv
     if kept.service:
-        return Identity("task" if kept.service.transfer else "service", kept.service.name)
+        return SubmissionIdentity("task" if kept.service.transfer else "service", kept.service.name)
     if kept.session:
-        return Identity("session", kept.session.app)
+        return SubmissionIdentity("session", kept.session.app)
     if step := _STEP_KEY.match(key or ""):
-        return Identity("step", step[1])
+        return SubmissionIdentity("step", step[1])
     if (trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME")) and not kept.name:
-        return Identity("trigger", trigger[: 4 * MAX_NAME_BYTES])
+        return SubmissionIdentity("trigger", trigger[: 4 * MAX_NAME_BYTES])
     if argv[:1] == ("raftos-job",):
         script = next((word for word in argv[2:] if word.startswith("./")), None)
-        return Identity("job", kept.name or _program_name((script,) if script else argv[2:]))
-    return Identity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))
+        return SubmissionIdentity("job", kept.name or _program_name((script,) if script else argv[2:]))
+    return SubmissionIdentity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))
 
 
 def _program_name(argv: tuple[str, ...]) -> str:
@@ -132,7 +139,7 @@ class Candidate(NamedTuple):
     number: int
     key: str | None
     kept: StoredSubmission
-    identity: Identity
+    identity: SubmissionIdentity
 
 
 def search(
@@ -157,7 +164,8 @@ def search(
         )
         with closing(db.execute(statement, values)) as rows:
             for number, key, blob in rows:
-                identity = identity_of(kept := decode_kept(blob), key)
+                kept = decode_kept(blob)
+                identity = identity_of(kept, key)
                 found = {"name": identity.name, "owner": kept.owner, "kind": identity.kind}
                 yield Candidate(number, key, kept, identity) if wanted.items() <= found.items() else number
 

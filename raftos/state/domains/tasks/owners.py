@@ -89,7 +89,8 @@ class LaunchCheck:
                         ended.note(task, CANCELLED)
                 ended.flush()
 
-    def _refusal(self, submission: int, node: str) -> str:
+    def _refusal(self, submission: int, node: str) -> str | None:
+        """Return why a submission's tasks may not launch on a node, or None if they may."""
         if (permission := self._permissions.get(submission)) is None:
             permission = self._permissions[submission] = _permission_of(self._db, submission)
         if permission.needs_isolated_node:
@@ -100,17 +101,21 @@ class LaunchCheck:
 
 
 class _Permission(NamedTuple):
-    refusal: str = ""
+    refusal: str | None = None
     needs_isolated_node: bool = False
 
 
 def _ends_with_token(stored: bytes) -> bool:
-    """Credentials, secrets and sessions end with the owner's token, so tasks that need them cannot run."""
+    """Return whether an encoded submission needs its owner's token to be valid.
+
+    Credentials, secrets and sessions end with the owner's token, so tasks that need them cannot run.
+    """
     kept = decode_kept(stored)
     return bool(kept.spec.access or kept.spec.has_launcher_token or kept.spec.secret_names or kept.session)
 
 
 def has_work_that_ends_with_token(db: sqlite3.Connection, principal: int) -> bool:
+    """Return whether a principal has unfinished tasks that cannot run once its token expires."""
     return any(_ends_with_token(stored) for (stored,) in db.execute(_UNFINISHED, (principal,)).fetchall())
 
 
@@ -120,6 +125,7 @@ def may_launch(db: sqlite3.Connection, submission: int) -> bool:
 
 
 def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
+    """Check a submission against its owner's current rights."""
     if (row := db.execute(_NOT_OF_CLUSTER, (submission,)).fetchone()) is None:
         return _Permission()
     kept = decode_kept(row[0])
@@ -129,13 +135,14 @@ def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
     reason = principals.launch_refusal(db, origin, spec.image)
     if reason and not _ends_with_token(row[0]) and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.
-        return _Permission(principals.budget_refusal(db, origin))
+        return _Permission(principals.budget_refusal(db, origin) or None)
     if reason:
         return _Permission(reason)
-    return _Permission("", spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin))
+    return _Permission(None, spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin))
 
 
 def apply_cancel_revoked(db: sqlite3.Connection, command: CancelRevoked, context: Context) -> Result:
+    """Cancel a batch of a revoked principal's submissions, and dequeue it after the last."""
     budget = MAX_BULK
     for submission, count in db.execute(_OPEN, (command.principal, MAX_BULK + 1)).fetchall():
         if count >= budget and budget < MAX_BULK:
@@ -147,6 +154,7 @@ def apply_cancel_revoked(db: sqlite3.Connection, command: CancelRevoked, context
 
 
 def due(db: sqlite3.Connection) -> list[Command]:
+    """Return a command for each of the next revoked principals whose tasks must be cancelled."""
     rows = db.execute("SELECT number FROM revoked_principals ORDER BY number LIMIT ?", (REVOKED_PER_ROUND,))
     return [CancelRevoked(number) for (number,) in rows]
 

@@ -38,6 +38,7 @@ class Preempt(Command, frozen=True, tag="tasks.preempt"):
 
 
 def apply_preempt(db: sqlite3.Connection, command: Preempt, context: Context) -> Result:
+    """Mark attempts as preempted, and notify their nodes to stop them."""
     if rejected := deposed(command.term, context):
         return rejected
     reason = PREEMPTED + command.by

@@ -113,6 +113,7 @@ _STILL_AFTER = "SELECT 1 FROM task_after WHERE waits_for = ? AND submission = ?"
 
 
 def show(db: sqlite3.Connection, query: Show) -> TaskDetail:
+    """Return the details of a task or an array. Raises NotFound."""
     first, _ = range_of(query.id)
     number = first >> NUMBER_BITS
     submission = db.execute(_SUBMISSION, (number,)).fetchone()
@@ -146,6 +147,7 @@ def submission_of_key(
 def _array(
     db: sqlite3.Connection, number: int, submission: tuple[Any, ...], kept: StoredSubmission
 ) -> TaskDetail:
+    """Build the details of an array from its row of `_SUBMISSION`."""
     count, left, failed, cancelled, growing, waits, key, explained, created_ms, ended_ms, _ = submission
     first = number << NUMBER_BITS
     states = {"succeeded": count - left - failed - cancelled, "failed": failed, "cancelled": cancelled}
@@ -172,6 +174,7 @@ def _array(
 
 
 def _state_of(states: dict[str, int], *, ended: bool) -> State:
+    """Derive an array's state from the number of its tasks in each state."""
     if ended:
         return "failed" if states["failed"] else "cancelled" if states["cancelled"] else "succeeded"
     if states.get("running") or states["succeeded"] or states["failed"]:
@@ -186,6 +189,7 @@ def _task(
     kept: StoredSubmission,
     row: tuple[Any, ...],
 ) -> TaskDetail:
+    """Build the details of a task from its rows of `_SUBMISSION` and `_TASK`."""
     task, state, attempt, node, since_ms, exit_code, reason, failures, ports, usage, result, item = row
     _, _, _, _, _, waits, key, explained, created_ms, _, _ = submission
     waits_for = None
@@ -226,12 +230,30 @@ def _attempts(db: sqlite3.Connection, row: tuple[Any, ...], *, has_node: bool) -
     """
     task, state, attempt, node, since_ms, exit_code, reason, *_ = row
     found = [
-        TaskAttempt(number, where, "lost" if lost else "failed", False, code, why, ended_ms)
+        TaskAttempt(
+            attempt=number,
+            node=where,
+            state="lost" if lost else "failed",
+            accepted=False,
+            exit_code=code,
+            reason=why,
+            since_ms=ended_ms,
+        )
         for number, where, lost, ended_ms, code, why in db.execute(_ATTEMPTS, (task, MAX_SHOWN_ATTEMPTS))
     ][::-1]
     if has_node and (not found or found[-1].attempt != attempt):
         accepted = state in {SUCCEEDED, FAILED}
-        found.append(TaskAttempt(attempt, node, STATES[state], accepted, exit_code, reason, since_ms))
+        found.append(
+            TaskAttempt(
+                attempt=attempt,
+                node=node,
+                state=STATES[state],
+                accepted=accepted,
+                exit_code=exit_code,
+                reason=reason,
+                since_ms=since_ms,
+            )
+        )
     return found
 
 
@@ -242,6 +264,7 @@ def _unfinished(db: sqlite3.Connection, number: int, kept: StoredSubmission) -> 
 
 
 def _submission_fields(kept: StoredSubmission, key: str | None) -> dict[str, Any]:
+    """Return the fields of `TaskDetail` that all tasks of a submission share."""
     return {
         **identity_of(kept, key)._asdict(),
         "argv": kept.spec.argv,
@@ -273,6 +296,7 @@ ORDER BY tasks.id DESC LIMIT ?6
 
 
 def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None) -> Page:
+    """Return a page of the matching tasks, newest first; with `principal`, only its own."""
     first, last = (0, 2**63 - 1) if query.id is None else range_of(query.id)
     if query.cursor is not None:
         try:
@@ -295,14 +319,24 @@ def list_tasks(db: sqlite3.Connection, query: List, principal: int | None = None
 
 
 def _listed(submission: Candidate, rows: Iterable[tuple[Any, ...]]) -> Iterator[Task]:
+    """Convert a submission's rows of `_LIST` to the items of a listing."""
     command = shlex.join(submission.kept.spec.argv)[:MAX_COMMAND_CHARACTERS]
     for task, state, node, attempt, exit_code, reason, since_ms, item, explained in rows:
         yield Task(
-            name_of(task), STATES[state], node if state else None, attempt, exit_code, reason, since_ms,
-            command, *submission.identity, submission.kept.owner,
+            id=name_of(task),
+            state=STATES[state],
+            node=node if state else None,
+            attempt=attempt,
+            exit_code=exit_code,
+            reason=reason,
+            since_ms=since_ms,
+            command=command,
+            kind=submission.identity.kind,
+            name=submission.identity.name,
+            owner=submission.kept.owner,
             item=None if item is None else item.decode()[:MAX_COMMAND_CHARACTERS],
             waits_for=explained if state == PENDING else None,
-        )  # fmt: skip
+        )
 
 
 # Maintenance commands that the leader proposes
@@ -330,7 +364,10 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
 
 
 def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
-    """The smallest first, so that large cancellations delay nothing else."""
+    """Yield a `tasks.settle` command for each submission that needs one.
+
+    The smallest come first, so that large cancellations delay nothing else.
+    """
     left = ENDED_AT_ONCE
     table = "task_after_ended" if enabled_level(db) >= ENDED_DEPENDENCIES_SINCE else "task_after"
     for number, open_tasks in db.execute(_TO_SETTLE.format(table), (SETTLED_AT_ONCE,)).fetchall():
@@ -405,6 +442,7 @@ _OPEN_TASKS = (
 
 
 def last_submission(db: sqlite3.Connection) -> int:
+    """Return the highest submission id, or 0."""
     return int(db.execute("SELECT ifnull(max(id), 0) FROM submissions").fetchone()[0])
 
 
@@ -414,6 +452,7 @@ def submission_ids(db: sqlite3.Connection, after: int, limit: int) -> list[int]:
 
 
 def open_submissions(db: sqlite3.Connection, first: int, last: int) -> list[OpenSubmission]:
+    """Return the unfinished submissions with ids from `first` to `last`."""
     return [
         OpenSubmission(number, bool(waits), created_ms, explained, demand_of(decode_kept(kept)))
         for number, waits, created_ms, explained, kept in db.execute(_OPEN_SUBMISSIONS, (first, last))
@@ -428,11 +467,13 @@ def is_ending(db: sqlite3.Connection, submission: int) -> bool:
 def open_tasks(
     db: sqlite3.Connection, min_state: int = PENDING, after: int = 0, limit: int = -1, before: int = 2**63 - 1
 ) -> list[OpenTask]:
+    """Return unfinished tasks in `min_state` or a later one, with ids between `after` and `before`."""
     tasks = [OpenTask(*row) for row in db.execute(_OPEN_TASKS, (min_state, after, before, limit))]
     return [_with_attempts(db, task) if task.failures > 0 else task for task in tasks]
 
 
 def _with_attempts(db: sqlite3.Connection, task: OpenTask) -> OpenTask:
+    """Return the task with its latest ended attempts filled in."""
     attempts = tuple(
         EndedAttempt(attempt, node, ended_ms, is_lost, cause_of(exit_code, reason))
         for attempt, node, ended_ms, is_lost, exit_code, reason in db.execute(_ENDED_ATTEMPTS, (task.id,))
@@ -512,16 +553,16 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
             together = kept.together or 1
             head = _head(db, task - rank_of(task, together)) if together > 1 else None
             found[number] = Work(
-                token,
-                kept.spec,
-                text,
-                count,
-                together,
-                kept.owner,
-                kept.origin,
-                head,
-                kept.service,
-                kept.session,
+                token=token,
+                spec=kept.spec,
+                item=text,
+                count=count,
+                together=together,
+                owner=kept.owner,
+                origin=kept.origin,
+                head=head,
+                service=kept.service,
+                session=kept.session,
                 inherits_uid=kept.inherits_uid,
                 keeps_logs=kept.keeps_logs,
             )
@@ -529,6 +570,7 @@ def work_of(db: sqlite3.Connection, tasks: Iterable[int]) -> dict[int, Work]:
 
 
 def _head(db: sqlite3.Connection, task: int) -> Head | None:
+    """Return the node and ports of a group's first task; None until it has started."""
     row = db.execute(f"SELECT node, ports FROM tasks WHERE id = ? AND state >= {RUNNING}", (task,)).fetchone()
     if row is None:
         return None

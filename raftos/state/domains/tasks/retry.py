@@ -57,7 +57,10 @@ WHERE id BETWEEN ? AND ? AND state < {SUCCEEDED} AND state = {PENDING} AND failu
 ORDER BY id LIMIT ?
 """
 _END_WAIT = f"UPDATE tasks SET not_before_ms = {WAIT_ENDED_MS} WHERE id = ?"
-_KEEP_ATTEMPT = "INSERT OR IGNORE INTO task_attempts VALUES (?, ?, ?, 0, ?, ?, ?, ?)"
+_KEEP_ATTEMPT = """
+INSERT OR IGNORE INTO task_attempts (task, attempt, node, lost, ended_ms, exit_code, reason, usage)
+VALUES (?, ?, ?, 0, ?, ?, ?, ?)
+"""
 _RETRY = f"""
 UPDATE tasks SET state = {PENDING}, since_ms = ?, not_before_ms = ?, failures = 0, losses = 0 WHERE id = ?
 """
@@ -67,11 +70,13 @@ UPDATE submissions SET open = open + ?1, failed = failed - ?2, cancelled = cance
 """
 _DEPENDENCY = "task_after WHERE waits_for = ? AND submission = ?"
 _WAIT_IF_OPEN = """
-INSERT OR IGNORE INTO task_after SELECT id, ?2 FROM submissions WHERE id = ?1 AND ended_ms IS NULL
+INSERT OR IGNORE INTO task_after (waits_for, submission)
+SELECT id, ?2 FROM submissions WHERE id = ?1 AND ended_ms IS NULL
 """
 
 
 def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Result:
+    """Make failed and cancelled tasks pending again, or else end the waits of pending retries."""
     first, last = range_of(command.id)
     submission = first >> NUMBER_BITS
     row = db.execute(_SUBMISSION, (submission,)).fetchone()
@@ -156,6 +161,7 @@ def _end_waits(db: sqlite3.Connection, name: str, group_size: int, context: Cont
 
 
 def _with_changes(kept: StoredSubmission, command: Retry) -> StoredSubmission:
+    """Return the submission with the resources and the time limit that a retry requests."""
     needs = kept.spec.needs | (command.needs or {})
     time_limit_ms = command.time_limit_ms or kept.spec.time_limit_ms
     return replace(kept, spec=replace(kept.spec, needs=needs, time_limit_ms=time_limit_ms))
@@ -164,7 +170,10 @@ def _with_changes(kept: StoredSubmission, command: Retry) -> StoredSubmission:
 def _renew_dependencies(
     db: sqlite3.Connection, submission: int, kept: StoredSubmission, context: Context, *, is_live: bool
 ) -> int:
-    """Return how many submissions it waits for. If it `is_live`, its other tasks keep their dependencies."""
+    """Make a retried submission wait for its unfinished dependencies, and return their number.
+
+    If it `is_live`, its other tasks keep their dependencies.
+    """
     pairs = [(each, submission) for each in dict.fromkeys(map(int, kept.after))]
     if not is_live or context.level < WHOLE_RETRY_SINCE:
         db.executemany(f"DELETE FROM {_DEPENDENCY}", pairs)
@@ -195,5 +204,12 @@ def _reopen(
         db.execute("UPDATE submissions SET archived = NULL WHERE id = ?", (submission,))
     tasks = [name_of(task) for task, *_ in rows]
     context.emit(
-        TasksReturned(str(submission), tasks, not_before_ms, "retried", demand_of(kept), waits > 0 or UNSET)
+        TasksReturned(
+            id=str(submission),
+            tasks=tasks,
+            not_before_ms=not_before_ms,
+            why="retried",
+            demand=demand_of(kept),
+            waits=waits > 0 or UNSET,
+        )
     )

@@ -274,7 +274,10 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
     @property
     def has_launcher_token(self) -> bool:
-        """A service without a script keeps `launcher_token` too, so that adding one grants no access."""
+        """Whether it is a job whose launcher gets a token of its own.
+
+        A service without a script keeps `launcher_token` too, so that adding one grants no access.
+        """
         return self.launcher_token and self.has_manifest
 
     @property
@@ -301,7 +304,7 @@ def amount_of(name: str, amount: int) -> str:
 
 
 def port_variable(name: str, kind: str = "PORT") -> str:
-    """Return the name of the environment variable that tells a task the number of its port `name`."""
+    """Return the name of the environment variable that gives a task the number of its port `name`."""
     return f"RAFTOS_TASK_{kind}_{name.upper().replace('-', '_')}"
 
 
@@ -332,6 +335,7 @@ def agent_level(spec: Spec) -> int:
 
 
 def check_spec(spec: Spec) -> None:
+    """Validate a task's command, resources and options. Raises InvalidInput, TooLarge."""
     if spec.image is not None:
         _check_image(spec.image, spec)
     elif not spec.argv or not spec.argv[0]:
@@ -381,6 +385,7 @@ def _check_failure_options(spec: Spec) -> None:
 
 
 def check_id(name: str, *, whole: bool = False) -> None:
+    """Raise InvalidInput unless `name` is a task id; with `whole`, that of a submission."""
     try:
         task = task_of(name)
     except ValueError:
@@ -461,6 +466,7 @@ def _check_excluded(spec: Spec) -> None:
 
 
 def _check_demands(spec: Spec) -> None:
+    """Validate a task's resource requests, labels and port names."""
     check_count("needs", len(spec.needs), 0, MAX_NAMES)
     check_count("labels", len(spec.where), 0, MAX_NAMES)
     check_count("ports", len(spec.ports), 0, MAX_NAMES)
@@ -477,6 +483,7 @@ def _check_demands(spec: Spec) -> None:
 
 
 def check_items(count: int | None, items: tuple[str, ...]) -> None:
+    """Validate the size of an array, which is given as a count or as items."""
     if count is not None and items:
         raise InvalidInput("give `count` or `items`, not both")
     if count is not None:

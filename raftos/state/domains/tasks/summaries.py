@@ -114,6 +114,7 @@ _ITEMS = "SELECT item FROM tasks WHERE id BETWEEN ? AND ? ORDER BY id LIMIT ?"
 def list_submissions(
     db: sqlite3.Connection, query: ListSubmissions, principal: int | None = None
 ) -> SubmissionPage:
+    """Return a page of the matching submissions, newest first; with `principal`, only its own."""
     text = query.search.casefold()
     items: list[SubmissionRow] = []
     with closing(search(db, query, 0, int(query.cursor or 2**63) - 1, principal)) as found:
@@ -126,26 +127,34 @@ def list_submissions(
 
 
 def _row_of(db: sqlite3.Connection, submission: Candidate) -> SubmissionRow:
+    """Build a submission's item in a listing."""
     task = show(db, Show(str(submission.number)))
     command = shlex.join(task.argv)[:MAX_COMMAND_CHARACTERS]
-    head = (task.id, task.state, task.node, task.since_ms, command, task.states)
     return SubmissionRow(
-        *head,
-        *submission.identity,
-        task.owner,
-        task.reason,
-        task.waits_for,
+        id=task.id,
+        state=task.state,
+        node=task.node,
+        since_ms=task.since_ms,
+        command=command,
+        states=task.states,
+        kind=submission.identity.kind,
+        name=submission.identity.name,
+        owner=task.owner,
+        reason=task.reason,
+        waits_for=task.waits_for,
         blocked=waits.is_blocked(task.waits_for) or msgspec.UNSET,
         skipped=waits.is_skipped(task.reason) or msgspec.UNSET,
     )
 
 
 def _contains(found: Candidate, text: str) -> bool:
+    """Return whether case-folded text occurs in a submission's id, command, owner, key or name."""
     words = (str(found.number), *found.kept.spec.argv, found.kept.owner, found.key or "", found.identity.name)
     return text in " ".join(words).casefold()
 
 
 def summarize(db: sqlite3.Connection, _query: Summarize, principal: int | None = None) -> TaskSummary:
+    """Count the retained tasks in each state; with `principal`, only its own."""
     states: dict[str, int] = dict.fromkeys(STATES.values(), 0)
     ended = db.execute(_ENDED.format(owned_by(principal))).fetchone()
     states["succeeded"], states["failed"], states["cancelled"] = map(int, ended)
@@ -155,17 +164,19 @@ def summarize(db: sqlite3.Connection, _query: Summarize, principal: int | None =
 
 
 def get_reservations(db: sqlite3.Connection, query: GetReservations) -> Reservations:
+    """Sum the resources that the assigned and running tasks of one node, or of all, request."""
     totals: dict[str, Counter[str]] = {"running": Counter(), "assigned": Counter()}
     nodes: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for state, node, count, blob in db.execute(_ON_NODE, (query.node,)):
         for name, amount in demand_of(decode_kept(blob)).needs.items():
             totals[STATES[state]][name] += amount * count
-            nodes[node][name] += amount * count * (STATES[state] == "running")
+            nodes[node][name] += amount * count if STATES[state] == "running" else 0
     by_node = msgspec.UNSET if query.node else {node: dict(each) for node, each in nodes.items()}
     return Reservations(dict(totals["running"]), dict(totals["assigned"]), by_node)
 
 
 def get_definition(db: sqlite3.Connection, query: GetDefinition) -> TaskDefinition:
+    """Return the options that a task or array was submitted with. Raises NotFound."""
     kept = submission_of(db, query.id)
     first, last = range_of(query.id)
     [(count,)] = db.execute(_COUNT, (first, last))

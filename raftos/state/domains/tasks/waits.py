@@ -37,6 +37,7 @@ _KINDS = {
 
 
 def for_dependencies(ids: Iterable[str]) -> str:
+    """Return the `waits_for` of a task that waits for these submissions."""
     return ", ".join(ids) + _DEPENDENCIES
 
 

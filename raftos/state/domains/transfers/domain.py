@@ -39,12 +39,14 @@ _STEPS = {
 
 
 def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context) -> Result:
+    """Check an export, import or move of volumes, and store it with its list of steps."""
     caller = principals.caller_of(command.origin)
     if caller.delegate:
         return Rejected(
             "denied", "a JWT or task credential cannot transfer a volume; use a login's own token"
         )
-    if isinstance(chosen := _choose(db, command, caller, context), Rejected):
+    chosen = _choose(db, command, caller, context)
+    if isinstance(chosen, Rejected):
         return chosen
     node = command.node or next((each.node for each in chosen), "")
     if rejected := _refuse_overlap(db, chosen, caller) or _refuse_nodes(db, command, chosen, node, caller):
@@ -57,15 +59,24 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
     suffix = f"-{context.revision}-{context.time_ms}"
     if command.volume and not chosen:
         created = volumes.attach(db, command.volume, "", command.owner, origin, context)
-        volumes.save(db, created := replace(created, state="locked", node=node))
+        created = replace(created, state="locked", node=node)
+        volumes.save(db, created)
         chosen = [created]
     locks = command.kind == "export" and (command.stop or not all(each.service for each in chosen))
     folder = f"/.jobs/{command.owner.replace('/', '%2F')}/runs/{context.revision}"
+    first_steps = ["check", "stop"] if locks else ["check"]
     transfer = Transfer(
-        context.revision, command.kind, chosen, node, folder if command.kind == "move" else command.path,
-        ["check", *["stop"] * locks, *_STEPS[command.kind], "clean_up"],
-        command.owner, origin, suffix, context.time_ms,
-    )  # fmt: skip
+        id=context.revision,
+        kind=command.kind,
+        volumes=chosen,
+        node=node,
+        path=folder if command.kind == "move" else command.path,
+        steps=[*first_steps, *_STEPS[command.kind], "clean_up"],
+        owner=command.owner,
+        origin=origin,
+        suffix=suffix,
+        step_since_ms=context.time_ms,
+    )
     if command.kind == "export" and not locks:
         transfer.warning = "files that change during the export may be inconsistent in it"
     if command.kind != "export" and chosen[0].state == "ready" and context.level >= VOLUME_PATHS_SINCE:
@@ -118,6 +129,7 @@ def _choose(
 
 
 def _refuse_overlap(db: sqlite3.Connection, chosen: list[Volume], caller: Origin) -> Rejected | None:
+    """Reject a transfer if one of its volumes is in another, or its caller has too many."""
     others = records.unfinished(db)
     names = {each.name for each in chosen}
     for other in others:
@@ -131,6 +143,7 @@ def _refuse_overlap(db: sqlite3.Connection, chosen: list[Volume], caller: Origin
 def _refuse_nodes(
     db: sqlite3.Connection, command: StartTransfer, chosen: list[Volume], node: str, caller: Origin
 ) -> Rejected | None:
+    """Reject a transfer whose source or destination node cannot take part in it."""
     if not node:
         return Rejected("invalid", "a new volume needs a node; give --node")
     source, service = (chosen[0].node, chosen[0].service) if chosen else (node, "")
@@ -161,6 +174,7 @@ def _refuse_nodes(
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each volume that is locked without a transfer."""
     names = {each.name for transfer in records.unfinished(db) for each in transfer.volumes}
     for each in volumes.list_volumes(db, ListVolumes()).items:
         if each.state == "locked" and each.name not in names:

@@ -1,4 +1,4 @@
-"""The rows of transfers. The table is in `state/level6.py`."""
+"""The rows of transfers. The table is in `state/migrations/level6.py`."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ def unfinished(db: sqlite3.Connection) -> list[Transfer]:
 
 
 def save(db: sqlite3.Connection, transfer: Transfer, revision: int) -> Ok:
+    """Store a transfer, and delete the oldest ended ones. One without steps has ended at `revision`."""
     row = transfer.id, None if transfer.steps else revision, msgspec.msgpack.encode(transfer)
-    db.execute("REPLACE INTO transfers VALUES (?, ?, ?)", row)
+    db.execute("REPLACE INTO transfers (id, ended, record) VALUES (?, ?, ?)", row)
     db.execute(_PRUNE, (KEPT_TRANSFERS,))
     return Ok(transfer)
 

@@ -36,7 +36,10 @@ _TASK = "SELECT state, reason, result FROM tasks WHERE id = ?"
 
 
 def in_container(db: sqlite3.Connection, transfer: Transfer) -> bool:
-    """A container finds its volumes at the same path on every node."""
+    """Return whether the service of the transfer's volumes runs in a container.
+
+    A container finds its volumes at the same path on every node.
+    """
     record = services.load(db, transfer.volumes[0].service)
     template = record and services.template_of(db, record.name, record.version)
     return bool(template and template.spec.image)
@@ -80,6 +83,7 @@ def _submit_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -
 
 
 def _begin_step(db: sqlite3.Connection, transfer: Transfer, context: Context) -> Rejected | None:
+    """Start the transfer's current step: lock its volumes, or submit an upload or download."""
     transfer.step_since_ms = context.time_ms
     transfer.task = ""
     if transfer.steps[0] == "stop":
@@ -95,6 +99,7 @@ def _current(db: sqlite3.Connection, transfer: Transfer) -> list[Volume]:
 
 
 def _has_changed(db: sqlite3.Connection, transfer: Transfer, current: list[Volume]) -> bool:
+    """Return whether a volume was removed, added or given to another owner since the start."""
     if [each.principal_number for each in current] != [each.principal_number for each in transfer.volumes]:
         return True
     names = {each.service for each in current if each.service and transfer.kind == "move"}
@@ -102,6 +107,7 @@ def _has_changed(db: sqlite3.Connection, transfer: Transfer, current: list[Volum
 
 
 def apply_advance(db: sqlite3.Connection, command: AdvanceTransfer, context: Context) -> Result:
+    """End a transfer's current step and begin the next, or finish or abort the transfer."""
     if rejected := deposed(command.term, context):
         return rejected
     found = records.list_transfers(db, ListTransfers(command.id)).items

@@ -35,15 +35,16 @@ from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 _DROP_SPEC = "DELETE FROM trigger_specs WHERE name = ? RETURNING length(spec)"
 _DROP_QUEUE = "DELETE FROM trigger_queue WHERE name = ? RETURNING length(occurrence)"
-_PUSH_FIRST = (
-    "INSERT INTO trigger_queue SELECT ?1, ifnull(min(number), 0) - 1, ?2 FROM trigger_queue WHERE name = ?1"
-)
+_PUSH_FIRST = """
+INSERT INTO trigger_queue (name, number, occurrence)
+SELECT ?1, ifnull(min(number), 0) - 1, ?2 FROM trigger_queue WHERE name = ?1
+"""
 
 
 def editable(
     db: sqlite3.Connection, name: str, origin: OriginField, *, by_operators: bool = False
 ) -> TriggerRecord | Rejected:
-    """The trigger, if the caller may change it."""
+    """Return the trigger's record if the caller may change it, or else a rejection."""
     record = records.load(db, name)
     caller = principals.caller_of(origin)
     if record is None:
@@ -59,11 +60,13 @@ def editable(
 
 
 def settings_of(command: PutTrigger) -> Settings:
+    """Return the settings that a command requests, with the default for `overlap`."""
     overlap = command.overlap or ("skip" if command.source.cron else "queue")
     return Settings(command.source, overlap, command.count, command.priority)
 
 
 def _start_from_now(record: TriggerRecord, context: Context) -> None:
+    """Move a trigger's cursor to the present, so that earlier occurrences do not run."""
     record.longest_step = ()
     record.cursor = context.wall_of(context.time_ms) if record.settings.source.cron else context.revision
     record.alarmed = ()
@@ -71,10 +74,12 @@ def _start_from_now(record: TriggerRecord, context: Context) -> None:
 
 
 def _drop(db: sqlite3.Connection, statement: str, name: str, context: Context) -> None:
+    """Run a statement that deletes a trigger's rows, and subtract them from the state size."""
     context.counts[STATE_BYTES] -= sum(ROW_BYTES + size for (size,) in db.execute(statement, (name,)))
 
 
 def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> TriggerRecord | Rejected:
+    """Return an unsaved record for a new trigger, unless the quota or the caller's rights forbid it."""
     if context.counts[TRIGGERS] >= context.most[TRIGGERS]:
         return Rejected("limit_reached", f"the quota `{TRIGGERS}` of {context.most[TRIGGERS]} is reached")
     if reason := principals.launch_refusal(db, principals.caller_of(command.origin)):
@@ -107,6 +112,7 @@ def _cancel_unstarted(
 
 
 def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Result:
+    """Create a trigger, or replace its definition."""
     is_new = records.load(db, command.name) is None
     record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
@@ -131,13 +137,14 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     record.origin = principals.bind(db, record.origin, context)
     _drop(db, _DROP_SPEC, record.name, context)
     blob = records.encode(command.spec)
-    db.execute("INSERT INTO trigger_specs VALUES (?, ?)", (record.name, blob))
+    db.execute("INSERT INTO trigger_specs (name, spec) VALUES (?, ?)", (record.name, blob))
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
     context.counts[TRIGGERS] += is_new
     return records.save(db, record, context)
 
 
 def apply_pause(db: sqlite3.Connection, command: PauseTrigger | ResumeTrigger, context: Context) -> Result:
+    """Pause or resume a trigger. Occurrences during the pause do not run."""
     record = editable(db, command.name, command.origin, by_operators=True)
     if isinstance(record, Rejected):
         return record
@@ -148,9 +155,11 @@ def apply_pause(db: sqlite3.Connection, command: PauseTrigger | ResumeTrigger, c
 
 
 def apply_chown(db: sqlite3.Connection, command: ChownTrigger, context: Context) -> Result:
+    """Give a trigger to another principal."""
     if (record := records.load(db, command.name)) is None:
         return records.missing(command.name)
-    if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
+    owner = principals.new_owner(db, command.principal)
+    if isinstance(owner, Rejected):
         return owner
     record.owner = owner[0]
     record.origin = principals.bind(db, owner[1], context)
@@ -159,6 +168,7 @@ def apply_chown(db: sqlite3.Connection, command: ChownTrigger, context: Context)
 
 
 def apply_remove(db: sqlite3.Connection, command: RemoveTrigger, context: Context) -> Result:
+    """Delete a trigger with its spec and its queue."""
     record = editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
@@ -171,6 +181,7 @@ def apply_remove(db: sqlite3.Connection, command: RemoveTrigger, context: Contex
 
 
 def apply_fire(db: sqlite3.Connection, command: FireTrigger, context: Context) -> Result:
+    """Submit a run of a trigger now, unless it is suspended or the run would overlap."""
     record = editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
@@ -198,7 +209,8 @@ def submit_run(db: sqlite3.Connection, record: TriggerRecord, due: Occurrence, c
     submit = Submit(
         spec, settings.count, priority=settings.priority, owner=record.owner, origin=record.origin
     )
-    if isinstance(result := apply_submit(db, submit, context), Ok):
+    result = apply_submit(db, submit, context)
+    if isinstance(result, Ok):
         record.runs = ((context.revision, due.time_ms, due.cause), *record.runs)
         if context.level >= OUTCOMES_SINCE:
             runs.record_outcomes(db, record, context)

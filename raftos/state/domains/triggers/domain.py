@@ -1,4 +1,4 @@
-"""The invariants of triggers, and `DOMAIN`. The tables are in `state/format12.py`."""
+"""The invariants of triggers, and `DOMAIN`. The tables are in `state/migrations/level4.py`."""
 
 from __future__ import annotations
 
@@ -18,10 +18,12 @@ SELECT (SELECT total(?1 + length(spec)) FROM trigger_specs)
 
 
 def kept_bytes(db: sqlite3.Connection) -> int:
+    """Return how many bytes the triggers' specs and queues add to the state size."""
     return int(db.execute(_BYTES, (ROW_BYTES,)).fetchone()[0])
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each mismatch between the triggers and their count, specs or queues."""
     triggers = records.load_all(db)
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (TRIGGERS,))
     if tallied != len(triggers):

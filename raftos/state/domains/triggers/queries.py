@@ -31,12 +31,21 @@ _SUBMITTED = f"SELECT {wall_of('created_ms')} FROM submissions WHERE id = ?"  # 
 def _run(
     db: sqlite3.Connection, record: TriggerRecord, submission: int, time_ms: int, cause: str
 ) -> TriggerRun:
+    """Describe one run of a trigger, with its current state."""
     found = runs.state_of(db, record, submission)
     is_blocked = found.state == "pending" and waits.is_blocked(found.reason)
-    return TriggerRun(str(submission), time_ms, cause, found.state, found.reason, is_blocked or msgspec.UNSET)
+    return TriggerRun(
+        task=str(submission),
+        time_ms=time_ms,
+        cause=cause,
+        state=found.state,
+        reason=found.reason,
+        blocked=is_blocked or msgspec.UNSET,
+    )
 
 
 def _summary(db: sqlite3.Connection, record: TriggerRecord) -> Trigger:
+    """Derive a trigger's status, including its next and last runs, from its record."""
     source = record.settings.source
     suspension = records.suspension(db, record)
     next_ms = None
@@ -68,6 +77,7 @@ def list_triggers(db: sqlite3.Connection, _query: ListTriggers) -> Triggers:
 
 
 def show_trigger(db: sqlite3.Connection, query: ShowTrigger) -> TriggerDetail:
+    """Return a trigger's status, command and recent runs. Raises NotFound."""
     row = db.execute(
         "SELECT record, spec FROM triggers NATURAL JOIN trigger_specs WHERE name = ?", (query.name,)
     ).fetchone()

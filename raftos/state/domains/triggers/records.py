@@ -130,8 +130,9 @@ def spec_of(db: sqlite3.Connection, name: str) -> Spec:
 
 
 def save(db: sqlite3.Connection, record: TriggerRecord, context: Context) -> Ok:
+    """Store a trigger's record, and notify watchers."""
     record.modified = context.revision
-    db.execute("REPLACE INTO triggers VALUES (?, ?)", (record.name, encode(record)))
+    db.execute("REPLACE INTO triggers (name, record) VALUES (?, ?)", (record.name, encode(record)))
     context.emit(TriggerChanged(record.name))
     return Ok(TriggerChange(record.name, record.revision))
 
@@ -143,18 +144,21 @@ def blocking_run(db: sqlite3.Connection, record: TriggerRecord) -> int | None:
     return next((run for run, _, _ in record.runs if db.execute(_UNFINISHED, (run,)).fetchone()), None)
 
 
-def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str:
-    """Why the owner cannot run the trigger now; empty if it can."""
+def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str | None:
+    """Return why the owner cannot run the trigger now, or None if it can."""
     if reason := principals.launch_refusal(db, record.origin, spec_of(db, record.name).image):
         return reason
     grants = grants_of(db, record.origin.principal)
     if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):
-        return ""
+        return None
     return f"its owner needs write grants for tasks and trigger:{record.name}"
 
 
 def skip_occurrences(db: sqlite3.Connection, context: Context, wall_ms: int) -> None:
-    """The old cluster has run what was queued or became due after the backup."""
+    """After a restore, empty the triggers' queues and move their cursors to the present.
+
+    The old cluster has run what was queued or became due after the backup.
+    """
     for (size_bytes,) in db.execute("DELETE FROM trigger_queue RETURNING length(occurrence)").fetchall():
         context.counts[STATE_BYTES] -= ROW_BYTES + size_bytes
     for record in load_all(db):

@@ -40,10 +40,12 @@ def state_of(db: sqlite3.Connection, record: TriggerRecord, run: int) -> Outcome
 
 
 def never_started(db: sqlite3.Connection, record: TriggerRecord, run: int) -> bool:
+    """Return whether a run is pending, and none of its tasks has ever started."""
     return state_of(db, record, run).state == "pending" and not db.execute(_ATTEMPTED, (run,)).fetchone()
 
 
 def _unfinished(db: sqlite3.Connection, runs: list[int]) -> set[int]:
+    """Return those of these submissions that have not ended."""
     query = f"SELECT id FROM submissions WHERE id IN ({','.join('?' * len(runs))}) AND +ended_ms IS NULL"  # noqa: S608
     return {run for (run,) in db.execute(query, runs)} if runs else set()
 

@@ -21,9 +21,10 @@ from raftos.state.domains.triggers.types import MAX_QUEUED, TriggerCommand
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
 MAX_EARLY = 200
-_PUSH = (
-    "INSERT INTO trigger_queue SELECT ?1, ifnull(max(number), 0) + 1, ?2 FROM trigger_queue WHERE name = ?1"
-)
+_PUSH = """
+INSERT INTO trigger_queue (name, number, occurrence)
+SELECT ?1, ifnull(max(number), 0) + 1, ?2 FROM trigger_queue WHERE name = ?1
+"""
 _FIRST = "SELECT number, occurrence FROM trigger_queue WHERE name = ? ORDER BY number LIMIT 1"
 
 
@@ -65,13 +66,15 @@ class Checkpointed(msgspec.Struct, frozen=True):
 
 
 def apply_checkpoint(db: sqlite3.Connection, command: Checkpoint, context: Context) -> Result:
+    """Store the revision up to which all triggers have read the events."""
     if refusal := deposed(command.term, context):
         return refusal
-    db.execute("REPLACE INTO trigger_checkpoint VALUES (0, ?)", (command.revision,))
+    db.execute("REPLACE INTO trigger_checkpoint (id, revision) VALUES (0, ?)", (command.revision,))
     return Ok(Checkpointed(command.revision))
 
 
 def apply_review(db: sqlite3.Connection, command: Review, context: Context) -> Result:
+    """Store the outcomes of a trigger's ended runs, and which run is stuck."""
     if refusal := deposed(command.term, context):
         return refusal
     if (record := records.load(db, command.name)) is None:
@@ -82,6 +85,7 @@ def apply_review(db: sqlite3.Connection, command: Review, context: Context) -> R
 
 
 def apply_advance(db: sqlite3.Connection, command: Advance, context: Context) -> Result:
+    """Move a trigger's cursor, queue its new occurrences, and submit the oldest if it may start."""
     if refusal := deposed(command.term, context):
         return refusal
     record = records.load(db, command.name)
@@ -123,6 +127,7 @@ def _note_step(record: TriggerRecord, command: Advance) -> None:
 
 
 def _room(record: TriggerRecord, *, is_running: bool) -> int:
+    """Return how many more occurrences a trigger may queue, given its `overlap` setting."""
     if record.settings.overlap != "skip":
         return max(MAX_QUEUED - record.queued, 0)
     if is_running or record.queued:

@@ -42,7 +42,10 @@ class TriggerSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     alarm: Annotated[str, described("The name of an alarm.")] = ""
 
     def validate(self) -> None:
-        """Zones, topics and alarms differ between members, so they are checked before the proposal."""
+        """Check that exactly one source is given, with options that suit it.
+
+        Zones, topics and alarms differ between members, so they are checked before the proposal.
+        """
         if sum(map(bool, (self.cron, self.event, self.alarm))) != 1:
             raise InvalidInput("give exactly one of --cron, --event and --alarm")
         for field in ("cron", "zone", "event", "alarm"):

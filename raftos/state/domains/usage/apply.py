@@ -46,6 +46,10 @@ _OLD = """
 DELETE FROM usage WHERE (day, principal, owner, node) IN
     (SELECT day, principal, owner, node FROM usage WHERE day < ? ORDER BY 1, 2, 3, 4 LIMIT ?)
 """
+_NEW_BUDGET = """
+INSERT INTO budgets (principal, principal_number, account, remainder, posted_ms, exhausted_ms)
+VALUES (?, ?, ?, 0, ?, NULL)
+"""
 _MARK = """
 UPDATE budgets SET exhausted_ms = iif(?1, ?2, NULL) WHERE account = ?3 AND (exhausted_ms IS NOT NULL) != ?1
 """
@@ -73,6 +77,7 @@ class ChargeAccount(Command, frozen=True, tag="usage.charge"):
 
 
 def set_prices(db: sqlite3.Connection, command: SetPrices, _context: Context) -> Ok:
+    """Replace the price list, if its account can receive the charges of every budget."""
     revenue = records.load(db, command.account)
     if revenue.contract:
         raise InvalidInput("a contract cannot receive charges")
@@ -88,6 +93,7 @@ def set_prices(db: sqlite3.Connection, command: SetPrices, _context: Context) ->
 
 
 def set_budget(db: sqlite3.Connection, command: SetBudget, context: Context) -> Ok:
+    """Set or remove a principal's budget, after charging its use so far to the previous one."""
     principal = principals.qualified(command.principal)
     before = db.execute("SELECT account FROM budgets WHERE principal = ?", (principal,)).fetchone()
     if command.account is None:
@@ -103,14 +109,12 @@ def set_budget(db: sqlite3.Connection, command: SetBudget, context: Context) -> 
     if before is not None:
         charge_account(db, ChargeAccount(before[0]), context)
     if command.account is not None:
-        db.execute(
-            "INSERT INTO budgets VALUES (?, ?, ?, 0, ?, NULL)",
-            (principal, number, command.account, context.time_ms),
-        )
+        db.execute(_NEW_BUDGET, (principal, number, command.account, context.time_ms))
     return Ok(budgets_of(db, principal))
 
 
 def _check_budget(db: sqlite3.Connection, principal: str, name: str, *, is_new: bool) -> None:
+    """Raise an error unless the account `name` can pay for a principal's tasks."""
     if (prices := prices_of(db)) is None:
         raise Conflict("there is no price list; set one with `raftos budget prices`")
     if principal == CLUSTER_PRINCIPAL:
@@ -126,6 +130,7 @@ def _check_budget(db: sqlite3.Connection, principal: str, name: str, *, is_new: 
 
 
 def meter_tasks(db: sqlite3.Connection, command: MeterTasks, context: Context) -> Ok:
+    """Meter running tasks up to now, and delete some of the totals that are too old."""
     metering.meter(db, dict.fromkeys(command.tasks), context)
     now_ms = context.time_ms
     if context.level >= USAGE_DATES_SINCE:  # Either clock may be ahead.
@@ -135,12 +140,22 @@ def meter_tasks(db: sqlite3.Connection, command: MeterTasks, context: Context) -
 
 
 def charge_account(db: sqlite3.Connection, command: ChargeAccount, context: Context) -> Ok:
+    """Post an account's accrued charges to the ledger, and record whether it is exhausted."""
     account = records.load(db, command.account)
     prices = prices_of(db)
     if account.accrued and prices is not None:
         with suppress(InvalidInput):  # A balance at the limit of its range: the charge stays accrued.
             block = records.BlockBuilder(db, context)
-            block.add(LedgerEntry("charge", "", account.name, prices.account, account.accrued, account.unit))
+            block.add(
+                LedgerEntry(
+                    kind="charge",
+                    id="",
+                    debit=account.name,
+                    credit=prices.account,
+                    amount=account.accrued,
+                    unit=account.unit,
+                )
+            )
             block.commit()
             db.execute("UPDATE ledger_accounts SET accrued = 0 WHERE name = ?", (account.name,))
     db.execute("UPDATE budgets SET posted_ms = ? WHERE account = ?", (context.time_ms, account.name))
@@ -150,6 +165,7 @@ def charge_account(db: sqlite3.Connection, command: ChargeAccount, context: Cont
 
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
+    """Return the commands that meter running tasks, delete old totals and charge accounts."""
     prices = prices_of(db)
     running = db.execute(_RUNNING).fetchall()
     interval_ms = HOUR_MS if prices is None else min(60_000, max(prices.grace_ms, 1_000))

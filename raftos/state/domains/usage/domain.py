@@ -1,4 +1,4 @@
-"""The invariants of usage and budgets, and `DOMAIN`. The tables are in `state/format12.py`."""
+"""The invariants of usage and budgets, and `DOMAIN`. The tables are in `state/migrations/level4.py`."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ SELECT principal FROM budgets WHERE account NOT IN (
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for each budget that has no account in the unit of the price list."""
     for (principal,) in db.execute(_UNPAYABLE):
         yield f"the budget of {principal} has no account in the unit of the price list"
 

@@ -31,6 +31,7 @@ _TODAY = f"SELECT wall / 86400000, date(wall / 1000, 'unixepoch') FROM (SELECT {
 
 
 def prices_of(db: sqlite3.Connection) -> Prices | None:
+    """Return the price list, or None if none is set."""
     row = db.execute("SELECT account, cpu, memory, gpu, grace_ms FROM prices").fetchone()
     if row is None:
         return None
@@ -57,6 +58,7 @@ def report(db: sqlite3.Connection, query: GetUsage, principal: str | None = None
 def _parts(
     db: sqlite3.Connection, query: GetUsage, principal: str | None
 ) -> Iterator[tuple[tuple[str, str], Totals]]:
+    """Yield each stored total and each unmetered reservation, with the key of its row in the report."""
     first = query.since_ms // DAY_MS
     last = (MAX_INTEGER if query.until_ms is None else query.until_ms) // DAY_MS
     for row in db.execute(_STORED, (query.by, first, last, principal, query.node)):
@@ -70,17 +72,19 @@ def _parts(
 
 
 def _row(name: str, principal: str, total: Totals) -> UsageRow:
+    """Convert totals to a row of the report, in hours."""
+
     def hours(milliseconds: float) -> float:
         return round(milliseconds / 3_600_000, 6)
 
     return UsageRow(
-        name,
-        principal,
-        total.attempts,
-        hours(total.cpu / CORE),
-        hours(total.used_cpu_ms),
-        hours(total.memory / 1_024),
-        hours(1_000 * total.used_memory_mib_s / 1_024),
-        hours(total.gpu),
-        total.cost,
+        name=name,
+        principal=principal,
+        attempts=total.attempts,
+        reserved_core_hours=hours(total.cpu / CORE),
+        used_core_hours=hours(total.used_cpu_ms),
+        reserved_gib_hours=hours(total.memory / 1_024),
+        used_gib_hours=hours(1_000 * total.used_memory_mib_s / 1_024),
+        reserved_gpu_hours=hours(total.gpu),
+        cost=total.cost,
     )

@@ -25,13 +25,20 @@ from raftos.state.domains.volumes.types import (
 from raftos.state.limits import shown
 from raftos.state.tally import Tally, enabled_level
 
+_SAVE = """
+REPLACE INTO volumes (name, state, node, service, owner, principal, principal_number, directory, created_ms)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
+
 
 def find(db: sqlite3.Connection, name: str) -> Volume | None:
+    """Return the volume that is stored under exactly this name, or None."""
     row = db.execute("SELECT * FROM volumes WHERE name = ?", (name,)).fetchone()
     return Volume(*row) if row else None
 
 
 def of_service(db: sqlite3.Connection, service: str) -> list[Volume]:
+    """Return the volumes that are attached to a service, by name."""
     return [
         Volume(*row) for row in db.execute("SELECT * FROM volumes WHERE service = ? ORDER BY 1", (service,))
     ]
@@ -42,21 +49,23 @@ def list_volumes(db: sqlite3.Connection, _query: ListVolumes) -> Volumes:
 
 
 def save(db: sqlite3.Connection, volume: Volume) -> None:
-    db.execute("REPLACE INTO volumes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", astuple(volume))
+    db.execute(_SAVE, astuple(volume))
 
 
 def belongs_to(db: sqlite3.Connection, volume: Volume, origin: Origin) -> bool:
+    """Return whether the principal of `origin` owns a volume."""
     number = principals.number_of(db, origin.principal) if origin.number is None else origin.number
     return (volume.principal, volume.principal_number) == (origin.principal, number)
 
 
 def _namesakes(db: sqlite3.Connection, name: str) -> list[Volume]:
+    """Return the volumes of all owners with this name, stored as `NAME` or `NAME.NUMBER`."""
     query = "SELECT * FROM volumes WHERE name = ?1 OR name BETWEEN ?1 || '.' AND ?1 || '/' ORDER BY 1"
     return [Volume(*row) for row in db.execute(query, (name,))]
 
 
 def _refuse_ambiguous(db: sqlite3.Connection, name: str, origin: Origin) -> Rejected | None:
-    """After a change of owner, one owner can have several volumes of a name."""
+    """Reject a name that several of an owner's volumes have, as after a change of owner."""
     own = [
         f"{name}.0" if each.name == name else each.name
         for each in _namesakes(db, name)
@@ -93,7 +102,7 @@ def editable(db: sqlite3.Connection, name: str, caller: Origin) -> Volume | Reje
 def refuse_use(
     db: sqlite3.Connection, names: Collection[str], service: str, origin: Origin, node: str | None
 ) -> Rejected | None:
-    """Why a service cannot use those of these volumes that exist. `node` is the one that it asks for."""
+    """Reject a service's use of existing volumes that it cannot have. `node` is the one it requires."""
     for volume in filter(None, (resolve(db, name, origin, service) for name in names)):
         subject = f"the volume {volume.name}"
         if not belongs_to(db, volume, origin):
@@ -114,6 +123,7 @@ def refuse_use(
 def refuse_new(
     db: sqlite3.Connection, names: Collection[str], origin: Origin, context: Context
 ) -> Rejected | None:
+    """Reject names whose new volumes would exceed the cluster's quota."""
     if (count := sum(resolve(db, name, origin) is None for name in names)) and (
         context.counts[VOLUMES] + count > context.most[VOLUMES]
     ):
@@ -130,12 +140,23 @@ def attach(
         directory = f"{name}-{context.revision}-{context.time_ms}"
         created_ms = context.wall_of(context.time_ms)
         stored_name = f"{name}.{context.revision}" if find(db, name) else name
-        volume = Volume(stored_name, "new", "", "", "", "", 0, directory, created_ms)
+        volume = Volume(
+            name=stored_name,
+            state="new",
+            node="",
+            service="",
+            owner="",
+            principal="",
+            principal_number=0,
+            directory=directory,
+            created_ms=created_ms,
+        )
         context.counts[VOLUMES] += 1
     return _hand_over(db, replace(volume, service=service), owner, origin)
 
 
 def _hand_over(db: sqlite3.Connection, volume: Volume, owner: str, origin: Origin) -> Volume:
+    """Store a volume with a new owner, and return it."""
     volume = replace(volume, owner=owner, principal=origin.principal, principal_number=origin.number or 0)
     save(db, volume)
     return volume
@@ -146,9 +167,11 @@ def _missing(name: str) -> Rejected:
 
 
 def apply_chown(db: sqlite3.Connection, command: ChownVolume, context: Context) -> Result:
+    """Give a volume to another principal, unless another owner's service uses it."""
     if (volume := find(db, command.name.removesuffix(".0"))) is None:
         return _missing(command.name)
-    if isinstance(owner := principals.new_owner(db, command.principal), Rejected):
+    owner = principals.new_owner(db, command.principal)
+    if isinstance(owner, Rejected):
         return owner
     name, origin = owner
     if volume.service and not belongs_to(db, volume, origin):
@@ -159,6 +182,7 @@ def apply_chown(db: sqlite3.Connection, command: ChownVolume, context: Context) 
 
 
 def apply_remove(db: sqlite3.Connection, command: RemoveVolume, context: Context) -> Result:
+    """Mark an unused volume for deletion by its node, or delete its record if it is on none."""
     caller = principals.caller_of(command.origin)
     volume = editable(db, command.name, caller)
     if caller.delegate and volume != _missing(command.name):
@@ -170,13 +194,15 @@ def apply_remove(db: sqlite3.Connection, command: RemoveVolume, context: Context
             "conflict",
             f"the volume {volume.name} is used by the service {volume.service}; remove that first",
         )
-    save(db, volume := replace(volume, state="removing"))
+    volume = replace(volume, state="removing")
+    save(db, volume)
     return (
         Ok(volume) if volume.node else apply_forget(db, ForgetVolume(volume.name, volume.directory), context)
     )
 
 
 def apply_forget(db: sqlite3.Connection, command: ForgetVolume, context: Context) -> Result:
+    """Delete the record of a volume that is being removed."""
     volume = find(db, command.name)
     if volume is None or (volume.state, volume.directory) != ("removing", command.directory):
         return Rejected("conflict", "the volume is not being removed")
@@ -188,6 +214,7 @@ def apply_forget(db: sqlite3.Connection, command: ForgetVolume, context: Context
 
 
 def check(db: sqlite3.Connection) -> Iterator[str]:
+    """Yield a message for a wrong count of volumes, and for each with an impossible state."""
     volumes = list_volumes(db, ListVolumes()).items
     [(tallied,)] = db.execute("SELECT value FROM tallies WHERE name = ?", (VOLUMES,))
     if tallied != len(volumes):

@@ -11,11 +11,14 @@ from raftos.state.domains.agents import VOLUME_ROOT
 from raftos.state.domains.agents.domain import find_agent
 from raftos.state.domains.volumes.types import Volume
 
-_SAVE = "REPLACE INTO volume_paths VALUES (?, ?, ?)"
+_SAVE = "REPLACE INTO volume_paths (directory, path, replaces) VALUES (?, ?, ?)"
 
 
 def root_of(db: sqlite3.Connection, node: str) -> str:
-    """Empty for a node before 0.6.0, which neither links paths nor encrypts moves."""
+    """Return the directory in which a node keeps its volumes.
+
+    It is empty for a node before 0.6.0, which neither links paths nor encrypts moves.
+    """
     return agent.labels.get(VOLUME_ROOT, "") if (agent := find_agent(db, node)) else ""
 
 
@@ -26,6 +29,7 @@ def paths_of(db: sqlite3.Connection, directory: str) -> tuple[str, str]:
 
 
 def pin_path(db: sqlite3.Connection, volume: Volume) -> None:
+    """Record a volume's current directory as its permanent path, unless it has one."""
     if (root := root_of(db, volume.node)) and not paths_of(db, volume.directory)[0]:
         db.execute(_SAVE, (volume.directory, f"{root}/{volume.directory}", ""))
 

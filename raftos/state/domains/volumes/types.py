@@ -39,6 +39,7 @@ def check_volume_name(name: str) -> None:
 
 
 def check_volume_reference(name: str) -> None:
+    """Validate a volume's name, which may end in `.NUMBER`. Raises InvalidInput."""
     check_volume_name(re.sub(r"\.[0-9]{1,19}\Z", "", name))
 
 
@@ -109,6 +110,7 @@ class Volume(msgspec.Struct, frozen=True):
 
     @property
     def short_name(self) -> str:
+        """The name by which its owner calls it, without `.NUMBER`."""
         return self.name.partition(".")[0]
 
 
