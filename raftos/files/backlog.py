@@ -24,14 +24,17 @@ class Backlog:
             self._queued.setdefault(group, now_s)
 
     def begin_check(self, group: int) -> None:
+        """Record that a check has begun, which covers the group's chunks stored so far."""
         if group in self._queued:
             # After a check that raised an error, the older time stays.
             self._checking.setdefault(group, self._queued.pop(group))
 
     def finish_check(self, group: int) -> None:
+        """Record that the chunks covered by the group's current check no longer wait."""
         self._checking.pop(group, None)
 
     def discard(self, group: int) -> None:
+        """Stop tracking a placement group."""
         self._queued.pop(group, None)
         self._checking.pop(group, None)
 

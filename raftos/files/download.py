@@ -29,7 +29,7 @@ MAX_READ_AHEAD = 4
 Read = Callable[[int, bytes, memoryview], Awaitable[Content]]
 
 
-class Place(NamedTuple):
+class FileChunk(NamedTuple):
     """A chunk of a file; `at` is its byte offset in the file."""
 
     at: int
@@ -40,7 +40,7 @@ class Place(NamedTuple):
 class _Fetch(NamedTuple):
     """A chunk that a task is reading into a borrowed buffer."""
 
-    place: Place
+    place: FileChunk
     loan: Loan
     task: asyncio.Task[None]
 
@@ -72,6 +72,7 @@ class Downloads:
         return content
 
     def _pool_for(self, opened: files.Opened) -> BufferPool:
+        """Return the buffer pool for reading a file of this size."""
         return self._store.small_reads if opened.size_bytes <= PIECE_BYTES else self._store.to_readers
 
     async def begin(self, opened: files.Opened, start: int, stop: int) -> Download:
@@ -121,7 +122,7 @@ class Downloads:
             raise Unavailable(f"{LOST}: no member has chunk {name.hex()}; {RESTORE_HINT}")
         raise Unavailable(f"no reachable member has chunk {name.hex()} (last: {last_error})")
 
-    async def places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[Place]:
+    async def places(self, opened: files.Opened, start: int, stop: int) -> AsyncIterator[FileChunk]:
         """Yield the chunks that overlap the byte range."""
         begin = 0
         for piece in opened.segments:
@@ -133,7 +134,7 @@ class Downloads:
                 at = begin
                 for name, group, size_bytes in segment.chunks():
                     if at < stop and at + size_bytes > start:
-                        yield Place(at, name, group)
+                        yield FileChunk(at, name, group)
                     at += size_bytes
             begin = end
 
@@ -142,7 +143,7 @@ class Download:
     """A download of a byte range in progress. `read(group, name, buffer)` fetches one chunk."""
 
     def __init__(
-        self, store: Store, pool: BufferPool, places: AsyncIterator[Place], read: Read, span: range
+        self, store: Store, pool: BufferPool, places: AsyncIterator[FileChunk], read: Read, span: range
     ) -> None:
         self._store = store
         self._pool = pool
@@ -150,10 +151,11 @@ class Download:
         self._read = read
         self._span = span
         self._ahead: deque[_Fetch] = deque()
-        self._pending: deque[Place] = deque()
+        self._pending: deque[FileChunk] = deque()
         """The next chunks to download, whose reads have not started because no buffer was available."""
 
     async def begin(self) -> None:
+        """Start reading ahead, and wait until the first chunk is available."""
         if await self._read_ahead(MAX_READ_AHEAD):
             await self._ahead[0].task
 
@@ -191,6 +193,7 @@ class Download:
             self._ahead.append(_Fetch(place, loan, asyncio.create_task(self._fetch(place, loan))))
         return bool(self._ahead)
 
-    async def _fetch(self, place: Place, loan: Loan) -> None:
+    async def _fetch(self, place: FileChunk, loan: Loan) -> None:
+        """Read a chunk into a loan's buffer, and set its content to the part inside the range."""
         content = memoryview(await self._read(place.group, place.name, loan.buffer))
         loan.content = content[max(0, self._span.start - place.at) : self._span.stop - place.at]

@@ -9,7 +9,10 @@ from raftos.state.domains.files.tree import find, rules_of
 
 
 def to_evict(path: str, size_bytes: int, db: sqlite3.Connection) -> list[str] | None:
-    """The paths that are in an upload's way, spares first. None if none can be the cause of a rejection."""
+    """Return the paths to delete so that a job's upload fits its quota, spare checkpoints first.
+
+    Returns None if no such path can be the cause of a rejection.
+    """
     root = "/".join(path.split("/")[:3])
     logs = f"{root}/{LOGS_FOLDER}"
     if not path.startswith(f"{JOBS_FOLDER}/") or path.startswith(logs):
@@ -60,6 +63,7 @@ def _innermost_full_folder(db: sqlite3.Connection, path: str, missing_bytes: int
 
 
 def _oldest_copies(db: sqlite3.Connection, folder: str, size_bytes: int, room: int) -> list[str] | None:
+    """Choose the oldest copies of logs to delete for an upload; None if that cannot make it fit."""
     spot = find(db, folder)
     if spot.folder is None:
         return None

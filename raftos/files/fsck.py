@@ -42,6 +42,7 @@ class Fsck:
     async def _find_replicas(
         self, request: verbs.FindReplicas, _who: Identity, _deadline: float
     ) -> verbs.Replicas:
+        """Return the names of the members that have every chunk of a file."""
         opened: files.Opened = await self._groups.ask(checked(files.Open(request.path)), fresh=True)
         names: set[bytes] = set()
         for each in opened.segments:
@@ -56,6 +57,7 @@ class Fsck:
         return verbs.Replicas([each.name for each, has in zip(everyone, complete, strict=True) if has])
 
     async def _has_all(self, member: str, names: Sequence[bytes]) -> bool:
+        """Return whether a member has all of these chunks."""
         return all([await self._has(member, batch) == set(batch) for batch in _batches(names)])
 
     async def _has(self, member: str, names: Collection[bytes]) -> set[bytes]:
@@ -71,10 +73,12 @@ class Fsck:
     async def _note_restore(
         self, request: verbs.Restoring, _who: Identity, _deadline: float
     ) -> verbs.Restoring:
+        """Record that a restore is running or has ended, for this member's inspections to report."""
         self._restoring_until_s = time.monotonic() + verbs.RESTORING_S if request.running else 0.0
         return request
 
     async def _inspect(self, _request: verbs.Inspect, _who: Identity, _deadline: float) -> verbs.Inspected:
+        """List the chunks that this disk should have but is missing, and start to repair them."""
         lacking: list[verbs.Lack] = []
         began_s = time.monotonic()
         until_s = self._restoring_until_s
@@ -96,6 +100,7 @@ class Fsck:
         )
 
     async def check(self, _request: verbs.CheckFiles, who: Identity, deadline: float) -> verbs.Checked:
+        """Have all live members inspect their disks, and count the under-replicated and lost chunks."""
         status: files.Status = await self._groups.ask(files.Stat("/"), fresh=True)
         revisions = {number: group.revision for number, group in (await self._groups.placed()).items()}
         known: list[members.Member] = (await self._groups.ask(members.List())).items

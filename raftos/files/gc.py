@@ -97,6 +97,7 @@ class GarbageCollector:
 
     @property
     def is_sparing(self) -> bool:
+        """Whether unreferenced chunks are still retained after a restore or a recovery."""
         return time.time() < self.spared_until_s
 
     def start(self) -> None:
@@ -136,6 +137,7 @@ class GarbageCollector:
         self._former.difference_update(groups)
 
     async def _work(self) -> None:
+        """Delete the queued purged, released and relocated chunks, and retry later if any remain."""
         if self.is_sparing:
             self._released.clear()  # The hourly disk scan will queue these unreferenced chunks again.
         # Dequeue purged chunks only once deleted: in the grace period after a restore, the disk scan
@@ -156,6 +158,7 @@ class GarbageCollector:
             self._change.set()
 
     async def _collect_released(self) -> None:
+        """Collect one batch of the released chunks, and queue it again after an error."""
         names = [self._released.pop() for _ in range(min(BATCH_CHUNKS, len(self._released)))]
         try:
             await self.collect(names)
@@ -193,6 +196,7 @@ class GarbageCollector:
             return deletable
 
     async def _needed(self, names: Collection[bytes]) -> dict[bytes, int]:
+        """Return the placement group of each chunk that is still referenced, read linearizably."""
         response = await self._groups.ask(files.Needed(b"".join(names)), fresh=True)
         return {chunk.hash: chunk.group for chunk in response.items}
 
@@ -230,6 +234,7 @@ class GarbageCollector:
         await self._release_unneeded(await self._store.names(next(self._parts)))
 
     async def _release_unneeded(self, names: list[bytes]) -> None:
+        """Queue those of these chunks that are unreferenced, or assigned only to other members."""
         table = await self._groups.table()
         for start in range(0, len(names), BATCH_CHUNKS):
             batch = names[start : start + BATCH_CHUNKS]

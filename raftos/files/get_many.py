@@ -21,6 +21,7 @@ CONCURRENT_READS = 4
 async def get_many(
     member: Member, downloads: Downloads, request: GetMany, who: Identity, deadline: float
 ) -> ReadFiles:
+    """Read many small files. One that is large, missing, denied or too slow to read is omitted."""
     check_count("paths", len(request.paths), 1, MAX_READ_FILES)
     found: list[ReadFile] = []
 

@@ -33,7 +33,7 @@ PLACEMENT_WAIT_S = 5.0
 EVENT_PAGE_BYTES = 256 * 1024
 
 _decode = msgspec.msgpack.Decoder(list[tuple[int, dict[str, Any]]]).decode
-Asked = TypeVar("Asked", bound=Query | Command)
+Request = TypeVar("Request", bound=Query | Command)
 Listener = Callable[[dict[str, Any]], None]
 
 
@@ -46,7 +46,7 @@ class Groups:
         self.room = Room(member.reports)
         self._reading = asyncio.Lock()
         self._changes = 0
-        self._last_answers: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
+        self._last_results: dict[type[Query], tuple[tuple[int, Query], Any]] = {}
         self._on_event = on_event
         self._on_events_missed = on_events_missed
         member.machine.on_events(self._on_events)
@@ -80,11 +80,13 @@ class Groups:
     async def placed(self) -> dict[int, files.GroupHolders]:
         """All placement groups; waits briefly for a new cluster to assign their nodes. Raises NotReady."""
         until = time.monotonic() + PLACEMENT_WAIT_S
-        while len(table := await self.table()) < files.GROUPS:
+        table = await self.table()
+        while len(table) < files.GROUPS:
             if time.monotonic() > until:
                 raise NotReady("the cluster is still assigning file replicas; try again in a moment")
             self._invalidate()
             await asyncio.sleep(0.05)
+            table = await self.table()
         return table
 
     async def ask(self, query: Query, *, fresh: bool = False) -> Any:
@@ -95,10 +97,10 @@ class Groups:
     async def ask_cached(self, query: Query) -> Any:
         """Run a stale query, reusing the last result if neither the query nor the state has changed."""
         key = self._member.machine.applied_index, query
-        last_key, result = self._last_answers.get(type(query), (None, None))
+        last_key, result = self._last_results.get(type(query), (None, None))
         if last_key != key:
             result = await self.ask(query)
-            self._last_answers[type(query)] = key, result
+            self._last_results[type(query)] = key, result
         return result
 
     async def fence(self) -> bool:
@@ -113,6 +115,7 @@ class Groups:
         return {*status.voters, *status.learners} - {*status.connected, status.member_id}
 
     def is_cut_off(self) -> bool:
+        """Return whether this member is cut off from the rest of the cluster."""
         return self._member.cut_off_reason() is not None
 
     def only_chunk(self, piece: files.Piece) -> bytes | None:
@@ -164,6 +167,7 @@ class Groups:
                         yield event
 
     def _on_events(self, batches: Sequence[EventBatch]) -> None:
+        """Forward file and liveness events, and invalidate the cache when the placement changes."""
         for each in batches:
             if b"files." not in each.body and b"members.marked" not in each.body:
                 continue
@@ -177,11 +181,12 @@ class Groups:
         self._on_events_missed()
 
     def _invalidate(self) -> None:
+        """Drop the cached placement groups, and the result of any read in progress."""
         self._table = None
         self._changes += 1
 
 
-def checked(query: Asked) -> Asked:
+def checked(query: Request) -> Request:
     """Validate a query or command, and return it. Raises InvalidInput."""
     query.validate()
     return query

@@ -23,6 +23,7 @@ from raftos.state.limits import check_number
 
 
 def _whole_small_file(request: WriteInode) -> Chunk | None:
+    """Return the only chunk if the request carries a whole small file, or else None."""
     size_bytes = request.save.size_bytes
     sizes = list(map(len, request.contents))
     if request.segment or request.sent or sizes != [size_bytes] or not is_short(size_bytes):
@@ -38,6 +39,7 @@ class InodeWrites:
         self._uploads = uploads
 
     async def write(self, request: WriteInode, who: Identity, deadline: float) -> inodes.InodeResult:
+        """Store a request's chunks, and commit the file if the request has an id."""
         save = checked(request.save)
         check_hashes(request.hashes)
         check_contents(request.contents)
@@ -67,6 +69,7 @@ class InodeWrites:
         request_id: bytes,
         claims: Sequence[Write] = (),
     ) -> inodes.InodeResult:
+        """Store the chunks unless `claims` covers them, and commit. A rejection abandons the upload."""
         save = request.save
         if not claims:
             # If the base version is gone, the commit conflicts, or returns an earlier attempt's result.
@@ -83,6 +86,7 @@ class InodeWrites:
             raise
 
     async def _stage(self, request: WriteInode, who: Identity, deadline: float) -> None:
+        """Claim a segment's chunks, and store those in the request on a majority of their replicas."""
         if not (hashes := request.hashes):
             return
         save = request.save

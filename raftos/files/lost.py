@@ -30,6 +30,7 @@ class LostChunks:
 
     @property
     def groups(self) -> list[int]:
+        """The placement groups with lost chunks."""
         return list(self._lost)
 
     def record(self, group: int, names: frozenset[bytes], *, is_proved: bool) -> None:
@@ -42,15 +43,18 @@ class LostChunks:
         else:
             self._proved.discard(group)
 
-    def forget(self, group: int) -> None:
+    def discard(self, group: int) -> None:
+        """Drop what is recorded about a placement group's lost chunks."""
         self._lost.pop(group, None)
         self._expendable.pop(group, None)
         self._proved.discard(group)
 
     def are_proved(self, group: int, names: frozenset[bytes]) -> bool:
+        """Return whether a search of every disk has proved all these chunks lost."""
         return group in self._proved and names <= self._lost[group]
 
     def are_expendable(self, group: int, names: frozenset[bytes]) -> bool:
+        """Return whether the last review found that maintenance may ignore the loss of these chunks."""
         return group in self._expendable and names <= self._expendable[group]
 
     async def review(self) -> float | None:

@@ -66,7 +66,7 @@ FOLLOW_RETRY_S = 1.0
 CATCH_UP_RETRY_S = 0.25
 DIRECTORY_CHECK_S = 2.0
 """How often the store looks for directories that were removed from outside."""
-PEEKS_PER_TURN = 16
+PEEKS_PER_YIELD = 16
 """The most chunks that one request reads before it yields to the event loop."""
 COLD_OFFLINE = b"cold disk offline"
 """The marker's content if the only sign of a new disk is that the cold directory is unavailable."""
@@ -147,6 +147,7 @@ class Files:
         """The RPC handlers that the API serves."""
 
     def start(self) -> None:
+        """Start the background jobs: enrollment, repair, garbage collection and tiering."""
         self.startup.begin()
         self._member.report_store = self._report
         self.repair.start()
@@ -179,6 +180,7 @@ class Files:
     # Handlers of file store events.
 
     def _on_event(self, event: dict[str, Any]) -> None:
+        """Pass a committed event on to repair, garbage collection or the job that follows placement."""
         match event["type"]:
             case "files.stored":
                 self.repair.note_stored(event["groups"])
@@ -227,6 +229,7 @@ class Files:
             raise RaftosError(f"cannot check the directories of the file store: {error}") from error
 
     def _on_chunk_missing(self, group: int) -> None:
+        """Recheck a placement group after a download found a local replica unreadable."""
         self.repair.check_all([group])
 
     def _on_damage(self, name: bytes) -> None:
@@ -234,6 +237,7 @@ class Files:
         self._jobs.start("damaged chunks", partial(self._repair_damaged, name))
 
     async def _repair_damaged(self, name: bytes) -> None:
+        """Restore a damaged chunk from this disk or another member, or delete it if it is unneeded."""
         _log.error("a chunk on this disk is damaged", chunk=name.hex())
         with suppress(RaftosError):
             # Reread the damaged chunk first: the error may be transient, and no other replica may exist.
@@ -290,7 +294,10 @@ class Files:
                 return
 
     def _is_still_leaving(self, stores: files.Keepers) -> bool:
-        """A removal outlasts a restart, unless no other member would store files, as after a recovery."""
+        """Return whether this member's store must stay marked as leaving when it enrolls.
+
+        A removal outlasts a restart, unless no other member would store files, as after a recovery.
+        """
         if self._member.machine.level < CANCEL_REMOVAL_SINCE:
             return False
         leaving = {each.member for each in stores.items if each.leaving}
@@ -305,6 +312,7 @@ class Files:
         self._is_current = True
 
     async def _start_serving(self) -> None:
+        """Wait until the store is ready, and then remove the marker of a new disk."""
         await self.startup.wait()
         if self._unfilled.exists():
             self._unfilled.unlink()
@@ -323,6 +331,7 @@ class Files:
         self._revision = max((each.revision for each in table), default=0)
 
     def _report(self) -> StoreReport:
+        """Describe this member's disk and the state of its replicas."""
         disk = self.store.disk
         return StoreReport(
             capacity_bytes=disk.capacity_bytes,
@@ -347,17 +356,20 @@ class Files:
     # RPCs for clients.
 
     async def _choose(self, request: verbs.ChooseGroup, _who: Identity, _deadline: float) -> verbs.Chosen:
+        """Choose the placement group for an upload to a path."""
         copies = (await self.groups.ask(checked(files.Policy(request.path)))).copies
         return verbs.Chosen(await choose(self.groups, copies, self.peers.own_id), copies)
 
     async def _find_lacking(
         self, request: verbs.FindLacking, _who: Identity, _deadline: float
     ) -> verbs.Lacking:
+        """Return the chunks that a client must still send."""
         verbs.check_hashes(request.hashes)
         lacking = await self.quorum_writer.to_send(request.group, set(request.hashes))
         return verbs.Lacking([name for name in dict.fromkeys(request.hashes) if name in lacking])
 
     async def _store(self, request: verbs.Store, _who: Identity, _deadline: float) -> verbs.Stored:
+        """Store a client's small chunks on a majority of their replica nodes."""
         verbs.check_contents(request.contents)
         await self.quorum_writer.keep_small(request.group, request.contents)
         return verbs.Stored(len(request.contents))
@@ -365,23 +377,26 @@ class Files:
     # RPCs for members.
 
     async def _has(self, request: verbs.AskStore, _who: Identity, _deadline: float) -> verbs.Has:
+        """Return those of the requested chunks that this member has."""
         verbs.check_hashes(request.hashes)
         if request.with_leaving:
             return await self.peers.search(self.peers.own_id, request.hashes)
         return verbs.Has(list(await self.store.has(request.hashes)))
 
     async def _keep(self, request: verbs.Keep, _who: Identity, _deadline: float) -> verbs.Stored:
+        """Store another member's small chunks on this disk."""
         verbs.check_contents(request.contents)
         await self.store.keep_small([(name_of(content), content) for content in request.contents])
         return verbs.Stored(len(request.contents))
 
     async def _read(self, request: verbs.ReadStore, _who: Identity, _deadline: float) -> verbs.Contained:
+        """Return the requested small chunks that this disk has, as many as fit in one response."""
         verbs.check_hashes(request.hashes)
         found: list[bytes] = []
         stored = await self.store.on_disk(request.hashes)  # During a restore, nearly all are missing.
         async with self.store.to_members.buffer() as buffer:
             for count, name in enumerate(filter(stored.__contains__, request.hashes), 1):
-                if count % PEEKS_PER_TURN == 0:
+                if count % PEEKS_PER_YIELD == 0:
                     await asyncio.sleep(0)
                 with suppress(Missing, Damaged):
                     found.append(bytes(self.store.peek(name) or await self.store.read(name, buffer)))

@@ -29,7 +29,7 @@ from raftos.security.keys import read
 from raftos.state.domains import members
 
 TRANSFER_TIMEOUT_S = 10.0
-"""How long a peer may be silent during a chunk transfer before it times out."""
+"""How long a peer may be unresponsive during a chunk transfer before it times out."""
 CLIENT_READ = "raftos-client-read"
 """The header that flags a chunk read as a client's, which counts as an access for hot/cold tiering.
 
@@ -60,11 +60,11 @@ class Peers:
         self._avoided: dict[str, float] = {}
         """For each member that was unavailable, the time until which it is tried last."""
 
-    async def has(self, member: str, names: Collection[bytes], patience_s: float = ASK_S) -> set[bytes]:
+    async def has(self, member: str, names: Collection[bytes], timeout_s: float = ASK_S) -> set[bytes]:
         """The subset of these chunks that a member has durably stored."""
         if member == self.own_id:
             return await self._store.has(names)
-        return set((await self._ask(member, verbs.HAS, verbs.AskStore(list(names)), patience_s)).hashes)
+        return set((await self._call(member, verbs.HAS, verbs.AskStore(list(names)), timeout_s)).hashes)
 
     async def on_disk(self, member: str, names: Collection[bytes]) -> set[bytes]:
         """The subset of these chunks on a member's disk, even if garbage collection is examining them."""
@@ -78,7 +78,7 @@ class Peers:
             return verbs.Has(list(found), hides_chunks=was_offline or self._store.is_cold_offline)
         request = verbs.AskStore(list(names), with_leaving=True)
         try:
-            return await self._ask(member, verbs.HAS, request, TRANSFER_TIMEOUT_S)
+            return await self._call(member, verbs.HAS, request, TRANSFER_TIMEOUT_S)
         # Version 0.1.0 rejects `with_leaving`. The plain check is safe, since lost file versions cannot be
         # dropped while such a member is in the cluster.
         except InvalidInput:
@@ -157,6 +157,7 @@ class Peers:
         return [name for name in sorted(unread) if not await self._is_intact(member, name)]
 
     async def _is_intact(self, member: str, name: bytes) -> bool:
+        """Return whether a member can read a chunk. Raises Unavailable if it does not respond."""
         async with self._store.from_members.buffer() as buffer:
             try:
                 await self.read(member, name, buffer)
@@ -169,14 +170,14 @@ class Peers:
     async def promote(self, member: str, names: list[bytes]) -> int:
         """Have another member move chunks to its hot tier; returns the bytes moved."""
         try:
-            response = await self._ask(member, verbs.PROMOTE, verbs.PromoteChunks(names), verbs.WARM_S)
+            response = await self._call(member, verbs.PROMOTE, verbs.PromoteChunks(names), verbs.WARM_S)
         except NotFound:  # The peer runs an older release without storage tiers.
             return 0
         return response.moved_bytes
 
     async def inspect(self, member: str) -> verbs.Inspected:
         """Have another member check its disk for missing chunks of its placement groups."""
-        return await self._ask(member, verbs.INSPECT, verbs.Inspect(), INSPECT_S)
+        return await self._call(member, verbs.INSPECT, verbs.Inspect(), INSPECT_S)
 
     def ranked(self, candidates: Iterable[str], turn: int = 0) -> list[str]:
         """Order members for trying: this one first, recently failed ones last, the rest rotated by `turn`."""
@@ -195,14 +196,16 @@ class Peers:
         for pool in self._pools.values():
             await pool.close()
 
-    async def _ask(self, member: str, verb: Verb[Wanted, Given], message: Wanted, patience_s: float) -> Given:
+    async def _call(self, member: str, verb: Verb[Wanted, Given], message: Wanted, timeout_s: float) -> Given:
+        """Send an RPC to another member, and decode its response."""
         pool = await self._pool(member)
         request = Request("POST", verb.route, msgspec.msgpack.encode(message), MSGPACK)
         with self._track_failures(member):
-            response = await pool.send(pool.pick(), request, patience_s)
+            response = await pool.send(pool.pick(), request, timeout_s)
         return msgspec.msgpack.decode(response.body, type=verb.answer)
 
     async def _pool(self, member: str) -> Pool:
+        """Return the connection pool for a member. Raises Unreachable if its address is unknown."""
         record = await self._groups.ask(members.Get(id=member))
         if not (endpoint := record.endpoint) or self._roster.avoids(member, record.peer_address):
             raise Unreachable(f"member {member} has not registered its address yet")

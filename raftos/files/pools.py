@@ -56,16 +56,19 @@ class BufferPool:
         return buffer
 
     def give(self, buffer: memoryview) -> None:
+        """Return a buffer to the pool."""
         self._buffers.give(buffer)
         self._pass_on()
 
     def _withdraw(self, turn: asyncio.Future[None]) -> None:
+        """End a wait for a buffer, and pass on its slot if it was already granted."""
         if turn.done():
             self._pass_on()
         else:
             self._waiting.remove(turn)
 
     def _pass_on(self) -> None:
+        """Give a freed slot to the first waiter, or else back to the pool."""
         # The slot goes straight to the first waiter, so a busy transfer cannot take it back first.
         if self._waiting:
             self._waiting.popleft().set_result(None)
@@ -74,6 +77,7 @@ class BufferPool:
 
     @asynccontextmanager
     async def buffer(self) -> AsyncIterator[memoryview]:
+        """Borrow a buffer for the duration of the block. Raises NotReady."""
         with closing(Loan(self)) as loan:
             yield await loan.take()
 
@@ -98,6 +102,7 @@ class Loan:
         return bool(self.buffer)
 
     def close(self) -> None:
+        """Return the buffer, if any, to its pool."""
         if self.buffer:
             self._pool.give(self.buffer)
         self.buffer = self.content = _EMPTY

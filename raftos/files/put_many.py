@@ -1,4 +1,4 @@
-"""Serves `files.put_many`. The member hashes the contents, and no result tells whether it had them."""
+"""Serves `files.put_many`. The member hashes the contents, and no result reveals whether it had them."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from raftos.state.limits import check_count
 async def put_many(
     member: Member, uploads: Uploads, request: PutMany, who: Identity, _deadline: float
 ) -> files.WrittenMany:
+    """Store many small files concurrently, and return the outcome of each."""
     check_count("files", len(request.files), 1, files.MAX_BUNDLED)
     member.rate_limiter.charge(who, len(request.files) - 1)
     with suppress(RaftosError):  # Choose one group first: concurrent choices would split the bundle.
@@ -27,6 +28,8 @@ async def put_many(
 
 
 async def _put(uploads: Uploads, who: Identity, file: SmallFile) -> files.Made:
+    """Store one small file; return its version, or its error."""
+
     async def fill(buffer: memoryview) -> int:
         return content.readinto(buffer)
 

@@ -200,7 +200,7 @@ class RepairWorker:
         """Set the placement groups assigned to this member, and schedule a full check of the new ones."""
         for group in self._positions.keys() - assigned:
             del self._positions[group]
-            self._forget(group)
+            self._clear(group)
             self.sizes.pop(group, None)
         # Retry failed fetches now: a newly joined member may have the missing chunks.
         self.check_all(list(self._backoffs))
@@ -268,6 +268,7 @@ class RepairWorker:
             asyncio.get_running_loop().call_later(REST_S, self._release, group)
 
     def _release(self, group: int) -> None:
+        """Let workers check a placement group again."""
         self._busy.discard(group)
         if group in self._due:
             self._change.set()
@@ -306,7 +307,7 @@ class RepairWorker:
         if requests_before == self._check_requests:
             for group in due:
                 if group not in used and group in self._positions:
-                    self._forget(group)
+                    self._clear(group)
                     self.sizes[group] = 0
         return [group for group in due if group in used]
 
@@ -349,7 +350,7 @@ class RepairWorker:
         if search.is_lost:
             self.lost.record(group, frozenset(missing), is_proved=search.is_proved)
         elif is_searched or not missing:
-            self.lost.forget(group)
+            self.lost.discard(group)
         if missing:
             self._note_missing(group, len(missing))
             self._back_off(group, frozenset(missing), max_delay_s, was_retried=not deferred)
@@ -385,7 +386,7 @@ class RepairWorker:
         return await self._store.is_making_room() or self._store.has_room_for_repair()
 
     async def _search(self, names: Sequence[bytes]) -> _Search:
-        """Ask the live members for these chunks."""
+        """Search the live members for these chunks, to find out whether they are lost."""
         all_members = (await self._groups.ask(members.List())).items
         alive = [member.id for member in all_members if member.state == "alive"]
         is_proved = len(alive) == len(all_members)
@@ -410,12 +411,12 @@ class RepairWorker:
         if group in self.unchecked and self._refilling_since_s is None:
             self._refilling_since_s = now_s
 
-    def _forget(self, group: int) -> None:
+    def _clear(self, group: int) -> None:
         """Drop a placement group's pending checks, and what is recorded about its missing chunks."""
         for by_group in (self._due, self._backoffs, self._missing, self.unchecked):
             by_group.pop(group, None)
         self._backlog.discard(group)
-        self.lost.forget(group)
+        self.lost.discard(group)
 
     def _back_off(
         self, group: int, names: frozenset[bytes], max_delay_s: float, *, was_retried: bool

@@ -63,6 +63,7 @@ class QuorumWriter:
         return lacking
 
     async def _lacking_on(self, holders: files.GroupHolders, names: Collection[bytes]) -> set[bytes]:
+        """Return the chunks that a majority of these replica nodes does not confirm."""
         quorum = majority(holders)
         have: Counter[bytes] = Counter()
         lack: Counter[bytes] = Counter()
@@ -108,6 +109,7 @@ class QuorumWriter:
         await self._keep_on(holders, chunks[0][0][0], lambda member: self._peers.keep_small(member, chunks))
 
     async def _keep(self, group: int, turn: int, send: Callable[[str], Awaitable[None]]) -> None:
+        """Write to a majority of a group's current replica nodes, and wait for full ones to be replaced."""
         until_s = time.monotonic() + REPLACE_S
         while True:
             holders = await self._groups.present(group)
@@ -122,6 +124,7 @@ class QuorumWriter:
     async def _keep_on(
         self, holders: files.GroupHolders, turn: int, send: Callable[[str], Awaitable[None]]
     ) -> None:
+        """Call `send` for replica nodes until a majority has succeeded. Raises NoQuorum, NoSpace."""
         missing = majority(holders)
         others = self._peers.ranked(holders.holders, turn)
         sending: set[asyncio.Future[None]] = set()
@@ -218,7 +221,7 @@ class PreCommitRepair:
             raise NotReady("the chunks of this upload are still being checked or copied; retry") from None
 
     async def _require_sent(self, upload: bytes, names: Sequence[bytes]) -> None:
-        """Raises Conflict if no member has one of the chunks."""
+        """Check that some member has each chunk of an upload. Raises Conflict otherwise."""
         for start in range(self._verified.get(upload, 0), len(names), files.MAX_CHUNKS):
             if start:
                 if upload not in self._verified and len(self._verified) >= MAX_RESUMABLE:
@@ -267,6 +270,7 @@ class PreCommitRepair:
         return names
 
     async def _copy_lacking(self, moved: Mapping[int, Sequence[bytes]]) -> None:
+        """Copy each chunk, given by placement group, that a majority of its replica nodes is missing."""
         for group, names in moved.items():
             for start in range(0, len(names), files.MAX_CHUNKS):
                 lacking = await self._quorum_writer.lacking(
@@ -275,6 +279,7 @@ class PreCommitRepair:
                 await self._copy(group, sorted(lacking))
 
     async def _copy(self, group: int, names: Sequence[bytes]) -> None:
+        """Read chunks from any member, and store them on a majority of a group's replica nodes."""
         slots = asyncio.Semaphore(MAX_CONCURRENT_COPIES)
 
         async def copy(name: bytes) -> None:

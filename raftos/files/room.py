@@ -19,18 +19,19 @@ class Room:
     def __init__(self, reports: Callable[[], Awaitable[Mapping[str, Report]]]) -> None:
         self._reports = reports
         self._free_bytes: dict[str, int] = {}
-        self._asked_s = 0.0
-        self._asking: asyncio.Task[None] | None = None
+        self._refreshed_s = 0.0
+        self._refreshing: asyncio.Task[None] | None = None
         self._rejected: dict[int, float] = {}
 
     def free_bytes(self) -> Mapping[str, int]:
         """Return each member's last reported free space, and start a refresh if it is out of date."""
-        if time.monotonic() > self._asked_s + FRESH_S:
-            self._asked_s = time.monotonic()
-            self._asking = asyncio.create_task(self.refresh(), name="ask for free space")
+        if time.monotonic() > self._refreshed_s + FRESH_S:
+            self._refreshed_s = time.monotonic()
+            self._refreshing = asyncio.create_task(self.refresh(), name="ask for free space")
         return self._free_bytes
 
     async def refresh(self) -> None:
+        """Query all members for their free space."""
         reports = await self._reports()
         self._free_bytes = {member: each.store.free_bytes for member, each in reports.items() if each.store}
 
@@ -41,11 +42,12 @@ class Room:
         return any(free >= CHUNK_BYTES for member, free in self._free_bytes.items() if member not in holders)
 
     def rejected_groups(self) -> list[int]:
+        """Return the placement groups for which a full disk has recently rejected an upload."""
         now_s = time.monotonic()
         self._rejected = {group: until_s for group, until_s in self._rejected.items() if until_s > now_s}
         return list(self._rejected)
 
     async def close(self) -> None:
-        if self._asking:
-            self._asking.cancel()
-            await asyncio.gather(self._asking, return_exceptions=True)
+        if self._refreshing:
+            self._refreshing.cancel()
+            await asyncio.gather(self._refreshing, return_exceptions=True)

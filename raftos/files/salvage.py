@@ -31,12 +31,14 @@ class SalvageWorker:
         self._due_s: dict[str, float] = {}
 
     async def run(self) -> None:
+        """Take one salvage step, and convert disk errors to RaftosError."""
         try:
             await self.step()
         except (OSError, sqlite3.Error) as error:
             raise RaftosError(f"cannot salvage small chunks: {error}") from error
 
     async def step(self) -> None:
+        """Salvage small chunks, check their database after a miss, and delete unneeded damaged files."""
         if self._small.damaged_files != self._known:
             self._known = self._small.damaged_files
             self._repair.check_all(self._repair.assigned)
@@ -52,6 +54,7 @@ class SalvageWorker:
                     await self._store.run(self._small.discard_damaged, self._known)
 
     async def _check_integrity(self) -> None:
+        """Check the database of small chunks for damage."""
         self._repair.misses_small_chunks = False  # Cleared first, so that a miss during the check counts.
         try:
             await self._store.run(self._small.check, lambda: self._store.is_closed)
@@ -60,10 +63,12 @@ class SalvageWorker:
             raise
 
     def _is_due(self, check: str) -> bool:
+        """Return whether the pause after the last check of this name has passed."""
         return time.monotonic() >= self._due_s.get(check, 0.0)
 
     @contextmanager
     def _resting_after(self, check: str) -> Iterator[None]:
+        """Time a check, and delay its next run in proportion to its duration."""
         began_s = time.monotonic()
         try:
             yield
@@ -71,6 +76,9 @@ class SalvageWorker:
             self._due_s[check] = began_s + CHECK_REST * (time.monotonic() - began_s)
 
     async def _is_nothing_lost(self) -> bool:
-        """A damaged file cannot list what it held, so every chunk that a file needs must have a copy."""
+        """Return whether fsck shows that the damaged files are no longer needed.
+
+        A damaged file cannot list what it held, so every chunk that a file needs must have a copy.
+        """
         found = await self._fsck.check(CheckFiles(), MEMBER, time.monotonic() + INSPECT_S)
         return not found.missing and not (found.few_copies and self._repair.missing_counts)

@@ -2,7 +2,8 @@
 
 A slow connection only sees a private piece of PIECE_BYTES, never a pooled buffer. If a client needs more than
 HOLD_S for a chunk, the chunk moves to an unnamed spool file and the buffer returns to its pool. That client's
-next chunk is spooled at once. If the disk has no space for a spool file, the transfer keeps its one buffer.
+next chunk is spooled immediately. If the disk has no space for a spool file, the transfer keeps its one
+buffer.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ class Sender:
         self.is_slow = time.monotonic() - began > HOLD_S
 
     async def _send_from_memory(self, loan: Loan) -> None:
+        """Write a loan's content to the sink in pieces, and close the loan after the last."""
         while loan.content:
             self._sink.write(bytes(loan.content[:PIECE_BYTES]))
             loan.content = loan.content[PIECE_BYTES:]
@@ -65,6 +67,7 @@ class Sender:
             await self._sink.drained()
 
     async def _send_slowly(self, loan: Loan) -> None:
+        """Send the rest of a loan's content from a spool file, or from memory if the disk is full."""
         with ExitStack() as stack:
             spool = await _spill(self._store, stack, loan, loan.content) if loan.content else None
             await self._sink.drained()

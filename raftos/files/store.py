@@ -69,11 +69,13 @@ class Spool:
         _require_whole(await self._run(os.preadv, self._descriptor, [buffer], 0), self.size_bytes)
 
     async def _run(self, job: Callable[[*Args], Value], *args: *Args) -> Value:
+        """Run a disk operation on a thread, to completion even if the caller is cancelled."""
         with _disk_errors():
             return await _run_to_completion(self._store.run(job, *args))
 
 
 def _require_whole(read_bytes: int, expected_bytes: int) -> None:
+    """Raise NotReady if a read of a spool file returned too few bytes."""
     if read_bytes != expected_bytes:
         raise NotReady(f"read {read_bytes} bytes of a spool file, expected {expected_bytes}; check the disk")
 
@@ -130,6 +132,7 @@ class Store:
 
     @property
     def is_cold_offline(self) -> bool:
+        """Whether the cold tier's disk is offline, so that its chunks cannot be read."""
         return self.tiered is not None and self.tiered.cold.hides_chunks
 
     def has_room_for_repair(self, size_bytes: int = CHUNK_BYTES) -> bool:
@@ -169,6 +172,7 @@ class Store:
             await self._mark_in_use()
 
     async def _mark_in_use(self) -> None:
+        """Update the disk's use marker, if it names no chunk yet."""
         if self.use_marker.sample is None:
             await self.run(self.use_marker.update)
 
@@ -236,6 +240,7 @@ class Store:
             file.close()
 
     async def name_of(self, content: Content) -> bytes:
+        """Return the hash of a chunk's content, computed on a thread."""
         return await _run_to_completion(self.run(name_of, content))
 
     async def scrub(self, name: bytes) -> None:
@@ -245,6 +250,7 @@ class Store:
                 await self.read(name, buffer)
 
     async def names(self, part: int) -> list[bytes]:
+        """Return the hashes of this disk's chunks whose first byte is `part`."""
         return await self.run(self.disk.names, part)
 
     async def remove(self, names: Collection[bytes]) -> None:
@@ -273,11 +279,13 @@ class Store:
             self._unmarked.set()
 
     async def _wait_until_unmarked(self, names: set[bytes]) -> None:
+        """Wait until garbage collection is examining none of these chunks."""
         while not self._leaving.isdisjoint(names):
             self._unmarked.clear()
             await self._unmarked.wait()
 
     def run(self, job: Callable[[*Args], Value], *args: *Args) -> asyncio.Future[Value]:
+        """Run a disk operation on one of the store's threads. Raises NotReady once it is closed."""
         if self.is_closed:
             raise NotReady("this member is stopping; retry at another one")
         return asyncio.get_running_loop().run_in_executor(self._threads, job, *args)

@@ -83,7 +83,8 @@ class TaskOutput:
             start, earlier = await self._load(parts[-1])
             pieces = earlier + pieces
             old = [parts.pop()]
-        path = f"{folder}/{end:015}" + ".last" * request.is_last
+        suffix = ".last" if request.is_last else ""
+        path = f"{folder}/{end:015}{suffix}"
         cipher = _cipher(output_key(member.credentials.secrets[0]))
         content = bytes(cipher.encrypt(_encode((start, pieces)), path.encode()))
         source = BytesIO(content)
@@ -116,7 +117,8 @@ class TaskOutput:
         assert request.attempt is not None
         folder = layout.logs_folder(kept.owner, request.id, request.attempt)
         listing = partial(_parts, folder, request.after if request.tail is None else 0)
-        if _is_complete(parts := self._member.read_now(listing)):
+        parts = self._member.read_now(listing)
+        if _is_complete(parts):
             page = await self._page(request, parts)
             if page.ended or (page.pieces and all(each.data for each in page.pieces)):
                 return page
@@ -140,13 +142,17 @@ class TaskOutput:
         return bool(spot.file or spot.folder)
 
     def _advice(self, request: ReadLogs, owner: str) -> str:
+        """Return the next step for a user whose task's output is unavailable."""
         path = f"{layout.task_folder(layout.user_folder(owner), request.id)}/{request.attempt}/stdout"
         if self._exists(path):  # The launcher of an older node stored it.
             return f"`raftos fs cat {path}` prints its stdout"
         return "output outlives its node only with --keep-logs, and room in its owner's quota"
 
     async def _page(self, request: ReadLogs, parts: list[_Part]) -> Logs:
-        """If the attempt is over, a gap stands for the output that was never stored."""
+        """Read a page of an attempt's output from the stored parts.
+
+        If the attempt is over, a gap stands for the output that was never stored.
+        """
         task = self._member.read_now(lambda db: queries.show(db, tasks.Show(request.id)))
         attempt = request.attempt or 0
         is_over = attempt < task.attempt or task.state not in {"assigned", "running"}
@@ -223,10 +229,12 @@ def _parts(folder: str, position: int, db: sqlite3.Connection) -> list[_Part]:
 
 
 def _is_complete(parts: list[_Part]) -> bool:
+    """Return whether the parts include the last one of an attempt's output."""
     return bool(parts) and parts[-1].path.endswith(".last")
 
 
 def _size(piece: Piece) -> int:
+    """Return how many bytes of output a piece covers, including missing ones."""
     return len(piece.data) + piece.missing_bytes
 
 

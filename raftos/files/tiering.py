@@ -52,10 +52,14 @@ class TierWorker:
 
     @property
     def is_demoting(self) -> bool:
+        """Whether a chunk has recently moved to the cold tier."""
         return time.monotonic() < self._demoting_until_s
 
     def start(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when the cold disk goes offline, comes back or loses directories."""
+        """Start the jobs that watch the cold disk and move chunks.
+
+        `on_change` is called when the cold disk goes offline, comes back or loses directories.
+        """
         self._jobs.start("cold disk check", lambda: self._watch(on_change))
         self._jobs.start("chunk demotion", self._balance)
         self._jobs.every(0, "chunk promotion", self._promote)
@@ -65,6 +69,7 @@ class TierWorker:
         await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
 
     def report(self) -> Tiers | None:
+        """Return the sizes of both tiers and any problem; None without a cold tier."""
         cold = self._cold
         if not cold.is_in_use:
             return None
@@ -76,6 +81,7 @@ class TierWorker:
         return Tiers(self._disk.hot_bytes, cold.size_bytes, cold.free_bytes, problem)
 
     def note_read(self, name: bytes) -> None:
+        """Queue a chunk that a client has read for promotion to the hot tier."""
         with suppress(asyncio.QueueFull):  # The chunk stays readable where it is.
             self._reads.put_nowait(name)
 
@@ -89,6 +95,7 @@ class TierWorker:
             raise RaftosError(f"cannot move a chunk to the hot tier: {error}") from error
 
     async def _promote(self) -> None:
+        """Wait for a client's read, and move its chunk to the hot tier."""
         precision_s = min(DAY_S, self._cold_after_s / 10)
         try:
             await self._move(self._disk.warm, await self._reads.get(), precision_s)
@@ -96,6 +103,7 @@ class TierWorker:
             _log.debug("a chunk stays in the cold tier", reason=str(error))
 
     async def _watch(self, on_change: Callable[[], None]) -> None:
+        """Poll the cold disk, and call `on_change` when it goes offline, returns or loses chunks."""
         logged = ""
         while self._cold.is_in_use:
             was_online = self._cold.is_online
@@ -111,6 +119,7 @@ class TierWorker:
             await asyncio.sleep(CHECK_S)
 
     async def _balance(self) -> None:
+        """Keep moving chunks to the cold tier, or out of it while it is drained."""
         while self._cold.is_in_use:
             pause_s = 0.0
             try:
@@ -150,6 +159,7 @@ class TierWorker:
         return pause_s
 
     async def _drain(self) -> None:
+        """Move all cold chunks to the hot tier, and then retire the cold one."""
         await self._run(self._disk.scan, 1)
         for part in range(256) if self._cold.is_online else ():
             for name in await self._run(self._cold.names, part):
@@ -157,6 +167,7 @@ class TierWorker:
         await self._run(self._cold.retire)
 
     async def _move(self, move: Callable[[bytes, float], int], name: bytes, seconds: float) -> int:
+        """Run a chunk's move between tiers on a thread; return the bytes moved, or 0 if it is damaged."""
         try:
             return await self._run(move, name, seconds)
         except Damaged:
@@ -164,4 +175,5 @@ class TierWorker:
             return 0
 
     async def _run(self, job: Callable[[*Given], Value], *given: *Given) -> Value:
+        """Run a disk operation on one of the tiering threads."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, job, *given)

@@ -107,7 +107,7 @@ class Uploads:
         self._chosen: dict[int, tuple[float, int]] = {}
         """For each replication factor, the placement group used for small files, as (expiry time, number)."""
         self._bundler = _MemberBundler(self)
-        self._short = asyncio.Semaphore(MAX_CONCURRENT_SMALL)
+        self._small_slots = asyncio.Semaphore(MAX_CONCURRENT_SMALL)
 
     async def receive(self, who: Identity, request: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
         """Store a stream as a file; return its version and the bytes newly stored. Raises RaftosError."""
@@ -119,6 +119,7 @@ class Uploads:
                 return await self._evicting(request.path, len(content), partial(self.write_short, *arguments))
 
         async def end(stored: Stored) -> files.Written:
+            """Commit the stored upload, and evict spare job files if a quota rejects it."""
             commit = partial(self._commit, who, request, stored)
             return await self._evicting(request.path, stored.size_bytes, commit)
 
@@ -126,6 +127,7 @@ class Uploads:
         return await self.take_in(request.path, None if may_fit else request.size_bytes, fill, end)
 
     async def _evicting(self, path: str, size_bytes: int, commit: Callable[[], Awaitable[Value]]) -> Value:
+        """Call `commit`, and while a quota rejects it, delete spare job files and retry."""
         for number in range(EVICTION_ROUNDS):
             try:
                 return await commit()
@@ -147,13 +149,13 @@ class Uploads:
         content = buffer[: await fill(buffer)]
         try:
             async with asyncio.timeout(WAIT_S):
-                await self._short.acquire()
+                await self._small_slots.acquire()
         except TimeoutError:
             raise NotReady(BUSY) from None
         try:
             yield content
         finally:
-            self._short.release()
+            self._small_slots.release()
 
     async def write_short(
         self,
@@ -257,6 +259,7 @@ class Uploads:
         sha256 = hashlib.sha256() if with_sha256 else None
 
         def see(content: memoryview) -> None:
+            """Add a chunk to the file's SHA-256, and pass it to `look`."""
             if sha256 is not None:
                 sha256.update(content)
             look(content)
@@ -272,6 +275,7 @@ class Uploads:
             raise
 
     async def _commit(self, who: Identity, request: UploadRequest, stored: Stored) -> files.Written:
+        """Check a stored upload against its declared size and hash, and commit it as a file."""
         _check_declared(request, stored.size_bytes, stored.sha256)
         command = files.Commit(
             stored.upload,
@@ -368,12 +372,14 @@ class _MemberBundler(Bundler):
         return False
 
     def _wake(self) -> None:
+        """End the wait for more writers, and send the queued files."""
         self._timer = None
         self._dispatch()
 
     async def _store_and_commit(
         self, who: Identity, chunks: Sequence[Chunk], claim: files.ClaimMany, commit: files.CommitMany
     ) -> tuple[files.WrittenMany, Sequence[int]]:
+        """Store a bundle's chunks and commit its files, with a late claim if all chunks are new."""
         if claims := await self._transport.store_new(chunks, claim):
             with suppress(NotFound):  # The claim was rejected.
                 written = await self._transport.submit(who, commit, files.WrittenMany, claims=claims)
@@ -438,6 +444,7 @@ class _Upload:
                 await asyncio.wait(self._storing)
 
     async def _wait_for_writes(self, until: str) -> None:
+        """Wait for chunk writes until the `asyncio.wait` condition `until`, and raise their errors."""
         done, self._storing = await asyncio.wait(self._storing, return_when=until)
         for task in done:
             task.result()
@@ -470,13 +477,14 @@ class _Upload:
         return size_bytes == CHUNK_BYTES
 
     def _digest(self, content: memoryview) -> bytes:
+        """Pass a chunk to the upload's observer, and return its hash."""
         self._look(content)
         return name_of(content)
 
     async def _store(self) -> None:
         """Register the chunks read so far, so that garbage collection keeps them; start storing them."""
         if len(self._names) == files.MAX_CHUNKS:
-            # Finish the writes of this segment (run of chunks) first: starting the next segment tells the
+            # Finish the writes of this segment (run of chunks) first: starting the next segment shows the
             # state that this one is durable.
             while self._storing:
                 await self._wait_for_writes(asyncio.FIRST_EXCEPTION)
@@ -488,7 +496,14 @@ class _Upload:
         self._names.extend(chunk.name for chunk in self._unclaimed)
         last_bytes = self._unclaimed[-1].size_bytes if self._unclaimed else 0
         held = max(0, len(self._names) - 1) * CHUNK_BYTES + last_bytes
-        claim = files.Claim(self.id, self._segment, self._group, tuple(self._names), held, sent)
+        claim = files.Claim(
+            upload=self.id,
+            number=self._segment,
+            group=self._group,
+            hashes=tuple(self._names),
+            size_bytes=held,
+            sent=sent,
+        )
         claimed = await self._uploads.submit(MEMBER, claim, files.Claimed)
         read, self._unclaimed = self._unclaimed, []
         for chunk, group in zip(read, claimed.groups[len(self._names) - len(read) :], strict=True):
@@ -497,8 +512,10 @@ class _Upload:
             task.add_done_callback(partial(self._stored, chunk.loan))
 
     def _stored(self, loan: Loan, _task: asyncio.Task[None]) -> None:
+        """Return a chunk's buffer once its write has ended."""
         loan.close()
 
     async def _keep(self, group: int, chunk: _Chunk) -> None:
+        """Store a chunk on a majority of its replica nodes, and count the bytes that were sent."""
         if await self._uploads.keep(group, chunk.name, chunk.loan.buffer, chunk.size_bytes):
             self.sent_bytes += chunk.size_bytes

@@ -30,6 +30,7 @@ class Verifier:
         self.served = (verbs.VERIFY.by(self._verify),)
 
     async def _verify(self, request: verbs.VerifyFiles, _who: Identity, deadline: float) -> verbs.Verified:
+        """Read the replicas that follow the cursor for a few seconds, and report the damaged ones."""
         now_s = time.monotonic()
         until_s = now_s + min(STEP_S, (deadline - now_s) / 4)
         group, revision, name = _parse_cursor(request.after)
@@ -87,6 +88,7 @@ class Verifier:
 
 
 def _parse_cursor(after: str) -> tuple[int, int, bytes]:
+    """Split a cursor into placement group, revision and chunk hash. Raises InvalidInput."""
     try:
         group, revision, name = (after or "0:0:").split(":")
         position = int(group), int(revision), bytes.fromhex(name)

@@ -28,6 +28,7 @@ class Warmer:
         self.served = (verbs.WARM.by(self._warm_file), verbs.PROMOTE.by(self._promote))
 
     async def _warm_file(self, wanted: verbs.WarmFile, _who: Identity, _deadline: float) -> verbs.Promoted:
+        """Have the live replica nodes move a file's next chunks to their hot tiers."""
         check_number("offset", wanted.offset, 0)
         opened: files.Opened = await self._groups.ask(checked(files.Open(wanted.path)), fresh=True)
         names: defaultdict[str, list[bytes]] = defaultdict(list)
@@ -46,6 +47,7 @@ class Warmer:
         return verbs.Promoted(sum(moved), next_offset)
 
     async def _promote_at(self, member: members.Member, names: list[bytes]) -> int:
+        """Have a member move chunks to its hot tier, and return the bytes moved."""
         try:
             if member.id == self._peers.own_id:
                 return await self._promote_here(names)
@@ -54,8 +56,10 @@ class Warmer:
             raise error_for(error.code, f"{member.name}: {error.message}", error.leader) from error
 
     async def _promote(self, wanted: verbs.PromoteChunks, _who: Identity, _deadline: float) -> verbs.Promoted:
+        """Serve another member's request to move chunks to this member's hot tier."""
         verbs.check_hashes(wanted.hashes)
         return verbs.Promoted(await self._promote_here(wanted.hashes))
 
     async def _promote_here(self, names: list[bytes]) -> int:
+        """Move chunks to this member's hot tier, and return the bytes moved."""
         return await self._tiers.warm(names) if self._tiers else 0
