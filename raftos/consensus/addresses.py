@@ -10,7 +10,7 @@ import structlog
 from raftos.config import Config
 from raftos.consensus.configuration import Configuration
 from raftos.consensus.links.transport import Transport, check_peer
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.errors import (
     StartupError,
 )
@@ -30,7 +30,7 @@ class PeerAddresses:
         self.followed: Configuration | None = None
         """The configuration whose members the transport dials."""
 
-    def initial(self, core: Core) -> dict[str, str]:
+    def initial(self, core: RaftCore) -> dict[str, str]:
         """Return the peers' addresses, preferring registered ones, then the log's, then the config file's."""
         peers = {voter.id: voter.peer_address for voter in self._config.voters}
         peers.update(_addresses_in(core.configuration))
@@ -41,6 +41,7 @@ class PeerAddresses:
         }
 
     def note(self, peer: str, address: str) -> None:
+        """Record a peer's latest address, unless it is empty."""
         if address:
             self.known[peer] = address
 

@@ -36,7 +36,7 @@ def decode_call(body: bytes) -> tuple[LeaderCall, float]:
     return msgspec.msgpack.decode(body, type=tuple[LeaderCall, float])
 
 
-class Calls:
+class PendingCalls:
     """The futures of one member's pending calls into its Raft core, such as proposals and reads."""
 
     def __init__(self) -> None:
@@ -56,6 +56,7 @@ class Calls:
         return call
 
     def end(self, ended: Sequence[tuple[Hashable, object]]) -> None:
+        """Complete the futures of finished calls, each with its result or error."""
         for token, value in ended:
             call: Any = token
             self._open.discard(call)

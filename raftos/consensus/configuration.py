@@ -173,6 +173,7 @@ def check(add: Add) -> None:
 
 
 def _with_peer(current: Configuration, peer: Peer) -> Configuration:
+    """Return the configuration with `peer` added, or in place of the member with its id."""
     others = [other for other in current.peers if other.id != peer.id]
     return Configuration(tuple(sorted([*others, peer], key=lambda each: each.id)), current.removed)
 

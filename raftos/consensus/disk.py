@@ -93,6 +93,7 @@ class Disk:
         self._thread.join()
 
     def _run_timed(self, write: Callable[[], None]) -> Exception | None:
+        """Run a journal write, update the average sync time, and return the exception or None."""
         started = self._clock()
         failure = self._run_catching(write)
         self.times.end()
@@ -112,12 +113,14 @@ class Disk:
         return None
 
     def _report(self, done: Callable[[Exception | None], None], failure: Exception | None) -> None:
+        """Schedule `done(failure)` on the event loop, from the disk thread."""
         try:
             self._call_soon(done, failure)
         except RuntimeError:
             return  # The event loop is closed, so no caller is waiting for this write.
 
     def _work(self) -> None:
+        """Run the queued jobs on the disk thread, until `stop`."""
         while (job := self._jobs.get()) is not None:
             job()
 
@@ -160,6 +163,7 @@ class Removals:
             )
 
     def _on_done(self, names: Sequence[str], failure: Exception | None) -> None:
+        """Continue with the next file after a deletion, or report its failure."""
         if failure is None:
             del self._names[: len(names)]
             self.resume()

@@ -1,4 +1,4 @@
-"""Runs a `Replica` with real I/O: an event loop, a disk thread and the links to peers.
+"""Runs a `RaftReplica` with real I/O: an event loop, a disk thread and the links to peers.
 
 The driver contains no Raft logic. It feeds the replica its inputs (messages, link changes, syncs, calls and
 time) and processes the output in a fixed order: send messages, start the next journal write, complete calls,
@@ -25,7 +25,7 @@ import structlog
 from raftos.config import Config
 from raftos.consensus.addresses import PeerAddresses
 from raftos.consensus.base import Duplicate, Expelled, ExtendEntry, Handler, Role, Status
-from raftos.consensus.calls import Calls, Handover, chunks, merge_results
+from raftos.consensus.calls import Handover, PendingCalls, chunks, merge_results
 from raftos.consensus.configuration import Change, encode
 from raftos.consensus.disk import Disk, Removals
 from raftos.consensus.health import Reason, Troubles
@@ -35,7 +35,7 @@ from raftos.consensus.links.transport import Transport
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Output, Timings
 from raftos.consensus.raft.messages import Answered, Asked, Malformed, Message, SnapshotPiece, SnapshotWanted
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S
 from raftos.consensus.saves import SaveSchedule
 from raftos.consensus.snapshots import Stored
@@ -97,7 +97,7 @@ class Driver:
         self._snapshots = opened.snapshots
         self._machine = opened.machine
         self._timings = Timings(config.heartbeat_ms / 1000, config.election_timeout_ms / 1000)
-        self._replica: Replica
+        self._replica: RaftReplica
         self.snapshot_manager: SnapshotManager
         self.copier: Copier | None = None
         self._transport: Transport
@@ -117,8 +117,8 @@ class Driver:
         self._timer: asyncio.Handle | None = None
         self._tick_due = 0.0  # uvloop's handle has no `when()` if the time had passed already.
         self._handler: Handler | None = None
-        self._extend_entry: ExtendEntry = lambda *_: []
-        self._calls = Calls()
+        self._extend_entry: ExtendEntry | None = None
+        self._calls = PendingCalls()
         self._router: CallRouter
         self._worker: Worker
         self._role_listeners: list[Callable[[Role, int], None]] = []
@@ -134,7 +134,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self.failed = self._loop.create_future()
         config = self._config
-        self._replica = Replica(
+        self._replica = RaftReplica(
             member_id=config.member_id,
             configuration=first_configuration(config),
             journal=self._journal,
@@ -144,9 +144,9 @@ class Driver:
             now=time.monotonic(),
             random=random.Random(),  # noqa: S311 - election jitter needs no secure randomness
             timings=self._timings,
+            extend_entry=self._extend_entry,
         )
         self._replica.set_trouble(time.monotonic(), self._troubles.most_severe)
-        self._replica.proposals.extend_entry = self._extend_entry
         self._transport = Transport(
             member_id=config.member_id,
             cluster_id=config.cluster_id,
@@ -169,12 +169,12 @@ class Driver:
         self._removals = Removals(self._disk, self._journal.writer.remove, self._on_removal_failed)
         self._worker = Worker(self.fail)
         self.snapshot_manager = SnapshotManager(
-            self,
-            self._snapshots,
-            self._journal,
-            self._machine,
-            self._replica,
-            Policy(
+            world=self,
+            snapshots=self._snapshots,
+            journal=self._journal,
+            machine=self._machine,
+            replica=self._replica,
+            policy=Policy(
                 config.snapshot_log_bytes,
                 keep=config.snapshot_keep,
                 interval_s=config.snapshot_interval_ms / 1000,
@@ -269,6 +269,7 @@ class Driver:
         self._handler = handler
 
     async def _handle(self, peer: str, body: bytes) -> bytes:
+        """Pass a peer's RPC to the handler set with `on_ask`. Raises Unreachable if there is none yet."""
         if self._handler is None:
             raise Unreachable("this member is still starting")
         return await self._handler(peer, body)
@@ -347,6 +348,7 @@ class Driver:
             self.fail(failure)
 
     def _tick(self) -> None:
+        """Advance the Raft timers, save the state if due, and run the snapshot manager."""
         self._timer = None
         try:
             now = time.monotonic()
@@ -381,18 +383,20 @@ class Driver:
         self._tick_due = due
 
     def _is_idle(self) -> bool:
-        """Whether only heartbeats and the election timeout need a tick."""
+        """Return whether only heartbeats and the election timeout need a tick."""
         if self.snapshot_manager.snapshot_transfer.is_downloading:  # Ticks pace its rate limit.
             return False
         is_settled = self._machine.saved_index == self._journal.last_index and not self._writing
         return is_settled and self._calls.is_empty and self._replica.core.leader is not None
 
     def _schedule_step(self) -> None:
+        """Schedule one step of the replica in the next loop iteration, unless one is scheduled."""
         if not self._step_scheduled and not self._stopped:
             self._step_scheduled = True
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
+        """Run one step: let the replica act on its inputs, and carry out its output."""
         self._step_scheduled = False
         if self._stopped or self.failed.done():
             return
@@ -419,6 +423,7 @@ class Driver:
             self._schedule_tick()
 
     def _schedule_commit_notice(self) -> None:
+        """Schedule a step that sends the new commit index, if no append carries it first."""
         if self._replica.replication.has_unannounced_commit and not self._commit_notice_scheduled:
             self._commit_notice_scheduled = True
             self._loop.call_later(COMMIT_NOTICE_DELAY_S, self._on_commit_notice_due)
@@ -428,6 +433,7 @@ class Driver:
         self._schedule_step()
 
     def _process_output(self, output: Output) -> None:
+        """Send messages, start the journal write, complete calls, and apply committed entries."""
         self._send(output.frames)
         self._write_and_acknowledge()
         self._calls.end(output.done)
@@ -439,6 +445,7 @@ class Driver:
             self._apply()
 
     def _notify_role_change(self) -> None:
+        """Log a new role, term or leader, and call the role listeners."""
         role = self._replica.role
         term = self._replica.core.term
         if (role, term) != self._last_role:
@@ -470,6 +477,7 @@ class Driver:
             self._calls.abandon()
 
     def _follow_configuration(self) -> None:
+        """Dial the members of the current Raft configuration, and disconnect removed ones."""
         self._addresses.follow(self._replica.core.configuration, self._transport, self._drop_removed)
 
     def _drop_removed(self, peer_id: str) -> None:
@@ -478,6 +486,7 @@ class Driver:
             self._transport.drop_peer(peer_id)
 
     def _leave(self, reason: str) -> None:
+        """Stop this member with Expelled, because it was removed from the cluster."""
         if not self.failed.done():
             log.critical("this member is stopping, because it was removed", reason=reason)
             self.failed.set_exception(Expelled(reason))
@@ -492,6 +501,8 @@ class Driver:
         self._transport.send(peer, generation, [messages.encode(message)])
 
     def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
+        """Run `job` on the snapshot thread, then `done` and a step of the replica on the event loop."""
+
         def concluded(value: Any) -> None:
             done(value)
             self._schedule_step()
@@ -502,6 +513,7 @@ class Driver:
         self._removals.add(names)
 
     def _on_removal_failed(self, failure: Exception) -> None:
+        """Retry deleting journal files if the disk is full; stop the member after any other error."""
         if isinstance(failure, DiskFull) and not self._stopped:
             self._loop.call_later(_RETRY_S, self._removals.resume)
         elif not self._stopped:
@@ -526,6 +538,7 @@ class Driver:
     # Processing the Raft core's output: send messages, write the journal, apply entries.
 
     def _send(self, frames: list[tuple[str, int, Message]]) -> None:
+        """Encode messages, and send them in one write per link."""
         if not frames:
             return
         links: dict[tuple[str, int], list[bytes]] = {}
@@ -548,6 +561,7 @@ class Driver:
         self._send(self._replica.take_frames())
 
     def _write(self) -> None:
+        """Start writing the journal's buffered records, unless a write is in flight."""
         if self._writing:
             return
         write = self._journal.take()
@@ -563,6 +577,7 @@ class Driver:
         )
 
     def _on_written(self, write: Write, failure: Exception | None) -> None:
+        """Handle the end of a journal write: mark it durable, retry on a full disk, or stop the member."""
         if self._stopped:
             return
         if isinstance(failure, DiskFull):
@@ -579,6 +594,7 @@ class Driver:
                 self._schedule_step()
 
     def _apply(self) -> None:
+        """Apply the committed entries to the state machine, or schedule a retry if it cannot yet."""
         entries = self._unapplied
         already_awaited = self._machine.background
         try:
@@ -618,6 +634,7 @@ class Driver:
             self._schedule_step()
 
     def _set_trouble(self, reason: Reason, message: str | None) -> None:
+        """Set or clear an unhealthy condition, and pass the most severe one to the replica."""
         has_changed = self._troubles.note(reason, message)
         if has_changed:
             report = log.error if self._troubles.most_severe else log.info

@@ -38,7 +38,7 @@ class Holder(msgspec.Struct):
     position: Position = (0, 0)
 
 
-class Stored(msgspec.Struct):
+class HoldersFile(msgspec.Struct):
     """The content of `holders.json`. The member's own entry has the address at which it last took part."""
 
     holders: dict[MemberId, Holder] = {}
@@ -46,14 +46,15 @@ class Stored(msgspec.Struct):
     """The addresses from before the whole cluster moved or was copied. The originals may run there."""
 
 
-def read_holders(data: Path) -> Stored:
+def read_holders(data: Path) -> HoldersFile:
+    """Read `holders.json` from a data directory. A missing or unreadable file counts as empty."""
     try:
-        return msgspec.json.decode((data / "holders.json").read_bytes(), type=Stored)
+        return msgspec.json.decode((data / "holders.json").read_bytes(), type=HoldersFile)
     except FileNotFoundError:
-        return Stored()
+        return HoldersFile()
     except (OSError, *UNDECODABLE) as error:
         log.warning("holders.json is unreadable, and will be replaced", reason=str(error))
-        return Stored()
+        return HoldersFile()
 
 
 def boot_of(about: About) -> str:
@@ -76,7 +77,7 @@ class Holders:
         self._copies: dict[tuple[str, str], float] = {}
 
     def position(self) -> Position:
-        """This member's durable position."""
+        """Return this member's durable position: its term, and how far its log reaches in that term."""
         log = self._journal
         term = self._journal.synced_term
         has_entries = log.term_at(log.synced_index) == term
@@ -92,11 +93,12 @@ class Holders:
                 self.advance(peer, (message.term, index))
 
     def advance(self, peer: str, position: Position) -> None:
+        """Raise the log position that a peer is known to have on its disk."""
         if (holder := self.known.get(peer)) and position > holder.position:
             holder.position = position
 
     def objection(self, peer: str, about: About, linked: About | None) -> Objection | None:
-        """Why the process `about` may not act as `peer`, whose current link is with `linked`."""
+        """Return why the process `about` may not act as `peer`, whose current link is with `linked`."""
         now_s = time.monotonic()
         boot = boot_of(about)
         known = self.known.get(peer)
@@ -117,6 +119,7 @@ class Holders:
         return Objection(f"is already running at {holder.address}", is_final=waited_s >= RIVAL_S)
 
     def reserve(self, peer: str, about: About) -> None:
+        """Reserve a member id for the process `about`, for `RESERVED_S`."""
         self._reserved[peer] = about, time.monotonic() + RESERVED_S
 
     def accept(self, peer: str, about: About) -> None:
@@ -135,13 +138,14 @@ class Holders:
         return self.known[member_id].address if member_id in self.known else ""
 
     def note_copy(self, member_id: str, address: str) -> None:
+        """Record that a copy of a member was rejected at this address, and log it once."""
         if (member_id, address) not in self.copies():
             holder = self.address_of(member_id)
             log.warning("rejected a copy of a member", member=member_id, holder=holder, copy=address)
         self._copies[member_id, address] = time.monotonic() + REMEMBER_COPY_S
 
     def copies(self) -> list[tuple[str, str]]:
-        """The ids and addresses of the recently rejected copies."""
+        """Return the ids and addresses of the recently rejected copies."""
         self._copies = {copy: until_s for copy, until_s in self._copies.items() if until_s > time.monotonic()}
         return list(self._copies)
 
@@ -152,7 +156,7 @@ class Holders:
 
     async def save(self) -> None:
         """Write the file if it has changed. After a failure, as on a full disk, the next call retries."""
-        content = msgspec.json.encode(Stored(self.known, self.abandoned), order="deterministic")
+        content = msgspec.json.encode(HoldersFile(self.known, self.abandoned), order="deterministic")
         if content != self._saved:
             await asyncio.to_thread(self._write, content)
 

@@ -40,7 +40,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def proof_of_copy(member_id: str, replies: Replies, *, has_links: bool) -> str | None:
-    """Why this process must stop, as a phrase that follows the member's name."""
+    """Return why this process must stop, as a phrase that follows the member's name."""
     for address, reply in replies.items():
         if reply.member_id == member_id and not reply.is_moving:
             return f"is already running at {address}"
@@ -51,6 +51,7 @@ def proof_of_copy(member_id: str, replies: Replies, *, has_links: bool) -> str |
 
 
 def decide(mover: Mover, replies: Replies, waited_s: float) -> Decision:
+    """Decide from the peers' replies whether a member may take part at its new address."""
     if proof := proof_of_copy(mover.id, replies, has_links=False):
         return Decision("stop", proof)
     if reason := _reason_to_wait(mover, replies, waited_s):
@@ -62,6 +63,7 @@ def decide(mover: Mover, replies: Replies, waited_s: float) -> Decision:
 
 
 def _reason_to_wait(mover: Mover, replies: Replies, waited_s: float) -> str | None:
+    """Return why a moved member cannot decide yet, or None."""
     if mover.is_address_outdated:
         return "this host has another address by now"
     for reply in replies.values():
@@ -80,7 +82,7 @@ def _reason_to_wait(mover: Mover, replies: Replies, waited_s: float) -> str | No
 
 
 def _two_clusters(mover: Mover, replies: Replies) -> str | None:
-    """The evidence that this member was copied together with others, and that their originals run."""
+    """Return the evidence that this member was copied together with others, and that their originals run."""
     abandoned = {pair for reply in replies.values() for pair in reply.abandoned}
     boots = {reply.member_id: reply.boot for reply in replies.values()}
     for address, reply in replies.items():

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from raftos.consensus.base import Handler
-from raftos.consensus.calls import Calls, Handover, LeaderCall, decode_call, encode_call
+from raftos.consensus.calls import Handover, LeaderCall, PendingCalls, decode_call, encode_call
 from raftos.consensus.links.transport import Transport
 from raftos.consensus.peer_rpc import PeerRpc
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from raftos.errors import Unreachable
 
 _MEMBER = 0
@@ -34,8 +34,8 @@ class CallRouter:
 
     def __init__(
         self,
-        replica: Replica,
-        calls: Calls,
+        replica: RaftReplica,
+        calls: PendingCalls,
         transport: Transport,
         schedule_step: Callable[[], None],
         handle: Handler,
@@ -51,6 +51,7 @@ class CallRouter:
         return await self._ask(peer, _MEMBER, body, timeout_s)
 
     async def _serve(self, peer: str, channel: int, body: bytes) -> bytes:
+        """Handle a peer's RPC: run a leader-only operation, or pass it to the member's handler."""
         if channel == _DRIVER:
             if not self._replica.core.is_leader:
                 raise Unreachable("this member is not the leader; try again")
@@ -73,6 +74,7 @@ class CallRouter:
         return msgspec.msgpack.decode(response)
 
     async def _run_locally(self, call: LeaderCall, deadline: float) -> Any:
+        """Run a leadership transfer or membership change on this member's replica, and await it."""
         future = self._calls.new()
         now = time.monotonic()
         if isinstance(call, Handover):

@@ -78,6 +78,7 @@ class MemoryCluster:
         return index
 
     def _put(self, peer: Peer) -> None:
+        """Add a member to the configuration, or replace the one with its id."""
         others = [other for other in self.configuration.peers if other.id != peer.id]
         peers = tuple(sorted([*others, peer], key=lambda each: each.id))
         self.configuration = Configuration(peers, self.configuration.removed)
@@ -99,6 +100,7 @@ class MemoryCluster:
             self.elect(member_id)
 
     def elect(self, member_id: str | None) -> None:
+        """Start a new term with this leader, or with none, and notify all members."""
         self.leader_id = member_id
         self.term += 1
         for member in self.members.values():
@@ -110,6 +112,7 @@ class MemoryCluster:
         return [name for name in self.members if name not in gone]
 
     def electable(self) -> list[str]:
+        """Return the ids of the reachable voters."""
         return [name for name in self.reachable() if name in self.configuration.voters]
 
     def has_quorum(self, member_id: str) -> bool:
@@ -141,7 +144,7 @@ class MemoryConsensus:
         self._first_index = machine.applied_index
         self.handler: Handler | None = None
         self._role_listeners: list[Callable[[Role, int], None]] = []
-        self.extend_entry: ExtendEntry = lambda *_: []
+        self._extend_entry: ExtendEntry | None = None
         self._applied_listeners: list[Callable[[int], None]] = []
         self.cluster.admit(self)
 
@@ -190,8 +193,8 @@ class MemoryConsensus:
 
     async def ask(self, member_id: str, body: bytes, timeout_s: float) -> bytes:
         peer = self.cluster.members.get(member_id)
-        heard = self.cluster.reachable()
-        if peer is None or peer.handler is None or not {member_id, self.member_id} <= set(heard):
+        reachable = self.cluster.reachable()
+        if peer is None or peer.handler is None or not {member_id, self.member_id} <= set(reachable):
             await asyncio.sleep(0)
             raise Unreachable(f"member {member_id} is not responding")
         async with asyncio.timeout(timeout_s):
@@ -204,7 +207,11 @@ class MemoryConsensus:
         self._role_listeners.append(listener)
 
     def on_entry(self, extend: ExtendEntry) -> None:
-        self.extend_entry = extend
+        self._extend_entry = extend
+
+    def extend_entry(self, index: int, requests: Sequence[bytes]) -> list[bytes]:
+        """Return the requests that the `on_entry` callback adds to the entry `index`."""
+        return self._extend_entry(index, requests) if self._extend_entry else []
 
     def on_applied(self, listener: Callable[[int], None]) -> None:
         self._applied_listeners.append(listener)
@@ -227,14 +234,14 @@ class MemoryConsensus:
 
     def status(self) -> Status:
         applied = self.machine.applied_index
-        heard = self.cluster.reachable()
+        reachable = self.cluster.reachable()
         committed = self._first_index + len(self.cluster.entries)
         return Status(
             member_id=self.member_id,
             role=self.role,
-            leader_id=self.cluster.leader_id if self.member_id in heard else None,
+            leader_id=self.cluster.leader_id if self.member_id in reachable else None,
             term=self.cluster.term,
-            commit_index=committed if self.member_id in heard else applied,
+            commit_index=committed if self.member_id in reachable else applied,
             applied_index=applied,
             last_index=applied,
             synced_index=applied,
@@ -242,7 +249,7 @@ class MemoryConsensus:
             learners=self.cluster.configuration.learners,
             joining=self.cluster.configuration.joining,
             removed=self.cluster.configuration.removed,
-            connected=tuple(name for name in heard if name != self.member_id),
+            connected=tuple(name for name in reachable if name != self.member_id),
             has_quorum=self.cluster.has_quorum(self.member_id),
             trouble=self.trouble,
         )
@@ -260,6 +267,7 @@ class MemoryConsensus:
         return Role.LEADER if self.cluster.leader_id == self.member_id else Role.FOLLOWER
 
     def announce_role(self) -> None:
+        """Call the role listeners with the current role and term."""
         for listener in self._role_listeners:
             listener(self.role, self.cluster.term)
 
@@ -275,6 +283,7 @@ class MemoryConsensus:
         return results[-1]
 
     def _stamp_ms(self) -> int:
+        """Return the timestamp for a new entry: the wall clock, but not before the last entry's."""
         return max(self.machine.time_ms, time.time_ns() // 1_000_000)
 
     def _require_quorum(self) -> None:
@@ -282,6 +291,7 @@ class MemoryConsensus:
             raise NoQuorum("a majority of the members cannot be reached; nothing was proposed")
 
     async def _delay(self, deadline: float) -> None:
+        """Sleep for the injected commit delay. Raises NoQuorum if that passes the deadline."""
         if not self.cluster.delay_s:
             return
         left_s = deadline - time.monotonic()
@@ -298,11 +308,21 @@ class MemorySnapshot:
         self._member = member
         member.machine.save()
         with tempfile.TemporaryDirectory() as folder:
-            copy = member.machine.copy_to(path := Path(folder, "state"))
+            path = Path(folder, "state")
+            copy = member.machine.copy_to(path)
             header = Header(
-                copy.cluster_id, copy.applied_index, 1, b"", copy.time_ms, copy.revision, copy.state_hash,
-                copy.format, copy.size_bytes, "", 0,
-            )  # fmt: skip
+                cluster_id=copy.cluster_id,
+                index=copy.applied_index,
+                term=1,
+                configuration=b"",
+                time_ms=copy.time_ms,
+                revision=copy.revision,
+                state_hash=copy.state_hash,
+                state_format=copy.format,
+                raw_bytes=copy.size_bytes,
+                version="",
+                created_ms=0,
+            )
             self._content = b"".join(encoded(header, [path.read_bytes()]))
         self.index = copy.applied_index
         self.size_bytes = len(self._content)

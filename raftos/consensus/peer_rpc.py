@@ -27,7 +27,10 @@ class PeerRpc:
     """One member's RPCs in flight, both outgoing and incoming."""
 
     def __init__(self, send: Callable[[str, int, list[bytes]], bool], answer: Answer) -> None:
-        """`send` transmits frames to a peer, like `Transport.send`; `answer` handles incoming requests."""
+        """Set up the RPCs of one member.
+
+        `send` transmits frames to a peer, like `Transport.send`; `answer` handles incoming requests.
+        """
         self._send = send
         self._answer = answer
         self._loop = asyncio.get_running_loop()
@@ -66,11 +69,13 @@ class PeerRpc:
             response.set_result(message.body)
 
     def handle_request(self, peer: str, generation: int, message: Asked) -> None:
+        """Start a task that handles a peer's request and responds."""
         task = self._loop.create_task(self._reply(peer, generation, message))
         self._handler_tasks.add(task)
         task.add_done_callback(self._handler_tasks.discard)
 
     async def _reply(self, peer: str, generation: int, message: Asked) -> None:
+        """Run the handler for a request, and send its response or error."""
         try:
             body = await self._answer(peer, message.channel, message.body)
             self._send(peer, generation, [messages.encode(Answered(message.id, False, body))])

@@ -72,6 +72,7 @@ def make_sole_voter(folder: Path, config: Config) -> Recovered:
 
 
 def _append(journal: Journal, member_id: str, *commands: bytes) -> None:
+    """Move to a far higher term, and durably append the commands in it."""
     if journal.last_index == 0:
         journal.append(bytes((NO_OP,)), FIRST_INDEX, 0)
     journal.set_hard_state(journal.term + TERMS_AHEAD, member_id)

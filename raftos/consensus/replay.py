@@ -39,6 +39,7 @@ class Replayed(NamedTuple):
 
 
 def mismatch(index: int) -> str:
+    """Return the message for a state that differs from its replay at `index`."""
     return f"at entry {index} its rows differ from those that its snapshot and journal give"
 
 
@@ -55,10 +56,11 @@ async def replayed_digest(
     rest_share: int = 0,
     work: WorkMeter | None = None,
 ) -> Replayed | None:
-    """The digest that the state should have at `index`; None if the log was compacted meanwhile.
+    """Replay the log from a snapshot up to `index`, and return the digest of the result.
 
-    The replay rests `rest_share` times as long as it works. With 0 it takes half of a busy event loop, and so
-    outpaces the writes. Raises one of `FAILURES` if the state cannot be rebuilt.
+    Returns None if the log was compacted meanwhile. The replay rests `rest_share` times as long as it works.
+    With 0 it takes half of a busy event loop, and so outpaces the writes. Raises one of `FAILURES` if the
+    state cannot be rebuilt.
     """
     folder = scratch_folder(opened, scratch)
     first_index = opened.journal.first_index
@@ -87,6 +89,7 @@ async def replayed_digest(
 
 
 def _open(opened: Opened, folder: Path, base: Stored | None, cluster_id: str) -> Machine:
+    """Open a scratch state machine in `folder`, from the snapshot `base` or else empty."""
     shutil.rmtree(folder, ignore_errors=True)
     if base is not None:
         require_room(folder.parent, base.header.raw_bytes)
@@ -97,6 +100,7 @@ def _open(opened: Opened, folder: Path, base: Stored | None, cluster_id: str) ->
 
 
 async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int, work: WorkMeter) -> bool:
+    """Apply the log up to `index` to a scratch state machine; False if entries were compacted."""
     loop = asyncio.get_running_loop()
     journal = opened.journal
     batches = 0
@@ -126,6 +130,7 @@ async def _replay(opened: Opened, machine: Machine, index: int, rest_share: int,
 async def _apply(
     machine: Machine, entries: list[tuple[int, bytes]], advance: Callable[[], None]
 ) -> list[list[bytes]]:
+    """Apply entries, waiting for a background apply and calling `advance` while it progresses."""
     position = 0
     while True:
         try:
@@ -138,7 +143,10 @@ async def _apply(
 
 
 def _digest(machine: Machine, stopped: threading.Event) -> bytes:
-    """Ends early once `stopped` is set: a large state takes minutes, and the process's exit waits for it."""
+    """Hash the rows of a state machine.
+
+    It ends early once `stopped` is set: a large state takes minutes, and the process's exit waits for it.
+    """
 
     def check() -> None:
         if stopped.is_set():
@@ -146,7 +154,8 @@ def _digest(machine: Machine, stopped: threading.Event) -> bytes:
 
     views: list[Viewed] = []
     machine.request_view(machine.applied_index, views.append)
-    if not isinstance(view := views[0], StateView):
+    view = views[0]
+    if not isinstance(view, StateView):
         raise view
     with closing(view):
         return view.digest(check)

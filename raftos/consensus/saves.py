@@ -24,7 +24,7 @@ class SaveSchedule:
         self._saved_s = -math.inf
 
     def is_due(self, now_s: float) -> bool:
-        """Call it on each tick, and save if it returns True."""
+        """Return whether to save the state now. Call it on each tick, and save if it returns True."""
         machine = self._machine
         if machine.applied_index != self._seen_index:
             self._seen_index = machine.applied_index

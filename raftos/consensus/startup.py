@@ -26,7 +26,7 @@ import structlog
 
 from raftos.config import Config
 from raftos.consensus.configuration import Configuration, Peer, decode
-from raftos.consensus.journal import DiskFull, FileStorage, Identity, Journal, JournalFailed
+from raftos.consensus.journal import DiskFull, FileStorage, Journal, JournalFailed, JournalIdentity
 from raftos.consensus.journal.errors import LogLost
 from raftos.consensus.journal.journal import SEGMENT_BYTES
 from raftos.consensus.journal.writer import GROWTH_BYTES
@@ -62,7 +62,7 @@ def open_data(folder: Path, cluster_id: str, member_id: str, *, begun: bool = Fa
     storage = _storage(folder / "journal")
     # Log compaction frees space only by deleting whole segment files, so a small disk needs small ones.
     segment_bytes = min(SEGMENT_BYTES, max(GROWTH_BYTES, shutil.disk_usage(folder).total // 64))
-    journal = Journal.open(storage, Identity(cluster_id, member_id), segment_bytes=segment_bytes)
+    journal = Journal.open(storage, JournalIdentity(cluster_id, member_id), segment_bytes=segment_bytes)
     if begun and journal.is_new:
         journal.close()
         raise LogLost(
@@ -137,7 +137,7 @@ def _open_machine(state: Path, open_machine: Callable[[Path], Machine], snapshot
 
 
 def _is_ahead(journal: Journal, newest: Stored) -> bool:
-    """Whether the snapshot's last entry is beyond the end of the log, or conflicts with the log."""
+    """Return whether the snapshot's last entry is beyond the end of the log, or conflicts with the log."""
     index = newest.header.index
     term = newest.header.term
     return index >= journal.first_index and journal.term_at(index) != term
@@ -183,6 +183,7 @@ def write_now(journal: Journal) -> None:
 
 
 def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, min_index: int) -> None:
+    """Replace the state with the newest snapshot's. Raises LogLost unless that reaches `min_index`."""
     if newest is None or newest.header.index < min_index:
         raise LogLost(
             f"the log begins after entry {min_index}, but the state ends at {machine.applied_index} and no "
@@ -195,6 +196,7 @@ def _restore(machine: Machine, snapshots: SnapshotStore, newest: Stored | None, 
 
 @contextmanager
 def _restoring() -> Iterator[None]:
+    """Convert the errors of restoring a snapshot in the block into StartupError."""
     try:
         yield
     except OSError as error:
@@ -210,6 +212,7 @@ def _failure_for(error: CorruptSnapshot | SnapshotFailed) -> type[StartupError]:
 
 
 def _require_readable(journal: Journal) -> None:
+    """Raise StartupError if this version cannot decode the log's latest configuration."""
     try:
         if journal.mark is not None:
             decode(journal.mark.payload)
@@ -221,6 +224,7 @@ def _require_readable(journal: Journal) -> None:
 
 
 def _require_complete_log(journal: Journal, machine: Machine) -> None:
+    """Raise LogLost if the state has applied entries that the log does not have."""
     if journal.last_index < machine.applied_index:
         raise LogLost(
             f"the journal ends at entry {journal.last_index}, but the state has applied "

@@ -23,11 +23,11 @@ from raftos.consensus.base import Duplicate
 from raftos.consensus.holders import Holder, Holders
 from raftos.consensus.identity import Decision, Mover, Replies, decide, proof_of_copy
 from raftos.consensus.journal import Journal
-from raftos.consensus.links.handshake import About, Claim
+from raftos.consensus.links.handshake import About, ProcessClaim
 from raftos.consensus.links.inquiry import Reply
 from raftos.consensus.links.transport import Transport
 from raftos.consensus.raft import messages
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 
 PROBE_S = 0.25
 """How long a restart waits for its own address, which may drop packets. A later reply still counts."""
@@ -42,7 +42,7 @@ log = structlog.get_logger("raftos.consensus")
 
 
 class Takeover:
-    """The guard of a member's transport."""
+    """Decides which processes the transport links with, and whether this one may use its member id."""
 
     def __init__(
         self, config: Config, journal: Journal, book: PeerAddresses, check_address: AddressCheck | None
@@ -66,7 +66,7 @@ class Takeover:
         self._probed = asyncio.Event()
         self._changed = asyncio.Event()
 
-    async def start(self, transport: Transport, core: Core, fail: Callable[[Exception], None]) -> None:
+    async def start(self, transport: Transport, core: RaftCore, fail: Callable[[Exception], None]) -> None:
         """Make the first check, before the transport starts. A copy gets `fail(Duplicate)`, now or later."""
         self._transport = transport
         self._core = core
@@ -88,11 +88,13 @@ class Takeover:
         """Whether the member at this peer address may belong to the cluster that this one was copied from."""
         return self.is_moving or (member_id, address) in self.holders.abandoned
 
-    def claim(self, *, inquires: bool = False, reserves: bool = False) -> Claim:
+    def claim(self, *, inquires: bool = False, reserves: bool = False) -> ProcessClaim:
+        """Return what identifies this process in a handshake or, with `inquires`, in an inquiry."""
         inquirer = self._id if inquires else None
-        return Claim(self._boot, self.holders.position(), self.is_moving, inquirer, reserves)
+        return ProcessClaim(self._boot, self.holders.position(), self.is_moving, inquirer, reserves)
 
     def admit(self, peer: str, about: About) -> bool:
+        """Return whether to link with the process `about`, and if so make it the holder of its id."""
         is_moving = self.is_moving or (about.claim and about.claim.is_moving)
         if is_moving or self.holders.objection(peer, about, self._transport.about(peer)):
             return False
@@ -101,7 +103,8 @@ class Takeover:
         self._changed.set()
         return True
 
-    def reply(self, peer: str, about: About, claim: Claim) -> Reply:
+    def reply(self, peer: str, about: About, claim: ProcessClaim) -> Reply:
+        """Reply to a process that inquires whether it may use the id `peer`, and reserve it on request."""
         holders = self.holders
         objection = None
         if self.is_moving:
@@ -116,10 +119,17 @@ class Takeover:
             self._changed.set()
         copies = {address for each, address in holders.copies() if address != self.holders.address_of(each)}
         return Reply(
-            self._id, self._address, self._boot, self.is_moving, objection, holders.abandoned, copies
+            member_id=self._id,
+            address=self._address,
+            boot=self._boot,
+            is_moving=self.is_moving,
+            objection=objection,
+            abandoned=holders.abandoned,
+            copies=copies,
         )
 
     def received(self, peer: str, gossip: messages.Gossip) -> None:
+        """Merge a peer's gossip: its position, its copies, abandoned addresses and its peers' addresses."""
         holders = self.holders
         holders.advance(peer, gossip.position)
         for address in gossip.copies:
@@ -130,14 +140,17 @@ class Takeover:
         self._found(gossip.linked)
 
     def _linked(self) -> dict[str, str]:
+        """Return the addresses of the connected peers, by id."""
         return {peer: self.holders.address_of(peer) for peer in self._core.links}
 
     def _found(self, addresses: Mapping[str, str]) -> None:
+        """Dial the disconnected peers at these newly learned addresses."""
         for peer, address in addresses.items():
             if address and peer in self._transport.peers and peer not in self._core.links:
                 self._transport.set_peer(peer, address)
 
     async def _run(self, fail: Callable[[Exception], None]) -> None:
+        """Establish that this process holds its id, then check periodically. Errors go to `fail`."""
         try:
             if self.is_moving:
                 await self._move()
@@ -162,6 +175,7 @@ class Takeover:
         return {address: reply for address, reply in found if reply and reply.boot != self._boot}
 
     def _check(self, replies: Replies) -> None:
+        """Raise Duplicate if the replies prove that this process is a copy."""
         if proof := proof_of_copy(self._id, replies, has_links=bool(self._core.links)):
             raise self._duplicate(proof)
 
@@ -174,6 +188,7 @@ class Takeover:
         )
 
     async def _move(self) -> None:
+        """Take this member's id to its new address, and abandon the old ones if the cluster has moved."""
         holders = self.holders
         configured = {(each.id, each.peer_address) for each in self._config.voters} - holders.abandoned
         old = {*self._transport.peers.items(), (self._id, self._former), *configured} - holders.abandoned
@@ -214,14 +229,21 @@ class Takeover:
             await asyncio.sleep(ROUND_S * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
 
     async def _decide(self, replies: Replies, waited_s: float) -> Decision:
-        """Raises Duplicate. The address is checked last, as a late network may have carried the replies."""
+        """Decide from the replies whether to move or wait. Raises Duplicate.
+
+        The address is checked last, as a late network may have carried the replies.
+        """
         seeds = {*self._seeds}
         configured = {each.peer_address for each in self._config.voters}
         mover = Mover(
-            self._id, self._former, {*self._transport.peers}, {*self._core.configuration.voters},
-            seeds=seeds, new_seeds=seeds - configured - {self._address},
+            id=self._id,
+            former=self._former,
+            peers={*self._transport.peers},
+            voters={*self._core.configuration.voters},
+            seeds=seeds,
+            new_seeds=seeds - configured - {self._address},
             is_address_outdated=self._check_address is not None and await self._check_address(),
-        )  # fmt: skip
+        )
         if (decision := decide(mover, replies, waited_s)).action == "stop":
             raise self._duplicate(decision.reason)
         return decision

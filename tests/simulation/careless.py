@@ -13,7 +13,7 @@ import msgspec
 
 from raftos.consensus import startup
 from raftos.consensus.journal import Journal, Mark
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.engine import Engine
 from raftos.consensus.raft.follower import FollowerRole
 from raftos.consensus.raft.messages import Append, SnapshotOffered
@@ -45,7 +45,7 @@ def _count_learners(engine: Engine, now: float, voters: Iterable[str], learners:
     _configure(engine, now, [*voters, *learners], ())
 
 
-def _first_members_count(core: Core) -> None:
+def _first_members_count(core: RaftCore) -> None:
     """PySyncObj finding 22: after a restart the initial members vote, until the log changes them again."""
     _take_configuration(core)
     if not hasattr(core, "engine"):
@@ -67,14 +67,14 @@ def _append_with_unsynced_commit(replication: Replication, start: int) -> tuple[
 
 _append = Replication._append
 _offered, _install, _configure = FollowerRole.handle_snapshot_offer, Journal.install, Engine.configure
-_take_configuration = Core._configure
+_take_configuration = RaftCore._configure
 
 _REPLACED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "whole_snapshots": (FollowerRole, "handle_snapshot_offer", _commit_on_offer),
     "keeps_tail": (Journal, "install", _install_over_everything),
     "trusts_journal": (startup, "_is_ahead", lambda _journal, _newest: True),
     "snapshots_as_agreed": (Journal, "mark_at", _latest_mark),
-    "derives_members": (Core, "_configure", _first_members_count),
+    "derives_members": (RaftCore, "_configure", _first_members_count),
     "tells_synced": (Replication, "_append", _append_with_unsynced_commit),
     "learners_apart": (Engine, "configure", _count_learners),
 }

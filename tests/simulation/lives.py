@@ -12,9 +12,9 @@ from contextlib import nullcontext
 from pathlib import Path
 from random import Random
 
-from raftos.consensus.journal import CorruptJournal, Identity, Journal
+from raftos.consensus.journal import CorruptJournal, Journal, JournalIdentity
 from raftos.consensus.raft.guard import Rules
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from raftos.consensus.saves import SaveSchedule
 from raftos.consensus.snapshots import SnapshotStore
 from raftos.consensus.startup import Opened, open_member
@@ -86,7 +86,7 @@ class Lives:
         node.up = True
         node.begin_life()
         opened = self._open_state(node)
-        node.replica = Replica(
+        node.replica = RaftReplica(
             member_id=name,
             configuration=node.first,
             journal=node.journal,
@@ -128,7 +128,7 @@ class Lives:
         return True
 
     def _journal(self, name: str, storage: SimulatedStorage) -> Journal:
-        plan, identity = self._plan, Identity("simulated", name)
+        plan, identity = self._plan, JournalIdentity("simulated", name)
         with nullcontext() if self._care.syncs_at_start else storage.without_power():
             return Journal.open(
                 storage, identity, segment_bytes=plan.segment_bytes, cache_bytes=plan.cache_bytes

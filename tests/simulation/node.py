@@ -16,7 +16,7 @@ from raftos.consensus.journal import Journal, Write
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.guard import SafetyViolation
 from raftos.consensus.raft.messages import SnapshotPiece, SnapshotWanted
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from raftos.consensus.snapshots.manager import SnapshotManager
 from raftos.state.events import EventBatch
 from raftos.state.machine import Machine
@@ -75,7 +75,7 @@ class Node:
         self.gone = False
         """Whether the node was removed from the cluster and has stopped."""
         self.up = False
-        self.replica: Replica
+        self.replica: RaftReplica
         self.journal: Journal
         self.machine: Machine
         self.reader: Reader

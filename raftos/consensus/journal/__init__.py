@@ -39,7 +39,7 @@ from raftos.consensus.journal.errors import (
 )
 from raftos.consensus.journal.journal import Journal
 from raftos.consensus.journal.log import Entry
-from raftos.consensus.journal.records import MARK, Identity, Mark
+from raftos.consensus.journal.records import MARK, JournalIdentity, Mark
 from raftos.consensus.journal.storage import FileStorage, Storage
 from raftos.consensus.journal.writer import Write, Writer
 
@@ -49,9 +49,9 @@ __all__ = [
     "DiskFull",
     "Entry",
     "FileStorage",
-    "Identity",
     "Journal",
     "JournalFailed",
+    "JournalIdentity",
     "Mark",
     "NewerFormat",
     "Storage",

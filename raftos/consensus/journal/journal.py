@@ -1,9 +1,9 @@
 """The journal's interface on the event loop: buffers changes and tracks which are durable.
 
-Each change updates memory (`Log`, term, vote) and adds an encoded record to a buffer. `take` turns the buffer
-into one `Write`; later changes are batched into the next one. A record's file position is known as soon as it
-is buffered, because the segment for the next write is chosen when the previous write is taken. A new
-segment's header is simply the start of its first write, so a new journal needs no special case.
+Each change updates memory (`LogIndex`, term, vote) and adds an encoded record to a buffer. `take` turns the
+buffer into one `Write`; later changes are batched into the next one. A record's file position is known as
+soon as it is buffered, because the segment for the next write is chosen when the previous write is taken. A
+new segment's header is simply the start of its first write, so a new journal needs no special case.
 
 Truncation has its own record. If it were inferred from the next entry's index, the dropped entries would
 reappear whenever a crash or a new segment came before that entry.
@@ -22,13 +22,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftos.consensus.journal.log import Entry, Log, place
+from raftos.consensus.journal.log import Entry, LogIndex, place
 from raftos.consensus.journal.records import (
     BASE,
     ENTRY,
     HARD_STATE,
     TRUNCATE,
-    Identity,
+    JournalIdentity,
     Mark,
     SegmentHeader,
     encode,
@@ -56,7 +56,9 @@ class Journal:
     `install`, `synced_index` stays below the snapshot's index until the BASE record is durable.
     """
 
-    def __init__(self, storage: Storage, identity: Identity, recovered: Recovery, segment_bytes: int) -> None:
+    def __init__(
+        self, storage: Storage, identity: JournalIdentity, recovered: Recovery, segment_bytes: int
+    ) -> None:
         self.writer = Writer(storage, min(GROWTH_BYTES, segment_bytes))
         self.term = recovered.term
         self.vote = recovered.vote
@@ -68,7 +70,7 @@ class Journal:
         self._storage = storage
         self._identity = identity
         self._segment_bytes = segment_bytes
-        self._log: Log = recovered.log
+        self._log: LogIndex = recovered.log
         self._segment = recovered.segment
         self._offset = recovered.end
         self._buffer: list[bytes] = []
@@ -85,7 +87,7 @@ class Journal:
     def open(
         cls,
         storage: Storage,
-        identity: Identity,
+        identity: JournalIdentity,
         *,
         segment_bytes: int = SEGMENT_BYTES,
         cache_bytes: int = CACHE_BYTES,
@@ -149,7 +151,7 @@ class Journal:
         return self._segments.closed_bytes + self._offset
 
     def bytes_since(self, index: int) -> int:
-        """The size on disk of all log entries after `index`."""
+        """Return the size on disk of all log entries after `index`."""
         return self._log.bytes_since(index)
 
     def index_before_bytes(self, tail_bytes: int) -> int:
@@ -239,6 +241,7 @@ class Journal:
         return self.first_index
 
     def durable_names(self) -> set[str]:
+        """Return the names of the segment files without which the journal could not be opened."""
         return self._segments.durable_names()
 
     def take_removals(self) -> list[str]:
@@ -252,7 +255,15 @@ class Journal:
         if self._outstanding or self.position == self._taken_position:
             return None
         data = b"".join(self._buffer)
-        write = Write(self._segment, self._offset, data, self.position, self.last_index, self.term, self.vote)
+        write = Write(
+            segment=self._segment,
+            offset=self._offset,
+            data=data,
+            position=self.position,
+            last_index=self.last_index,
+            term=self.term,
+            vote=self.vote,
+        )
         self._outstanding = write
         self._taken_position = self.position
         self._taken_index = self.last_index
@@ -279,6 +290,7 @@ class Journal:
         self._storage.close()
 
     def _buffer_record(self, kind: int, index: int, term: int, payload: bytes) -> None:
+        """Encode a record, and add it to the next write."""
         self._buffer += encode(kind, index, term, payload)
         self._buffered_bytes += record_bytes(len(payload))
         self.position += 1

@@ -56,7 +56,7 @@ def place(segment: int, offset: int) -> int:
     return segment << _OFFSET_BITS | offset
 
 
-class Log:
+class LogIndex:
     """The consecutive log entries from `first_index` to `last_index`."""
 
     def __init__(self, storage: Storage, cache_bytes: int) -> None:
@@ -155,12 +155,13 @@ class Log:
         self._evict_before(self._cached_from + count)
 
     def _evict_before(self, index: int) -> None:
+        """Drop the cached payloads of the entries before `index`."""
         for dropped in range(self._cached_from, index):
             del self._cache[dropped]
         self._cached_from = max(self._cached_from, index)
 
     def _cached_bytes(self, index: int) -> int:
-        """The approximate memory used by the cached payloads from `index` on."""
+        """Return the approximate memory used by the cached payloads from `index` on."""
         payload_bytes = self._total(self.last_index) - self._total(index - 1)
         return payload_bytes + _CACHE_OVERHEAD_BYTES * (self.last_index + 1 - index)
 
@@ -176,7 +177,7 @@ class Log:
         return self._places[at] >> _OFFSET_BITS if at < len(self._places) else None
 
     def bytes_since(self, index: int) -> int:
-        """The size on disk of all log entries after `index`."""
+        """Return the size on disk of all log entries after `index`."""
         index = min(max(index, self.first_index - 1), self.last_index)
         payload_bytes = self._total(self.last_index) - self._total(index)
         return payload_bytes + record_bytes(0) * (self.last_index - index)
@@ -196,7 +197,7 @@ class Log:
         return Entry(self._read(index, term) if payload is None else payload, index, term)
 
     def entries(self, start: int, stop: int | None, max_bytes: int | None) -> list[Entry]:
-        """The entries of `start <= index < stop`, up to `max_bytes` of payload but at least one."""
+        """Return the entries of `start <= index < stop`, up to `max_bytes` of payload but at least one."""
         end = self.last_index + 1 if stop is None else min(stop, self.last_index + 1)
         first = max(start, self.first_index)
         if max_bytes is not None and first < end:
@@ -204,7 +205,7 @@ class Log:
         return [self.entry(index) for index in range(first, end)]
 
     def _end_within(self, first: int, beyond: int, max_bytes: int) -> int:
-        """The exclusive end of the entries from index `first` whose payloads fit into `max_bytes`.
+        """Return the exclusive end of the entries from index `first` whose payloads fit into `max_bytes`.
 
         The result is at least `first + 1` and at most `beyond`.
         """
@@ -217,6 +218,7 @@ class Log:
         return self._totals[index - self.first_index] if index >= self.first_index else self._total_before
 
     def _read(self, index: int, term: int) -> bytes:
+        """Read an entry's payload from its segment, and verify it. Raises JournalFailed."""
         location = self._places[index - self.first_index]
         name = segment_name(location >> _OFFSET_BITS)
         offset = location & _OFFSET_MASK

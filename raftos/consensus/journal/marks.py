@@ -26,7 +26,7 @@ class Marks:
         return self._marks[-1] if self._marks else None
 
     def at(self, index: int) -> Mark | None:
-        """The newest configuration entry at or below `index`."""
+        """Return the newest configuration entry at or below `index`."""
         count = bisect_right(self._marks, index, key=_index_of)
         return self._marks[count - 1] if count else None
 

@@ -75,7 +75,7 @@ PREAMBLE_BYTES: Final = _PREAMBLE.size + _CHECKSUM.size
 _NAME: Final = re.compile(r"(\d{20})\.log")
 
 
-class Identity(NamedTuple):
+class JournalIdentity(NamedTuple):
     """The cluster and member that a journal belongs to."""
 
     cluster_id: str

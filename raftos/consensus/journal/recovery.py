@@ -21,7 +21,7 @@ from __future__ import annotations
 import msgspec
 
 from raftos.consensus.journal.errors import CorruptJournal, NewerFormat, WrongIdentity
-from raftos.consensus.journal.log import Log, place
+from raftos.consensus.journal.log import LogIndex, place
 from raftos.consensus.journal.records import (
     BASE,
     END,
@@ -32,7 +32,7 @@ from raftos.consensus.journal.records import (
     PREAMBLE_BYTES,
     SEGMENT,
     TRUNCATE,
-    Identity,
+    JournalIdentity,
     Mark,
     SegmentHeader,
     decode_mark,
@@ -40,15 +40,15 @@ from raftos.consensus.journal.records import (
     segment_name,
     segment_number,
 )
-from raftos.consensus.journal.segment import Record, SegmentReader
+from raftos.consensus.journal.segment import JournalRecord, SegmentReader
 from raftos.consensus.journal.storage import Storage
 
 
 class Recovery:
     """Replays the journal's segment files. After `run`, the attributes hold the recovered state."""
 
-    def __init__(self, storage: Storage, identity: Identity, cache_bytes: int) -> None:
-        self.log = Log(storage, cache_bytes)
+    def __init__(self, storage: Storage, identity: JournalIdentity, cache_bytes: int) -> None:
+        self.log = LogIndex(storage, cache_bytes)
         self.term = 0
         self.vote: str | None = None
         self.segment = 0
@@ -101,6 +101,7 @@ class Recovery:
         self.end = reader.end
 
     def _check_header(self, reader: SegmentReader, number: int) -> bool:
+        """Verify that a segment continues the log replayed so far; False if its header is torn."""
         version = reader.preamble()
         if version not in {None, FORMAT, FIRST_RELEASE_FORMAT}:
             raise NewerFormat(
@@ -133,7 +134,7 @@ class Recovery:
         self._starts_compacted = True
 
     def _check_identity(self, header: SegmentHeader) -> None:
-        identity = Identity(header.cluster_id, header.member_id)
+        identity = JournalIdentity(header.cluster_id, header.member_id)
         if identity != self._identity:
             raise WrongIdentity(
                 f"the journal belongs to member {identity.member_id!r} of cluster {identity.cluster_id!r}, "
@@ -142,7 +143,7 @@ class Recovery:
             )
 
     def _expected(self, number: int) -> SegmentHeader:
-        """The header that segment `number` must have, given the state replayed so far."""
+        """Return the header that segment `number` must have, given the state replayed so far."""
         return SegmentHeader(
             *self._identity,
             number=number,
@@ -154,7 +155,8 @@ class Recovery:
             mark=self.log.marks.newest,
         )
 
-    def _apply(self, record: Record, record_place: int, reader: SegmentReader) -> None:
+    def _apply(self, record: JournalRecord, record_place: int, reader: SegmentReader) -> None:
+        """Replay one record. Raises CorruptJournal if it contradicts the earlier ones."""
         if record.kind == ENTRY and record.index == self.log.last_index + 1:
             self.log.append(record.payload, record.term, record_place)
             self.log.evict(record.index)
@@ -170,8 +172,8 @@ class Recovery:
         else:
             raise self._inconsistent(reader)
 
-    def _is_valid_base(self, record: Record) -> bool:
-        """Whether a record that resets the log to a snapshot (kind BASE) fits the log replayed so far.
+    def _is_valid_base(self, record: JournalRecord) -> bool:
+        """Return whether a record that resets the log to a snapshot (kind BASE) fits the log replayed so far.
 
         The snapshot must not be older than the log's start, nor end at an entry that the log already has.
         Neither can be checked if compaction deleted the oldest segments.
@@ -181,7 +183,8 @@ class Recovery:
         log = self.log
         return record.index >= log.first_index - 1 and log.term_at(record.index) != record.term
 
-    def _truncate(self, record: Record, reader: SegmentReader) -> None:
+    def _truncate(self, record: JournalRecord, reader: SegmentReader) -> None:
+        """Replay a TRUNCATE record, and check the log against the state that it records."""
         if self._starts_compacted and record.index < self.log.first_index:
             self.log.reset(record.index - 1, record.term, self._mark_of(record, reader))
             return
@@ -191,7 +194,8 @@ class Recovery:
         if (record.term, self._mark_of(record, reader)) != (self.log.last_term, self.log.marks.newest):
             raise self._inconsistent(reader)
 
-    def _mark_of(self, record: Record, reader: SegmentReader) -> Mark | None:
+    def _mark_of(self, record: JournalRecord, reader: SegmentReader) -> Mark | None:
+        """Decode the configuration entry of a TRUNCATE record. Raises CorruptJournal."""
         try:
             return decode_mark(record.payload)
         except msgspec.MsgspecError as error:
@@ -201,6 +205,7 @@ class Recovery:
         return reader.damage("the record ending here is inconsistent with those before it")
 
     def _repair(self, reader: SegmentReader, *, is_header_torn: bool) -> None:
+        """Discard the torn end of the last segment, or complete its end marker, and sync it."""
         if is_header_torn:
             self._storage.remove(reader.name)
             self._storage.sync_directory()

@@ -23,6 +23,7 @@ PACE_RECORDS = 256
 
 
 def _segments(folder: Path) -> list[str]:
+    """List the segment files of a journal directory, oldest first."""
     with suppress(FileNotFoundError):
         return sorted(each.name for each in folder.iterdir() if segment_number(each.name))
     return []
@@ -53,6 +54,7 @@ def find_damage(folder: Path, pace: Callable[[], None]) -> str | None:
 
 
 def _damaged_offset(folder: Path, name: str, pace: Callable[[], None], *, is_last: bool) -> int | None:
+    """Return the offset of a segment's first damaged record, or None if it is intact."""
     try:
         with closing(FileStorage(folder)) as storage, suppress(FileNotFoundError):  # It was compacted.
             reader = SegmentReader(storage, name, is_last=is_last)

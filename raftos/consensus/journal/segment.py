@@ -42,7 +42,7 @@ _HEAD_FIELDS_BYTES: Final = HEAD_BYTES - struct.calcsize("<I")
 _END: Final = int.from_bytes(END, "little")
 
 
-class Record(msgspec.Struct, frozen=True, gc=False):
+class JournalRecord(msgspec.Struct, frozen=True, gc=False):
     """A journal record whose checksums have been verified."""
 
     kind: int
@@ -86,8 +86,8 @@ class SegmentReader:
         self.end = PREAMBLE_BYTES
         return version
 
-    def next(self) -> Record | None:
-        """The next record; None at the end of the segment. Raises CorruptJournal."""
+    def next(self) -> JournalRecord | None:
+        """Read the next record; None at the end of the segment. Raises CorruptJournal."""
         head = decode_head(self._at(self.end, HEAD_BYTES))
         if head is None:
             self._end_at(self.end + HEAD_BYTES, "a record's header fails its checksum")
@@ -102,7 +102,7 @@ class SegmentReader:
         if marker != END:
             self._accept_torn_marker(marker, end)
         self.end = end
-        return Record(head.kind, head.index, head.term, payload)
+        return JournalRecord(head.kind, head.index, head.term, payload)
 
     def run(self, index: int, segment_place: int) -> Run:
         """Read the consecutive entries from `index` that are complete in the buffer, if any.
@@ -140,6 +140,7 @@ class SegmentReader:
         return Run(payloads, terms, places)
 
     def damage(self, what: str, offset: int | None = None) -> CorruptJournal:
+        """Build the error for corruption at `offset`, by default after the last valid record."""
         return CorruptJournal(self.name, self.end if offset is None else offset, what)
 
     def _end_at(self, limit: int, what: str) -> None:
@@ -167,7 +168,7 @@ class SegmentReader:
         self.is_unmarked = True
 
     def _zeros_from(self, offset: int) -> int:
-        """The offset at which the file's trailing zeros start, but at least `offset`."""
+        """Return the offset at which the file's trailing zeros start, but at least `offset`."""
         stop = self._size
         while stop > offset:
             start = max(offset, stop - _WINDOW_BYTES)
@@ -178,6 +179,7 @@ class SegmentReader:
         return offset
 
     def _at(self, offset: int, size: int) -> bytes:
+        """Read up to `size` bytes at `offset`, through the buffer."""
         window, at = self._fill_window(offset, size)
         return window[at : at + size]
 

@@ -21,10 +21,11 @@ class SegmentSet:
         self._removals: list[str] = []
 
     def durable_names(self) -> set[str]:
-        """The files without which the journal could not be opened again."""
+        """Return the files without which the journal could not be opened again."""
         return {segment_name(number) for number in (*self._ends, self.synced) if 0 < number <= self.synced}
 
     def close(self, number: int, end: int) -> None:
+        """Record that a segment is full, and that its records end at the offset `end`."""
         self._ends[number] = end
         self.closed_bytes += end
 

@@ -22,10 +22,10 @@ class Storage(Protocol):
     """A flat directory of files. Every method may raise `OSError`; sizes and offsets are in bytes."""
 
     def names(self) -> list[str]:
-        """The names of all files, in no particular order."""
+        """Return the names of all files, in no particular order."""
 
     def size(self, name: str) -> int:
-        """The current size of a file, in bytes."""
+        """Return the current size of a file, in bytes."""
 
     def read(self, name: str, offset: int, size: int) -> bytes:
         """Read `size` bytes at `offset`, or fewer at the end of the file."""
@@ -117,6 +117,7 @@ class FileStorage:
             self._descriptors.clear()
 
     def _descriptor(self, name: str, flags: int = 0) -> int:
+        """Return the cached descriptor of a file, opening it on first use."""
         with self._lock:
             if name not in self._descriptors:
                 self._descriptors[name] = _open(self._folder / name, flags)

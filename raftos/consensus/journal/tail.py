@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from raftos.consensus.journal.errors import CorruptJournal
-from raftos.consensus.journal.records import PREAMBLE_BYTES, Identity
+from raftos.consensus.journal.records import PREAMBLE_BYTES, JournalIdentity
 from raftos.consensus.journal.recovery import Recovery
 from raftos.consensus.journal.storage import Storage
 from raftos.errors import Conflict
@@ -30,8 +30,11 @@ class Tail(msgspec.Struct, frozen=True):
     last_index: int
 
 
-def damaged_tail(storage: Storage, identity: Identity, committed_index: int) -> Tail:
-    """Raises Conflict unless an unsynced write can explain the damage, and StartupError or OSError."""
+def damaged_tail(storage: Storage, identity: JournalIdentity, committed_index: int) -> Tail:
+    """Find the damaged end of the journal, without changing it.
+
+    Raises Conflict unless an unsynced write can explain the damage, and StartupError or OSError.
+    """
     recovery = Recovery(storage, identity, cache_bytes=0)
     try:
         recovery.replay()
@@ -55,6 +58,6 @@ def damaged_tail(storage: Storage, identity: Identity, committed_index: int) -> 
 
 
 def discard(storage: Storage, tail: Tail) -> None:
-    """Raises OSError."""
+    """Truncate the segment at the start of its damaged tail, durably. Raises OSError."""
     storage.truncate(tail.file, tail.offset)
     storage.sync(tail.file)

@@ -97,6 +97,7 @@ class Writer:
             self._storage.remove(name)
 
     def _put(self, write: Write) -> None:
+        """Write the records to their segment, extending the file if necessary, without a sync."""
         name = segment_name(write.segment)
         if name != self._name:
             self._switch_segment(name, is_new=write.offset == 0)
@@ -120,5 +121,6 @@ class Writer:
             self._storage.sync_directory()
 
     def _fail(self, what: str, error: OSError) -> JournalFailed:
+        """Record a fatal I/O error, so that every later call raises it, and return it."""
         self._failure = JournalFailed(f"the journal cannot be {what}: {error}")
         return self._failure

@@ -95,7 +95,7 @@ class Refused(Exception):
     """
 
 
-class Claim(msgspec.Struct, frozen=True, array_like=True):
+class ProcessClaim(msgspec.Struct, frozen=True, array_like=True):
     """What tells a process from others with the same member id. See docs/decisions/consensus.md."""
 
     boot: str
@@ -115,7 +115,7 @@ class About(msgspec.Struct, frozen=True, array_like=True):
     level: Level = LEVEL
     build: Build = ""
     address: Address = ""
-    claim: Claim | None = None
+    claim: ProcessClaim | None = None
 
     @property
     def inquirer(self) -> str | None:
@@ -153,7 +153,7 @@ Message = TypeVar("Message", Hello, Challenge, Proof, Welcome)
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class PeerIdentity:
     """A member's identity in handshakes. `secrets` lists the active secret first and is not in `repr`."""
 
     member_id: str
@@ -175,8 +175,10 @@ class Identity:
         return self.member_id < peer
 
 
-def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...], about: About) -> Identity:
-    """Build an `Identity`. Raises StartupError if peers would reject one of its fields."""
+def checked_identity(
+    member_id: str, cluster_id: str, secrets: tuple[bytes, ...], about: About
+) -> PeerIdentity:
+    """Build a `PeerIdentity`. Raises StartupError if peers would reject one of its fields."""
     check_member_id(member_id)
     if len(cluster_id.encode()) > MAX_CLUSTER_ID_BYTES:
         raise StartupError(f"a cluster_id has at most {MAX_CLUSTER_ID_BYTES} bytes; choose a shorter one")
@@ -187,11 +189,11 @@ def checked_identity(member_id: str, cluster_id: str, secrets: tuple[bytes, ...]
             f"this member cannot advertise {about!r}: a level is 1 to 65535, a build at most "
             f"{MAX_BUILD_LENGTH} and an address, as host:port, at most {MAX_ADDRESS_LENGTH} ASCII characters"
         ) from error
-    return Identity(member_id, cluster_id, secrets, about)
+    return PeerIdentity(member_id, cluster_id, secrets, about)
 
 
 def first_offer(last: int, now_ms: int) -> int:
-    """The number to propose for a new connection to a peer; the highest-numbered connection wins.
+    """Return the number to propose for a new connection to a peer; the highest-numbered connection wins.
 
     It exceeds `last`, the previous connection's number, and is derived from the clock so that it grows across
     restarts.
@@ -205,7 +207,7 @@ class Dialling:
     The handshake is complete once `generation`, the connection's sequence number, is set.
     """
 
-    def __init__(self, identity: Identity, peer: str, offer: int, last: LastGeneration) -> None:
+    def __init__(self, identity: PeerIdentity, peer: str, offer: int, last: LastGeneration) -> None:
         self.peer = peer
         self.generation = 0
         self.about = About()
@@ -217,11 +219,16 @@ class Dialling:
         self._challenge = b""
         self._negotiated = 0
         self._claimed = About()
-        nonce = os.urandom(NONCE_BYTES)
-        member_id = identity.member_id
-        cluster_id = identity.cluster_id
         self.hello = _encode(
-            Hello(PROTOCOL_VERSION, cluster_id, member_id, peer, nonce, offer, identity.about)
+            Hello(
+                version=PROTOCOL_VERSION,
+                cluster_id=identity.cluster_id,
+                dialler=identity.member_id,
+                acceptor=peer,
+                nonce=os.urandom(NONCE_BYTES),
+                offer=offer,
+                about=identity.about,
+            )
         )
 
     def receive(self, frame: bytes) -> bytes:
@@ -235,6 +242,7 @@ class Dialling:
         return b""
 
     def _prove(self, frame: bytes) -> bytes:
+        """Check the acceptor's challenge, and return the dialler's proof. Raises Refused."""
         challenge = _expect(Challenge, frame)
         self._identity.check_peer(challenge.about)
         if self._identity.about.inquirer and not challenge.about.claim:
@@ -256,7 +264,7 @@ class Accepting:
     the dialler has sent its id.
     """
 
-    def __init__(self, identity: Identity, last: LastGeneration) -> None:
+    def __init__(self, identity: PeerIdentity, last: LastGeneration) -> None:
         self.peer = ""
         self.generation = 0
         self.about = About()
@@ -279,6 +287,7 @@ class Accepting:
         return _encode(Welcome(_mac(self.secret, "acceptor", self._hello, self._challenge)))
 
     def _handle_hello(self, frame: bytes) -> bytes:
+        """Check the dialler's hello, and return the challenge. Raises Refused."""
         hello = _expect(Hello, frame)
         last = self._check(hello)
         self.peer = hello.dialler
@@ -312,6 +321,7 @@ Handshake = Dialling | Accepting
 
 
 def _expect(kind: type[Message], frame: bytes) -> Message:
+    """Decode a frame as the handshake message `kind`. Raises Refused."""
     try:
         return msgspec.msgpack.decode(frame, type=kind)
     except UNDECODABLE as error:
@@ -319,6 +329,7 @@ def _expect(kind: type[Message], frame: bytes) -> Message:
 
 
 def _mac(secret: bytes, role: str, hello: bytes, challenge: bytes) -> bytes:
+    """Compute the HMAC with which one side proves that it knows the cluster secret."""
     return hmac.digest(secret, _encode((_PURPOSE, role, hello, challenge)), "sha256")
 
 
@@ -331,6 +342,7 @@ def _verify_mac(mac: bytes, secrets: tuple[bytes, ...], role: str, hello: bytes,
 
 
 def _require_newer(last: LastGeneration, peer: str, generation: int) -> int:
+    """Return `generation` if it is above that of the last link with the peer. Raises Refused."""
     newest = last(peer)
     if newest is None:
         raise Refused("the peer was dropped, or the link limit reached, during the handshake")

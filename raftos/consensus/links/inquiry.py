@@ -11,8 +11,8 @@ from typing import Protocol
 import msgspec
 
 from raftos.consensus.configuration import Address, MemberId
-from raftos.consensus.links.handshake import About, Claim
-from raftos.consensus.links.link import Link
+from raftos.consensus.links.handshake import About, ProcessClaim
+from raftos.consensus.links.link import PeerLink
 
 
 class Objection(msgspec.Struct, frozen=True):
@@ -37,10 +37,10 @@ class Reply(msgspec.Struct, frozen=True):
 class Guard(Protocol):
     """Decides for a transport which processes it links with. `Takeover` implements it."""
 
-    def claim(self) -> Claim: ...
+    def claim(self) -> ProcessClaim: ...
     def avoids(self, member_id: str, address: str) -> bool: ...
     def admit(self, peer: str, about: About) -> bool: ...
-    def reply(self, peer: str, about: About, claim: Claim) -> Reply: ...
+    def reply(self, peer: str, about: About, claim: ProcessClaim) -> Reply: ...
 
 
 class Inquiry:
@@ -49,11 +49,11 @@ class Inquiry:
     def __init__(self) -> None:
         self.frame = b""
 
-    def received(self, link: Link, frames: list[bytes]) -> None:
+    def received(self, link: PeerLink, frames: list[bytes]) -> None:
         self.frame = frames[0]
         link.close("it has replied")
 
-    def _ignore(self, link: Link) -> None:
-        """The dialler waits for `Link.ended`."""
+    def _ignore(self, link: PeerLink) -> None:
+        """Ignore an event of the link, because the dialler waits for `PeerLink.ended`."""
 
     opened = established = receiving = lost = _ignore

@@ -42,14 +42,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The timeout for connecting, and separately for authenticating."""
     ping_after_s: float = 1.0
     """A link on which nothing was sent for this long carries a ping."""
-    silent_after_s: float = 3.0
+    idle_timeout_s: float = 3.0
     """A link on which nothing arrived for this long is closed."""
     redial_first_s: float = 0.02
     redial_longest_s: float = 0.5
     reverse_after_s: float = 1.0
     """The member with the higher id also dials, once disconnected for 1 to 1.5 times this long."""
-    hearing_every_s: float = 0.05
-    hearing_longest_s: float = 30.0
+    progress_interval_s: float = 0.05
+    max_progress_s: float = 30.0
     """For how long a slowly arriving frame counts as a sign that its sender is alive, in seconds."""
     overflow_bytes: int = 32 * 1024 * 1024
     """A link is closed if its write buffer exceeds this size, because the peer is not reading."""
@@ -68,11 +68,11 @@ class Traffic(NamedTuple):
 class Owner(Protocol):
     """The callbacks through which a link reports its life cycle and frames."""
 
-    def opened(self, link: Link) -> None: ...
-    def established(self, link: Link) -> None: ...
-    def received(self, link: Link, frames: list[bytes]) -> None: ...
-    def receiving(self, link: Link) -> None: ...
-    def lost(self, link: Link) -> None: ...
+    def opened(self, link: PeerLink) -> None: ...
+    def established(self, link: PeerLink) -> None: ...
+    def received(self, link: PeerLink, frames: list[bytes]) -> None: ...
+    def receiving(self, link: PeerLink) -> None: ...
+    def lost(self, link: PeerLink) -> None: ...
 
 
 def join_frames(frames: Iterable[bytes]) -> bytes:
@@ -125,6 +125,7 @@ class FrameReader:
         self._buffer_rest(data[start:])
 
     def _length_at(self, data: bytes, start: int) -> int:
+        """Read the length prefix at `start`. Raises Refused for TLS or an oversized frame."""
         length_bytes: int = _length.unpack_from(data, start)[0]
         if length_bytes >> 8 == _TLS_HANDSHAKE:
             raise Refused("it uses TLS and this member does not: `tls` must be the same on all members")
@@ -133,12 +134,13 @@ class FrameReader:
         return length_bytes
 
     def _buffer_rest(self, rest: bytes) -> None:
+        """Buffer the start of an incomplete frame, and note how many bytes complete it."""
         if rest:
             self._rest += rest
             self._needed_bytes = 4 if len(rest) < 4 else 4 + self._length_at(rest, 0)
 
 
-class Link(asyncio.Protocol):
+class PeerLink(asyncio.Protocol):
     """One TCP connection to a peer: a handshake, then length-prefixed frames.
 
     `generation` tells it from earlier connections to the same peer, and is 0 until the handshake is done.
@@ -162,13 +164,14 @@ class Link(asyncio.Protocol):
 
     @property
     def about(self) -> About:
-        """The protocol feature level, version and address that the peer sent; defaults until
-        authenticated.
-        """
+        """The feature level, version and address that the peer sent; defaults until it is authenticated."""
         return self._handshake.about
 
     def uses_one_of(self, secrets: Sequence[bytes]) -> bool:
-        """False also for an incoming connection that has not proved a secret yet."""
+        """Return whether the link was authenticated with one of these secrets.
+
+        That is false also for an incoming connection that has not proved a secret yet.
+        """
         return self._handshake.secret in secrets
 
     @property
@@ -236,8 +239,8 @@ class Link(asyncio.Protocol):
         peer's timeout.
         """
         self._received_at_s = min(now_s, self._received_at_s + paused_s)
-        if now_s - self._received_at_s >= self._settings.silent_after_s:
-            self.close(f"it sent nothing for {self._settings.silent_after_s:g} s")
+        if now_s - self._received_at_s >= self._settings.idle_timeout_s:
+            self.close(f"it sent nothing for {self._settings.idle_timeout_s:g} s")
         elif now_s - self._sent_at_s >= self._settings.ping_after_s:
             self._write(_PING)
 
@@ -257,8 +260,8 @@ class Link(asyncio.Protocol):
             self._unfinished_since_s = 0.0
             return
         self._unfinished_since_s = self._unfinished_since_s or now_s
-        is_due = now_s - self._progress_reported_at_s >= self._settings.hearing_every_s
-        if is_due and now_s - self._unfinished_since_s <= self._settings.hearing_longest_s:
+        is_due = now_s - self._progress_reported_at_s >= self._settings.progress_interval_s
+        if is_due and now_s - self._unfinished_since_s <= self._settings.max_progress_s:
             self._progress_reported_at_s = now_s
             self._owner.receiving(self)
 
@@ -280,6 +283,7 @@ class Link(asyncio.Protocol):
         self._write(join_frames((message,)))
 
     def _write(self, data: bytes) -> None:
+        """Write to the socket, and close the link if the peer has left too much unread."""
         self._sent_at_s = self._loop.time()
         self._sent_bytes += len(data)
         self._socket.write(data)

@@ -50,14 +50,14 @@ from raftos.consensus.links.handshake import (
     SUPERSEDED,
     About,
     Accepting,
-    Claim,
     Dialling,
-    Identity,
+    PeerIdentity,
+    ProcessClaim,
     checked_identity,
     first_offer,
 )
 from raftos.consensus.links.inquiry import Guard, Inquiry, Reply
-from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Link, Owner, Settings, Traffic
+from raftos.consensus.links.link import CLOSED_EARLY, DEFAULT_SETTINGS, Owner, PeerLink, Settings, Traffic
 from raftos.errors import UNDECODABLE, StartupError
 from raftos.levels import FIRST_LEVEL, LEVEL
 from raftos.security import tls
@@ -123,7 +123,7 @@ class Transport:
         configured: Mapping[str, str] | None = None,
         guard: Guard | None = None,
     ) -> None:
-        """Set up the transport without opening sockets. Peers are told to dial `advertise_address`.
+        """Set up the transport without opening sockets. Peers will dial `advertise_address`.
 
         That address defaults to `listen_address`; if it is empty, peers keep the address they have. With
         `contexts`, every link uses TLS. `refused()` is called for each rejected unauthenticated client.
@@ -175,11 +175,12 @@ class Transport:
         return None if link is None else link.about.level
 
     def about(self, peer: str) -> About | None:
+        """Return what a connected peer advertised in its handshake, or None without a link."""
         link = self._links.open_link(peer)
         return None if link is None else link.about
 
     def traffic(self, peer: str) -> Traffic | None:
-        """The bytes transferred over the current link with `peer`; None without a link."""
+        """Return the bytes transferred over the current link with `peer`; None without a link."""
         link = self._links.open_link(peer)
         return None if link is None else link.traffic
 
@@ -262,13 +263,13 @@ class Transport:
         return self._tls.accepting
 
     def drop_peer(self, peer: str) -> None:
-        """Disconnect a peer, forget its address and stop dialling it. The peer may still connect to us."""
+        """Disconnect a peer, delete its address and stop dialling it. The peer may still connect."""
         self._peers.pop(peer, None)
         if task := self._diallers.pop(peer, None):
             task.cancel()
         self._links.drop(peer)
 
-    async def inquire(self, address: str, peer: str, claim: Claim) -> Reply | None:
+    async def inquire(self, address: str, peer: str, claim: ProcessClaim) -> Reply | None:
         """Return the reply of the member at `address`, if any. An older version counts only as `peer`."""
         inquiry = Inquiry()
         identity = replace(self._claiming(claim), member_id=INQUIRER)
@@ -284,18 +285,24 @@ class Transport:
         except (OSError, UnicodeError, *UNDECODABLE):
             return None
 
-    def _claiming(self, claim: Claim | None = None) -> Identity:
+    def _claiming(self, claim: ProcessClaim | None = None) -> PeerIdentity:
+        """Return this member's handshake identity with `claim`, by default the guard's."""
         claim = claim or (self._guard.claim() if self._guard else None)
         return replace(self._identity, about=msgspec.structs.replace(self._identity.about, claim=claim))
 
-    def _accepted(self) -> Link:
-        return Link(self._links, Accepting(self._claiming(), self._links.last_of_anyone), self._settings)
+    def _accepted(self) -> PeerLink:
+        """Create the link for an incoming connection."""
+        return PeerLink(
+            self._links, Accepting(self._claiming(), self._links.last_of_any_member), self._settings
+        )
 
     def _dialling(self, peer: str) -> Dialling:
+        """Create the handshake for a new connection to `peer`."""
         offer = first_offer(self._links.last_of_peer(peer) or 0, time.time_ns() // 1_000_000)
         return Dialling(self._claiming(), peer, offer, self._links.last_of_peer)
 
     def _dial(self, peer: str, *, replacing: bool = False) -> None:
+        """Start the task that keeps a link to `peer`, replacing any earlier one."""
         if task := self._diallers.pop(peer, None):
             task.cancel()
         if self._identity.dials(peer):
@@ -354,12 +361,13 @@ class Transport:
         await link.ended.wait()
         return link.generation > 0
 
-    async def _connect(self, address: str, owner: Owner, handshake: Dialling) -> Link:
+    async def _connect(self, address: str, owner: Owner, handshake: Dialling) -> PeerLink:
+        """Open a connection to `address`, and start its handshake. Raises OSError."""
         host, port = split_address(address)
         async with asyncio.timeout(self._settings.handshake_s):
             await resolve(host)
             _, link = await asyncio.get_running_loop().create_connection(
-                lambda: Link(owner, handshake, self._settings),
+                lambda: PeerLink(owner, handshake, self._settings),
                 host,
                 port,
                 ssl=self._tls and self._tls.dialling,
@@ -367,12 +375,13 @@ class Transport:
         return link
 
     def _sweep(self) -> None:
+        """Ping idle links, close unresponsive ones, and schedule the next sweep."""
         loop = asyncio.get_running_loop()
         now_s = loop.time()
         # If this timer fired late, the process was stalled and peers' data may still be unread, so the delay
         # does not count towards their timeouts.
         self._links.keep_alive(now_s, paused_s=max(0.0, now_s - self._sweep_due_s))
-        interval_s = min(self._settings.ping_after_s, self._settings.silent_after_s) / 4
+        interval_s = min(self._settings.ping_after_s, self._settings.idle_timeout_s) / 4
         self._sweep_due_s = now_s + coalesced(interval_s)
         self._sweeper = loop.call_at(self._sweep_due_s, self._sweep)
 
@@ -393,7 +402,7 @@ class _Links:
     ) -> None:
         self._refused = refused
         self._guard = guard
-        self.current: dict[str, Link] = {}
+        self.current: dict[str, PeerLink] = {}
         self.generations: dict[str, int] = {}
         """By member id, the number of the last connection with that member; each reconnect gets a higher
         one.
@@ -405,7 +414,7 @@ class _Links:
         """
         self._peers = peers
         self._listener = listener
-        self._open: dict[Link, None] = {}
+        self._open: dict[PeerLink, None] = {}
         """All open connections, as an ordered set, oldest first."""
         self._muted = False
         self._logged_at: dict[tuple[str, str], float] = {}
@@ -413,7 +422,7 @@ class _Links:
     def connected(self) -> frozenset[str]:
         return frozenset(peer for peer, link in self.current.items() if not link.closed)
 
-    def open_link(self, peer: str) -> Link | None:
+    def open_link(self, peer: str) -> PeerLink | None:
         link = self.current.get(peer)
         return None if link is None or link.closed else link
 
@@ -426,9 +435,10 @@ class _Links:
         return was_linked
 
     def last_of_peer(self, peer: str) -> int | None:
+        """Return the generation of the last link with a configured peer, or None for any other id."""
         return self.generations.get(peer, self._forgotten) if peer in self._peers else None
 
-    def last_of_anyone(self, peer: str) -> int | None:
+    def last_of_any_member(self, peer: str) -> int | None:
         """The number that a new connection from `peer` must exceed to supersede its earlier connections.
 
         Returns None if `peer` is not a configured member and MAX_GUESTS such peers are already connected; the
@@ -441,12 +451,14 @@ class _Links:
         return self.generations.get(peer, self._forgotten)
 
     def drop(self, peer: str) -> None:
+        """Close the link with a peer that is no longer configured, or delete its last generation."""
         if link := self.current.get(peer):
             link.close("the peer was dropped")
         else:
             self._forget(peer)
 
     def close_without(self, secrets: tuple[bytes, ...]) -> None:
+        """Close every connection that was not authenticated with one of these secrets."""
         for link in list(self._open):
             if not link.uses_one_of(secrets):
                 link.close("a cluster secret was retired")
@@ -458,7 +470,8 @@ class _Links:
         """
         self._forgotten = max(self._forgotten, self.generations.pop(peer, 0))
 
-    def opened(self, link: Link) -> None:
+    def opened(self, link: PeerLink) -> None:
+        """Track a new connection, and close the oldest handshake if there are too many."""
         self._open[link] = None
         if self._muted:
             link.close("this member is shutting down")
@@ -466,7 +479,8 @@ class _Links:
             oldest = next(each for each in self._open if not (each.generation or each.closed))
             oldest.close("too many connections are waiting for their handshake")
 
-    def established(self, link: Link) -> None:
+    def established(self, link: PeerLink) -> None:
+        """Make an authenticated connection the peer's current link, or reply to its inquiry."""
         if self._guard and (claim := link.about.claim) and claim.inquirer:
             link.send([msgspec.msgpack.encode(self._guard.reply(claim.inquirer, link.about, claim))])
             # Closing discards unsent data, so the dialler closes first.
@@ -497,7 +511,8 @@ class _Links:
         self._note_address(link)
         self._notify(link, lambda: self._listener.linked(peer, generation))
 
-    def _note_address(self, link: Link) -> None:
+    def _note_address(self, link: PeerLink) -> None:
+        """Adopt the address that a peer advertised, and notify the listener if it is new."""
         peer = link.peer
         address = link.about.address
         if address and address != self._peers.get(peer):
@@ -506,15 +521,16 @@ class _Links:
             log.info("peer advertised a new address", peer=peer, address=address)
             self._notify(link, lambda: self._listener.moved(peer, address))
 
-    def received(self, link: Link, frames: list[bytes]) -> None:
+    def received(self, link: PeerLink, frames: list[bytes]) -> None:
         if not link.closed:
             self._notify(link, lambda: self._listener.received(link.peer, link.generation, frames))
 
-    def receiving(self, link: Link) -> None:
+    def receiving(self, link: PeerLink) -> None:
         if not link.closed:
             self._notify(link, lambda: self._listener.receiving(link.peer, link.generation))
 
-    def lost(self, link: Link) -> None:
+    def lost(self, link: PeerLink) -> None:
+        """Handle a closed connection: report the peer as unlinked, or log the failed handshake."""
         self._open.pop(link, None)
         if self.current.get(link.peer) is link:
             self._unlink(link)
@@ -524,8 +540,8 @@ class _Links:
             claimed = link.peer if link.peer in self._peers else ""
             self.log_failure(claimed, link.remote, link.reason)
 
-    def _was_superseded(self, link: Link) -> bool:
-        """Whether a handshake failed only because another link was made, as when both sides dial."""
+    def _was_superseded(self, link: PeerLink) -> bool:
+        """Return whether a handshake failed only because another link was made, as when both sides dial."""
         return link.reason in {SUPERSEDED, CLOSED_EARLY} and link.peer in self.current
 
     def keep_alive(self, now_s: float, paused_s: float) -> None:
@@ -552,14 +568,15 @@ class _Links:
             link.close("this member is shutting down")
         await asyncio.gather(*(link.ended.wait() for link in links))
 
-    def _unlink(self, link: Link) -> None:
+    def _unlink(self, link: PeerLink) -> None:
         del self.current[link.peer]
         if link.peer not in self._peers:
             self._forget(link.peer)
         log.info("peer unlinked", peer=link.peer, generation=link.generation, reason=link.reason)
         self._notify(link, lambda: self._listener.unlinked(link.peer, link.generation))
 
-    def _notify(self, link: Link, callback: Callable[[], None]) -> None:
+    def _notify(self, link: PeerLink, callback: Callable[[], None]) -> None:
+        """Run a callback of the listener, and close the link if it raises."""
         if self._muted:
             return
         try:
@@ -589,6 +606,7 @@ def _cause(error: OSError | UnicodeError) -> str:
 
 
 def _why_not_listening(address: str, error: OSError) -> str:
+    """Return the error message for a peer address that cannot be bound."""
     if error.errno == errno.EADDRINUSE:
         return f"peer_address {address} is in use; stop the other process or choose another port"
     # Since Python 3.13, asyncio reports an unavailable address with an error that has no errno.

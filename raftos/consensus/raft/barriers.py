@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from raftos.common.pipeline import PipelineDepth
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.messages import BarrierAnswered, BarrierAsked, Confirm, Confirmed
 from raftos.errors import NoQuorum
 
@@ -76,7 +76,7 @@ class _AwaitingApply(NamedTuple):
 class Barriers:
     """The linearizable reads in progress on one member, whether it is the leader or a follower."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._pending_reads: list[_Read] = []
         self._rounds: deque[_ConfirmationRound] = deque()
@@ -93,6 +93,7 @@ class Barriers:
         self.applied_index = 0
 
     def read(self, token: Hashable, deadline: float, *, applied: bool = True) -> None:
+        """Queue a local linearizable read, which `token` identifies in the output."""
         self._pending_reads.append(_Read(deadline, token, awaits_apply=applied))
 
     def handle_index_request(self, peer: str, message: BarrierAsked) -> None:
@@ -121,6 +122,7 @@ class Barriers:
             self._advance_follower()
 
     def _advance_leader(self) -> None:
+        """Complete confirmed rounds, resend the newest, and start a round for the pending reads."""
         core = self._core
         # Recheck the quorum that confirms leadership: after a voter's removal, fewer responses may suffice.
         self._finish_if_confirmed()
@@ -132,7 +134,14 @@ class Barriers:
             reads = self._pending_reads
             self._pending_reads = []
             self._rounds.append(
-                _ConfirmationRound(self._round_id, core.term, core.commit_index, reads, set(), core.now)
+                _ConfirmationRound(
+                    id=self._round_id,
+                    term=core.term,
+                    read_index=core.commit_index,
+                    reads=reads,
+                    confirmed=set(),
+                    started_at=core.now,
+                )
             )
             self._send_newest_round()
 
@@ -144,6 +153,7 @@ class Barriers:
         return not core.rules.read_own_term or core.journal.term_at(core.commit_index) == core.term
 
     def _send_newest_round(self) -> None:
+        """Send `Confirm` for the newest round to the voters, and count the leader's own."""
         core = self._core
         newest = self._rounds[-1]
         self._confirm_sent_at = core.now
@@ -204,6 +214,7 @@ class Barriers:
             core.send(core.leader, BarrierAsked(self._round_id))
 
     def handle_index_response(self, peer: str, message: BarrierAnswered) -> None:
+        """Give the reads of a request the leader's read index, or requeue them if it has none."""
         if peer != self._requested_from:
             return
         request = self._index_requests.pop(message.id, None)
@@ -259,6 +270,7 @@ class Barriers:
             self._drop_expired([item.read for item in late], now)
 
     def _drop_expired(self, reads: list[_Read], now: float) -> list[_Read]:
+        """Fail the overdue local reads with NoQuorum, and return the reads that are not overdue."""
         if all(read.deadline > now for read in reads):
             return reads
         for read in reads:

@@ -1,7 +1,7 @@
 """The state shared by a replica's components: engine, journal, configuration, links and output.
 
 Invariant: a vote or acknowledgement is sent only after everything written to the journal before it is durable
-(`Core.send_after_sync`). Heartbeats and their confirmations wait for no sync.
+(`RaftCore.send_after_sync`). Heartbeats and their confirmations wait for no sync.
 """
 
 from __future__ import annotations
@@ -86,20 +86,20 @@ class Output:
 
     frames: list[Frame] = field(default_factory=list)
     committed: list[tuple[int, bytes]] = field(default_factory=list)
-    """Committed (index, command) pairs to apply in order. Report the results with `Replica.applied`."""
+    """Committed (index, command) pairs to apply in order. Report the results with `RaftReplica.applied`."""
     done: list[tuple[Hashable, object]] = field(default_factory=list)
     """Finished local calls, as (the caller's token, outcome): write results, a read index or an error."""
     offers: list[Offer] = field(default_factory=list)
-    """Snapshots to download. After restoring one, call `Replica.install`."""
+    """Snapshots to download. After restoring one, call `RaftReplica.install`."""
 
     def __bool__(self) -> bool:
         return bool(self.frames or self.committed or self.done or self.offers)
 
 
-class Core:
+class RaftCore:
     """The state shared by the components of one member's Raft node, such as elections and replication.
 
-    Its clock, the attribute `now`, is set only by the enclosing `Replica`.
+    Its clock, the attribute `now`, is set only by the enclosing `RaftReplica`.
     """
 
     def __init__(
@@ -111,7 +111,10 @@ class Core:
         random: Random,
         rules: Rules,
     ) -> None:
-        """`first` is the cluster's initial membership, used until the log contains a configuration entry."""
+        """Set up the shared state.
+
+        `first` is the cluster's initial membership, used until the log contains a configuration entry.
+        """
         self.member_id = member_id
         self.journal = journal
         self.timings = timings
@@ -151,6 +154,7 @@ class Core:
             self.engine.configure(self.now, self.others, self.learners)
 
     def _configure(self) -> None:
+        """Derive the voters, learners and majority from the log's latest configuration."""
         mark = self.journal.mark
         configuration = decode(mark.payload) if mark else self._first
         self.configuration = configuration
@@ -172,7 +176,7 @@ class Core:
         return self.configuration_index <= self.commit_index
 
     def is_removed(self, peer: str) -> bool:
-        """Whether the removal of `peer` is committed. Until then it is still treated as a peer."""
+        """Return whether the removal of `peer` is committed. Until then it is still treated as a peer."""
         return peer in self._removed_ids and self.is_configuration_committed
 
     @property
@@ -186,6 +190,7 @@ class Core:
 
     @property
     def slow_disk(self) -> bool:
+        """Whether the journal write in progress has taken longer than an election timeout."""
         return self.unsynced_s > self.timings.election_s
 
     @property
@@ -205,6 +210,7 @@ class Core:
         return min(self.engine.commit_index, self.journal.synced_index)
 
     def link(self, peer: str, generation: int) -> None:
+        """Record the current connection to `peer`."""
         self.links[peer] = generation
         self.connected = tuple(sorted(self.links))
 
@@ -248,4 +254,5 @@ class Core:
                 self.output.frames.append((peer, generation, message))
 
     def finish(self, token: Hashable, value: object | RaftosError) -> None:
+        """Output the result or error of the local call that `token` identifies."""
         self.output.done.append((token, value))

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import math
 
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.messages import PreVote, PreVoteAnswer, TimeoutNow, VoteGranted, VoteRequest
 
 _LOST_LEADER_S = 0.02
@@ -42,7 +42,7 @@ _GRANTED_WAIT_SHARE = 0.2
 class Elections:
     """The election timer, the pre-vote and the votes of one member."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._pre_vote_term = 0
         self._pre_vote_id = 0
@@ -75,6 +75,7 @@ class Elections:
         self._election_deadline = self._core.now + self._core.random.random() * _LOST_LEADER_S
 
     def tick(self) -> None:
+        """Advance the election timer, and start a pre-vote if the election timeout has elapsed."""
         core = self._core
         if self._is_syncing_vote:
             wait_s = min(VOTE_SYNCS * core.unsynced_s, MAX_VOTE_WAIT_S)
@@ -98,6 +99,7 @@ class Elections:
         return linked_others + 1 >= core.majority
 
     def _reset_timer(self) -> None:
+        """Restart the election timer, with a random timeout of one to two `election_s`."""
         core = self._core
         self._election_deadline = core.now + (1 + core.random.random()) * core.timings.election_s
 
@@ -106,6 +108,7 @@ class Elections:
         return wait_s * (0.5 + self._core.random.random())
 
     def _start_pre_vote(self, *, transfer: bool) -> None:
+        """Request pre-votes for the next term from the other voters, if a quorum is connected."""
         core = self._core
         self._schedule_retry()
         if not self._is_quorum_linked:
@@ -124,6 +127,7 @@ class Elections:
             self._campaign()
 
     def _schedule_retry(self) -> None:
+        """Set the time of the next pre-vote, which is sooner just after the leader was lost."""
         core = self._core
         if self._attempts < len(_RETRIES_S) and self.leader_contact_at == -math.inf:
             wait_s = _RETRIES_S[self._attempts]
@@ -137,6 +141,7 @@ class Elections:
             self._campaign()
 
     def _campaign(self) -> None:
+        """Become a candidate: increment the term, and send RequestVote to the other voters."""
         core = self._core
         self._pre_votes.clear()
         self._votes = set()
@@ -170,6 +175,7 @@ class Elections:
         core.send_after_sync(peer, PreVoteAnswer(request.term, granted, core.term, request.question))
 
     def _would_vote(self, request: PreVote) -> bool:
+        """Return whether this member grants a pre-vote."""
         if request.term <= self._core.term or self._is_syncing_vote:
             return False
         if self.has_live_leader and not request.transfer:
@@ -177,6 +183,7 @@ class Elections:
         return self._is_up_to_date(request)
 
     def _is_up_to_date(self, request: PreVote | VoteRequest) -> bool:
+        """Return whether the candidate's log is at least as up to date as this one (Raft 5.4.1)."""
         log = self._core.journal
         return (request.last_term, request.last_index) >= (log.last_term, log.last_index)
 
@@ -187,6 +194,7 @@ class Elections:
         return core.is_leader or core.now - self.leader_contact_at < core.timings.election_s
 
     def handle_pre_vote_response(self, peer: str, answer: PreVoteAnswer) -> None:
+        """Count a granted pre-vote, and campaign on a quorum; or adopt a higher term."""
         core = self._core
         if answer.current_term > core.term:
             core.engine.observe_term(core.now, answer.current_term)
@@ -197,7 +205,7 @@ class Elections:
             self._campaign_if_quorum()
 
     def _is_current_round(self, response: PreVoteAnswer) -> bool:
-        """Whether a response is for the current pre-vote round.
+        """Return whether a response is for the current pre-vote round.
 
         An earlier round may have been for a leadership transfer, which voters grant despite a live leader.
         """

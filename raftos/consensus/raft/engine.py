@@ -310,6 +310,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
             self._SyncObj__lastResponseTime.setdefault(node, now)
 
     def _node(self, peer: str) -> _Node:
+        """Return the cached PySyncObj node of a peer."""
         node = self._nodes.get(peer)
         if node is None:
             node = _Node(peer)
@@ -369,6 +370,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         )
 
     def append(self, now: float, peer: str, message: Append) -> None:
+        """Pass an AppendEntries request to PySyncObj."""
         self._deliver(
             now,
             self._node(peer),
@@ -383,6 +385,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         )
 
     def acknowledged(self, now: float, peer: str, message: Acknowledged, rules: Rules) -> None:
+        """Pass an AppendEntries response to PySyncObj, without letting a success lower nextIndex."""
         node = self._node(peer)
         next_indexes = self._SyncObj__raftNextIndex
         before = next_indexes.get(node, 0)
@@ -405,6 +408,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         self._SyncObj__lastResponseTime[self._node(peer)] = at
 
     def vote_requested(self, now: float, peer: str, message: VoteRequest) -> None:
+        """Pass a RequestVote request to PySyncObj."""
         self._deliver(
             now,
             self._node(peer),
@@ -417,6 +421,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         )
 
     def vote_granted(self, now: float, peer: str, message: VoteGranted) -> None:
+        """Pass a granted vote to PySyncObj."""
         self._deliver(now, self._node(peer), {"type": "response_vote", "term": message.term})
 
     @property
@@ -433,16 +438,17 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         return self._journal.committed
 
     def _deliver(self, now: float, node: Node, message: dict[str, Any]) -> None:
+        """Pass a message to PySyncObj, and disable the election timer that it may have reset."""
         _clock.now = now
         self._outbox._onMessageReceived(node, message)
         self._disable_election_timer()
 
     def next_index(self, peer: str) -> int:
-        """The index of the next entry to send to `peer` (Raft's nextIndex)."""
+        """Return the index of the next entry to send to `peer` (Raft's nextIndex)."""
         return int(self._SyncObj__raftNextIndex.get(self._node(peer), self._log.last_index + 1))
 
     def heartbeat_at(self) -> float:
-        """The first tick after this time sends the leader's heartbeats."""
+        """Return the time after which the next tick sends the leader's heartbeats."""
         return self._SyncObj__newAppendEntriesTime
 
     def sent(self, peer: str, last_index: int) -> None:
@@ -455,6 +461,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
         self._send_appends()
 
     def _state_changed(self, _: int, state: int) -> None:
+        """Record whether PySyncObj is now the leader or a candidate."""
         self.is_leader = state == so._RAFT_STATE.LEADER
         self.is_candidate = state == so._RAFT_STATE.CANDIDATE
 
@@ -463,6 +470,7 @@ class Engine(SyncObj):  # type: ignore[misc]  # PySyncObj has no types
 
 
 def _patch_pysyncobj() -> None:
+    """Replace PySyncObj's serializer, codec, clock and randomness, for the whole process."""
     so.Serializer = _NoSerializer
     so.pickle = _Codec
     so.monotonicTime = lambda: _clock.now

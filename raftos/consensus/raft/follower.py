@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from raftos.common.pipeline import MAX_DEPTH
 from raftos.consensus.raft import guard
-from raftos.consensus.raft.core import Core, Offer
+from raftos.consensus.raft.core import Offer, RaftCore
 from raftos.consensus.raft.elections import Elections
 from raftos.consensus.raft.messages import (
     Acknowledged,
@@ -28,7 +28,7 @@ from raftos.consensus.raft.messages import (
 class FollowerRole:
     """Handles the appends and snapshot offers that a member receives. Idle on the leader."""
 
-    def __init__(self, core: Core, elections: Elections) -> None:
+    def __init__(self, core: RaftCore, elections: Elections) -> None:
         self._core = core
         self._elections = elections
         self._acknowledge_to: int | None = None
@@ -49,6 +49,7 @@ class FollowerRole:
         self._core.send_after_sync(peer, message)
 
     def _acknowledgement(self, message: Acknowledged) -> Acknowledged:
+        """Complete PySyncObj's AppendEntries response with the term and the right next index."""
         next_index = message.next_index
         if message.success and self._acknowledge_to is not None:
             next_index = self._acknowledge_to + 1
@@ -57,7 +58,7 @@ class FollowerRole:
         return Acknowledged(self._core.term, next_index, message.success, message.reset, self.watching)
 
     def _start_of_conflict(self, index: int) -> int:
-        """The index from which the leader should resend, after this log rejected its entry `index`.
+        """Return the index from which the leader should resend, after this log rejected its entry `index`.
 
         A deposed leader may have a whole pipeline of conflicting entries, and PySyncObj would spend a round
         trip on each. This skips the uncommitted entries of the conflicting term (Raft section 5.3), but no
@@ -71,7 +72,7 @@ class FollowerRole:
         return index
 
     def _is_duplicate(self, peer: str, message: Acknowledged) -> bool:
-        """Whether an identical acknowledgement went out on this link within half a heartbeat interval.
+        """Return whether an identical acknowledgement went out on this link within half a heartbeat interval.
 
         The leader broadcasts each new commit index, and acknowledging that would double the messages of a
         quiet cluster. Heartbeats are further apart, so they are acknowledged, except while the disk is
@@ -87,6 +88,7 @@ class FollowerRole:
         return False
 
     def append(self, peer: str, message: Append) -> None:
+        """Handle AppendEntries: reject a stale term, or append the entries and reset the election timer."""
         core = self._core
         if not guard.well_formed(message):
             return
@@ -153,6 +155,7 @@ class FollowerRole:
             )
 
     def _acknowledge(self, peer: str, index: int) -> None:
+        """Report to the leader, after the next sync, that this log matches up to a snapshot's `index`."""
         message = Acknowledged(self._core.term, index + 1, success=True, reset=True, watching=self.watching)
         self._core.send_after_sync(peer, message)
 

@@ -55,7 +55,7 @@ class Rules:
     read_match_term: bool = True
 
 
-class Log(Protocol):
+class GuardedLog(Protocol):
     """The part of the log interface that this module's safety checks read."""
 
     @property
@@ -101,7 +101,7 @@ def well_formed(append: Append) -> bool:
 
 
 def _is_readable(command: bytes) -> bool:
-    """Whether a configuration entry decodes. Checked before appending, which puts it into effect."""
+    """Return whether a configuration entry decodes. Checked before appending, which puts it into effect."""
     try:
         decode(command)
     except UNDECODABLE:
@@ -109,7 +109,7 @@ def _is_readable(command: bytes) -> bool:
     return True
 
 
-def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> Admitted:
+def admit_append(log: GuardedLog, commit_index: int, append: Append, rules: Rules) -> Admitted:
     """Strip the entries that the log already has, so that only a real conflict truncates the log.
 
     PySyncObj deletes everything after `prev_index`. If the log has all of the append's entries and more after
@@ -138,7 +138,7 @@ def admit_append(log: Log, commit_index: int, append: Append, rules: Rules) -> A
     return Admitted(moved, acknowledge_to=index)
 
 
-def _admit_compacted(log: Log, commit_index: int, append: Append, rules: Rules) -> Admitted:
+def _admit_compacted(log: GuardedLog, commit_index: int, append: Append, rules: Rules) -> Admitted:
     """Rewrite an append that starts in the compacted log prefix, so that PySyncObj can accept it.
 
     Compacted entries are committed, so they match the leader's and are skipped.
@@ -159,7 +159,7 @@ def _admit_compacted(log: Log, commit_index: int, append: Append, rules: Rules) 
     return Admitted(moved, acknowledge_to=index)
 
 
-def _count_matching(log: Log, append: Append) -> int:
+def _count_matching(log: GuardedLog, append: Append) -> int:
     """Count the leading entries of the append that the log already has."""
     held = 0
     for _, index, term in append.entries:
@@ -172,10 +172,12 @@ def _count_matching(log: Log, append: Append) -> int:
 def _rebase(
     append: Append, prev: int, prev_term: int, entries: list[tuple[bytes, int, int]], commit: int
 ) -> Append:
+    """Return an append of the same term with another previous entry, entries and commit index."""
     return Append(append.term, commit, prev, prev_term, entries)
 
 
-def _term(log: Log, index: int) -> int:
+def _term(log: GuardedLog, index: int) -> int:
+    """Return the term of an entry that must be in the log. Raises SafetyViolation."""
     term = log.term_at(index)
     if term is None:
         raise SafetyViolation(f"the log has no entry {index} although it was just found there")
@@ -183,7 +185,7 @@ def _term(log: Log, index: int) -> int:
 
 
 def acknowledgement_counts(term: int, last_index: int, acknowledged: Acknowledged, rules: Rules) -> bool:
-    """Whether an acknowledgement is from the leader's current term and within the leader's log.
+    """Return whether an acknowledgement is from the leader's current term and within the leader's log.
 
     For an index beyond the log, PySyncObj would try to send the following entries and raise on every tick.
     """

@@ -25,7 +25,7 @@ from raftos.consensus.configuration import (
     apply_change,
     encode,
 )
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.messages import Removed
 from raftos.consensus.raft.replication import Replication
 from raftos.errors import Busy, Conflict, NoQuorum, OutcomeUnknown, RaftosError
@@ -47,7 +47,7 @@ class _PendingChange:
 class Changes:
     """Validates, appends and tracks configuration changes while this member is the leader."""
 
-    def __init__(self, core: Core, replication: Replication) -> None:
+    def __init__(self, core: RaftCore, replication: Replication) -> None:
         self._core = core
         self._replication = replication
         self._waiting: list[_PendingChange] = []
@@ -84,6 +84,7 @@ class Changes:
         return core.engine.append_as_leader(core.now, encode(configuration), core.adopt_configuration)
 
     def _require_ready(self) -> None:
+        """Raise Busy unless this leader may start a membership change now."""
         core = self._core
         if self.is_paused:
             raise Busy("leadership is being transferred; try again in a moment")
@@ -97,6 +98,7 @@ class Changes:
         return self._core.journal.term_at(self._core.commit_index) == self._core.term
 
     def _require_allowed(self, change: Change, after: Configuration) -> None:
+        """Raise Conflict if a change removes the leader, promotes too early, or loses the quorum."""
         if isinstance(change, Remove) and change.id == self._core.member_id:
             raise Conflict(
                 "the leader cannot be removed; transfer leadership first: `raftos leader transfer`"
@@ -106,6 +108,7 @@ class Changes:
         self._require_majority(after)
 
     def _require_caught_up(self, peer: str) -> None:
+        """Raise Conflict unless a learner responds, and its log is close to the leader's."""
         journal = self._core.journal
         matched = self._replication.matched(peer)
         if not self._is_responsive(peer):
@@ -177,6 +180,7 @@ class Changes:
             self._core.send(peer, Removed(self._core.configuration_index, self._core.term))
 
     def _promote_one(self) -> None:
+        """Propose the promotion of the first joining member that has caught up."""
         for peer in self._core.configuration.peers:
             if peer.standing == Standing.JOINING:
                 try:

@@ -92,6 +92,7 @@ class FollowerProgress:
             self._probing = False
 
     def _record_latency(self, sent_at: float, now: float) -> None:
+        """Update the decaying peak latency with that of one acknowledged append."""
         decay = 0.5 ** ((now - self._measured_at) / LATENCY_HALF_LIFE_S)
         self._peak_latency_s = max(now - sent_at, decay * self._peak_latency_s)
         self._measured_at = now

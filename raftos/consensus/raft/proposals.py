@@ -25,7 +25,7 @@ from itertools import takewhile
 
 from raftos.common.pipeline import PipelineDepth
 from raftos.consensus.base import ExtendEntry
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.engine import MAX_ENTRY_BYTES
 from raftos.consensus.raft.guard import REGULAR
 from raftos.consensus.raft.messages import ForwardAnswered, Forwarded, Outcome
@@ -87,7 +87,7 @@ class _Batch:
 class Proposals:
     """The writes that are queued, forwarded or in flight on one member."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: RaftCore, extend_entry: ExtendEntry | None = None) -> None:
         self._core = core
         self._pending: deque[_Proposal] = deque()
         self._pending_bytes = 0
@@ -99,7 +99,7 @@ class Proposals:
         self._forwarded_to: str | None = None
         self._forward_id = 0
         self._next_expiry = math.inf
-        self.extend_entry: ExtendEntry = lambda *_: []
+        self._extend_entry = extend_entry
         self.paused = False
         """True during a leadership transfer, when no new entries are proposed."""
         self.stamp: tuple[int, int] | None = None
@@ -109,6 +109,7 @@ class Proposals:
         """
 
     def propose(self, token: Hashable, requests: Sequence[bytes], deadline: float) -> None:
+        """Queue a local caller's requests, or fail the call if they are too large or the queue is full."""
         size = sum(map(len, requests))
         if size > MAX_PROPOSAL_BYTES:
             self._core.finish(token, TooLarge(f"a write is limited to {MAX_PROPOSAL_BYTES} bytes; split it"))
@@ -129,9 +130,14 @@ class Proposals:
         deadline = self._core.now + message.time_left_ms / 1000
         size = sum(map(len, message.requests))
         generation = self._core.links[peer]
-        self._add(_Proposal(message.requests, size, deadline, None, peer, generation, message.id))
+        self._add(
+            _Proposal(
+                message.requests, size, deadline, peer=peer, generation=generation, forward_id=message.id
+            )
+        )
 
     def _add(self, proposal: _Proposal) -> None:
+        """Queue a proposal: renewals behind the other renewals, and anything else at the end."""
         proposal.is_urgent = are_renewals(proposal.requests)
         if proposal.is_urgent:
             urgent_ahead = list(takewhile(lambda each: each.is_urgent, self._pending))
@@ -147,6 +153,7 @@ class Proposals:
         return bool(self._pending)
 
     def advance(self) -> None:
+        """Requeue proposals after a leader change, then append the pending ones or forward them."""
         core = self._core
         if self._leading_term and (not core.is_leader or core.term != self._leading_term):
             self._lost_leadership()
@@ -160,17 +167,19 @@ class Proposals:
             self._forward_pending(core.leader)
 
     def _propose_pending(self, time_ms: int, wall_ms: int) -> None:
+        """As the leader, append the pending proposals in batches, while the pipeline allows it."""
         core = self._core
         while self._pending and self._should_append():
             batch = self._next_batch()
             requests = batch.requests()
-            requests += self.extend_entry(core.journal.last_index + 1, requests)
+            if self._extend_entry is not None:
+                requests += self._extend_entry(core.journal.last_index + 1, requests)
             payload = encode_entry(time_ms, requests, wall_ms)
             index = core.engine.propose(core.now, payload)
             self._in_flight[index] = batch
 
     def _should_append(self) -> bool:
-        """Whether to append the pending requests now, or to keep batching until an entry commits."""
+        """Return whether to append the pending requests now, or to keep batching until an entry commits."""
         if not self._in_flight:
             return True
         if not _has_room(self._entry_depth, self._in_flight):
@@ -197,6 +206,7 @@ class Proposals:
         return batch
 
     def _can_merge(self, batch: _Batch, proposal: _Proposal, count: int, size_bytes: int) -> bool:
+        """Return whether `proposal` may join a batch, which would then have this count and size."""
         if not batch.proposals[-1].is_urgent:
             return count <= MAX_MERGED_REQUESTS and size_bytes <= MAX_BATCH_BYTES
         # Renewals are forwarded alone, so that the leader can put them first too. There they share their
@@ -206,6 +216,7 @@ class Proposals:
         return proposal.is_urgent and count <= MAX_BATCH_REQUESTS and size_bytes <= MAX_BATCH_BYTES
 
     def _forward_pending(self, leader: str) -> None:
+        """As a follower, send the pending proposals to the leader, while the pipeline allows it."""
         core = self._core
         self._forwarded_to = leader
         while self._pending and _has_room(self._forward_depth, self._forwards):
@@ -217,6 +228,7 @@ class Proposals:
             core.send(leader, Forwarded(self._forward_id, time_left_ms, batch.requests()))
 
     def handle_forward_response(self, peer: str, message: ForwardAnswered) -> None:
+        """Complete forwarded proposals with the leader's results, or requeue them."""
         if peer != self._forwarded_to:
             return
         batch = self._forwards.pop(message.id, None)
@@ -236,6 +248,7 @@ class Proposals:
             self._finish(batch.proposals, results[: batch.count])
 
     def _finish(self, batch: list[_Proposal], results: list[bytes]) -> None:
+        """Split a batch's results among its proposals, and deliver each to its caller or follower."""
         start = 0
         for proposal in batch:
             end = start + len(proposal.requests)
@@ -260,6 +273,7 @@ class Proposals:
             self._requeue_forwarded()
 
     def _drop_pending_of(self, peer: str) -> None:
+        """Drop the queued proposals that `peer` forwarded."""
         if any(proposal.peer == peer for proposal in self._pending):
             self._pending = deque(proposal for proposal in self._pending if proposal.peer != peer)
             self._pending_bytes = sum(proposal.size_bytes for proposal in self._pending)
@@ -273,6 +287,7 @@ class Proposals:
             self._requeue(batch.proposals)
 
     def _lost_leadership(self) -> None:
+        """Requeue the local proposals that were in flight, and reject the forwarded ones."""
         batches = [batch.proposals for batch in self._in_flight.values()]
         batches.append(list(self._pending))
         self._in_flight = {}
@@ -306,6 +321,7 @@ class Proposals:
         self._next_expiry = min(deadlines, default=math.inf)
 
     def _drop_expired(self, proposals: Sequence[_Proposal], now: float) -> list[_Proposal]:
+        """Fail the overdue proposals, and return the others."""
         for proposal in proposals:
             if proposal.deadline <= now:
                 if proposal.token is None:
@@ -329,6 +345,7 @@ class Proposals:
 
 
 def _has_room(depth: PipelineDepth, in_flight: dict[int, _Batch]) -> bool:
+    """Return whether the pipeline allows another batch beside those in flight."""
     return depth.has_room(len(in_flight), sum([batch.size_bytes for batch in in_flight.values()]))
 
 
@@ -337,6 +354,7 @@ _EXPIRED = object()
 
 
 def _timeout_error(proposal: _Proposal) -> NoQuorum | OutcomeUnknown:
+    """Return the error for an overdue proposal, which depends on whether it was ever sent."""
     if proposal.sent:
         return OutcomeUnknown("the write may or may not be applied; retry with the same request id")
     return NoQuorum(

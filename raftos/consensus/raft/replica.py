@@ -5,9 +5,9 @@ inputs, each with the current time, calls `step` to process them, and calls `tak
 The same code runs in the daemon (`driver.py`) and, on virtual time, in the simulation.
 
 PySyncObj (`engine.py`) is wrapped by the safety checks in `guard.py` and by eight components that share a
-`Core`: `Elections` (timer and pre-vote), `FollowerRole` (accepting appends and snapshots), `Replication`
-(sending to followers), `Proposals` (writes), `Barriers` (read index), `Transfer` (leadership transfer),
-`SlowLeader` (transfer to a faster disk) and `Changes` (membership changes).
+`RaftCore`: `Elections` (timer and pre-vote), `FollowerRole` (accepting appends and snapshots), `Replication`
+(sending to followers), `Proposals` (writes), `Barriers` (read index), `LeadershipTransfer` (leadership
+transfer), `SlowLeader` (transfer to a faster disk) and `Changes` (membership changes).
 
     input ──> guard ──> engine (PySyncObj) ──> journal (buffered) ──> disk ──> synced ──> votes and acks
                                          └──> committed and locally durable ──> apply ──> results
@@ -19,11 +19,11 @@ import math
 from collections.abc import Callable, Hashable, Sequence
 from random import Random
 
-from raftos.consensus.base import Role, Status
+from raftos.consensus.base import ExtendEntry, Role, Status
 from raftos.consensus.configuration import Change, Configuration
 from raftos.consensus.raft import guard
 from raftos.consensus.raft.barriers import Barriers
-from raftos.consensus.raft.core import Core, Frame, Output, ReplicaLog, Timings
+from raftos.consensus.raft.core import Frame, Output, RaftCore, ReplicaLog, Timings
 from raftos.consensus.raft.elections import Elections
 from raftos.consensus.raft.engine import Engine
 from raftos.consensus.raft.follower import FollowerRole
@@ -51,7 +51,7 @@ from raftos.consensus.raft.messages import (
 from raftos.consensus.raft.proposals import Proposals, entry_payload
 from raftos.consensus.raft.replication import COMMIT_NOTICE_DELAY_S, Replication
 from raftos.consensus.raft.slow_leader import SlowLeader
-from raftos.consensus.raft.transfer import Transfer
+from raftos.consensus.raft.transfer import LeadershipTransfer
 from raftos.errors import REJOIN_ADVICE
 
 RESPONSES = frozenset((Acknowledged, Confirmed, PreVoteAnswer, StaleTerm, VoteGranted))
@@ -68,7 +68,7 @@ MAX_APPLY_ENTRIES = 1_000
 """The most entries in one apply batch, because the event loop sends no heartbeat while it applies them."""
 
 
-class Replica:
+class RaftReplica:
     """The deterministic Raft core of one member."""
 
     def __init__(
@@ -84,13 +84,22 @@ class Replica:
         random: Random,
         timings: Timings | None = None,
         rules: guard.Rules | None = None,
+        extend_entry: ExtendEntry | None = None,
     ) -> None:
         """Create a replica. `configuration` is the initial one, used until the log contains a configuration.
 
         `applied_index` and `time_ms` (cluster time) come from the state machine; later entries are applied
         again. `wall_ms` is the wall clock, from which cluster time starts if no entry has a timestamp yet.
+        `extend_entry` adds requests to each entry that this member appends (`Consensus.on_entry`).
         """
-        core = Core(member_id, configuration, journal, timings or Timings(), random, rules or guard.Rules())
+        core = RaftCore(
+            member_id=member_id,
+            first=configuration,
+            journal=journal,
+            timings=timings or Timings(),
+            random=random,
+            rules=rules or guard.Rules(),
+        )
         self.core = core
         core.now = now
         self._journal = journal
@@ -109,9 +118,9 @@ class Replica:
             append_bytes=core.timings.append_bytes,
         )
         core.engine.configure(now, core.others, core.learners)
-        self.proposals = Proposals(core)
+        self.proposals = Proposals(core, extend_entry)
         self.barriers = Barriers(core)
-        self.handover = Transfer(core, self.replication, self.proposals)
+        self.handover = LeadershipTransfer(core, self.replication, self.proposals)
         self._slow_leader = SlowLeader(core, self.replication, self.handover)
         self.changes = Changes(core, self.replication)
         self.barriers.applied_index = applied_index
@@ -170,11 +179,13 @@ class Replica:
             self._tick_needed = True
 
     def unlinked(self, now: float, peer: str, generation: int) -> None:
+        """Record that a connection to `peer` has closed, unless a newer one has replaced it."""
         self.core.now = now
         if self.core.links.get(peer) == generation:
             self._drop_link(peer)
 
     def _drop_link(self, peer: str) -> None:
+        """Notify every component that `peer` is disconnected, and start an election soon if it led."""
         core = self.core
         core.unlink(peer)
         core.engine.unlinked(peer)
@@ -403,7 +414,7 @@ class Replica:
             self._queued_at = self.core.now
 
     def _is_apply_due(self) -> bool:
-        """Whether to apply committed entries now.
+        """Return whether to apply committed entries now.
 
         Under a stream of writes, a follower without clients acknowledges first and applies in larger batches.
         """
@@ -422,6 +433,7 @@ class Replica:
         return is_same_step or waited_s >= delay_s
 
     def _reachable_leader(self) -> str | None:
+        """Return the id of this member if it leads, or of a live, connected leader; else None."""
         core = self.core
         if core.is_leader:
             return core.member_id
@@ -431,6 +443,7 @@ class Replica:
     # Handlers for messages from peers.
 
     def _handle_acknowledged(self, peer: str, message: Acknowledged) -> None:
+        """Handle an AppendEntries response: adopt a higher term, and update the progress."""
         core = self.core
         if message.term > core.term:
             core.engine.observe_term(core.now, message.term)
@@ -443,11 +456,13 @@ class Replica:
             self.core.engine.observe_term(self.core.now, message.term)
 
     def _handle_confirm(self, peer: str, message: Confirm) -> None:
+        """Handle a leader's check of its leadership, and notify it if its term is stale."""
         if message.term < self.core.term and self.core.rules.read_match_term:
             self.core.send_after_sync(peer, StaleTerm(self.core.term))
         self.barriers.handle_confirm(peer, message)
 
     def _handle_confirmed(self, peer: str, message: Confirmed) -> None:
+        """Count a follower's confirmation for check-quorum and for the pending reads."""
         if self.core.is_leader and message.term == self.core.term:
             self.replication.record_contact(peer)
         self.barriers.handle_confirmed(peer, message)
@@ -480,10 +495,11 @@ class Replica:
             self._expel(self.core.configuration_index)
 
     def _expel(self, index: int) -> None:
+        """Mark this member as removed by the entry `index`, so that the driver stops it."""
         self.core.expelled = f"this member was removed from the cluster (log entry {index}); {REJOIN_ADVICE}"
 
     def _forget_leader(self, peer: str) -> None:
-        """Forget `peer` as leader after it denied leading, so that requests stop going to it immediately."""
+        """Stop treating `peer` as the leader after it denied leading, so that no request goes to it."""
         if self.core.leader == peer:
             self.elections.lost_leader()
 
@@ -494,7 +510,7 @@ class Replica:
         return self._time_ms + int((now - self._time_at) * 1000)
 
     def _knows_time(self) -> bool:
-        """Whether cluster time is known, so that new entries can be timestamped.
+        """Return whether cluster time is known, so that new entries can be timestamped.
 
         The wall clock may seed it only after all entries of earlier terms, which may have timestamps, are
         applied.

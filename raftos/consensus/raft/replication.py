@@ -15,7 +15,7 @@ import math
 from collections.abc import Sequence
 
 from raftos.consensus.raft import guard
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.engine import MAX_APPEND_ENTRIES
 from raftos.consensus.raft.guard import FIRST_INDEX
 from raftos.consensus.raft.messages import Acknowledged, Append, Entry, SnapshotOffered
@@ -28,7 +28,7 @@ COMMIT_NOTICE_DELAY_S = 0.005
 class Replication:
     """The leader's side of appends and acknowledgements. Idle on a follower."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._log = core.journal
         self._progress = ProgressTracker(core.timings.append_bytes)
@@ -44,11 +44,11 @@ class Replication:
         """The latest commit index that the leader has sent to every connected follower."""
 
     def is_responsive(self, peer: str) -> bool:
-        """Whether `peer` has responded to this leader within the check-quorum timeout."""
+        """Return whether `peer` has responded to this leader within the check-quorum timeout."""
         return self._core.now - self._follower(peer).responded_at < self._core.timings.fallback_s
 
     def matched(self, peer: str) -> int:
-        """The last index that `peer` acknowledged in this term."""
+        """Return the last index that `peer` acknowledged in this term."""
         return self._follower(peer).matched
 
     def latency_s(self, peer: str) -> float:
@@ -87,6 +87,10 @@ class Replication:
         return [peer for peer in self._core.links if peer in followers]
 
     def _send(self, peer: str, appends: dict[int, tuple[Append, int]]) -> None:
+        """Send a follower its next entries, a heartbeat or a snapshot offer.
+
+        `appends` caches the appends already built, by their first index.
+        """
         core = self._core
         engine = core.engine
         if self._log.synced_term != core.term and core.rules.durable_first:
@@ -179,6 +183,7 @@ class Replication:
             self._watching.discard(peer)
 
     def _is_valid(self, message: Acknowledged) -> bool:
+        """Return whether this member leads, and the response is for its term and within its log."""
         core = self._core
         return core.is_leader and guard.acknowledgement_counts(
             core.term, self._log.last_index, message, core.rules
@@ -246,6 +251,7 @@ class Replication:
         return self._core.is_leader and self._core.commit_index != self._announced_commit
 
     def _announce_commit(self) -> None:
+        """Send the commit index to the followers that need it now; the others wait for an append."""
         core = self._core
         commit = core.commit_index
         if commit != self._latest_commit:

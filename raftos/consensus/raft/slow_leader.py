@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 
 from raftos.common.limits import SLOW_SYNC_S
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.guard import NO_OP
 from raftos.consensus.raft.replication import Replication
-from raftos.consensus.raft.transfer import Transfer
+from raftos.consensus.raft.transfer import LeadershipTransfer
 
 SLOWER_FACTOR = 4
 """On equal disks, one write can take three syncs: a deleted segment's, its own and a new segment's."""
@@ -26,7 +26,7 @@ COOLDOWN_S = 60.0
 
 
 class SlowLeader:
-    def __init__(self, core: Core, replication: Replication, transfer: Transfer) -> None:
+    def __init__(self, core: RaftCore, replication: Replication, transfer: LeadershipTransfer) -> None:
         self._core = core
         self._replication = replication
         self._transfer = transfer
@@ -36,6 +36,7 @@ class SlowLeader:
         self._tried_at: dict[str, float] = {}
 
     def tick(self) -> None:
+        """Compare the leader's disk with the voters', and transfer leadership if it stays slower."""
         core = self._core
         is_hung = core.unsynced_s > core.timings.fallback_s
         is_cooling_down = any(core.now - at < COOLDOWN_S for at in self._tried_at.values())
@@ -55,7 +56,7 @@ class SlowLeader:
         self._transfer.request(None, target, core.now + core.timings.fallback_s)
 
     def _faster_voters(self, factor: int) -> list[str]:
-        """The voters that are clearly faster than this leader, the fastest first."""
+        """Return the voters that are clearly faster than this leader, the fastest first."""
         core = self._core
         latency_s = self._replication.latency_s
         own_s = max(core.last_sync_s, core.unsynced_s)
@@ -65,6 +66,7 @@ class SlowLeader:
         return sorted(faster, key=latency_s)
 
     def _probe(self) -> None:
+        """Append a no-op if the log is idle, to measure the disks again."""
         core = self._core
         if core.now - self._probed_at >= core.timings.heartbeat_s:
             if core.journal.last_index == self._probed_index:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass
 
-from raftos.consensus.raft.core import Core
+from raftos.consensus.raft.core import RaftCore
 from raftos.consensus.raft.messages import TimeoutNow
 from raftos.consensus.raft.proposals import Proposals
 from raftos.consensus.raft.replication import Replication
@@ -31,10 +31,10 @@ class _Transfer:
     timeout_now_sent: bool = False
 
 
-class Transfer:
+class LeadershipTransfer:
     """Runs leadership transfers on the leader, one at a time."""
 
-    def __init__(self, core: Core, replication: Replication, proposals: Proposals) -> None:
+    def __init__(self, core: RaftCore, replication: Replication, proposals: Proposals) -> None:
         self._core = core
         self._replication = replication
         self._proposals = proposals
@@ -62,6 +62,7 @@ class Transfer:
         self._proposals.paused = True
 
     def _validate(self, target: str | None) -> RaftosError | None:
+        """Return the error that prevents a transfer to `target`, or None."""
         core = self._core
         if not core.is_leader:
             return NoQuorum("this member is not the leader; try again")
@@ -76,6 +77,7 @@ class Transfer:
         return None
 
     def _best_target(self) -> str:
+        """Return the connected voter with the highest matchIndex."""
         linked = [voter for voter in self._core.others if voter in self._core.links]
         return max(linked, key=lambda voter: (self._replication.matched(voter), voter))
 
@@ -106,6 +108,7 @@ class Transfer:
         return OutcomeUnknown("no leader is known yet after the transfer; see `raftos leader show`")
 
     def _end(self, transfer: _Transfer, value: object) -> None:
+        """End the transfer, resume proposals, and output `value` to the caller."""
         self._current = None
         self._proposals.paused = False
         if transfer.token is not None:

@@ -96,6 +96,7 @@ class Source(Protocol):
 
 
 def _with_checksum(content: bytes, seed: int = 0) -> tuple[bytes, int]:
+    """Return the content followed by its checksum, and that checksum."""
     checksum = crc32(content, seed)
     return content + _INTEGER.pack(checksum), checksum
 
@@ -114,6 +115,7 @@ def _encode_start(header: Header) -> tuple[bytes, int]:
 
 
 def _record(kind: int, number: int, raw_bytes: int, packed: bytes, seed: int) -> bytes:
+    """Encode one chunk or trailer record, with its two checksums."""
     head, checksum = _with_checksum(_HEAD.pack(kind, number, raw_bytes, len(packed)), seed)
     return b"".join((head, packed, _INTEGER.pack(crc32(packed, checksum))))
 
@@ -192,6 +194,7 @@ class Decoder:
         self.summary = Summary(self.header, number, raw_bytes, self._position, packed.hex())
 
     def _read_header(self) -> tuple[Header, int]:
+        """Read the preamble and the header. Returns the header and the seed of the records' checksums."""
         preamble = self._read_exactly(_PREAMBLE.size)
         magic, version = _PREAMBLE.unpack(preamble)
         if magic != _MAGIC:
@@ -216,6 +219,7 @@ class Decoder:
         return header, seed
 
     def _read_record(self) -> tuple[int, int, int, bytes]:
+        """Read one record, and return its kind, number, raw size and packed bytes."""
         head, seed = self._read_checked(_HEAD.size, self._seed)
         kind, number, raw_bytes, packed_bytes = _HEAD.unpack(head)
         if packed_bytes > _MAX_PACKED_BYTES:
@@ -237,6 +241,7 @@ class Decoder:
         return chunk
 
     def _read_checked(self, size: int, seed: int) -> tuple[bytes, int]:
+        """Read `size` bytes and verify the checksum after them. Returns both."""
         content = self._read_exactly(size)
         return content, self._verify_checksum(content, seed)
 

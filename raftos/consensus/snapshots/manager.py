@@ -34,7 +34,7 @@ from raftos.consensus.configuration import decode
 from raftos.consensus.journal import Journal
 from raftos.consensus.raft.core import Offer
 from raftos.consensus.raft.messages import Message, SnapshotPiece, SnapshotWanted
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from raftos.consensus.snapshots import CorruptSnapshot, Header, SnapshotStore, Stored, pieces_of
 from raftos.consensus.snapshots.transfer import PIECE_BYTES, SnapshotTransfer
 from raftos.errors import UNDECODABLE, NotReady, RaftosError, StartupError
@@ -166,7 +166,7 @@ class SnapshotManager:
         snapshots: SnapshotStore,
         journal: Journal,
         machine: Machine,
-        replica: Replica,
+        replica: RaftReplica,
         policy: Policy,
         *,
         first: bytes | None = b"",
@@ -174,18 +174,20 @@ class SnapshotManager:
         piece_bytes: int = PIECE_BYTES,
         copier: Copier | None = None,
     ) -> None:
-        """`world` provides the clock, messaging and background I/O, either real or simulated.
+        """Set up the manager, and offer the newest stored snapshot to the replica.
+
+        `world` provides the clock, messaging and background I/O, either real or simulated.
 
         `first` is the cluster's encoded initial membership, which snapshots store until the log has a
         configuration entry. It is None on a member that joined an existing cluster.
         """
         self.snapshot_transfer = SnapshotTransfer(
             snapshots,
-            world.send,
-            world.work,
-            self._on_downloaded,
-            self._on_snapshot_lost,
-            self._postpone_install,
+            send=world.send,
+            work=world.work,
+            arrived=self._on_downloaded,
+            lost=self._on_snapshot_lost,
+            failed=self._postpone_install,
             piece_bytes=piece_bytes,
         )
         self._io = world
@@ -215,6 +217,7 @@ class SnapshotManager:
             self._notify_replica(snapshots.newest)
 
     def _notify_replica(self, stored: Stored) -> None:
+        """Report a stored snapshot to the replica, so that it can offer it to followers."""
         header = stored.header
         self._machine.space.snapshot_ratio = stored.size_bytes / max(1, header.raw_bytes)
         self._replica.snapshot_made(self._io.now(), header.index, header.term, stored.size_bytes)
@@ -222,10 +225,12 @@ class SnapshotManager:
     # Handlers for snapshot offers, messages, ticks and requests.
 
     def offered(self, offers: list[Offer]) -> None:
+        """Start or resume the downloads of the snapshots that the leader has offered."""
         for offer in offers:
             self.snapshot_transfer.offered(self._io.now(), offer)
 
     def received(self, peer: str, generation: int, message: SnapshotWanted | SnapshotPiece) -> None:
+        """Handle a piece of a snapshot from the leader, or a follower's request for one."""
         if isinstance(message, SnapshotPiece):
             self.snapshot_transfer.receive_piece(self._io.now(), peer, generation, message)
         else:
@@ -282,6 +287,7 @@ class SnapshotManager:
     def _reuse(
         self, found: Stored | RaftosError, index: int, done: Callable[[Stored | RaftosError], None]
     ) -> None:
+        """Complete a request with a verified existing snapshot, or else wait for a new one."""
         if isinstance(found, Stored) and found in self._snapshots.all():
             done(found)
             return
@@ -309,6 +315,7 @@ class SnapshotManager:
         return self._is_due(self._io.now(), NEARLY_DUE_SHARE)
 
     def _is_due(self, now: float, share: float = 1.0) -> bool:
+        """Return whether the log's growth or the time calls for a snapshot; `share` scales both limits."""
         newest = self._snapshots.newest
         index = newest.header.index if newest else 0
         if self._machine.applied_index <= index or self._replica.core.trouble is not None:
@@ -329,11 +336,12 @@ class SnapshotManager:
         return late or self._journal.bytes_since(index) >= share * enough_bytes
 
     def _configuration_at(self, index: int) -> bytes | None:
-        """The encoded configuration at `index`; None if this member has not received one yet."""
+        """Return the encoded configuration at `index`; None if this member has not received one yet."""
         mark = self._journal.mark_at(index)
         return mark.payload if mark else self._first
 
     def _create(self) -> None:
+        """Start a snapshot: save the state, and begin to copy it."""
         if problem := self._machine.try_save():
             self._on_create_failed(NotReady(problem))
             return
@@ -342,6 +350,7 @@ class SnapshotManager:
         self._copier(self._copy, self._on_copied)
 
     def _on_copied(self, copied: Copied | RaftosError) -> None:
+        """Start writing the snapshot file from the copied state, or discard an unusable copy."""
         trouble = self._replica.core.trouble
         if trouble is not None:
             # The member became unhealthy while its database was being copied, so the copy may be corrupt.
@@ -378,6 +387,7 @@ class SnapshotManager:
         self._io.work(lambda: self._write(header), self._on_written)
 
     def _write(self, header: Header) -> Stored:
+        """Write the snapshot file from the copy, and delete the copy. Runs on the snapshot thread."""
         try:
             with self._machine.work.step("writing the snapshot", header.raw_bytes):
                 return self._snapshots.write(header, self._pieces())
@@ -400,6 +410,7 @@ class SnapshotManager:
         self._copy.unlink(missing_ok=True)
 
     def _on_written(self, stored: Stored | RaftosError) -> None:
+        """Publish a new snapshot, complete the waiting requests, and compact the log."""
         if isinstance(stored, RaftosError):
             self._on_create_failed(stored)
             return
@@ -416,6 +427,7 @@ class SnapshotManager:
         self._compact()
 
     def _complete_requests(self, stored: Stored | None) -> None:
+        """End the creation, and give `stored` to the requests that it satisfies; repeat the rest."""
         self._creating = False
         self._created_at = self._io.now()
         waiting, self._waiting = self._waiting, []
@@ -426,6 +438,7 @@ class SnapshotManager:
                 self.request(each.index, each.done)
 
     def _on_create_failed(self, error: RaftosError) -> None:
+        """Fail the waiting requests, and back off before the next snapshot."""
         log.error("creating a snapshot failed", reason=error.message)
         spent_s = self._io.now() - self._began_at if self._creating else 0.0
         self._creating = False
@@ -445,6 +458,7 @@ class SnapshotManager:
     # Methods that delete old snapshots and compact the log once a new snapshot exists.
 
     def _compact(self) -> None:
+        """Delete old snapshots and sync the state in the background, and then compact the log."""
         self._io.work(self._prune_and_sync, self._trim)
 
     def _prune_and_sync(self) -> int:
@@ -517,6 +531,7 @@ class SnapshotManager:
         self._postpone_install(stored.header.index, error)
 
     def _postpone_install(self, index: int, error: RaftosError) -> None:
+        """Record why the leader's snapshot could not be installed, and retry after `RETRY_S`."""
         self._install_error = (index, f"the leader's snapshot cannot be installed: {error.message}")
         self.snapshot_transfer.not_installed(self._io.now() + RETRY_S)
 

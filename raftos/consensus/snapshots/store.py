@@ -87,6 +87,7 @@ class SnapshotStore:
             ) from error
 
     def _load(self, name: str) -> None:
+        """List a file found at startup as a snapshot or as damaged, or delete it if it is temporary."""
         if name.endswith((_PARTIAL, _INCOMING)) and _NAME.fullmatch(name.rpartition(".")[0]):
             self._storage.remove(name)
         elif _NAME.fullmatch(name):
@@ -99,6 +100,7 @@ class SnapshotStore:
                 self._snapshots[name] = Stored(name, header, self._storage.size(name))
 
     def _require_own(self, name: str, header: Header) -> None:
+        """Raise ForeignSnapshot unless the header matches this cluster and the file's name."""
         if header.cluster_id != self._cluster_id:
             raise ForeignSnapshot(
                 f"the snapshot {name} belongs to cluster {header.cluster_id!r}, not to "
@@ -245,6 +247,7 @@ class SnapshotStore:
             raise
 
     def _write_partial(self, partial: str, header: Header, pieces: Iterable[bytes]) -> int:
+        """Write and sync a snapshot under its temporary name, and return its size in bytes."""
         size_bytes = synced_bytes = 0
         self._storage.create(partial)
         for data in encoded(header, pieces):
@@ -282,6 +285,7 @@ class SnapshotStore:
         return stored
 
     def _clean_up(self, name: str) -> None:
+        """Delete a file that a failed write may have left."""
         # Ignore a failed deletion: a leftover snapshot file is deleted or overwritten later.
         with suppress(OSError):
             if name in self._storage.names():

@@ -53,7 +53,7 @@ STALLED_S = 1.0
 SERVING_S = 60.0
 """How long the leader retains a snapshot and the log after it for a follower that has gone idle."""
 RENEW_S = 15.0
-"""How often a follower whose installation advances tells the leader that it is not idle."""
+"""How often a follower whose installation advances notifies the leader that it is not idle."""
 INSTALLED_BYTES_PER_S = 10 * 2**20
 """The slowest expected rate at which a follower verifies and extracts a downloaded snapshot.
 
@@ -83,7 +83,7 @@ class _Fetch:
     """The position of the installation at the last renewal."""
 
     def should_continue(self, now: float, newer: Offer) -> bool:
-        """Whether to finish this download although the same leader offers a newer snapshot.
+        """Return whether to finish this download although the same leader offers a newer snapshot.
 
         The leader may create snapshots faster than they download, so always switching might never finish.
         """
@@ -96,11 +96,12 @@ class _Fetch:
         )
 
     def has_timed_out(self, now: float) -> bool:
-        """Whether the leader has sent nothing for SERVING_S while this member was waiting for it."""
+        """Return whether the leader has sent nothing for SERVING_S while this member was waiting for it."""
         is_waiting = self.incoming is not None and not self.writing and not self.is_whole
         return is_waiting and now - self.active_at > SERVING_S
 
     def matches(self, peer: str, generation: int, index: int, term: int) -> bool:
+        """Return whether a piece from this link and snapshot belongs to this download."""
         offer = self.offer
         return (peer, generation, index, term) == (offer.peer, offer.generation, offer.index, offer.term)
 
@@ -122,6 +123,7 @@ class _Serving:
 
     @property
     def ends_at(self) -> float:
+        """The time at which the leader stops retaining the snapshot for this follower."""
         installing_s = 0.0 if self.is_installed else self.pin.stored.header.raw_bytes / INSTALLED_BYTES_PER_S
         return self.requested_at + SERVING_S + installing_s
 
@@ -140,7 +142,9 @@ class SnapshotTransfer:
         *,
         piece_bytes: int = PIECE_BYTES,
     ) -> None:
-        """`arrived` is called with each downloaded snapshot, once it is verified and durable.
+        """Set up the transfers of one member.
+
+        `arrived` is called with each downloaded snapshot, once it is verified and durable.
 
         The owner must then call `installed` or `not_installed`. `lost` is called after a corrupt local
         snapshot was deleted, and `failed` with the index of a download that the local disk cannot store.
@@ -216,6 +220,7 @@ class SnapshotTransfer:
             self._request_pieces(fetch)
 
     def _on_started(self, fetch: _Fetch, incoming: Incoming | RaftosError) -> None:
+        """Request the first pieces once the download's file exists, unless it was superseded."""
         if isinstance(incoming, RaftosError):
             self._abort(fetch, incoming)
         elif self._fetch is fetch:
@@ -225,6 +230,7 @@ class SnapshotTransfer:
             self._abandon(incoming)
 
     def _request_pieces(self, fetch: _Fetch) -> None:
+        """Request further pieces from the leader, as far as the window and the rate limit allow."""
         assert fetch.incoming is not None
         offer = fetch.offer
         limit = min(offer.size_bytes, fetch.incoming.received + MAX_PIECES_IN_FLIGHT * self._piece_bytes)
@@ -255,6 +261,7 @@ class SnapshotTransfer:
             self._abort(fetch, "the leader does not have it any more")
 
     def _on_written(self, fetch: _Fetch, received: int | RaftosError) -> None:
+        """Continue after a piece is on disk: request more, or verify the complete file."""
         fetch.writing -= 1
         if self._fetch is not fetch or fetch.is_whole:
             return
@@ -268,6 +275,7 @@ class SnapshotTransfer:
             self._work(fetch.incoming.complete, lambda stored: self._on_verified(fetch, stored))
 
     def _on_verified(self, fetch: _Fetch, stored: Stored | RaftosError) -> None:
+        """Pass a verified snapshot on for installation, or abort its download."""
         if isinstance(stored, RaftosError):
             self._abort(fetch, stored)
         else:
@@ -291,13 +299,12 @@ class SnapshotTransfer:
         self._fetch = None
 
     def not_installed(self, again_at: float) -> None:
-        """Record that a downloaded snapshot failed to install; ignore the leader's offers until
-        `again_at`.
-        """
+        """Record that a snapshot failed to install, and ignore the leader's offers until `again_at`."""
         self._fetch = None
         self._not_before = again_at
 
     def _abort(self, fetch: _Fetch, reason: object) -> None:
+        """End a failed download and delete its file. A local disk error is reported to the owner."""
         log.warning(
             "a snapshot download failed", peer=fetch.offer.peer, index=fetch.offer.index, reason=str(reason)
         )
@@ -348,6 +355,7 @@ class SnapshotTransfer:
         self._work(read, send)
 
     def _serve(self, peer: str, name: str) -> _Serving:
+        """Pin the snapshot that a follower downloads, and return that transfer. Raises SnapshotFailed."""
         serving = self._serving.get(peer)
         if serving is None or serving.pin.stored.name != name:
             pin = self._store.pin(name)
@@ -400,9 +408,8 @@ class SnapshotTransfer:
             self._request_pieces(fetch)
         for peer, serving in list(self._serving.items()):
             if serving.reading:
-                serving.requested_at = (
-                    now  # A read for this follower is still in progress, so the follower is not idle.
-                )
+                # A read for this follower is still in progress, so the follower is not idle.
+                serving.requested_at = now
             elif not serving.is_installed and matched(peer) >= serving.pin.stored.header.index:
                 serving.requested_at = now
                 serving.is_installed = True
@@ -411,5 +418,5 @@ class SnapshotTransfer:
 
 
 def _is_same(one: Offer, other: Offer) -> bool:
-    """Whether two offers are for the same file on the same member, even over different connections."""
+    """Return whether two offers are for the same file on the same member, even over different connections."""
     return replace(one, generation=0) == replace(other, generation=0)

@@ -27,9 +27,7 @@ class Worker:
         self._stopped = False
 
     def work(self, job: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        """Run `job` on the worker thread, then call `done` on the event loop with its result or
-        RaftosError.
-        """
+        """Run `job` on the thread, then call `done` on the event loop with its result or RaftosError."""
         if not self._stopped:
             self._thread.submit(job).add_done_callback(lambda ended: self._schedule_delivery(ended, done))
 
@@ -39,6 +37,7 @@ class Worker:
                 self._loop.call_soon_threadsafe(self._deliver, future, done)
 
     def _deliver(self, future: Future[Any], done: Callable[[Any], None]) -> None:
+        """Call `done` with a job's result or error, on the event loop."""
         if self._stopped:
             return
         failure = future.exception()

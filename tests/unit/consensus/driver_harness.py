@@ -10,7 +10,7 @@ from pathlib import Path
 from raftos.config import Config, Voter
 from raftos.consensus.base import Role
 from raftos.consensus.driver import Driver
-from raftos.consensus.journal import FileStorage, Identity, Journal
+from raftos.consensus.journal import FileStorage, Journal, JournalIdentity
 from raftos.consensus.snapshots import SnapshotStore
 from raftos.consensus.startup import Opened, open_member
 from raftos.state.command import encode_request, new_request_id
@@ -36,7 +36,7 @@ def config(folder: Path, *, others: Sequence[str] = (), heartbeat_ms: int = 20) 
 
 def opened(folder: Path, kind: type[Machine] = Machine) -> Opened:
     """Open the journal, snapshots and state of member m1, with `kind` as the state machine class."""
-    journal = Journal.open(FileStorage(folder / "journal"), Identity("test", "m1"))
+    journal = Journal.open(FileStorage(folder / "journal"), JournalIdentity("test", "m1"))
     snapshots = SnapshotStore(FileStorage(folder / "snapshots"), "test")
     return open_member(journal, snapshots, folder / "state", lambda state: kind(state, cluster_id="test"))
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from raftos.consensus.journal import Identity, Journal, Storage, Write
+from raftos.consensus.journal import Journal, JournalIdentity, Storage, Write
 from tests.unit.consensus.forgetful import ForgetfulStorage
 
-IDENTITY = Identity("cluster-1", "member-1")
+IDENTITY = JournalIdentity("cluster-1", "member-1")
 TWO_ENTRIES_BYTES = 250
 """A segment size that two entries of 50 bytes fill."""
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from raftos.consensus.links.handshake import Dialling, Identity, first_offer
+from raftos.consensus.links.handshake import Dialling, PeerIdentity, first_offer
 from raftos.consensus.links.link import Settings, Traffic, join_frames
 from raftos.consensus.links.transport import Transport
 from raftos.levels import LEVEL
@@ -22,7 +22,7 @@ SECRET = b"0123456789abcdef" * 2
 QUICK = Settings(
     handshake_s=2.0,
     ping_after_s=0.05,
-    silent_after_s=1.0,
+    idle_timeout_s=1.0,
     redial_first_s=0.005,
     redial_longest_s=0.02,
     reverse_after_s=0.05,
@@ -162,7 +162,7 @@ class Stranger:
     async def authenticate(self, member_id: str = "a", secret: bytes = SECRET) -> int:
         """Complete the handshake as a member would, and return the link generation."""
         last = {"b": 0}
-        identity = Identity(member_id, "cluster", (secret,))
+        identity = PeerIdentity(member_id, "cluster", (secret,))
         handshake = Dialling(identity, "b", first_offer(0, 1), last.get)
         self.say(handshake.hello)
         self.say(handshake.receive(await self.hear()))

@@ -17,7 +17,7 @@ from raftos.consensus.configuration import Configuration
 from raftos.consensus.driver import Driver
 from raftos.consensus.journal import Journal
 from raftos.consensus.raft.messages import Message
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from raftos.consensus.snapshots import SnapshotStore, Stored
 from raftos.consensus.snapshots.manager import Policy, SnapshotManager
 from raftos.consensus.startup import Opened
@@ -64,9 +64,9 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(scenario)
 
 
-def replica_of(journal: Journal, applied_index: int = 0) -> Replica:
+def replica_of(journal: Journal, applied_index: int = 0) -> RaftReplica:
     """Return the replica of member a in a cluster of three."""
-    return Replica(
+    return RaftReplica(
         member_id="a",
         configuration=Configuration.of("abc"),
         journal=journal,
@@ -81,7 +81,7 @@ def replica_of(journal: Journal, applied_index: int = 0) -> Replica:
 class SynchronousIo:
     """A `SnapshotIo` that runs every job synchronously."""
 
-    def __init__(self, machine: Machine, replica: Replica) -> None:
+    def __init__(self, machine: Machine, replica: RaftReplica) -> None:
         self._machine, self._replica = machine, replica
         self.removed: list[str] = []
 

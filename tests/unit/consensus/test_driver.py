@@ -22,7 +22,7 @@ from raftos.consensus.base import Role
 from raftos.consensus.calls import merge_results
 from raftos.consensus.configuration import Configuration, Peer, Standing, encode
 from raftos.consensus.driver import Driver
-from raftos.consensus.journal import FileStorage, Identity, Journal
+from raftos.consensus.journal import FileStorage, Journal, JournalIdentity
 from raftos.consensus.raft import messages
 from raftos.consensus.raft.core import Frame
 from raftos.consensus.raft.guard import NO_OP
@@ -274,7 +274,7 @@ class FullOnce(FileStorage):
 @pytest.mark.parametrize("wait_s", [0.1, 0.6], ids=["it stops first", "there is space again"])
 def test_segments_are_deleted_in_order_despite_a_full_disk(tmp_path: Path, wait_s: float) -> None:
     """The remaining segments must have no gap, whenever the member stops."""
-    identity = Identity("test", "m1")
+    identity = JournalIdentity("test", "m1")
 
     async def scenario() -> None:
         journal = Journal.open(FullOnce(tmp_path / "journal"), identity, segment_bytes=1_000)

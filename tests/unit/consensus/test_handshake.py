@@ -18,7 +18,7 @@ from raftos.consensus.links.handshake import (
     Challenge,
     Dialling,
     Hello,
-    Identity,
+    PeerIdentity,
     Refused,
     checked_identity,
     first_offer,
@@ -26,8 +26,8 @@ from raftos.consensus.links.handshake import (
 from raftos.errors import StartupError
 
 SECRET = b"s" * 32
-A = Identity("a", "cluster", (SECRET,), About(7, "0.7", "127.0.0.1:4001"))
-B = Identity("b", "cluster", (SECRET,), About(8, "0.8", "localhost:4002"))
+A = PeerIdentity("a", "cluster", (SECRET,), About(7, "0.7", "127.0.0.1:4001"))
+B = PeerIdentity("b", "cluster", (SECRET,), About(8, "0.8", "localhost:4002"))
 LONGEST = About(65535, "b" * 64, "h" * 250 + ":65535")
 
 
@@ -36,7 +36,7 @@ def known(last: int = 0) -> dict[str, int]:
 
 
 def pair(
-    dialler: Identity = A, acceptor: Identity = B, peer: str = "b", offer: int = 5
+    dialler: PeerIdentity = A, acceptor: PeerIdentity = B, peer: str = "b", offer: int = 5
 ) -> tuple[Dialling, Accepting]:
     return Dialling(dialler, peer, offer, known().get), Accepting(acceptor, known().get)
 
@@ -82,15 +82,15 @@ def test_secret_appears_in_no_message_or_repr() -> None:
 @pytest.mark.parametrize(
     ("dialler", "acceptor", "peer", "reason"),
     [
-        (Identity("a", "cluster", (b"t" * 32,)), B, "b", "secrets differ"),
-        (Identity("a", "other", (SECRET,)), B, "b", "another cluster"),
-        (Identity("stranger", "cluster", (SECRET,)), B, "b", "not among the peers, and the limit"),
+        (PeerIdentity("a", "cluster", (b"t" * 32,)), B, "b", "secrets differ"),
+        (PeerIdentity("a", "other", (SECRET,)), B, "b", "another cluster"),
+        (PeerIdentity("stranger", "cluster", (SECRET,)), B, "b", "not among the peers, and the limit"),
         (A, B, "c", "expects another member"),
         (B, B, "b", "claims the id of this member"),
     ],
 )
 def test_wrong_secret_cluster_or_id_is_rejected(
-    dialler: Identity, acceptor: Identity, peer: str, reason: str
+    dialler: PeerIdentity, acceptor: PeerIdentity, peer: str, reason: str
 ) -> None:
     """The secret, the cluster and both ids are checked, each with its own error message."""
     dialling, accepting = pair(dialler, acceptor, peer)
@@ -108,7 +108,7 @@ def test_another_protocol_version_is_refused() -> None:
 
 def test_an_acceptor_without_the_secret_is_refused() -> None:
     """Authentication is mutual, so an impostor on a member's port receives no frames."""
-    dialling, impostor = pair(acceptor=Identity("b", "cluster", (b"guess" * 8,)))
+    dialling, impostor = pair(acceptor=PeerIdentity("b", "cluster", (b"guess" * 8,)))
     dialling.receive(impostor.receive(dialling.hello))
     with pytest.raises(Refused, match="secrets differ"):
         dialling.receive(_welcome_of(b"g" * 32))
@@ -311,7 +311,7 @@ def test_identity_that_peers_would_reject_fails_at_startup() -> None:
 class End:
     """One of two members that dial each other, with its last generation and its current link."""
 
-    identity: Identity
+    identity: PeerIdentity
     last: dict[str, int]
     dialling: Dialling
     accepting: Accepting

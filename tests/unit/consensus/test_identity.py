@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from raftos.consensus.holders import Holders
 from raftos.consensus.identity import GRACE_S, Mover, decide, proof_of_copy
-from raftos.consensus.links.handshake import About, Claim
+from raftos.consensus.links.handshake import About, ProcessClaim
 from raftos.consensus.links.inquiry import Objection, Reply
 from raftos.consensus.raft.messages import Acknowledged
 
@@ -84,7 +84,7 @@ def test_linked_member_stops_only_for_proof(reply, stops):
 
 
 def process(address, boot, index=9):
-    return About(address=f"{address}:1", claim=Claim(boot, (1, index), False, None, False))
+    return About(address=f"{address}:1", claim=ProcessClaim(boot, (1, index), False, None, False))
 
 
 @pytest.fixture

@@ -19,9 +19,9 @@ from raftos.consensus.journal import (
     DiskFull,
     Entry,
     FileStorage,
-    Identity,
     Journal,
     JournalFailed,
+    JournalIdentity,
     NewerFormat,
     WrongIdentity,
 )
@@ -420,9 +420,11 @@ class TestFailingDisks:
 
 
 class TestRefusals:
-    @pytest.mark.parametrize("other", [Identity("cluster-1", "member-2"), Identity("cluster-2", "member-1")])
+    @pytest.mark.parametrize(
+        "other", [JournalIdentity("cluster-1", "member-2"), JournalIdentity("cluster-2", "member-1")]
+    )
     def test_journal_of_another_member_or_cluster_is_rejected(
-        self, storage: ForgetfulStorage, other: Identity
+        self, storage: ForgetfulStorage, other: JournalIdentity
     ) -> None:
         fill(open_journal(storage), 3)
         before = storage.image()

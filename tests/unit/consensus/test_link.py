@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftos.consensus.links.handshake import HANDSHAKE_FRAME_BYTES, Accepting, Dialling, Identity, Refused
+from raftos.consensus.links.handshake import HANDSHAKE_FRAME_BYTES, Accepting, Dialling, PeerIdentity, Refused
 from raftos.consensus.links.link import (
     DEFAULT_SETTINGS,
     MAX_FRAME_BYTES,
     FrameReader,
-    Link,
+    PeerLink,
     Settings,
     Traffic,
     join_frames,
@@ -98,20 +98,20 @@ class Holder:
         self.frames: list[bytes] = []
         self.reads: list[int] = []
 
-    def opened(self, link: Link) -> None:
+    def opened(self, link: PeerLink) -> None:
         self.told.append("opened")
 
-    def established(self, link: Link) -> None:
+    def established(self, link: PeerLink) -> None:
         self.told.append("agreed")
 
-    def received(self, link: Link, frames: list[bytes]) -> None:
+    def received(self, link: PeerLink, frames: list[bytes]) -> None:
         self.frames += frames
         self.reads.append(len(frames))
 
-    def receiving(self, link: Link) -> None:
+    def receiving(self, link: PeerLink) -> None:
         self.told.append("hearing")
 
-    def lost(self, link: Link) -> None:
+    def lost(self, link: PeerLink) -> None:
         self.told.append("lost")
 
 
@@ -120,7 +120,7 @@ class End:
 
     def __init__(self, handshake: Dialling | Accepting, settings: Settings) -> None:
         self.holder, self.wire = Holder(), Wire()
-        self.link = Link(self.holder, handshake, settings)
+        self.link = PeerLink(self.holder, handshake, settings)
         self.link.connection_made(self.wire)
 
     def feed(self, data: bytes, cuts: list[int]) -> None:
@@ -131,8 +131,8 @@ class End:
 def two_ends(settings: Settings = DEFAULT_SETTINGS) -> tuple[End, End]:
     peers = {"a": 0, "b": 0}
     return (
-        End(Dialling(Identity("a", "cluster", (SECRET,)), "b", 1, peers.get), settings),
-        End(Accepting(Identity("b", "cluster", (SECRET,)), peers.get), settings),
+        End(Dialling(PeerIdentity("a", "cluster", (SECRET,)), "b", 1, peers.get), settings),
+        End(Accepting(PeerIdentity("b", "cluster", (SECRET,)), peers.get), settings),
     )
 
 
@@ -206,7 +206,7 @@ def test_bytes_of_an_unfinished_frame_are_reported() -> None:
     """Only a read that completes no frame is reported, and neither a ping nor the handshake is."""
 
     async def scenario() -> None:
-        end, _ = await linked_ends(Settings(hearing_every_s=0))
+        end, _ = await linked_ends(Settings(progress_interval_s=0))
         holder = end.holder
         holder.told.clear()
         data = join_frames([b"x" * 10])
@@ -247,10 +247,10 @@ def run_on_clock(scenario: Callable[[Clock], Coroutine[Any, Any, None]]) -> None
 
 
 def test_progress_reports_are_rate_limited() -> None:
-    """Progress is reported at most once per `hearing_every_s`, however many reads arrive."""
+    """Progress is reported at most once per `progress_interval_s`, however many reads arrive."""
 
     async def scenario(clock: Clock) -> None:
-        end, other = await linked_ends(Settings(hearing_every_s=0.5))
+        end, other = await linked_ends(Settings(progress_interval_s=0.5))
         data = join_frames([bytes(1000)])
         for start, pause_s, hearings in ((0, 0, 1), (300, 0.25, 1), (600, 0.25, 2)):
             clock.now_s += pause_s
@@ -263,10 +263,10 @@ def test_progress_reports_are_rate_limited() -> None:
 
 
 def test_progress_reports_stop_for_a_trickling_frame() -> None:
-    """Reports stop after `hearing_longest_s` on one frame, and resume with the next frame."""
+    """Reports stop after `max_progress_s` on one frame, and resume with the next frame."""
 
     async def scenario(clock: Clock) -> None:
-        end, other = await linked_ends(Settings(hearing_every_s=0, hearing_longest_s=0.5))
+        end, other = await linked_ends(Settings(progress_interval_s=0, max_progress_s=0.5))
         told = end.holder.told
         data = join_frames([bytes(100)])
         end.link.data_received(data[:10])

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from raftos.consensus import quorum_recovery
 from raftos.consensus.configuration import Add, Configuration, Peer, Standing, encode
-from raftos.consensus.journal import Identity, Journal
+from raftos.consensus.journal import Journal, JournalIdentity
 from tests.unit.consensus.wire import Wire, request
 
 
 def make_sole_voter(wire: Wire, name: str) -> None:
     """Modify a stopped member's journal as the offline recovery command does."""
-    journal = Journal.open(wire.members[name].storage, Identity("wire", name))
+    journal = Journal.open(wire.members[name].storage, JournalIdentity("wire", name))
     others = tuple(other for other in wire.names if other != name)
     quorum_recovery._append(journal, name, encode(Configuration((Peer(name, ""),), others)))
     journal.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftos.consensus.base import Role
-from raftos.consensus.journal import Identity, Journal
+from raftos.consensus.journal import Journal, JournalIdentity
 from raftos.consensus.raft.core import Timings
 from raftos.consensus.raft.messages import (
     Acknowledged,
@@ -184,7 +184,7 @@ def test_long_conflicting_tail_is_replaced() -> None:
     wire.elect("a")
     member = wire.members["c"]
     wire.crash("c")
-    journal = Journal.open(member.storage, Identity("wire", "c"))
+    journal = Journal.open(member.storage, JournalIdentity("wire", "c"))
     term = journal.last_term
     for number in range(1, 60):
         journal.append(b"\x01", journal.last_index + 1, term + number)

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from raftos import levels
 from raftos.config import Config, Voter
 from raftos.consensus.configuration import Configuration, decode, encode
-from raftos.consensus.journal import Identity, Journal, Writer
+from raftos.consensus.journal import Journal, JournalIdentity, Writer
 from raftos.consensus.quorum_recovery import TERMS_AHEAD, make_sole_voter
 from raftos.consensus.raft.guard import NO_OP
 from raftos.consensus.snapshots import SnapshotStore
@@ -104,7 +104,7 @@ def test_log_is_reset_only_after_the_snapshot_name_is_durable(tmp_path: Path, se
 def from_storages(
     disk: ForgetfulStorage, snapshot_disk: ForgetfulStorage, state: Path, kind: type[Machine] = Machine
 ) -> Iterator[Opened]:
-    journal = Journal.open(disk, Identity("cluster", "a"))
+    journal = Journal.open(disk, JournalIdentity("cluster", "a"))
     parts = open_member(
         journal,
         SnapshotStore(snapshot_disk, "cluster"),

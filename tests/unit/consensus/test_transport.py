@@ -120,7 +120,7 @@ def test_unresponsive_peer_is_disconnected(run: Run) -> None:
     """A half-open link is closed, although sending on it succeeds."""
 
     async def scenario() -> None:
-        settings = Settings(ping_after_s=0.05, silent_after_s=0.3)
+        settings = Settings(ping_after_s=0.05, idle_timeout_s=0.3)
         async with acceptor(settings) as b, stranger_at(b) as member:
             await member.authenticate()
             await b.until_told(1)
@@ -137,7 +137,7 @@ def test_unresponsive_peer_is_disconnected(run: Run) -> None:
 def test_pings_keep_an_idle_link_open_and_are_not_delivered(run: Run) -> None:
 
     async def scenario() -> None:
-        settings = Settings(ping_after_s=0.05, silent_after_s=0.5)
+        settings = Settings(ping_after_s=0.05, idle_timeout_s=0.5)
         async with linked_pair(settings) as (a, b):
             await asyncio.sleep(1.2)
             assert len(a.links) == len(b.links) == 1
@@ -149,7 +149,7 @@ def test_pings_keep_an_idle_link_open_and_are_not_delivered(run: Run) -> None:
 def test_stall_of_the_local_process_does_not_close_links(run: Run) -> None:
 
     async def scenario() -> None:
-        settings = Settings(ping_after_s=0.05, silent_after_s=0.3)
+        settings = Settings(ping_after_s=0.05, idle_timeout_s=0.3)
         async with linked_pair(settings) as (a, b):
             for _ in range(2):
                 time.sleep(0.5)  # noqa: ASYNC251 - stalls both members

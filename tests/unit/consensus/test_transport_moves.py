@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import structlog
 
-from raftos.consensus.links.handshake import Dialling, Identity, first_offer
+from raftos.consensus.links.handshake import Dialling, PeerIdentity, first_offer
 from raftos.consensus.links.link import CLOSED_EARLY, Settings
 from raftos.levels import LEVEL
 from tests.unit.consensus.peers import (
@@ -221,7 +221,7 @@ def test_partitioned_members_reconnect_after_healing(run: Run) -> None:
     """Both directions are cut until both ends notice, and are then healed together."""
 
     async def scenario() -> None:
-        settings = msgspec.structs.replace(QUICK, silent_after_s=0.6)
+        settings = msgspec.structs.replace(QUICK, idle_timeout_s=0.6)
         async with wired_pair(settings) as (a, b, to_a, to_b):
             for _ in range(2):
                 await until_settled(a, b)
@@ -332,7 +332,7 @@ def test_large_frame_on_a_slow_link_reports_progress(run: Run) -> None:
             assert [len(frame) for frame in b.frames] == [5, 600_000, 9]
             assert len(b.heard_at_s) >= 4
             assert took_s >= 0.5
-            assert len(b.heard_at_s) <= took_s / QUICK.hearing_every_s + 1
+            assert len(b.heard_at_s) <= took_s / QUICK.progress_interval_s + 1
             assert a.heard_at_s == [], "confirmations are short"
 
     run(scenario())
@@ -344,7 +344,7 @@ def test_unauthenticated_address_is_ignored(run: Run) -> None:
     async def scenario() -> None:
         async with acceptor(PATIENT) as b, stranger_at(b) as thief:
             about = Member("a", {}, advertise_address="thief.example:1").transport._identity.about
-            identity = Identity("a", "cluster", (b"guess" * 8,), about)
+            identity = PeerIdentity("a", "cluster", (b"guess" * 8,), about)
             handshake = Dialling(identity, "b", first_offer(0, 1), {"b": 0}.get)
             thief.say(handshake.hello)
             thief.say(handshake.receive(await thief.hear()))

@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftos.consensus.configuration import Change, Configuration
-from raftos.consensus.journal import Identity, Journal, Write
+from raftos.consensus.journal import Journal, JournalIdentity, Write
 from raftos.consensus.journal.journal import SEGMENT_BYTES
 from raftos.consensus.raft.core import Offer, Timings
 from raftos.consensus.raft.guard import Rules
 from raftos.consensus.raft.messages import Message
-from raftos.consensus.raft.replica import Replica
+from raftos.consensus.raft.replica import RaftReplica
 from tests.simulation.storage import SimulatedStorage
 
 DEEPLY_NESTED_FRAME = b"\x93\x07\x01" + b"\x91" * 1_000_000 + b"\x90"
@@ -66,7 +66,7 @@ class Member:
     handed_over: list[tuple[int, bytes]] = field(default_factory=list)
     offers: list[Offer] = field(default_factory=list)
     journal: Journal = field(init=False)
-    replica: Replica = field(init=False)
+    replica: RaftReplica = field(init=False)
 
     @property
     def applied_index(self) -> int:
@@ -113,7 +113,7 @@ class Wire:
         for name in self.names:
             self.start(name)
 
-    def __getitem__(self, name: str) -> Replica:
+    def __getitem__(self, name: str) -> RaftReplica:
         return self.members[name].replica
 
     # Members.
@@ -123,11 +123,11 @@ class Wire:
         member = self.members[name]
         member.journal = Journal.open(
             member.storage,
-            Identity("wire", name),
+            JournalIdentity("wire", name),
             cache_bytes=self.cache_bytes,
             segment_bytes=self.segment_bytes,
         )
-        member.replica = Replica(
+        member.replica = RaftReplica(
             member_id=name,
             configuration=member.first,
             journal=member.journal,
