@@ -65,7 +65,10 @@ _UNLIMITED = nullcontext()
 
 
 class AdmissionControl:
-    """Deadlines are `time.monotonic()` seconds. A rejection is Overloaded, or NoQuorum without a leader."""
+    """Holds the queues that limit clients' work on one member.
+
+    Deadlines are `time.monotonic()` seconds. A rejection is Overloaded, or NoQuorum without a leader.
+    """
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
@@ -84,7 +87,7 @@ class AdmissionControl:
         self._overloaded_seconds: deque[int] = deque(maxlen=OVERLOADED_S)
 
     async def start_request(self, who: Identity, size_bytes: int, deadline: float) -> None:
-        """Wait for a loop iteration with room to decode and start a request."""
+        """Wait for a loop iteration with free capacity to decode and start a request."""
         ticket = self.requests.request(who.principal, who.connection, REQUEST_BYTES + size_bytes, deadline)
         had_to_wait = not ticket.is_admitted
         await ticket.wait()
@@ -94,16 +97,18 @@ class AdmissionControl:
             asyncio.get_running_loop().call_soon(ticket.release)
 
     def scanning(self, who: Identity, deadline: float) -> AbstractAsyncContextManager[object]:
+        """Return a context that holds a slot on the reader thread. The member's own scans need none."""
         if who is MEMBER:
             return _UNLIMITED
         return self.scans.request(who.principal, who.connection, 1, deadline)
 
     def count(self, who: Identity, operations: int) -> None:
+        """Add commands or queries to the caller's count for `busiest`."""
         if who is not MEMBER:
             self._operations[-1][who.principal] += operations
 
     def busiest(self, limit: int = 10) -> dict[str, float]:
-        """The principals with the most commands and queries per second, including rejected ones."""
+        """Return the principals with the most commands and queries per second, including rejected ones."""
         total: Counter[str] = sum(self._operations, Counter())
         return {principal: number / WINDOW_S for principal, number in total.most_common(limit)}
 
@@ -119,6 +124,7 @@ class AdmissionControl:
         return error
 
     def rejection(self) -> RaftosError:
+        """Return the error for a request that a queue did not admit, and record the overload."""
         if not self._consensus.status().has_quorum:
             return NoQuorum("no leader is known, so the request was not started; see `raftos status`")
         self._note_overload()
@@ -143,6 +149,7 @@ class AdmissionControl:
                 self._operations.append(Counter())
 
     async def _adapt(self, lag_s: float) -> None:
+        """Resize the limit on writes for the measured event loop lag, and record long queue delays."""
         self.loop_lag.observe(lag_s)
         limit = self.writes.capacity
         should_shrink = lag_s > LAG_TARGET_S or not self.writes.in_use
@@ -157,6 +164,7 @@ class AdmissionControl:
             self._note_overload()
 
     async def _is_congested(self) -> bool:
+        """Return whether writes are so many that confirming the leader takes over `CONFIRMATION_S`."""
         if self.writes or self.writes.in_use > MIN_WRITES:
             try:
                 await self._consensus.read_barrier(time.monotonic() + CONFIRMATION_S, applied=False)

@@ -28,7 +28,7 @@ from raftos.member.handlers.secret_cipher import SecretCipher
 from raftos.member.health import content_check, disk_guard, load_history
 from raftos.member.health.cut_off import CutOffTimer
 from raftos.member.health.maintenance import Placement, read_placement
-from raftos.member.health.monitor import ASK_REPORT, TELL_VERDICT, ClusterMonitor, wall_ms
+from raftos.member.health.monitor import REPORT_REQUEST, VERDICT_NOTICE, ClusterMonitor, wall_ms
 from raftos.member.health.notices import notices
 from raftos.member.health.quarantine import Quarantine
 from raftos.member.health.reports import Machines, Report, encode_report
@@ -67,10 +67,13 @@ async def _reject_upload(_commit: Command, _batch: Sequence[Write], _deadline: f
 
 
 class Member:
-    """The entry point for all requests to a member; built by node.py from consensus and the state machine.
+    """The entry point for all requests to a member, built by `node/main.py`.
 
     `load()` returns this node's current load without blocking, and `restore_problem()` why a restore from a
     backup has not finished. All deadlines are `time.monotonic()` seconds.
+
+    Parts that are built later, because they need the member, register themselves with `attach_store`,
+    `add_warning_source` and `add_peer_handler`.
     """
 
     def __init__(
@@ -95,7 +98,7 @@ class Member:
         self.version = version
         self.endpoint = endpoint or config.told_endpoint
         self.load = load
-        self.restore_problem = restore_problem
+        self._restore_problem = restore_problem
         self._is_restoring = is_restoring
         self.is_stopping = False
         """Whether shutdown has begun: the member finishes requests in flight, but reports not ready."""
@@ -124,8 +127,10 @@ class Member:
         self.writes = self._write_path(ensure_replicas)
         self.submit = self.writes.submit
         self.submit_own = self.writes.submit_own
-        self.upgrades = upgrades.Upgrades(config, consensus, machine, self.roster, self.reads, self.writes)
-        self.report_store: Callable[[], StoreReport | None] = lambda: None
+        self.upgrades = upgrades.Upgrades(
+            config, consensus, machine, roster=self.roster, reads=self.reads, writes=self.writes
+        )
+        self._store_reporter: Callable[[], StoreReport | None] | None = None
         self.warning_sources: list[Callable[[], Sequence[Alarm]]] = [self.rotation.warnings]
         self.beacons = beacons.Beacons(config.member_id, consensus)
         self.agent_relay = agent_relay.AgentRelay(
@@ -137,6 +142,22 @@ class Member:
         self.load_history = load_history.LoadHistory(config.member_id, consensus, sample)
         self._serve_peers()
         self._follow_access_changes()
+
+    def attach_store(self, report: Callable[[], StoreReport | None]) -> None:
+        """Register the function that reports the state of this member's chunk store."""
+        self._store_reporter = report
+
+    def report_store(self) -> StoreReport | None:
+        """Return the report of this member's chunk store, or None if there is none."""
+        return self._store_reporter() if self._store_reporter else None
+
+    def add_warning_source(self, source: Callable[[], Sequence[Alarm]]) -> None:
+        """Include the warnings that `source` returns in each health report of this member."""
+        self.warning_sources.append(source)
+
+    def add_peer_handler(self, prefix: bytes, handler: Handler) -> None:
+        """Register the handler of the peer RPCs whose first word is `prefix`."""
+        self.peer_handlers[prefix] = handler
 
     def _write_path(self, ensure_replicas: Settle) -> WritePath:
         return WritePath(
@@ -161,10 +182,11 @@ class Member:
             records=self.roster.records,
             backup_ms=self.reads.backup_ms,
             placement=self._placement,
-            heed=self.trust.check_verdict,
+            on_verdict=self.trust.check_verdict,
         )
 
     def _follow_access_changes(self) -> None:
+        """Refresh the cached credentials, and save the state, whenever access changes."""
         self.consensus.on_applied(self._check_access_changes)
         self.machine.on_replaced(self._check_access_changes)
         self._check_access_changes()
@@ -174,6 +196,7 @@ class Member:
         self.rotation.on_change(self._drop_retired_secret)
 
     def _drop_retired_secret(self) -> None:
+        """Stop using a cluster secret that the rotation record has retired."""
         secrets = self.rotation.secrets
         if secrets != self.credentials.secrets:
             self.secret_cipher.replace_secrets(secrets)
@@ -181,6 +204,7 @@ class Member:
             self.agent_relay.secret_ids = self.credentials.secret_ids
 
     def _credentials(self, secrets: Sequence[bytes]) -> Credentials:
+        """Build the credential verifier, which reads this member's state."""
         read = self.read_now
         machine = self.machine
         return Credentials(
@@ -198,9 +222,10 @@ class Member:
         )
 
     def _serve_peers(self) -> None:
+        """Register the handlers of the RPCs that peers send."""
         self.peer_handlers: dict[bytes, Handler] = {
-            ASK_REPORT: self._handle_report_request,
-            TELL_VERDICT: self.trust.receive_verdict,
+            REPORT_REQUEST: self._handle_report_request,
+            VERDICT_NOTICE: self.trust.receive_verdict,
             content_check.REQUEST: self.content_check.receive,
             **self.witness.handlers,
             disk_guard.NOTICE: self.disk_guard.receive,
@@ -289,6 +314,7 @@ class Member:
         return result
 
     def _check_access_changes(self, _applied_index: int = 0) -> None:
+        """Refresh the cached identities and the rotation record, if the state has changed them."""
         self.credentials.note(self.machine.tallies[access.CHANGES])
         self.rotation.refresh()
 
@@ -350,7 +376,7 @@ class Member:
             store=self.report_store(),
             slow_sync_ms=self.consensus.sync_times().slow_ms(),
             syncing_ms=int(1000 * self.consensus.sync_times().running_s()),
-            restore_problem=self.restore_problem(),
+            restore_problem=self._restore_problem(),
             is_restoring=self._is_restoring(),
             machines=self._machines(is_leader=status.role == Role.LEADER),
             secret_key=self._secret_key_problem(),
@@ -368,6 +394,7 @@ class Member:
         )
 
     async def _placement(self) -> Placement | None:
+        """Read where file contents are stored; None if the state is unreadable."""
         try:
             _, placement = await self.read_at_once(read_placement)
         except RaftosError:
@@ -375,6 +402,7 @@ class Member:
         return placement
 
     def _machines(self, *, is_leader: bool) -> Machines:
+        """Return the scheduler's view of the nodes, on the leader with the SHARED_UID alarms."""
         machines = self.agent_relay.machines()
         if not is_leader:
             return machines
@@ -398,12 +426,14 @@ class Member:
         return self.trust.lost
 
     def _fault(self) -> str | None:
+        """Describe the commands that failed with an internal error, or return None."""
         faults = self.machine.faults
         if not faults:
             return None
         return f"{faults} commands failed with an internal error since startup; see the log"
 
     async def _handle_peer_request(self, peer_id: str, body: bytes) -> bytes:
+        """Dispatch a peer's RPC by its first word. Raises InvalidInput for an unknown one."""
         kind, _, content = body.partition(b" ")
         handler = self.peer_handlers.get(kind)
         if handler is None:

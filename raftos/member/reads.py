@@ -52,6 +52,8 @@ def has_confirmed_leadership(before: Status, after: Status) -> bool:
 
 
 class StateReads:
+    """Runs queries and other reads on this member's state."""
+
     def __init__(
         self, consensus: Consensus, machine: Machine, trust: StateTrust, admission: AdmissionControl
     ) -> None:
@@ -77,7 +79,7 @@ class StateReads:
         return answer_all(self._loop_reader, [query])[0]
 
     def backup_ms(self) -> int:
-        """When the newest backup completed, or 0. A date in the future is corrected."""
+        """Return when the newest backup completed, or 0. A date in the future is corrected."""
         stored_ms = backup_status(self._machine.tallies).completed_ms or 0
         if stored_ms > 1000 * time.time():
             corrected = self.query_now(ShowBackup())
@@ -119,23 +121,23 @@ class StateReads:
         return await self._scan(Reader.due, now_ms)
 
     async def past_events(
-        self, after_revision: int, most_bytes: int, wants: Wants | None = None
+        self, after_revision: int, max_bytes: int, wants: Wants | None = None
     ) -> events.Page:
-        """Read about `most_bytes` of the stored events after a revision. Raises NotReady.
+        """Read about `max_bytes` of the stored events after a revision. Raises NotReady.
 
         Events that `wants` accepts include their values, if those are still current.
         """
         self._trust.require()
         async with self.stream_slots:
-            return await self._scan(Reader.events, after_revision, most_bytes, wants)
+            return await self._scan(Reader.events, after_revision, max_bytes, wants)
 
-    def latest_events(self, after_revision: int, most_bytes: int, wants: Wants | None = None) -> events.Page:
+    def latest_events(self, after_revision: int, max_bytes: int, wants: Wants | None = None) -> events.Page:
         """Read stored events after a revision synchronously, on the event loop. Raises NotReady.
 
         The page ends with the last applied event, unless its `more` flag is set.
         """
         self._trust.require()
-        return self._loop_reader.events(after_revision, most_bytes, wants)
+        return self._loop_reader.events(after_revision, max_bytes, wants)
 
     def complete_contents(
         self, entries: Sequence[events.EventBatch], wants: Wants
@@ -154,7 +156,7 @@ class StateReads:
         return result
 
     def out_of_contact_ms(self) -> int:
-        """Like `age_ms`, less a grace period for bulk work or a WAL restart while there is a quorum."""
+        """Return `age_ms`, less a grace period for bulk work or a WAL restart while there is a quorum."""
         is_paused = self._machine.is_applying or self._machine.is_save_urgent
         is_busy = is_paused and self._consensus.status().has_quorum
         grace_ms = APPLY_GRACE_MS if is_busy else 0
@@ -171,6 +173,7 @@ class StateReads:
         return int((time.monotonic() - self._freshness.fresh_s) * 1000)
 
     async def _run_after_barrier(self, queries: list[Admitted], deadline: float) -> list[Any | RaftosError]:
+        """Pass one read barrier, and then run a batch of point queries."""
         await self._consensus.read_barrier(deadline)
         return self._run_point_queries(queries)
 
@@ -181,7 +184,7 @@ class StateReads:
             return answer_all(self._loop_reader, queries)
 
     async def _take_turn(self, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
-        """Answer at least the first query; on the event loop, as long as they are short and cached."""
+        """Run at least the first query; on the event loop, as long as they are short and cached."""
         if self._listing_waits.is_recent or self._machine.disk_waits.is_recent:
             return await self._scan(answer_some, queries)
         self._listing_waits.begin()
@@ -203,6 +206,7 @@ class StateReads:
         return read(self._loop_reader, *args)
 
     async def _scan_saved(self, read: Callable[[Reader, *Given], Value], *args: *Given) -> Value:
+        """Run `read` on the reader thread, which sees only the saved entries."""
         result = await asyncio.get_running_loop().run_in_executor(
             self._thread, read, self._thread_reader, *args
         )
@@ -212,6 +216,7 @@ class StateReads:
         return result
 
     def _update_freshness(self, _applied_index: int) -> None:
+        """Advance the time at which the state was last known to be current, unless the disk hangs."""
         if not self.is_disk_hung():
             self._freshness.observe(self._consensus.status(), time.monotonic())
 

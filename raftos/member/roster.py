@@ -41,6 +41,7 @@ class Roster:
         self._expected_until_s = time.monotonic() + REPLACEMENT_S
 
     def expected_voters(self) -> int:
+        """Return the number of voters before a dead one's recent removal, or else 0."""
         return self._expected_voters if time.monotonic() < self._expected_until_s else 0
 
     def records(self) -> dict[str, Any]:
@@ -55,7 +56,8 @@ class Roster:
 
     def all_records(self) -> dict[str, Any]:
         """Return the member records in the local state, by id. Raises NotReady."""
-        if isinstance(listed := self._reads.query_now(members.List()), RaftosError):
+        listed = self._reads.query_now(members.List())
+        if isinstance(listed, RaftosError):
             raise listed
         return {record.id: record for record in listed.items}
 

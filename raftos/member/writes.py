@@ -28,14 +28,15 @@ from raftos.state.domains import access
 from raftos.state.features import required_level
 from raftos.state.machine import Machine
 
-Done = Callable[[str, str, str, str, RaftosError | None], None]
-"""The audit callback: `done(who, address, action, subject, error)`."""
+AuditListener = Callable[[str, str, str, str, RaftosError | None], None]
+"""Receives an entry of the audit log: `(who, address, action, subject, error)`."""
 
 _SUBJECTS = ("user", "target", "node", "name", "id", "room", "path")
 """Request fields that can be the subject of an audit entry, in order of preference."""
 
 
 def _default_subject(request: object) -> str:
+    """Return what a request acts on, for its audit entry; empty if it names nothing."""
     if isinstance(request, access.AttachPolicy | access.DetachPolicy):
         return f"{request.name} {request.principal}"
     for field in _SUBJECTS:
@@ -69,11 +70,19 @@ class WritePath:
         self._roster = roster
         self._spec_rule = spec_rule
         self._proposer = Proposer(consensus, machine, admission)
-        self.on_done: Done = lambda *_: None
-        """Called for each request that the audit log records."""
+        self._audit_listener: AuditListener | None = None
         self._ensure_replicas = ensure_replicas
         self._outdated_condition: AccessCondition | None = None
         """The latest condition that the state machine has rejected."""
+
+    def on_audit(self, listener: AuditListener) -> None:
+        """Set the function that receives the entries of the audit log."""
+        self._audit_listener = listener
+
+    def audit(self, who: str, address: str, action: str, subject: str, error: RaftosError | None) -> None:
+        """Send an entry to the audit log, if a listener is set."""
+        if self._audit_listener is not None:
+            self._audit_listener(who, address, action, subject, error)
 
     async def submit(
         self, who: Identity, writes: Sequence[Write], deadline: float, claims: Sequence[Write] = ()
@@ -163,6 +172,7 @@ class WritePath:
         return outcomes
 
     async def _admit_all(self, who: Identity, writes: Sequence[Write], deadline: float) -> CheckedWrites:
+        """Authorize and validate each write, and sort the batch into admitted and rejected ones."""
         batch = CheckedWrites()
         for index, write in enumerate(writes):
             request_id, command = write
@@ -235,7 +245,7 @@ class WritePath:
             return
         subject = subject_of(request) if subject_of else _default_subject(request)
         if subject is not None:
-            self.on_done(who.name or subject, who.address, name, subject, error)
+            self.audit(who.name or subject, who.address, name, subject, error)
 
     async def query_own(self, query: Query, deadline: float) -> object:
         """Return the result or the error of a small linearizable query. Raises Unavailable."""

@@ -23,7 +23,7 @@ _log = structlog.get_logger(__name__)
 
 
 class OwnAddress:
-    """`config` has the address that this process advertises."""
+    """Follows the address of this host. `config` has the address that this process advertises."""
 
     def __init__(self, file: Path, stored: Config) -> None:
         self._file = file
@@ -33,17 +33,19 @@ class OwnAddress:
         """Set when the daemon must restart, to advertise another address."""
 
     def checks(self, member: Member, authority: str) -> dict[str, Step]:
-        """The periodic jobs; none in a cluster on one host."""
+        """Return the periodic address checks by name; none in a cluster on one host."""
         is_local = is_loopback(self.config.api_address)
         return (
             {} if is_local else {"address": self._check, "endpoints": EndpointCheck(member, authority).check}
         )
 
     async def is_outdated(self) -> bool:
+        """Check the host's address now, and return whether the daemon must restart to advertise it."""
         await self._check()
         return self.has_changed.is_set()
 
     async def _check(self) -> None:
+        """Set `has_changed` if the host no longer has the advertised address."""
         current = host_of(self.config)
         found = host_of(await asyncio.to_thread(follow_host, self._file, self._stored, current))
         if found != current and not self.has_changed.is_set():
@@ -51,7 +53,10 @@ class OwnAddress:
             self.has_changed.set()
 
     def note_move(self) -> None:
-        """Keep the CLI on a moved host working, whichever members move before it is used again."""
+        """If this host has moved, add the loopback endpoint to its saved contexts.
+
+        That keeps the CLI working, whichever members move before it is used again.
+        """
         if (host := host_of(self.config)) != host_of(self._stored):
             _log.warning("this host has a new address", configured=host_of(self._stored), now=host)
             port = split_address(self.config.api_address)[1]
@@ -59,15 +64,19 @@ class OwnAddress:
 
 
 class EndpointCheck:
-    """Raft hides a wrong address, because either side can open a link. Files and clients need it."""
+    """Warns of connected peers whose API endpoint cannot be reached.
+
+    Raft hides a wrong address, because either side can open a link. Files and clients need it.
+    """
 
     def __init__(self, member: Member, authority: str) -> None:
         self._member = member
         self._tls = trusting(authority)
         self._failures: dict[tuple[str, str], int] = {}
-        member.warning_sources.append(self.warnings)
+        member.add_warning_source(self.warnings)
 
     async def check(self) -> None:
+        """Try the API endpoint of each connected peer, and count the consecutive failures."""
         records = self._member.roster.records()
         linked = self._member.consensus.status().connected
         peers = [(each.name, each.endpoint) for each in records.values() if each.id in linked]

@@ -77,7 +77,7 @@ async def serve_tasks(config: AgentConfig, file: Path) -> None:
     router = NodeRouter(config.name, agent, core, access)
     calls = CallHandler(router.served, access)
     agent.heartbeats.on_calls = calls.take
-    probe.count_tasks = lambda: agent.running
+    probe.count_tasks_with(lambda: agent.running)
     jobs = Jobs()
     jobs.start("agent", agent.run, retry_s=RETRY_S)
     jobs.start("member list", lambda: saved.follow_members(changed))
@@ -104,6 +104,7 @@ async def _wait_for_stop(agent: Agent, stop: asyncio.Event, ready_file: str | No
     """Wait for `stop`. The ready file exists from the agent's registration until then."""
 
     def mark(*, is_ready: bool) -> None:
+        """Create or delete the ready file, if one is configured."""
         try:
             if ready_file:
                 Path(ready_file).unlink(missing_ok=True)
@@ -125,6 +126,7 @@ async def _wait(event: asyncio.Event) -> None:
 
 
 async def _drain(agent: Agent, stop: asyncio.Event, timeout_s: int) -> None:
+    """Drain the agent until its tasks have ended, the timeout passes, or `stop` is set."""
     _log.info("draining before exit", tasks=agent.running, timeout_s=timeout_s)
     draining = asyncio.create_task(agent.heartbeats.drain())
     try:
@@ -151,7 +153,7 @@ class SavedAccess:
         self._saving = asyncio.Lock()
 
     async def follow_members(self, changed: asyncio.Event) -> None:
-        """Run until cancelled."""
+        """Keep the members' endpoints and the credential current and saved, until cancelled."""
         given = self._config.endpoints
         saved = None
         while True:
@@ -179,6 +181,7 @@ class SavedAccess:
                     await changed.wait()
 
     async def _replace_credential(self) -> None:
+        """Save and publish a new credential, if the current one was rejected and a token is there."""
         if token := await self._credential.replacement(self._config):
             async with self._saving:
                 self._config = msgspec.structs.replace(self._config, token=token)
@@ -197,6 +200,7 @@ class SavedAccess:
             await self._save()
 
     async def _save(self) -> None:
+        """Save changed endpoints and CAs in the configuration, and the CAs also for the lease renewer."""
         async with self._saving:
             authority = self._core.trust.authority
             if self._endpoints != set(self._config.endpoints) or authority != self._config.authority:

@@ -28,7 +28,10 @@ _log = structlog.get_logger(__name__)
 
 
 class AgentCredential:
-    """`folder` is the agent's directory. `wake` is set when `replacement` should be called."""
+    """Replaces a rejected credential.
+
+    `folder` is the agent's directory. `wake` is set when `replacement` should be called.
+    """
 
     def __init__(self, config: AgentConfig, folder: Path, wake: asyncio.Event) -> None:
         self._source = environment_token_file()
@@ -41,10 +44,12 @@ class AgentCredential:
             self._used_id = self._record.read_text("ascii", "replace")
 
     def _offered(self) -> tuple[str, str]:
+        """Return the id and the text of the token in `RAFTOS_TOKEN_FILE`; both empty if there is none."""
         found = keys.read(read_token(self._source)) if self._source else None
         return (found.id, str(found)) if found else ("", "")
 
     def on_rejected(self) -> None:
+        """Record that the cluster has rejected the credential, and wake the job that replaces it."""
         self._is_rejected = True
         self._wake.set()
 

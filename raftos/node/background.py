@@ -98,11 +98,12 @@ class Background:
         self._jobs = Jobs()
         self._alarm_log = AlarmLog(member)
         self._elections = ElectionCounter()
-        member.warning_sources.append(self._elections.warnings)
-        member.warning_sources.append(lambda: job_warnings(member.config.name, failing()))
+        member.add_warning_source(self._elections.warnings)
+        member.add_warning_source(lambda: job_warnings(member.config.name, failing()))
         member.consensus.on_role(self._follow_role)
 
     def start(self, repair: Step | None = None, addresses: Mapping[str, Step] | None = None) -> None:
+        """Start all background jobs. `repair` and `addresses` are the optional repair and address checks."""
         member = self._member
         jobs = self._jobs
         checkpointer = self._checkpointer
@@ -152,6 +153,7 @@ class Background:
         await self._jobs.stop()
 
     def _follow_role(self, role: Role, _term: int) -> None:
+        """Reset the leader's caches after a role change, and start or pause the control loop."""
         self._last_contact.forget()
         self._member.rotation.changed.set()
         self._scans.clear()
@@ -159,11 +161,15 @@ class Background:
         self._control.on_role(leading=role == Role.LEADER)
 
     def _follow_alarms(self) -> None:
+        """Count elections, and log the alarms that have begun or ended."""
         self._elections.observe(self._member.consensus.status())
         self._alarm_log.update()
 
     async def _register(self) -> float | None:
-        """Upgrades wait until this member has registered its feature level."""
+        """Register this member, and return the delay before a retry, or None when done.
+
+        Upgrades wait until this member has registered its feature level.
+        """
         try:
             await self._member.register()
         except (Unavailable, Expired):
@@ -193,6 +199,7 @@ class Background:
         return bool(self._member.lost or self._member.trust.journal_damage)
 
     async def _follow_rotation(self) -> float | None:
+        """Advance a rotation of the cluster secret. Returns the delay before the next run, or None."""
         member = self._member
         progress = RotationProgress(member)
         # On failure, an alarm stays raised until a later run of this job succeeds.
@@ -206,6 +213,7 @@ class Background:
         return None if member.rotation.is_settled() else WRAP_S
 
     async def expire_job_files(self) -> None:
+        """On the leader, delete the files of jobs that have expired."""
         consensus = self._member.consensus
         machine = self._member.machine
         if consensus.status().role == Role.LEADER and machine.level >= PRINCIPALS_SINCE:
@@ -215,6 +223,7 @@ class Background:
                 await self._submit(batch)
 
     async def expire_objects(self) -> None:
+        """On the leader, apply the lifecycle rules of buckets."""
         consensus = self._member.consensus
         machine = self._member.machine
         if consensus.status().role == Role.LEADER:
@@ -224,6 +233,7 @@ class Background:
                     await self._submit(batch)
 
     async def _poll_members(self) -> None:
+        """On the leader, poll all members, and record which of them responded."""
         if self._member.consensus.status().role == Role.LEADER:
             responded = await self._member.monitor.receive()
             self._last_contact.note(responded, time.monotonic())
@@ -231,6 +241,7 @@ class Background:
     # Callbacks of the leader's control loop: reading the cluster's state, and submitting commands.
 
     async def _view(self, leading_ms: int) -> View:
+        """Collect the view of the cluster from which the leader's control loop plans."""
         now_s = time.monotonic()
         view = await gather(
             self._cached_query,
@@ -260,9 +271,11 @@ class Background:
         return result
 
     async def _query(self, query: Query) -> Any:
+        """Run a query on the local state, without a read barrier."""
         return await self._member.query_one(MEMBER, query, self._deadline(), "stale")
 
     async def _submit(self, commands: Sequence[Command]) -> None:
+        """Commit the member's own commands. Raises Unavailable, and ignores other errors."""
         writes = [(None, command) for command in commands]
         for outcome in await self._member.submit(MEMBER, writes, self._deadline()):
             if isinstance(outcome, Unavailable):

@@ -54,6 +54,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def decide(history: History, seen: Observation) -> Decision:
+    """Decide at one poll whether a checkpoint is due."""
     is_idle = seen.applied_index == history.polled_index and not seen.is_applying
     has_missed_pages = seen.disk_reads != history.disk_reads
     return Decision(
@@ -62,6 +63,7 @@ def decide(history: History, seen: Observation) -> Decision:
 
 
 def _is_due(history: History, seen: Observation, *, is_idle: bool) -> bool:
+    """Return whether space is short, or new entries are saved and the pause since the last try is over."""
     if seen.needs_space and seen.is_wal_oversized:
         return True
     if seen.saved_index == history.checkpointed_index:
@@ -72,11 +74,15 @@ def _is_due(history: History, seen: Observation, *, is_idle: bool) -> bool:
 
 
 def after_poll(history: History, seen: Observation) -> History:
+    """Return the history with this poll's applied index."""
     return replace(history, polled_index=seen.applied_index)
 
 
 def after_attempt(history: History, start: Observation, end: Observation, *, succeeded: bool) -> History:
-    """Entries that were saved during a checkpoint may not be in it, so they need the next one."""
+    """Return the history after a checkpoint attempt, with the pause before the next.
+
+    Entries that were saved during a checkpoint may not be in it, so they need the next one.
+    """
     if succeeded:
         history = replace(history, checkpointed_index=start.saved_index, disk_reads=end.disk_reads)
     took_s = end.now_s - start.now_s

@@ -44,10 +44,12 @@ class Checkpointer:
         self._is_failing = False
 
     def has_work(self) -> bool:
+        """Return whether entries were applied since the last checkpoint, or the WAL is oversized."""
         machine = self._machine
         return machine.applied_index != self._history.checkpointed_index or machine.is_wal_oversized
 
     async def run(self) -> None:
+        """Run a checkpoint if one is due, and record the attempt."""
         start = self._observe()
         decision = decide(self._history, start)
         self._history = after_poll(self._history, start)
@@ -106,6 +108,7 @@ async def _catch_up(machine: Machine, moved_bytes: int) -> None:
 
 
 async def _restart(machine: Machine, *, truncate: bool) -> None:
+    """Pause the writer and restart the WAL, unless a bulk batch or a long read prevents it."""
     with machine.writer_paused():  # Pause first, because bulk batches can follow one another without a gap.
         deadline = time.monotonic() + APPLY_WAIT_S
         while machine.is_applying and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
@@ -115,5 +118,6 @@ async def _restart(machine: Machine, *, truncate: bool) -> None:
 
 
 async def _move(machine: Machine) -> int:
+    """Move the WAL's frames into the database file without restarting it, and return its used bytes."""
     with machine.wal_pinned():
         return await asyncio.to_thread(machine.checkpoint)

@@ -66,11 +66,14 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
 
 
 def own_access(endpoints: tuple[str, ...], secret: bytes, authority: str) -> Target:
-    """How a member calls the API of its cluster. `authority` is the CA's certificate; empty without TLS."""
+    """Return the target with which a member calls its cluster's API as the administrator.
+
+    `authority` is the CA's certificate; empty without TLS.
+    """
     return Target(endpoints, str(administrator(secret, pin_of(authority))), authority=authority)
 
 
-class Identity(msgspec.Struct, frozen=True):
+class DirectoryIdentity(msgspec.Struct, frozen=True):
     """The owner and format of a data directory, stored in `identity.json`."""
 
     cluster_id: str
@@ -84,7 +87,7 @@ class DataDirectory:
 
     def __init__(self, config: Config) -> None:
         self.path = Path(config.data_dir)
-        self._identity = Identity(config.cluster_id, config.member_id)
+        self._identity = DirectoryIdentity(config.cluster_id, config.member_id)
         self._lock = lock_directory(
             self.path,
             f"another daemon uses the data directory {self.path}; stop it first, or choose another data_dir",
@@ -138,6 +141,7 @@ class DataDirectory:
         self.close()
 
     def _check_identity(self) -> None:
+        """Raise StartupError if the directory is a removed or another member's, or is unreadable."""
         if (self.path / REMOVED).exists():
             raise Expelled(
                 f"the member whose data is in {self.path} was removed from the cluster; {REJOIN_ADVICE}"
@@ -155,9 +159,10 @@ class DataDirectory:
                 f"{found.cluster_id}; choose another data_dir, nothing was changed"
             )
 
-    def _read_identity(self) -> Identity | None:
+    def _read_identity(self) -> DirectoryIdentity | None:
+        """Read `identity.json`; None in a new directory. Raises StartupError."""
         try:
-            return msgspec.json.decode((self.path / "identity.json").read_bytes(), type=Identity)
+            return msgspec.json.decode((self.path / "identity.json").read_bytes(), type=DirectoryIdentity)
         except FileNotFoundError:
             if any((self.path / name).exists() for name in ("journal", "state")):
                 raise StartupError(

@@ -21,7 +21,10 @@ _log = structlog.get_logger(__name__)
 
 @contextmanager
 def protected(file: Path, config: Config | AgentConfig, key: bytes | None) -> Iterator[None]:
-    """Cover credentials, temporary files and task directories; `key` is the data key. Raises RaftosError."""
+    """Keep credentials, temporary files and task directories encrypted during the block.
+
+    `key` is the data key; without one, nothing is done. Raises RaftosError.
+    """
     with ExitStack() as stack:
         if key is not None:
             storage = NodeStorage.of(file)
@@ -49,7 +52,10 @@ def protect_cold(data: Path, key: bytes | None, directory: Path) -> None:
 
 
 def _redirect_sqlite_temporaries(directory: Path) -> None:
-    """SQLite may have read the variable at import. The pragma holds for the whole process."""
+    """Make SQLite write its temporary files to `directory`.
+
+    SQLite may have read the variable at import. The pragma holds for the whole process.
+    """
     os.environ["SQLITE_TMPDIR"] = str(directory)
     quoted = str(directory).replace("'", "''")
     with closing(sqlite3.connect(":memory:")) as db:

@@ -73,6 +73,7 @@ async def served(
 
 
 def _maintain(member: Member, service: EtcdService) -> Jobs:
+    """Start the jobs that announce the etcd endpoint and compact the history."""
     jobs = Jobs()
     jobs.every(MAINTENANCE_S, "etcd endpoint", service.endpoints.announce, first_s=0)
     jobs.every(MAINTENANCE_S, "etcd compaction", partial(_compact, member, deque()), first_s=0)
@@ -80,7 +81,10 @@ def _maintain(member: Member, service: EtcdService) -> Jobs:
 
 
 async def _compact(member: Member, past: deque[tuple[float, int]]) -> None:
-    """`past` holds samples of (time, revision), the oldest first."""
+    """On the leader, compact the etcd history that is older than `etcd_keep_history_s`.
+
+    `past` holds samples of (time, revision), the oldest first.
+    """
     if member.consensus.status().role != Role.LEADER or not member.config.etcd_keep_history_s:
         past.clear()
         return

@@ -26,7 +26,7 @@ class JournalMarker:
         self._identity = msgspec.json.encode({"cluster_id": config.cluster_id, "member_id": config.member_id})
 
     def is_remembered(self) -> bool:
-        """Whether the marker shows that this member id has had a journal."""
+        """Return whether the marker shows that this member id has had a journal."""
         try:
             return self.file.read_bytes() == self._identity
         except OSError:

@@ -104,7 +104,7 @@ class LocalAgent:
         )
         self.served = self.router.served
         """The handlers of the node RPCs, for the API to serve."""
-        probe.count_tasks = lambda: self._agent.running
+        probe.count_tasks_with(lambda: self._agent.running)
 
     @asynccontextmanager
     async def running(self, repair_due: asyncio.Event | None = None) -> AsyncIterator[None]:
@@ -165,6 +165,7 @@ def settings_of(config: Config | AgentConfig, data: Path, endpoint: str, access:
 
 
 def _job_root(data: Path, work: Path, *, isolated: bool) -> RootSettings:
+    """Return the directory for the files of jobs, with its mode and encryption key."""
     key_id = fscrypt.key_id_of(data)
     if isolated:
         return RootSettings(work.parent, 0o711, key_id)
@@ -172,6 +173,7 @@ def _job_root(data: Path, work: Path, *, isolated: bool) -> RootSettings:
 
 
 def _check_delegation(*, containers: bool) -> None:
+    """Warn if the daemon's cgroup is not delegated; with containers, raise StartupError."""
     own = containment.writable_cgroup()
     if own is None or not containment.needs_delegation(own):
         return
@@ -191,6 +193,7 @@ def check_task_settings(config: Config | AgentConfig) -> None:
 
 
 def _check_task_defaults(config: Config | AgentConfig) -> None:
+    """Raise StartupError if `task_env` or a default limit of tasks is invalid."""
     for name, value in config.task_env.items():
         if not name or "=" in name or "\0" in name + value:
             raise StartupError(f"task_env: the variable {name!r} has an invalid name or a NUL character")
@@ -216,10 +219,12 @@ def _container_engine(node_id: str, data: Path) -> ContainerEngine:
 
 
 def _volume_label(root: str) -> dict[str, str]:
+    """Return the label that names the volumes' directory, unless the path is no valid label."""
     return {VOLUME_ROOT: root} if root.isprintable() and len(root.encode()) <= MAX_TEXT_BYTES else {}
 
 
 def _capabilities(config: Config | AgentConfig) -> dict[str, str]:
+    """Return the labels that say which limits this node enforces, and which features it offers."""
     limits = containment.delegated_controllers(containment.writable_cgroup()).union(
         cgroup_v1.writable_groups()
     )
@@ -228,6 +233,7 @@ def _capabilities(config: Config | AgentConfig) -> dict[str, str]:
 
 
 def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:
+    """Validate and return the settings for the uids and homes of tasks. Raises StartupError."""
     base = config.task_uid_base
     if (base or config.task_accounts) and not isolated:
         raise StartupError(
@@ -253,7 +259,7 @@ def _accounts(config: Config | AgentConfig, *, isolated: bool) -> Accounts:
 
 
 def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
-    """The node's labels. Those for isolation and encryption are detected, and cannot be configured."""
+    """Return the node's labels. Those for isolation and encryption are detected, and cannot be configured."""
     detected = {ISOLATED, PRIVATE_UIDS, ENCRYPTED}
     labels = {label: value for label, value in config.labels.items() if label not in detected}
     if fscrypt.key_id_of(Path(config.data_dir)):
@@ -264,7 +270,7 @@ def _labels(config: Config | AgentConfig, *, isolated: bool) -> dict[str, str]:
 
 
 def user_of(config: Config | AgentConfig) -> str | None:
-    """The user that tasks run as; None for the daemon's own. Raises StartupError."""
+    """Return the user that tasks run as; None for the daemon's own. Raises StartupError."""
     own = os.geteuid()
     name = config.task_user or (UNPRIVILEGED if own == 0 else None)
     if name is None:
@@ -282,5 +288,6 @@ def user_of(config: Config | AgentConfig) -> str | None:
 
 
 def load_of(probe: LoadSampler) -> Load:
+    """Return the host's CPU and memory use as fractions, for a heartbeat."""
     load = probe.load()
     return Load(load["cpu_percent"] / 100, load["memory_percent"] / 100)

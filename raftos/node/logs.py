@@ -25,7 +25,10 @@ _name_lookups: list[Callable[[str], str]] = []
 
 @contextmanager
 def naming_members(name_of: Callable[[str], str]) -> Iterator[None]:
-    """During the block, a line with member ids also has `names`: the same fields, with the members' names."""
+    """Add the members' names to log lines during the block.
+
+    A line with member ids also gets `names`: the same fields, with the names.
+    """
     _name_lookups.append(name_of)
     try:
         yield
@@ -34,6 +37,7 @@ def naming_members(name_of: Callable[[str], str]) -> Iterator[None]:
 
 
 def _add_names(_logger: object, _level: str, line: structlog.typing.EventDict) -> structlog.typing.EventDict:
+    """Add the names of the members whose ids a log line has, as a structlog processor."""
     if _name_lookups:
         name_of = _name_lookups[-1]
         for field in _ID_FIELDS:
@@ -44,6 +48,7 @@ def _add_names(_logger: object, _level: str, line: structlog.typing.EventDict) -
 
 
 def _renderers() -> list[structlog.typing.Processor]:
+    """Return the processors that format a line: as text on a terminal, and otherwise as JSON."""
     if sys.stderr.isatty():
         return [
             structlog.dev.ConsoleRenderer(

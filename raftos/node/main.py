@@ -167,6 +167,7 @@ def _find_and_serve(start: Start) -> None:
 
 
 def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Folder | None = None) -> None:
+    """Run a member until it stops. After a repair or a move, execute this process again."""
     configure_logs(config.log_level, config.name)
     warn_about_repeated_keys(file)
     if warning := sqlite_warning():
@@ -194,6 +195,7 @@ def _serve(file: Path, config: Config, key: bytes | None, port: Port, folder: Fo
 
 
 def _check_trust_store() -> None:
+    """Log a warning if this host has no CA certificates."""
     if not has_trust_store():
         _log.warning(
             f"this host has no CA certificates, so tasks cannot verify servers; {TRUST_STORE_REMEDY}"
@@ -257,7 +259,15 @@ def _local_agent(
 ) -> LocalAgent:
     config = copies.without_originals(member)
     avoids = partial(copies.may_be_original, member, driver.takeover)
-    return LocalAgent(config, path, access, probe, member.agent_caller.run, files.task_output.read, avoids)
+    return LocalAgent(
+        config,
+        path,
+        access,
+        probe,
+        relay_call=member.agent_caller.run,
+        read_copy=files.task_output.read,
+        avoids=avoids,
+    )
 
 
 def _open_files(member: Member, folder: Path, access: Target, key: bytes | None) -> Files:
@@ -287,7 +297,8 @@ async def running(
     refusals = AuthThrottle()
     async with AsyncExitStack() as stack:
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
-        stack.callback((machine := opened.machine).close)
+        machine = opened.machine
+        stack.callback(machine.close)
         _record_start(directory, opened, begun, record)
         driver = Driver(
             config,
@@ -349,7 +360,10 @@ def _serve_api(
 
 
 def _access_of(member: Member) -> Target:
-    """How a member calls its cluster. It trusts only its first CA, because the other may be retired."""
+    """Return the target with which a member calls its cluster.
+
+    It trusts only its first CA, because the other may be retired.
+    """
     first_authority = CERTIFICATE.search(member.credentials.authorities_pem)
     authority = f"{first_authority[0]}\n" if first_authority else ""
     return own_access((member.endpoint,), member.credentials.secrets[0], authority)
@@ -359,19 +373,20 @@ def _attach(stack: AsyncExitStack, member: Member, driver: Driver, member_tls: M
     """Connect the log, TLS and the checks for copies and restarts. The member closes with `stack`."""
     stack.callback(member.close)
     restarts = stack.enter_context(RestartHistory(Path(member.config.data_dir), member.config.name))
-    member.warning_sources.append(restarts.warnings)
+    member.add_warning_source(restarts.warnings)
     stack.enter_context(naming_members(member.roster.name_of))
     copies.attach(member, driver.takeover)
     jobs = Jobs()
     stack.push_async_callback(jobs.stop)
     follow_record(member, driver, member_tls, jobs)
     if member_tls:
-        member.warning_sources.append(member_tls.warnings)
+        member.add_warning_source(member_tls.warnings)
 
 
 def _record_start(
     directory: DataDirectory, opened: Opened, begun: JournalMarker, record: RepairRecord | None
 ) -> None:
+    """Record the data format, the start in the record of repairs, and that a journal exists."""
     directory.record_format()
     if record:
         record.note_start(is_first=not begun.is_remembered() and opened.journal.last_index == 0)
@@ -386,6 +401,7 @@ def _checks(stack: AsyncExitStack, member: Member, driver: Driver, opened: Opene
 
 
 def _dns(member: Member) -> AbstractAsyncContextManager[None]:
+    """Return a context that serves DNS, if that is configured."""
     if not member.config.dns_listen:
         return nullcontext()
     from raftos.gateways.dns.server import serve_dns  # Slow to import.
@@ -405,7 +421,7 @@ async def _announce(config: Config, endpoint: str, pin: str) -> None:
 
 
 def _member_tls(config: Config, secrets: tuple[bytes, ...]) -> MemberTls | None:
-    """This member's certificates and TLS contexts; None if TLS is off."""
+    """Return this member's certificates and TLS contexts; None if TLS is off."""
     if not config.tls:
         return None
     from raftos.node.member_tls import MemberTls  # Slow to import.
@@ -419,7 +435,7 @@ def _api_tls(config: Config, secrets: tuple[bytes, ...]) -> Contexts | None:
 
 
 def _addresses(machine: Machine) -> dict[str, str]:
-    """The last registered peer address of each member, by id."""
+    """Return the last registered peer address of each member, by id."""
     try:
         with closing(machine.reader()) as reader:
             known: members.Members = reader.query(members.List())
@@ -433,6 +449,7 @@ def _addresses(machine: Machine) -> dict[str, str]:
 
 
 async def _record_membership(driver: Driver, belongs: Callable[[], None]) -> None:
+    """Call `belongs` once this member has reached a quorum of its cluster."""
     # Wait for a quorum, which proves that this member is still in the cluster: no leader contacts a removed
     # member.
     while not driver.status().has_quorum:  # noqa: ASYNC110 - there is no event for it

@@ -68,6 +68,7 @@ class MemberTls:
         }
 
     def _use(self, secrets: Sequence[bytes], signing: Signing | None) -> None:
+        """Issue this member's certificates from these secrets, and rebuild the TLS contexts."""
         self._inputs = (secrets, signing)
         self.certificates = Certificates(secrets, self._names, signing=signing)
         self._owner_contexts: dict[Callable[[], ssl.SSLContext], ssl.SSLContext] = {}
@@ -82,6 +83,7 @@ class MemberTls:
         return self.certificates.api if tls.asks_for_cluster_certificate(client_hello) else self._api
 
     def etcd_context(self, _client_hello: bytes) -> ssl.SSLContext:
+        """Return the context for a new connection to the etcd port."""
         if self._etcd is None:
             is_wanted = self._config.etcd_client_certificates
             client_roots = self.certificates.client_authorities_pem() if is_wanted else ""
@@ -99,6 +101,7 @@ class MemberTls:
     def _on_name(
         self, create: Callable[[], ssl.SSLContext], connection: ssl.SSLObject, name: str | None
     ) -> None:
+        """Switch a connection to the owner's certificate if the client requests one of its names (SNI)."""
         if not (name and self._owner and self._owner_pem and self._owner.is_for(name)):
             return
         if create not in self._owner_contexts:
@@ -123,6 +126,7 @@ class MemberTls:
 
 
 def _owner_certificate(config: Config, own_names: Sequence[str]) -> OwnerCertificate | None:
+    """Load the certificate that the cluster's owner has configured, or None. Raises StartupError."""
     if not config.certificate_file or not config.certificate_key_file:
         return None
     owner = OwnerCertificate(config.certificate_file, config.certificate_key_file, config.certificate_names)

@@ -38,7 +38,7 @@ from raftos.common.sqlite_features import require_sqlite
 from raftos.config import Config, load
 from raftos.consensus import snapshots
 from raftos.consensus.configuration import decode, encode
-from raftos.consensus.journal import FileStorage, Identity
+from raftos.consensus.journal import FileStorage, JournalIdentity
 from raftos.consensus.journal.tail import Tail, damaged_tail, discard
 from raftos.consensus.quorum_recovery import make_sole_voter
 from raftos.consensus.startup import first_configuration
@@ -198,6 +198,7 @@ def inspect(file: Path) -> Inspected:
 
 
 def _members_in(configuration: bytes) -> list[dict[str, str]]:
+    """Decode a snapshot's Raft configuration for display. Raises InvalidInput."""
     try:
         peers = decode(configuration).peers if configuration else ()
     except UNDECODABLE as error:
@@ -230,6 +231,7 @@ def restore(file: Path, config: Config, *, paused: bool = False) -> Restored:
 
 
 def _require_unused(folder: Path) -> None:
+    """Raise InvalidInput if a directory holds data that a restore would overwrite."""
     if folder.is_dir() and (found := {each.name for each in folder.iterdir()} - _ALLOWED_BEFORE_RESTORE):
         raise InvalidInput(
             f"{folder} is not empty (it holds {', '.join(sorted(found))}); a snapshot is restored into an "
@@ -297,6 +299,7 @@ def recover(
 
 
 def _warning(config: Config) -> str:
+    """Return the text that an operator must confirm before a quorum recovery."""
     others = ", ".join(voter.name for voter in config.voters if voter.id != config.member_id)
     known = f" (initial members: {others})" if others else ""
     return (
@@ -315,7 +318,9 @@ def truncate_journal(config: Config, answer: str | None, ask: Callable[[], str] 
             applied_index = machine.applied_index
         try:
             with closing(FileStorage(directory.path / "journal")) as storage:
-                tail = damaged_tail(storage, Identity(config.cluster_id, config.member_id), applied_index)
+                tail = damaged_tail(
+                    storage, JournalIdentity(config.cluster_id, config.member_id), applied_index
+                )
                 warning = (
                     f"{config.name} discards the last {tail.size_bytes} bytes of its journal ({tail.file}), "
                     f"which follow entry {tail.last_index}.\n"
@@ -332,6 +337,7 @@ def truncate_journal(config: Config, answer: str | None, ask: Callable[[], str] 
 
 
 def _stopped_member(config: Config) -> DataDirectory:
+    """Lock the data directory of a stopped member. Raises InvalidInput, StartupError."""
     from raftos.node.directory import DataDirectory
 
     if not (Path(config.data_dir) / "identity.json").exists():
@@ -340,6 +346,7 @@ def _stopped_member(config: Config) -> DataDirectory:
 
 
 def _confirm(config: Config, answer: str | None, ask: Callable[[], str], warning: str) -> None:
+    """Raise InvalidInput unless the operator gives the cluster's name, prompting if `answer` is None."""
     if answer is None:
         sys.stderr.write(f"{warning}Type the cluster's name, {config.cluster}, to continue: ")
         sys.stderr.flush()

@@ -61,6 +61,7 @@ class RestartHistory:
             self._write(is_running=False)
 
     def warnings(self) -> list[Alarm]:
+        """Return a warning if this member has restarted too often, and is not stable yet."""
         crashes = sum(each.after_crash for each in self._restarts)
         is_repeated = crashes >= WARN_AT_CRASHES or len(self._restarts) >= WARN_AT_RESTARTS
         if not is_repeated or time.monotonic() - self._started_s >= STABLE_AFTER_S:

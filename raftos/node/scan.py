@@ -76,6 +76,7 @@ class Scanner:
         return await self._compare_with_replay(self._opened) if is_alone and self._opened else True
 
     async def _compare_with_replay(self, opened: Opened) -> bool:
+        """Compare the last digest with a replay of the log; False if that was not possible."""
         member = self._member
         check = self._member.content_check
         if (space := member.machine.space.latest) and space.is_low:  # The copy would take the reserve.

@@ -55,6 +55,7 @@ def check_agent(home: Home) -> None:
 
 
 def _check_member(config: Config) -> None:
+    """Check a member's secret, certificates, key file and task settings. Raises RaftosError."""
     secrets = read_secrets(Path(config.secret_file))
     if config.tls:
         MemberTls(config, secrets)
@@ -63,6 +64,7 @@ def _check_member(config: Config) -> None:
 
 
 def _check_key_source(config: Config | AgentConfig) -> None:
+    """Check that the file of the encryption key is readable, if one is configured."""
     source = configured_source(config)
     if source and source.file:  # A key command could have side effects.
         source.read()

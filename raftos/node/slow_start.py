@@ -38,6 +38,7 @@ class _StartingSite:
         self._timer = StallTimer()
 
     async def answer(self, request: Request) -> Response:
+        """Respond to `/livez` while the start makes progress, and reject everything else."""
         if self._timer.has_expired(self._work.position):
             return error_response(NotReady("this member's start makes no progress; check its disk"))
         if request.path == "/livez":
@@ -50,7 +51,7 @@ class _StartingSite:
         return True
 
     def close(self) -> None:
-        """It has no streams to end."""
+        """Do nothing, because this site has no streams to end."""
 
 
 @contextmanager

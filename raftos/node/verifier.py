@@ -32,7 +32,7 @@ from raftos.consensus.driver import Driver
 from raftos.consensus.startup import Opened
 from raftos.errors import NotReady, RaftosError
 from raftos.levels import VERIFIED_SINCE
-from raftos.member.health.monitor import TELL_SUSPECT
+from raftos.member.health.monitor import SUSPECT_NOTICE
 from raftos.member.health.witness import WAIT_S, Digest, Opinion
 from raftos.member.member import Member
 from raftos.state import db_files
@@ -58,7 +58,7 @@ class _Round(NamedTuple):
 
 
 class SnapshotVerifier:
-    """Create it before the driver starts."""
+    """Copies and verifies the state for each snapshot. Create it before the driver starts."""
 
     def __init__(self, member: Member, driver: Driver, opened: Opened) -> None:
         self._member = member
@@ -73,19 +73,23 @@ class SnapshotVerifier:
         shutil.rmtree(replay.scratch_folder(opened, SCRATCH), ignore_errors=True)  # Left by a kill.
         opened.machine.on_replaced(self._note_replaced)
         driver.copier = self._start
-        member.witness.join = self._join
-        member.witness.is_copy = self._is_copy
-        member.peer_handlers[TELL_SUSPECT] = member.monitor.on_suspected = self._check_suspect
+        member.witness.attach(self)
+        member.add_peer_handler(SUSPECT_NOTICE, self._check_suspect)
+        member.monitor.on_suspected(self._check_suspect)
 
     def _note_replaced(self) -> None:
         self._was_replaced = True
 
-    def _is_copy(self) -> bool:
+    def is_copy(self) -> bool:
+        """Return whether the state was restored from a snapshot, and no verified one has been made since."""
         newest = self._opened.snapshots.newest
         return self._was_replaced and not (newest and newest.header.is_verified)
 
     async def _check_suspect(self, _peer_id: str, _content: bytes) -> bytes:
-        """The leader repeats its notice for as long as the states differ, so back off."""
+        """Check a suspect state by making a snapshot, which is verified.
+
+        The leader repeats its notice for as long as the states differ, so this backs off.
+        """
         now_s = time.monotonic()
         if now_s - self._suspected_s > 2 * self._member.config.down_after_ms / 1000:
             self._recheck_at_s = now_s
@@ -109,6 +113,8 @@ class SnapshotVerifier:
         return set(self._member.monitor.member_ids()) - {self._member.config.member_id}
 
     def _start(self, path: Path, done: Callable[[Copied | RaftosError], None]) -> None:
+        """Start copying the state to `path` and verifying it, and call `done` with the result."""
+
         async def run(joined: asyncio.Future[_Round]) -> None:
             result: Copied | RaftosError
             try:
@@ -127,8 +133,12 @@ class SnapshotVerifier:
         self._round = asyncio.get_running_loop().create_future()
         self._task = asyncio.create_task(run(self._round), name="verify")
 
-    def _join(self, index: int, view: StateView) -> Digest | None:
-        if self._driver.snapshot_manager.is_nearly_due or self._is_copy():
+    def join_round(self, index: int, view: StateView) -> Digest | None:
+        """Let a snapshot share the round at `index`, and return its future digest; None without one.
+
+        A snapshot is started if one is nearly due, or the state is unverified.
+        """
+        if self._driver.snapshot_manager.is_nearly_due or self.is_copy():
             self._driver.snapshot_manager.create()
         if self._round is not None and not self._round.done():
             with suppress(sqlite3.Error):
@@ -137,6 +147,7 @@ class SnapshotVerifier:
         return None
 
     async def _wait_for_round(self, joined: asyncio.Future[_Round]) -> _Round | None:
+        """Request a hashing round, and wait until it reaches this member; None if it does not."""
         witness = self._member.witness
         deadline = time.monotonic() + ROUND_S
         with suppress(RaftosError):
@@ -148,6 +159,7 @@ class SnapshotVerifier:
         return None if joined.cancel() else joined.result()
 
     async def _copy_and_verify(self, path: Path, joined: asyncio.Future[_Round]) -> Copied:
+        """Copy the state, and verify the copy by the peers' digests, or else by a replay."""
         machine = self._member.machine
         witness = self._member.witness
         try:  # A retry on a full disk must not keep the peers hashing.
@@ -171,11 +183,12 @@ class SnapshotVerifier:
 
         made: asyncio.Future[tuple[Copied, bytes] | RaftosError] = asyncio.get_running_loop().create_future()
         self._driver.work(copy, made.set_result)
-        if isinstance(result := await asyncio.shield(made), RaftosError):
+        result = await asyncio.shield(made)
+        if isinstance(result, RaftosError):
             raise result
-        (copied, digest) = result
+        copied, digest = result
         peers = self._peers()
-        agreeing = [Opinion(digest, self._is_copy())]
+        agreeing = [Opinion(digest, self.is_copy())]
         is_disputed = False
         if shared and shared.at_index == copied.applied_index:
             shared.digest.set_result(digest)
@@ -195,7 +208,7 @@ class SnapshotVerifier:
         return copied._replace(is_verified=is_verified, is_disputed=is_disputed and not is_verified)
 
     async def _replay(self, copied: Copied, digest: bytes, *, is_disputed: bool) -> bool:
-        """Whether a replay proves the copy right. Raises NotReady if it must not become a snapshot."""
+        """Return whether a replay proves the copy right. Raises NotReady if it must not become a snapshot."""
         member = self._member
         index = copied.applied_index
         space = member.machine.space.latest
@@ -223,7 +236,7 @@ class SnapshotVerifier:
         return expected.is_verified or not self._peers()
 
     async def close(self) -> None:
-        """Call it after the driver has stopped."""
+        """Cancel the verification in progress. Call it after the driver has stopped."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])

@@ -54,6 +54,7 @@ class Writeback:
         self._saved_index = 0
 
     def is_busy(self) -> bool:
+        """Return whether the state, its WAL or its copy may be receiving large writes."""
         machine = self._machine
         is_writing = machine.is_applying or machine.is_wal_oversized or self._copy_written_bytes > 0
         return is_writing or machine.has_long_reads()
@@ -69,6 +70,7 @@ class Writeback:
         return BUSY_S if is_busy and has_large_file else None
 
     async def _prefetch_if_evicted(self) -> None:
+        """Read the state into the page cache if the writer has missed pages, at a limited rate."""
         reads = self._machine.disk_waits.reads  # Read once, because an apply thread may raise it.
         has_missed_pages = reads != self._reads
         self._reads = reads
@@ -92,6 +94,7 @@ class Writeback:
         return self._descriptors[path]
 
     def _prefetch(self) -> None:
+        """Read a small enough state file once, to fill the kernel's cache."""
         state = db_files.current_file(self._machine.folder)
         buffer = bytearray(PREFETCH_STEP_BYTES)
         with suppress(OSError):  # SQLite reports what it cannot read.
@@ -101,6 +104,7 @@ class Writeback:
                     os.preadv(self._open(state), [buffer], offset)
 
     def _write_wal(self) -> None:
+        """Start the writeback of the WAL in small steps, pausing after those with dirty pages."""
         path = db_files.beside(db_files.current_file(self._machine.folder), "-wal")
         with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
             pace_until_s = time.monotonic() + MAX_WAL_PACING_S
@@ -112,7 +116,10 @@ class Writeback:
                     time.sleep(WAL_PAUSE_S)
 
     def _write_copy(self) -> bool:
-        """Return whether more of the copy may follow. An open copy would count as used space once deleted."""
+        """Write back the next part of a large copy of the state, and return whether more may follow.
+
+        The file is closed each time, because an open copy would count as used space once deleted.
+        """
         offset = self._copy_written_bytes
         self._copy_written_bytes = 0
         with suppress(OSError), self._copy.open("rb", buffering=0) as file:

@@ -76,6 +76,7 @@ class AgentCaller:
         return returned.body
 
     async def _send(self, agent_id: str, call: AgentCall) -> None:
+        """Send a call to the leader, which forwards it to the agent. Raises Unavailable."""
         leader_id = self._consensus.status().leader_id
         if leader_id is None:
             raise NoQuorum("no leader is known")

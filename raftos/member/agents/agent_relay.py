@@ -56,14 +56,14 @@ INTERACTIVE_S = 5.0
 _held_task_of = lru_cache(maxsize=4_096)(task_of)
 """`task_of` for the names in heartbeats, each of which repeats all of its agent's tasks."""
 
-Answer = Callable[[Sequence[Heartbeat], str], Awaitable[list[HeartbeatResponse]]]
+HeartbeatHandler = Callable[[Sequence[Heartbeat], str], Awaitable[list[HeartbeatResponse]]]
 """The leader's heartbeat handler: (heartbeats, relaying member's id) -> one response each.
 
 Raises Unavailable if the member is not the leader.
 """
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_syncs = msgspec.msgpack.Decoder(list[Heartbeat]).decode
+_decode_heartbeats = msgspec.msgpack.Decoder(list[Heartbeat]).decode
 _decode_responses = msgspec.msgpack.Decoder(list[HeartbeatResponse]).decode
 _decode_updates = msgspec.msgpack.Decoder(list[tuple[str, HeartbeatResponse]]).decode
 
@@ -76,11 +76,13 @@ class CallQueue:
         self.removal: asyncio.TimerHandle | None = None
 
     def put(self, call: AgentCall, now_s: float) -> None:
+        """Queue a call until it expires, or drop it if the queue is full."""
         queued_bytes = sum(len(each.body) for _, each in self.calls.values())
         if len(self.calls) < MAX_QUEUED_CALLS and queued_bytes < MAX_QUEUED_BYTES:
             self.calls[call.id] = now_s + CALL_EXPIRY_S, call
 
     def take(self, now_s: float) -> tuple[AgentCall, ...]:
+        """Empty the queue, and return the calls that have not expired."""
         calls, self.calls = self.calls, {}
         return tuple(call for expiry_s, call in calls.values() if now_s < expiry_s)
 
@@ -90,7 +92,7 @@ class PendingHeartbeat(msgspec.Struct, eq=False):
 
     sync: Heartbeat
     answered: asyncio.Future[HeartbeatResponse]
-    news: asyncio.Future[HeartbeatResponse]
+    update: asyncio.Future[HeartbeatResponse]
     is_interactive: bool = False
 
     def batch_delay_s(self) -> float:
@@ -111,11 +113,9 @@ class AgentRelay:
         self._cluster_id = cluster_id
         self.secret_ids = secret_ids
         self._consensus = consensus
-        self._answer: Answer | None = None
-        self.machines: Callable[[], Machines] = Machines
-        """Returns the scheduler's view of the nodes; empty unless this member is the leader."""
-        self.metrics: Callable[[], Iterable[Metric]] = tuple
-        """The scheduler's metrics for nodes and tasks."""
+        self._handler: HeartbeatHandler | None = None
+        self._machines: Callable[[], Machines] | None = None
+        self._metrics: Callable[[], Iterable[Metric]] | None = None
         self._waiting: dict[str, PendingHeartbeat] = {}
         """Each connected agent's latest heartbeat, by agent id."""
         self._queues: dict[str, CallQueue] = {}
@@ -124,10 +124,22 @@ class AgentRelay:
         self._flush_timer: asyncio.TimerHandle | None = None
         self._due_s = 0.0
 
-    def led_by(self, answer: Answer, machines: Callable[[], Machines]) -> None:
+    def led_by(self, handler: HeartbeatHandler, machines: Callable[[], Machines]) -> None:
         """Set the heartbeat handler and the source of node information, for use while this member leads."""
-        self._answer = answer
-        self.machines = machines
+        self._handler = handler
+        self._machines = machines
+
+    def set_metrics_source(self, source: Callable[[], Iterable[Metric]]) -> None:
+        """Set the function that collects the scheduler's metrics."""
+        self._metrics = source
+
+    def machines(self) -> Machines:
+        """Return the scheduler's view of the nodes; empty unless this member is the leader."""
+        return self._machines() if self._machines else Machines()
+
+    def metrics(self) -> Iterable[Metric]:
+        """Return the scheduler's metrics for nodes and tasks."""
+        return self._metrics() if self._metrics else ()
 
     async def sync(self, sync: Heartbeat, who: Identity, deadline: float) -> HeartbeatResponse:
         """Relay an agent's heartbeat to the leader, and return the response.
@@ -140,7 +152,7 @@ class AgentRelay:
                 "this token belongs to another node; create a join token with `raftos token create --role "
                 "agent`"
             )
-        check_sync(sync)
+        check_heartbeat(sync)
         loop = asyncio.get_running_loop()
         answer_at = loop.time() + sync.wait_ms / 1000  # The long poll includes time without a leader.
         pending = PendingHeartbeat(
@@ -161,7 +173,7 @@ class AgentRelay:
         queue = self._queues.get(sync.agent)
         # No update confirms an end whose commit is still in flight, so the agent must ask again.
         if sync.wait_ms and not sync.ends and not response.brings_news() and not (queue and queue.calls):
-            await asyncio.wait([pending.news], timeout=max(0.0, answer_at - loop.time()))
+            await asyncio.wait([pending.update], timeout=max(0.0, answer_at - loop.time()))
         if self._waiting.get(sync.agent) is pending:
             del self._waiting[sync.agent]
         response = msgspec.structs.replace(response, cluster_id=self._cluster_id, secret_ids=self.secret_ids)
@@ -169,17 +181,18 @@ class AgentRelay:
             return response
         if queue := self._queues.get(sync.agent):
             response = msgspec.structs.replace(response, errands=queue.take(loop.time()))
-        return merge_update(response, pending.news.result()) if pending.news.done() else response
+        return merge_update(response, pending.update.result()) if pending.update.done() else response
 
     def _release(self, agent_id: str, update: HeartbeatResponse) -> None:
         """End the agent's long poll, if it has one, with this update."""
         pending = self._waiting.get(agent_id)
-        if pending is not None and not pending.news.done():
-            pending.news.set_result(update)
+        if pending is not None and not pending.update.done():
+            pending.update.set_result(update)
 
     # Sending heartbeats to the leader
 
     def _flush_within(self, delay_s: float) -> None:
+        """Schedule the next batch of heartbeats to be sent within `delay_s`."""
         if len(self._in_flight) >= MAX_IN_FLIGHT:
             return  # The next batch of heartbeats is sent when a batch in flight completes.
         loop = asyncio.get_running_loop()
@@ -193,6 +206,7 @@ class AgentRelay:
         self._flush_timer = loop.call_later(delay_s, self._flush)
 
     def _flush(self) -> None:
+        """Start sending the oldest queued heartbeats to the leader, as one batch."""
         self._flush_timer = None
         batch = self._unsent[:MAX_BATCH_HEARTBEATS]
         self._unsent = self._unsent[MAX_BATCH_HEARTBEATS:]
@@ -208,6 +222,7 @@ class AgentRelay:
             self._flush_within(min(pending.batch_delay_s() for pending in self._unsent))
 
     async def _send_batch(self, batch: list[PendingHeartbeat]) -> None:
+        """Send heartbeats to the leader, and complete each with its response, or requeue it."""
         try:
             responses = await self._request_leader([pending.sync for pending in batch])
         except RaftosError:
@@ -219,14 +234,15 @@ class AgentRelay:
             if not pending.answered.done():
                 pending.answered.set_result(answer)
 
-    async def _request_leader(self, syncs: list[Heartbeat]) -> list[HeartbeatResponse]:
+    async def _request_leader(self, heartbeats: list[Heartbeat]) -> list[HeartbeatResponse]:
+        """Return the leader's responses to the heartbeats. Raises NoQuorum if the leader changes."""
         leader_id = self._consensus.status().leader_id
         if leader_id is None:
             raise NoQuorum("no leader is known")
         if leader_id == self._member_id:
-            return await self._handle_as_leader(syncs, self._member_id)
+            return await self._handle_as_leader(heartbeats, self._member_id)
         request = asyncio.create_task(
-            self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(syncs)), LEADER_TIMEOUT_S)
+            self._consensus.ask(leader_id, b"%b %b" % (ASK, _encode(heartbeats)), LEADER_TIMEOUT_S)
         )
         try:
             # Watch for a leader change: a hung leader keeps its connections open, so the request to it would
@@ -239,10 +255,10 @@ class AgentRelay:
             request.cancel()
         raise NoQuorum("the leader has changed")
 
-    async def _handle_as_leader(self, syncs: list[Heartbeat], via: str) -> list[HeartbeatResponse]:
-        if self._answer is None:
+    async def _handle_as_leader(self, heartbeats: list[Heartbeat], via: str) -> list[HeartbeatResponse]:
+        if self._handler is None:
             raise Unavailable("this member is not the leader yet")
-        return await self._answer(syncs, via)
+        return await self._handler(heartbeats, via)
 
     # Messages from other members
 
@@ -251,10 +267,10 @@ class AgentRelay:
         leader.
         """
         try:
-            syncs = _decode_syncs(body)
+            heartbeats = _decode_heartbeats(body)
         except UNDECODABLE as error:
             raise InvalidInput(f"this version cannot decode the agent heartbeats: {error}") from error
-        return _encode(await self._handle_as_leader(syncs, peer_id))
+        return _encode(await self._handle_as_leader(heartbeats, peer_id))
 
     async def receive_updates(self, _peer_id: str, body: bytes) -> bytes:
         """Deliver the leader's updates to the agents that are long-polling at this member."""
@@ -274,6 +290,7 @@ class AgentRelay:
             self._release(agent_id, response)
 
     def _enqueue(self, agent_id: str, call: AgentCall) -> None:
+        """Queue a call for the agent's next heartbeat response, and mark the agent as interactive."""
         loop = asyncio.get_running_loop()
         queue = self._queues.setdefault(agent_id, CallQueue())
         queue.put(call, loop.time())
@@ -288,7 +305,7 @@ class AgentRelay:
             task.cancel()
 
 
-def check_sync(sync: Heartbeat) -> None:
+def check_heartbeat(sync: Heartbeat) -> None:
     """Raise InvalidInput if a heartbeat is malformed or exceeds a limit."""
     check_name("agent", sync.agent, MAX_ID_BYTES)
     check_number("wait_ms", sync.wait_ms, 0, MAX_WAIT_MS)

@@ -141,6 +141,7 @@ class AccessService:
         return keys.mint(self._pin, keys.bound_prefix(self._member.credentials.secrets[0]))
 
     async def _is_password(self, user: str, password: str, address: str, deadline: float) -> bool:
+        """Return whether this is the user's password. A failure is throttled and audited."""
         loop = asyncio.get_running_loop()
         throttle = self._member.password_throttle
         throttle.admit(address, user)
@@ -152,11 +153,14 @@ class AccessService:
                 throttle.record_failure(address, user)
         # An unknown name may be a password that was typed into the wrong field.
         if not is_valid and self._member.read_now(lambda db: role_of(db, Origin(f"user:{user}"))):
-            self._member.writes.on_done(user, address, LOGIN.name, user, Unauthorized("wrong password"))
+            self._member.writes.audit(user, address, LOGIN.name, user, Unauthorized("wrong password"))
         return is_valid and password_hash == self._member.read_now(lambda db: password_of(db, user))
 
     async def change_password(self, request: ChangePassword, who: Identity, deadline: float) -> Revoked:
-        """Raises Denied, InvalidInput, NotEnabled, Unavailable."""
+        """Set the caller's password, after verifying the current one.
+
+        Raises Denied, InvalidInput, NotEnabled, Unavailable.
+        """
         user = user_of(who)
         if not passwords.is_within_max_cost(request.new_hash):
             raise InvalidInput(f"`new_hash` must be an Argon2id hash with at most {passwords.MAX_COST}")
@@ -170,6 +174,7 @@ class AccessService:
         return msgspec.msgpack.decode(outcome, type=dict[str, Revoked])["ok"]
 
     async def _login_response(self, token: keys.Credential, deadline: float) -> LoggedIn:
+        """Build the response to a login, once this member knows the new token."""
         identity = await self._member.identify(str(token), deadline)
         assert identity.role is not None
         return LoggedIn(str(token), identity.name, identity.role, self._expiry_of(identity))
@@ -262,14 +267,16 @@ class AccessService:
         return Myself(who.name, who.role, self._member.config.cluster, self._expiry_of(who))
 
     def _expiry_of(self, who: Identity) -> int | None:
+        """Return the wall-clock time in milliseconds at which the credential expires, or None."""
         return who.expires_ms and who.expires_ms + self._member.machine.ahead_ms
 
     async def draft_token(self, _: DraftToken, _who: Identity, _deadline: float) -> TokenDraft:
+        """Generate a token and its hash, without storing them."""
         token = keys.mint(self._pin)
         return TokenDraft(token.id, keys.hashed(token), str(token))
 
     async def hash_password(self, request: HashPassword, who: Identity, deadline: float) -> PasswordHash:
-        """Raises InvalidInput."""
+        """Hash a password on the password thread. Raises InvalidInput."""
         check_count("characters in the password", len(request.password), 1, MAX_PASSWORD_LENGTH)
         async with self._member.admission.logins.request(who.address, None, 1, deadline):
             loop = asyncio.get_running_loop()
@@ -277,7 +284,7 @@ class AccessService:
 
 
 def user_of(who: Identity) -> str:
-    """The name of the user whose own token the caller has. Raises Denied."""
+    """Return the name of the user whose own token the caller has. Raises Denied."""
     _require_login(who)
     kind, _, name = who.principal.partition(":")
     if kind != "user":

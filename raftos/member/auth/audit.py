@@ -42,7 +42,7 @@ class Audit:
         self._repeats = RepeatedFailures()
         self.has_entries = asyncio.Event()
         self._flushed = asyncio.Event()
-        member.writes.on_done = self.note
+        member.writes.on_audit(self.note)
 
     def note(self, who: str, address: str, action: str, subject: str, error: RaftosError | None) -> None:
         """Queue an audit entry for an action and its outcome, or count it if it repeats a failure."""
@@ -100,6 +100,7 @@ class Audit:
             _log.warning("audit entries were not committed before the stop", count=len(self._waiting))
 
     def _summarize(self, counts: list[tuple[Noted, int]]) -> None:
+        """Queue one audit entry for each repeated failure, with its count."""
         for failure, count in counts:
             self._queue(
                 msgspec.structs.replace(failure, subject=_sanitize(f"{count} times: {failure.subject}"))

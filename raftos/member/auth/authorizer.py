@@ -61,7 +61,10 @@ _GIVES_ACCESS = {
 
 
 class Authorizer:
-    """`read` reads a few rows of the state of this member, whose name is `node`."""
+    """Decides who a caller is, and what it may do.
+
+    `read` reads a few rows of the state of this member, whose name is `node`.
+    """
 
     def __init__(self, credentials: Credentials, consensus: Consensus, read: Read, node: str) -> None:
         self._node = node
@@ -252,6 +255,7 @@ class Authorizer:
 
 
 def _advice_for(invalid_token: str) -> str:
+    """Return the next step to suggest to a client whose token was rejected."""
     if not invalid_token:
         return "`Authorization: Bearer $(raftos token show)`"
     credential = keys.read(invalid_token)

@@ -81,6 +81,7 @@ class Credentials:
         self._listeners: list[Callable[[], object]] = []
 
     def _derive_from(self, secrets: Sequence[bytes]) -> None:
+        """Store the cluster secrets, and derive their ids and the administrator's tokens."""
         self.secrets = tuple(secrets)
         self.secret_ids = tuple(map(keys.secret_id, secrets))
         self.is_rotating = len(set(secrets)) > 1
@@ -119,6 +120,7 @@ class Credentials:
         return self._of_secret(who, is_old=is_old)
 
     def _of_secret(self, who: Identity, *, is_old: bool) -> Identity:
+        """Return the identity, marked with the old cluster secret if its credential is derived from that."""
         return msgspec.structs.replace(who, old_secret=self.secret_ids[-1]) if is_old else who
 
     @cached_property
@@ -128,7 +130,7 @@ class Credentials:
         return ClientAuthority(self.secrets[0]).name
 
     def sample_uses(self) -> None:
-        """Have the next use of each token verified, and thus recorded."""
+        """Clear the cached identities, so that the next use of each token is verified and recorded."""
         self._identities.clear()
 
     def on_change(self, listener: Callable[[], object]) -> None:
@@ -145,6 +147,7 @@ class Credentials:
             self._invalidate()
 
     def _invalidate(self) -> None:
+        """Clear all cached identities and grants, and notify the listeners."""
         self._identities.clear()
         self._by_id.clear()
         self._refreshed.clear()
@@ -180,6 +183,7 @@ class Credentials:
         return current
 
     def _read_again(self, who: Identity) -> Identity | None:
+        """Look up the caller's current role and grants in the state; None if its credential has ended."""
         if who.old_secret and who.old_secret not in self.secret_ids:
             return None
         if who.invitation and self.find(who.invitation) is not None:
@@ -234,6 +238,7 @@ class Credentials:
         return [keys.derive(secret, f"raftos transfer {folder}", 32) for secret in self.secrets]
 
     def _task_identity(self, task: int, *, launcher: bool) -> Identity | None:
+        """Return the identity of a task's running attempt or of its launcher, or None if it has none."""
         found = self.find_task(task, launcher)
         if found is None:
             return None
@@ -249,6 +254,7 @@ class Credentials:
         return _as_launcher(who, found.spec, task) if launcher else who
 
     def _verify_task_credential(self, credential: keys.Credential) -> Identity | None:
+        """Return the identity of a task's or launcher's credential, or None if it is invalid."""
         task = keys.task_in(credential)
         for launcher in (False, True):
             who = None if task is None else self._task_identity(task, launcher=launcher)
@@ -313,6 +319,7 @@ class Credentials:
         return next((each for each in found if each is not None), None)
 
     def _verify(self, token: str) -> Identity | None:
+        """Return the identity of a credential of any kind, bypassing the cache; None if it is invalid."""
         credential = keys.read(token)
         if credential is None:
             return self._verify_jwt(token) if "." in token else self._verify_legacy(token)
@@ -331,15 +338,18 @@ class Credentials:
         return self._identity(found, credential.id)
 
     def _identity(self, found: Credential, login: str) -> Identity:
+        """Build the identity of the stored token `login`, with its current grants."""
         who = Identity(found.name, found.role, login, found.expires_ms, principal=found.principal)
         return self.with_grants(
             msgspec.structs.replace(who, is_personal=found.is_personal, is_limited=found.is_limited)
         )
 
     def _verify_legacy(self, token: str) -> Identity | None:
+        """Accept a cluster secret in hex as the administrator's token, if that is enabled."""
         return self._verify_administrator(token, self._legacy_tokens) if token.isascii() else None
 
     def _verify_administrator(self, given: str, expected: Sequence[str]) -> Identity | None:
+        """Return the administrator's identity if `given` is one of `expected`, else None."""
         if not self._matches(given, expected, usage.ADMIN, keys.ADMINISTRATOR):
             return None
         return self._of_secret(HOLDER, is_old=not hmac.compare_digest(given, expected[0]))
@@ -366,6 +376,7 @@ class Credentials:
 
 
 def _subject(principal: str, *, launcher: bool) -> str:
+    """Return the subject from which a task's credential, or its launcher's, is derived."""
     return f"launcher:{principal}" if launcher else principal
 
 

@@ -23,7 +23,10 @@ from raftos.state.domains.agents.domain import is_registered, name_if_alive
 
 
 class EnrollmentService:
-    """`pin` is the fingerprint of the cluster's CA, which new credentials include."""
+    """Handles the enrollment and the heartbeats of agents.
+
+    `pin` is the fingerprint of the cluster's CA, which new credentials include.
+    """
 
     def __init__(self, member: Member, pin: str) -> None:
         self._member = member
@@ -37,10 +40,11 @@ class EnrollmentService:
         if sync.about and who.role == "agent":
             for token_id in self._later_claims(who):
                 await self._revoke(token_id, deadline)
-                member.writes.on_done(who.name, who.address, "access.revoke_token", token_id, None)
+                member.writes.audit(who.name, who.address, "access.revoke_token", token_id, None)
         return await member.agent_relay.sync(sync, who, deadline)
 
     def _later_claims(self, who: Identity) -> set[str]:
+        """Return the ids of the tokens that have claimed this agent's id since its own was issued."""
         with suppress(NotReady):  # A member relays heartbeats even while it cannot read its state.
             return self._member.read_now(
                 lambda db: creators.later_claims(db, rotation.token_of(db, who.token))
@@ -88,11 +92,12 @@ class EnrollmentService:
         return Enrolled(str(token), self._member.config.cluster)
 
     def _credential_shown(self, request: Enroll, who: Identity) -> Identity | None:
-        """The agent's own credential, if the request has it or was sent with it."""
+        """Return the agent's own credential, if the request has it or was sent with it."""
         candidates = filter(None, (self._member.credentials.identify(request.token), who))
         return next((each for each in candidates if (each.role, each.name) == ("agent", request.id)), None)
 
     def _reject_live_duplicate(self, request: Enroll) -> None:
+        """Raise Conflict if a live node has the id that the request enrolls."""
         if name := self._member.read_now(lambda db: name_if_alive(db, request.id)):
             raise Conflict(
                 f"the node {name} has this id and is alive; try again once `raftos node ls` shows it as "
@@ -101,7 +106,7 @@ class EnrollmentService:
 
 
 def _replaced_credentials(db: sqlite3.Connection, agent_id: str, shown: str) -> set[str]:
-    """The credentials that an enrollment ends. `shown` is the one that the caller has, if any.
+    """Return the credentials that an enrollment ends. `shown` is the one that the caller has, if any.
 
     That one stays: it renews the leases of running tasks, and the response may be lost. A registered agent
     also keeps earlier ones that the caller never had, so that a join token cannot revoke them.

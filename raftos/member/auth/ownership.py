@@ -41,7 +41,7 @@ Read = Callable[[Callable[[sqlite3.Connection], Refusals]], Refusals]
 
 
 def origin_of(who: Identity) -> Origin:
-    """The origin of work that this caller creates."""
+    """Return the origin of work that this caller creates."""
     limit = next((role for role in USER_ROLES if role == who.role), USER_ROLES[0])
     if not who.is_delegated:
         return Origin(who.principal, limit if who.is_limited else None)
@@ -49,7 +49,7 @@ def origin_of(who: Identity) -> Origin:
 
 
 def with_origin(command: Command, who: Identity, level: int) -> Command:
-    """The command with its caller in the field `origin`, if it has that field."""
+    """Return the command with its caller in the field `origin`, if it has that field."""
     if level < PRINCIPALS_SINCE or not hasattr(command, "origin"):
         return command
     return msgspec.structs.replace(command, origin=origin_of(who) if who.principal else msgspec.UNSET)
@@ -63,6 +63,7 @@ def sign_token(who: Identity, command: CreateToken, level: int) -> CreateToken:
 
 
 def _owns(db: sqlite3.Connection, who: Identity, submission: StoredSubmission) -> bool:
+    """Return whether the caller counts as the owner of a submission."""
     if submission.origin is None:
         if enabled_level(db) >= TOKEN_NAMES_SINCE and principals.is_namesake(db, who.principal, who.name):
             return False
@@ -74,7 +75,7 @@ def _owns(db: sqlite3.Connection, who: Identity, submission: StoredSubmission) -
 
 
 def check_id_range(command: Cancel | Retry) -> None:
-    """Raises NotFound for a well-formed id that SQLite cannot hold, which would be a fault in apply."""
+    """Raise NotFound for a well-formed id that SQLite cannot hold, which would be a fault in apply."""
     if task_of(command.id) > MAX_COLUMN:
         raise NotFound(f"there is no task {command.id}")
 
@@ -82,7 +83,7 @@ def check_id_range(command: Cancel | Retry) -> None:
 async def refusals(
     who: Identity, writes: Mapping[int, Write], consensus: Consensus, read: Read, deadline: float
 ) -> Refusals:
-    """The errors of the refused writes, by position. All checks share one read barrier."""
+    """Check task ownership, and return the errors by position. All checks share one read barrier."""
     if who.may_learn_secret:
         return {}
     commands = {
@@ -100,13 +101,14 @@ async def refusals(
 
 
 def _needs_check(who: Identity, command: TaskCommand) -> bool:
-    """Whether the caller's role alone does not permit the command."""
+    """Return whether the caller's role alone does not permit the command."""
     if isinstance(command, Submit):
         return command.key is not None and who.role != "admin"
     return not (isinstance(command, Cancel) and who.role in {"operator", "admin"})
 
 
 def _check_all(db: sqlite3.Connection, who: Identity, commands: Mapping[int, TaskCommand]) -> Refusals:
+    """Check the ownership of each command, and return the errors by position."""
     refused: Refusals = {}
     for position, command in commands.items():
         try:
@@ -117,6 +119,7 @@ def _check_all(db: sqlite3.Connection, who: Identity, commands: Mapping[int, Tas
 
 
 def _check(db: sqlite3.Connection, who: Identity, command: TaskCommand) -> None:
+    """Raise Denied unless the caller may send this task command, or NotFound for an unknown task."""
     if isinstance(command, Submit):
         assert command.key is not None
         if (holder := submission_of_key(db, command.key, origin_of(who))) is not None and not _owns(

@@ -26,6 +26,8 @@ class _Count(msgspec.Struct):
 
 
 class RepeatedFailures:
+    """Counts the repeats of each failure since its last audit entry."""
+
     def __init__(self) -> None:
         self._counts: dict[Noted, _Count] = {}
 
@@ -43,9 +45,11 @@ class RepeatedFailures:
         return False
 
     def _count_addresses(self, user: str) -> int:
+        """Count the addresses from which logins of this user have recently failed."""
         return sum(each.action == LOGIN.name and each.who == user for each in self._counts)
 
     def add(self, failure: Noted, times: int) -> None:
+        """Count `times` further repeats of a failure."""
         self._counts.setdefault(failure, _Count()).unreported += times
 
     def take_all(self) -> list[tuple[Noted, int]]:

@@ -10,7 +10,10 @@ from raftos.state.domains.ledger import Transfer
 
 
 async def check_signatures(transfers: Iterable[Transfer], timeout_ms: int = 0) -> None:
-    """Raises Denied. Yields after each signature, so that a large batch delays no heartbeat."""
+    """Verify the signature of each signed transfer. Raises Denied.
+
+    It yields to the event loop after each signature, so that a large batch delays no heartbeat.
+    """
     for transfer in transfers:
         if (signature := transfer.signature) is not None:
             from raftos.ledger.wallet import is_signed

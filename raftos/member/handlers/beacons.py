@@ -71,6 +71,7 @@ class Beacon(msgspec.Struct, frozen=True, kw_only=True):
         return max(0, int((now_s - self.announced_s) * 1000))
 
     def beats(self, other: Beacon) -> bool:
+        """Return whether this beacon supersedes `other`, which has the same name."""
         return (self.counter, self.origin) > (other.counter, other.origin)
 
 
@@ -165,7 +166,14 @@ class Beacons:
         check_name("topic", topic, MAX_TEXT_BYTES)
         now_s = self._now()
         found = [
-            Shown(topic, beacon.name, beacon.state, beacon.origin, age_ms, beacon.ttl_ms)
+            Shown(
+                topic=topic,
+                name=beacon.name,
+                state=beacon.state,
+                member=beacon.origin,
+                age_ms=age_ms,
+                ttl_ms=beacon.ttl_ms,
+            )
             for beacon in self._topics.get(topic, {}).values()
             if (age_ms := beacon.age_ms(now_s)) < beacon.ttl_ms
         ]
@@ -174,6 +182,7 @@ class Beacons:
     # Storing beacons (presence records) in memory.
 
     def _has_room(self, topic: str, name: str) -> bool:
+        """Return whether a beacon of this name can be stored without exceeding a limit."""
         names = self._topics.get(topic, {})
         return name in names or (self._count < MAX_BEACONS and len(names) < MAX_NAMES)
 
@@ -220,6 +229,7 @@ class Beacons:
         return _encode(_Ack(self._incarnation, self._counter))
 
     def _merge(self, beacon: Beacon) -> None:
+        """Store a peer's beacon, unless a later one has its name or a limit is reached."""
         known = self._topics.get(beacon.topic, {}).get(beacon.name)
         if self._has_room(beacon.topic, beacon.name) and (known is None or beacon.beats(known)):
             self._put(beacon)
@@ -258,6 +268,7 @@ class Beacons:
             task.add_done_callback(lambda _: self._in_flight.pop(peer_id))
 
     async def _send(self, peer_id: str) -> None:
+        """Send a peer the beacons that it has not acknowledged, and record its acknowledgement."""
         unacked = self._unacked(peer_id)
         now_s = self._now()
         body = _encode([_to_wire(beacon, now_s) for beacon in unacked])
@@ -291,7 +302,14 @@ class Beacons:
 
 def _to_wire(beacon: Beacon, now_s: float) -> _WireBeacon:
     age_ms = beacon.age_ms(now_s)
-    return _WireBeacon(beacon.topic, beacon.name, beacon.state, beacon.ttl_ms, age_ms, beacon.counter)
+    return _WireBeacon(
+        topic=beacon.topic,
+        name=beacon.name,
+        state=beacon.state,
+        ttl_ms=beacon.ttl_ms,
+        age_ms=age_ms,
+        counter=beacon.counter,
+    )
 
 
 def _from_wire(origin: str, received: _WireBeacon, now_s: float) -> Beacon:

@@ -44,9 +44,10 @@ class CompactionService:
         self._requested_s = 0.0
         self._timer = StallTimer()
         self.served = (COMPACT.by(self._forward),)
-        member.peer_handlers[REQUEST] = self._receive
+        member.add_peer_handler(REQUEST, self._receive)
 
     async def _forward(self, request: Compact, _who: Identity, _deadline: float) -> CompactedMember:
+        """Start or poll the compaction of the target member, locally or by RPC."""
         target_id = self._member.roster.id_of(request.target)
         if target_id == self._member.config.member_id:
             return await self._poll()
@@ -76,6 +77,7 @@ class CompactionService:
         return task.result()
 
     def _unfinished(self) -> RaftosError:
+        """Return the error for a compaction that is still running: NotReady if stalled, else Moving."""
         name = self._member.config.name
         work = self._member.machine.work
         if self._timer.has_expired(work.position):
@@ -94,6 +96,7 @@ class CompactionService:
             await asyncio.sleep(0.05)
 
     async def _compact(self) -> CompactedMember:
+        """Compact this member's state, after transferring leadership, and return its old and new size."""
         member = self._member
         machine = self._member.machine
         consensus = self._member.consensus
@@ -114,6 +117,7 @@ class CompactionService:
         return CompactedMember(member.config.name, before.live_bytes + before.unused_bytes, after.live_bytes)
 
     async def _replace_state(self) -> None:
+        """Pause applying entries, copy the state without its free pages, and switch to the copy."""
         machine = self._member.machine
         name = self._member.config.name
         deadline = time.monotonic() + WAIT_S

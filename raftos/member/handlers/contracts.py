@@ -37,7 +37,10 @@ def _json(value: object) -> str:
 
 
 class ContractService:
-    """A principal runs one script at a time, so that a slow contract delays only its caller."""
+    """Deploys and calls ledger contracts.
+
+    A principal runs one script at a time, so that a slow contract delays only its caller.
+    """
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -46,6 +49,7 @@ class ContractService:
         self.served = (rpc.DEPLOY.by(self.deploy), rpc.CALL.by(self.call))
 
     async def deploy(self, request: rpc.DeployContract, who: Identity, deadline: float) -> ledger.Account:
+        """Run a new contract's `init`, and store the contract with its account."""
         account = ledger.OpenAccount(request.name, request.unit, origin=origin_of(who))
         account.validate()
         check_text("script", request.source, rpc.MAX_SOURCE_BYTES, layout=True)
@@ -79,6 +83,10 @@ class ContractService:
             raise
 
     async def call(self, request: rpc.CallContract, who: Identity, deadline: float) -> ledger.Receipt:
+        """Run a contract's function, and commit its new state and payouts.
+
+        If another call has changed the contract meanwhile, the function runs again.
+        """
         name = request.name
         payment = request.payment
         if not _FUNCTION.fullmatch(request.function):
@@ -91,14 +99,29 @@ class ContractService:
             await check_signatures([payment])
         unit = (await self._member.query_one(MEMBER, ledger.GetAccount(name), deadline)).unit
         memo = f"{request.function} {sha256(_json([request.args, payment]).encode()).hexdigest()}"
-        entry = ledger.LedgerEntry("call", f"{self._caller(who)} {request.id}", name, name, 0, unit, memo)
+        entry = ledger.LedgerEntry(
+            kind="call",
+            id=f"{self._caller(who)} {request.id}",
+            debit=name,
+            credit=name,
+            amount=0,
+            unit=unit,
+            memo=memo,
+        )
         async with self._turn(who, deadline):
             contract = await self._member.query_one(MEMBER, ledger.GetContract(name), deadline)
             while (receipt := self._member.read_now(lambda db: records.repeated(db, entry))) is None:
                 outcome = await self._evaluate(contract, request.function, request.args, who, payment)
                 state = contract.state if outcome.state is None else _json(outcome.state)
                 payouts = tuple((account, amount) for account, amount in outcome.pay.items() if amount)
-                command = RecordCall(entry, contract.version, state, payment, payouts, origin_of(who))
+                command = RecordCall(
+                    call=entry,
+                    version=contract.version,
+                    state=state,
+                    payment=payment,
+                    payouts=payouts,
+                    caller=origin_of(who),
+                )
                 try:
                     return msgspec.convert(await self._commit(command, deadline), ledger.Receipt)
                 except Conflict:
@@ -108,10 +131,12 @@ class ContractService:
         return receipt
 
     def _caller(self, who: Identity) -> str:
+        """Return the name under which the ledger knows the caller."""
         return self._member.read_now(lambda db: holder_name(db, who.principal))
 
     @asynccontextmanager
     async def _turn(self, who: Identity, deadline: float) -> AsyncIterator[None]:
+        """Hold the caller's lock and one script process during the block. Raises Unavailable."""
         lock = self._callers.setdefault(who.principal, asyncio.Lock())
         try:
             async with asyncio.timeout(deadline - time.monotonic()) as waiting, lock, self._processes:
@@ -128,6 +153,7 @@ class ContractService:
         who: Identity,
         payment: ledger.Transfer | None = None,
     ) -> Outcome:
+        """Run one function of a contract's script, and return its outcome. Raises TooLarge."""
         if len(_json(args).encode()) > rpc.MAX_ARGUMENTS_BYTES:
             raise TooLarge(f"the arguments may have {rpc.MAX_ARGUMENTS_BYTES} bytes as JSON")
         paid = payment.amount if payment else 0

@@ -71,10 +71,11 @@ async def cancel_drain(member: Member, member_id: str, deadline: float) -> bool:
 
 
 async def _store_of(member: Member, member_id: str, deadline: float) -> tuple[files.Keeper | None, int]:
-    """A member's registered store, and the number of all stores."""
+    """Return a member's registered store, and the number of all stores."""
     stores: files.Keepers = await member.query_one(MEMBER, files.Stores(), deadline)
     return next((each for each in stores.items if each.member == member_id), None), len(stores.items)
 
 
 async def _enroll(member: Member, store: files.Keeper, deadline: float, *, leaving: bool) -> None:
+    """Mark a member's store as leaving or staying, by registering it again."""
     await member.submit_own(files.Enroll(store.member, store.zone, store.capacity_bytes, leaving), deadline)

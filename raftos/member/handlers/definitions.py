@@ -29,13 +29,14 @@ _BLANK = service_records.Template(Spec(()))
 
 
 class DefinitionService:
-    """Handlers raise the errors that their verbs list."""
+    """Compares definitions and lists their history. Handlers raise the errors that their RPCs list."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
         self.served = (rpc.COMPARE.by(self.compare), rpc.HISTORY.by(self.history))
 
     async def compare(self, request: rpc.CompareDefinition, who: Identity, deadline: float) -> rpc.Difference:
+        """Return what a service's or trigger's definition would change, without applying it."""
         member = self._member
         command = request.command
         await member.consensus.read_barrier(deadline)
@@ -45,11 +46,13 @@ class DefinitionService:
         return member.read_now(partial(_compare_trigger, command, who))
 
     async def history(self, request: rpc.GetHistory, who: Identity, deadline: float) -> rpc.ServiceHistory:
+        """Return the changes of each retained version of a service."""
         service = await self._member.query_one(who, ShowService(request.name), deadline)
         return self._member.read_now(partial(_history, service))
 
 
 def _history(service: ServiceDetail, db: sqlite3.Connection) -> rpc.ServiceHistory:
+    """List what each version of a service changed, newest first, and its current fields."""
     items = []
     previous = None
     old = _BLANK
@@ -66,6 +69,7 @@ def _history(service: ServiceDetail, db: sqlite3.Connection) -> rpc.ServiceHisto
 
 
 def _accepted(result: Value | Rejected) -> Value:
+    """Return a result of the state machine's rules, or raise it if it is a rejection."""
     if isinstance(result, Rejected):
         raise BY_CODE[result.code](result.message)
     return result
@@ -107,7 +111,7 @@ def _compare_trigger(command: PutTrigger, who: Identity, db: sqlite3.Connection)
 
 
 def _fields(value: Any, path: str = "") -> dict[str, Any]:
-    """The leaves of nested structs and mappings, by dotted name."""
+    """Return the leaves of nested structs and mappings, by dotted name."""
     if not isinstance(value, msgspec.Struct | dict):
         return {path: value}
     prefix = "" if path in {"", "spec", "source"} else f"{path}."

@@ -28,6 +28,7 @@ from raftos.state.domains.volumes.domain import list_volumes
 
 
 def dependents_of(request: GetDependents, who: Identity, db: sqlite3.Connection) -> Dependents:
+    """List the tasks, data and tokens that depend on a user or token."""
     principal, is_owner = _principal_of(db, request, who)
     if principal == CLUSTER_PRINCIPAL:
         return Dependents(principal, is_owner=False, is_caller=who.principal == principal)
@@ -66,7 +67,7 @@ def dependents_of(request: GetDependents, who: Identity, db: sqlite3.Connection)
 
 
 def _principal_of(db: sqlite3.Connection, request: GetDependents, who: Identity) -> tuple[str, bool]:
-    """The principal, and whether it ends with this user or token."""
+    """Return the principal, and whether it ends with this user or token."""
     if request.user:
         return f"user:{request.user}", True
     if not (row_id := request.token or rotation.row_of(db, who.token)):
@@ -78,6 +79,7 @@ def _principal_of(db: sqlite3.Connection, request: GetDependents, who: Identity)
 
 
 def _data_of(db: sqlite3.Connection, name: str, attached: list[str]) -> list[Belonging]:
+    """List the name prefixes that these policies give to `name`, and that hold data."""
     found = []
     for prefix in policies.name_prefixes(db, name, attached):
         if count := names.count_under(db, prefix, MAX_COUNTED):
@@ -87,7 +89,7 @@ def _data_of(db: sqlite3.Connection, name: str, attached: list[str]) -> list[Bel
 
 
 def _left_tasks(db: sqlite3.Connection, principal: str) -> list[str]:
-    """Without the instances of services that have a new owner."""
+    """List a removed principal's running tasks, except instances of services with a new owner."""
     adopted = {each.name for each in services.load_all(db) if principals.role_of(db, each.origin)}
     return [
         submission
@@ -99,7 +101,7 @@ def _left_tasks(db: sqlite3.Connection, principal: str) -> list[str]:
 
 
 def owned(db: sqlite3.Connection, principal: str) -> Iterator[tuple[str, str, Origin]]:
-    """The kind, name and owner of the things that the principal may own. The caller compares the owner."""
+    """Yield the kind, name and owner of what the principal may own. The caller compares the owner."""
     yield from (("trigger", each.name, each.origin) for each in triggers.load_all(db))
     yield from (("service", each.name, each.origin) for each in services.load_all(db))
     for volume in list_volumes(db, ListVolumes()).items:

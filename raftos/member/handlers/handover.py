@@ -86,6 +86,7 @@ def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connecti
 
 
 def _widened(grants: Grants, added: Sequence[str]) -> Grants:
+    """Return the grants with read and write access to `added`."""
     read = compile_grants([*map(as_grant, grants.read), *added], None)
     write = compile_grants([*map(as_grant, grants.write), *added], None)
     return replace(grants, read=read, write=write)
@@ -103,6 +104,7 @@ def _name_grants(db: sqlite3.Connection, owned: Sequence[Belonging], grants: Gra
 
 
 def _active_work(db: sqlite3.Connection, owned: Sequence[Belonging]) -> Iterator[_Work]:
+    """Yield the services and triggers among `owned` that are not stopped or paused."""
     for item in owned:
         service = services.load(db, item.name) if item.kind == "service" else None
         if service and not service.stopped and not service.removing:
@@ -120,22 +122,23 @@ def _active_work(db: sqlite3.Connection, owned: Sequence[Belonging]) -> Iterator
             )
 
 
-def _refusal(db: sqlite3.Connection, work: _Work, heir: Origin) -> str:
-    """Why an heir who is no admin could not run the work, whatever its grants; empty if it could."""
+def _refusal(db: sqlite3.Connection, work: _Work, heir: Origin) -> str | None:
+    """Return why an heir who is no admin could not run the work, whatever its grants; None if it could."""
     if reason := principals.image_refusal(db, heir, work.spec.image):
         return reason
     if rejected := Admission(db, heir, enabled_level(db)).check_work(work.spec, work.priority, work.replicas):
         return rejected.message
     if principals.role_of(db, work.origin) and principals.needs_isolation(db, work.origin):
-        return ""  # It keeps the nodes that it has now.
+        return None  # It keeps the nodes that it has now.
     nodes = list(with_labels(db, work.spec.where))
     for_admins = {each.name for each in nodes if each.labels.get(ISOLATED) != "yes"}
     if for_admins & work.volume_nodes or (nodes and len(for_admins) == len(nodes)):
         return "its nodes are not isolated, so they run only the tasks of admins"
-    return ""
+    return None
 
 
 def _missing_grants(work: _Work, heir_name: str, grants: Grants) -> list[tuple[Mode, str]]:
+    """List the grants that the heir would need, beyond `grants`, to run the work."""
     needed: list[tuple[Mode, str]] = [("write", "tasks"), ("write", f"{work.item.kind}:{work.item.name}")]
     needed += [("read", f"secret:{name}") for name in work.spec.secret_names]
     if work.spec.has_manifest:

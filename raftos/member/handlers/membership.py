@@ -166,6 +166,7 @@ class MembershipService:
             raise LimitReached(f"the cluster has {len(member_ids)} members already; remove one first")
 
     async def _announce(self, newcomer: Join, deadline: float) -> None:
+        """Record a joining member's name and addresses, releasing the name from a removed member."""
         announced = members.Announce(
             id=newcomer.id,
             name=newcomer.name,
@@ -199,6 +200,7 @@ class MembershipService:
                 return
 
     async def _transfer_leadership(self, found: Known, deadline: float) -> None:
+        """Move leadership away from a member before its removal. Raises Conflict if it is the last voter."""
         consensus = self._member.consensus
         if consensus.status().voters == (found.id,):
             raise Conflict(
@@ -225,8 +227,9 @@ class MembershipService:
             return
 
     async def _check_fault_tolerance(self, found: Known, deadline: float) -> None:
-        """Raise Conflict if removing a healthy voter, while others are down, would leave no fault
-        tolerance.
+        """Raise Conflict if a removal would lose the quorum, or leave no fault tolerance.
+
+        That can happen when a healthy voter is removed while others are down.
         """
         while self._is_quorum_at_stake(found.id) and deadline - time.monotonic() > RESPOND_S:  # noqa: ASYNC110
             await asyncio.sleep(RETRY_S)  # A member may only be restarting.
@@ -248,6 +251,7 @@ class MembershipService:
             )
 
     def _is_quorum_at_stake(self, member_id: str) -> bool:
+        """Return whether the connected voters would be no quorum without this one."""
         status = self._member.consensus.status()
         offline = set(status.voters) - {*status.connected, status.member_id, member_id}
         return member_id in status.voters and bool(offline) and 2 * len(offline) >= len(status.voters) - 1
@@ -271,6 +275,7 @@ class MembershipService:
         raise NotFound(f"no member is called {target!r}; `raftos node ls` lists them")
 
     def _view(self) -> Membership:
+        """List the members of the Raft configuration and of the local state, by name."""
         status = self._member.consensus.status()
         records = self._member.roster.all_records()
         listed = dict.fromkeys((*status.voters, *status.learners, *records))
@@ -279,6 +284,7 @@ class MembershipService:
         return Membership(config.cluster, config.cluster_id, sorted(items, key=lambda item: item.name))
 
     def _known(self, member_id: str, status: Status, records: Mapping[str, Any]) -> Known:
+        """Describe one member from its record, or else from the configuration file."""
         record = records.get(member_id)
         known = record or self._member.config.voter(member_id)
         return Known(
@@ -306,6 +312,7 @@ def _change_response(found: Known, role: Role, *, changed: bool) -> Changed:
 
 
 def _require_loopback(newcomer: Join) -> None:
+    """Raise InvalidInput unless the joining member's peer address is on loopback."""
     try:
         is_local = is_loopback(newcomer.peer_address)
     except StartupError as error:

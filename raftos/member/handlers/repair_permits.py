@@ -18,7 +18,7 @@ from raftos.common.progress import StallTimer
 from raftos.consensus.base import Role
 from raftos.errors import Busy, Conflict, NoQuorum, NotFound
 from raftos.member.health.monitor import PROOF_TIMEOUT_S
-from raftos.member.health.reports import Report, judge
+from raftos.member.health.reports import Report, compare_states
 from raftos.member.member import Member
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import APPLY_LAG_ENTRIES, LINK, REPAIR, REPLICAS, RepairPermit, RequestRepair
@@ -38,7 +38,10 @@ class _Permit(NamedTuple):
 
 
 async def request_permit(member: Member, request: RequestRepair) -> RepairPermit:
-    """Raises Busy, Conflict, NotFound, Unavailable, and InvalidInput if the leader runs an older version."""
+    """Request the leader's permit to repair a member.
+
+    Raises Busy, Conflict, NotFound, Unavailable, and InvalidInput if the leader runs an older version.
+    """
     leader_id = member.roster.leader().id
     body = msgspec.msgpack.encode(request)
     if leader_id == member.config.member_id:
@@ -49,16 +52,19 @@ async def request_permit(member: Member, request: RequestRepair) -> RepairPermit
 
 
 class RepairPermits:
+    """Grants permits on the leader, and forwards requests for them on other members."""
+
     def __init__(self, member: Member) -> None:
         self._member = member
         self._permit: _Permit | None = None
         self.served = (REPAIR.by(self._forward),)
-        member.peer_handlers[REQUEST] = self._grant
+        member.add_peer_handler(REQUEST, self._grant)
 
     async def _forward(self, request: RequestRepair, _who: Identity, _deadline: float) -> RepairPermit:
         return await request_permit(self._member, request)
 
     async def _grant(self, _peer_id: str, content: bytes) -> bytes:
+        """Grant a repair permit if the cluster can do without the member. Raises Busy, Conflict, NotFound."""
         member = self._member
         request = msgspec.msgpack.decode(content, type=RequestRepair)
         index = await member.consensus.read_barrier(time.monotonic() + REQUEST_TIMEOUT_S)
@@ -106,6 +112,7 @@ class RepairPermits:
         return msgspec.msgpack.encode(RepairPermit("voter" if votes else "learner"))
 
     def _in_repair(self, healthy: set[str], but: str, reports: Mapping[str, Report]) -> str | None:
+        """Return the name of the member, other than `but`, whose repair is in progress, or None."""
         permit = self._permit
         if permit is None or permit.name == but:
             return None
@@ -119,10 +126,13 @@ class RepairPermits:
 
 
 def _healthy(reports: Mapping[str, Report], voters: tuple[str, ...], index: int) -> set[str]:
-    judgement = judge(reports, voters)
+    """Return the ids of the members whose state is intact, undisputed, and close to `index`."""
+    comparison = compare_states(reports, voters)
     return {
         each
         for each, report in reports.items()
-        if not (report.lost or report.journal_damage or each in judgement.wrong or each in judgement.suspects)
+        if not (
+            report.lost or report.journal_damage or each in comparison.wrong or each in comparison.suspects
+        )
         and report.applied_index >= index - APPLY_LAG_ENTRIES
     }

@@ -35,7 +35,7 @@ class TaskSecrets(NamedTuple):
 
 
 class SecretCipher:
-    """Opens what is wrapped under one of `cluster_secrets`."""
+    """Wraps and unwraps store keys with the keys that are derived from `cluster_secrets`."""
 
     def __init__(self, cluster_secrets: Sequence[bytes]) -> None:
         self.replace_secrets(cluster_secrets)
@@ -47,14 +47,15 @@ class SecretCipher:
         }
 
     def wrap(self, key: bytes) -> dict[str, bytes]:
+        """Encrypt a key under each cluster secret, and return the results by the secret's fingerprint."""
         return {name: _encrypt(each, key, []) for name, each in self._wrapping_keys.items()}
 
     def keys(self, db: sqlite3.Connection) -> dict[str, bytes]:
-        """The store keys that can be unwrapped, by id."""
+        """Return the store keys that can be unwrapped, by id."""
         return self.unwrap(wrapped_keys(db))
 
     def unwrap(self, keys: Mapping[str, Mapping[str, bytes]]) -> dict[str, bytes]:
-        """Those of the keys, given by id and fingerprint, that can be unwrapped."""
+        """Decrypt those of the keys, given by id and fingerprint, that a cluster secret opens."""
         return {
             key_id: _decrypt(self._wrapping_keys[fingerprint], wrapped[fingerprint], [])
             for key_id, wrapped in keys.items()
@@ -62,13 +63,13 @@ class SecretCipher:
         }
 
     def locked(self, db: sqlite3.Connection) -> list[str]:
-        """The ids of the other store keys."""
+        """Return the ids of the store keys that no cluster secret of this member opens."""
         return [
             name for name, each in wrapped_keys(db).items() if each.keys().isdisjoint(self._wrapping_keys)
         ]
 
     def missing_wraps(self, db: sqlite3.Connection) -> list[WrapKey]:
-        """Commands for the store keys that only one of two cluster secrets opens."""
+        """Return commands that wrap the store keys which only one of two cluster secrets opens."""
         return [
             WrapKey(key_id, self.wrap(self.keys(db)[key_id]))
             for key_id, wrapped in wrapped_keys(db).items()
@@ -76,13 +77,16 @@ class SecretCipher:
         ]
 
     def problem(self, db: sqlite3.Connection) -> str | None:
-        """The text of the alarm, if there is a reason for it."""
+        """Return the text of the SECRET_KEY alarm, or None if every store key is fully wrapped."""
         if self.locked(db):
             return LOCKED
         return UNWRAPPED if self.missing_wraps(db) else None
 
     def for_task(self, db: sqlite3.Connection, spec: Spec, grants: Grants) -> TaskSecrets:
-        """A task's secrets. Raises Denied, NotFound, Conflict (locked) or InvalidInput, in that order."""
+        """Decrypt a task's secrets.
+
+        Raises Denied, NotFound, Conflict (locked) or InvalidInput, in that order.
+        """
         names = [*spec.secrets.values(), *spec.secret_files.values()]
         for name in names:
             grants.require("read", "secret", name)
@@ -98,21 +102,24 @@ class SecretCipher:
 
 
 def id_of(key: bytes) -> str:
+    """Derive the id under which a store key is stored."""
     return derive(key, "raftos store key id", 16).hex()
 
 
 def encrypt(name: str, value: bytes, nonce: bytes, key: bytes) -> Store:
+    """Encrypt a secret's value with a store key, and return the command that stores it."""
     return Store(name, id_of(key), nonce, _encrypt(key, value, [name.encode(), nonce]))
 
 
 def decrypt(secret: Store, keys: Mapping[str, bytes]) -> bytes:
-    """Raises Conflict without its store key."""
+    """Decrypt a stored secret. Raises Conflict if `keys` does not have its store key."""
     if secret.key_id not in keys:
         raise Conflict(LOCKED)
     return _decrypt(keys[secret.key_id], secret.ciphertext, [secret.name.encode(), secret.nonce])
 
 
 def _as_text(name: str, value: bytes) -> str:
+    """Decode a secret for an environment variable. Raises InvalidInput if it is not text."""
     if b"\0" not in value:
         with suppress(UnicodeDecodeError):
             return value.decode()

@@ -38,7 +38,7 @@ POLL_S = 0.1
 
 
 class SecretService:
-    """Handlers raise the errors that their verbs list."""
+    """Handles the RPCs for secrets. Handlers raise the errors that their RPCs list."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -52,6 +52,7 @@ class SecretService:
         )
 
     async def set(self, request: rpc.SetSecret, who: Identity, deadline: float) -> Secret:
+        """Encrypt and store a secret, creating the first store key if necessary."""
         check_secret(request.name, request.value)
         try:
             request_id = None if request.request_id is None else parse_request_id(request.request_id)
@@ -73,6 +74,7 @@ class SecretService:
         return rpc.SecretValue(request.name, value)
 
     async def rotate(self, request: rpc.RotateSecrets, _who: Identity, deadline: float) -> rpc.Rotation:
+        """Create a store key, unless the request resumes, and re-encrypt one batch of secrets with it."""
         if unfinished := await self._unfinished_members(deadline):
             raise Conflict(
                 "the old cluster secret would open the new store key; finish its rotation first, on "
@@ -87,7 +89,7 @@ class SecretService:
         return rpc.Rotation(self._member.machine.tallies[COUNT], done=not remaining)
 
     async def _unfinished_members(self, deadline: float) -> list[str]:
-        """The names of the members that are not known to have only the current cluster secret."""
+        """Return the names of the members that are not known to have only the current cluster secret."""
         member = self._member
         await self._catch_up(deadline)
         await RotationProgress(member).report_secrets(deadline)
@@ -107,6 +109,7 @@ class SecretService:
     async def unlock(
         self, request: rpc.UnlockSecrets, _who: Identity, deadline: float
     ) -> rpc.SecretsUnlocked:
+        """Wrap the locked store keys under the current cluster secret, given former secrets or the keys."""
         former = _from_hex("cluster secret", request.cluster_secrets, CLUSTER_SECRET_BYTES)
         keys = {id_of(key): key for key in _from_hex("store key", request.store_keys, KEY_BYTES)}
         output_keys = _from_hex("key of task output", request.output_keys or (), CLUSTER_SECRET_BYTES)
@@ -122,6 +125,7 @@ class SecretService:
         return rpc.SecretsUnlocked(changed=bool(locked))
 
     async def _link(self, former: Sequence[bytes], deadline: float) -> None:
+        """Commit links from the CAs of former cluster secrets to the current CA."""
         member = self._member
         if member.machine.level < AUTHORITY_LINKS_SINCE:
             raise not_enabled("a link", AUTHORITY_LINKS_SINCE, member.machine.level, member.roster)
@@ -139,6 +143,7 @@ class SecretService:
         await self._commit([AddLink(link_between(old, current)) for old in reversed(others)], deadline)
 
     async def export_keys(self, _request: rpc.ExportKeys, _who: Identity, deadline: float) -> rpc.StoreKeys:
+        """Return the store keys and the keys of task output, in hex."""
         await self._catch_up(deadline)
         keys = {key_id: key.hex() for key_id, key in self._member.read_now(self._cipher.keys).items()}
         output_keys = [output_key(secret).hex() for secret in self._member.credentials.secrets]
@@ -151,12 +156,14 @@ class SecretService:
         await self._wrap_output_keys(list(map(output_key, self._member.credentials.secrets[1:])), deadline)
 
     async def _wrap_output_keys(self, keys: Sequence[bytes], deadline: float) -> None:
+        """Store these keys of task output, wrapped under the current cluster secret."""
         if self._member.machine.level >= SECRET_ROTATION_SINCE:
             secret = self._member.credentials.secrets[0]
             commands = self._member.read_now(lambda db: missing_output_keys(db, secret, keys))
             await self._commit(commands, deadline)
 
     async def _catch_up(self, deadline: float) -> None:
+        """Pass a read barrier. Raises if the state is corrupt, or secrets are not enabled yet."""
         member = self._member
         if member.lost is not None:
             raise NotReady(member.lost)
@@ -165,6 +172,7 @@ class SecretService:
             raise not_enabled("secrets", SECRETS_SINCE, member.machine.level, member.roster)
 
     async def _add_key(self, deadline: float) -> None:
+        """Generate a store key, and commit it as the current one. Raises Conflict if secrets are locked."""
         member = self._member
         key = os.urandom(KEY_BYTES)
         if member.machine.tallies[COUNT] and member.read_now(self._cipher.locked):
@@ -180,6 +188,7 @@ class SecretService:
         return key
 
     def _reencrypted(self, db: sqlite3.Connection) -> list[Reencrypt]:
+        """Return commands that re-encrypt the next batch of secrets with the current store key."""
         keys = self._cipher.keys(db)
         commands = []
         for old in outdated(db, ROTATION_BATCH):
@@ -188,7 +197,7 @@ class SecretService:
         return commands
 
     async def _commit(self, commands: Sequence[Command], deadline: float) -> None:
-        """Return once this member has applied the commands."""
+        """Commit the commands, and wait until this member has applied them."""
         if not commands:
             return
         for outcome in await self._member.submit(MEMBER, [(None, each) for each in commands], deadline):
@@ -198,6 +207,7 @@ class SecretService:
 
 
 def _from_hex(what: str, texts: Sequence[str], size_bytes: int) -> list[bytes]:
+    """Decode keys of `size_bytes` each from hex. Raises InvalidInput."""
     check_count(f"{what}s", len(texts), 0, rpc.MAX_KEYS)
     if not all(len(text) == 2 * size_bytes and re.fullmatch("[0-9a-fA-F]+", text) for text in texts):
         raise InvalidInput(f"a {what} has to be {size_bytes} bytes as hex")

@@ -18,12 +18,12 @@ _TYPES = [tag for tag in EVENTS if not tag.startswith(_SELF_FIRING) and EVENT_RU
 
 @lru_cache(maxsize=256)
 def event_types(topics: str) -> frozenset[str]:
-    """The types that `kv,chat.posted` stands for."""
+    """Return the event types that a list of topics, such as `kv,chat.posted`, stands for."""
     return frozenset(tag for tag in _TYPES if {tag, tag.partition(".")[0]} & set(topics.split(",")))
 
 
 def check_source(source: TriggerSource) -> None:
-    """Raises InvalidInput."""
+    """Raise InvalidInput unless a trigger's schedule, event topics or alarm can fire it."""
     if source.cron:
         Schedule(source.cron, source.zone)
     elif source.event:

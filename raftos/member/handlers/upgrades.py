@@ -59,17 +59,19 @@ class Upgrades:
         self.served = (SHOW_LEVEL.by(self._show), ENABLE_LEVEL.by(self._enable))
 
     def note_client(self, client: OlderClient) -> None:
+        """Record that a client of an older version was served, for the status of the upgrade."""
         if self._seen_s.pop(client, None) is None and len(self._seen_s) >= MAX_CLIENTS:
             del self._seen_s[next(iter(self._seen_s))]
         self._seen_s[client] = time.monotonic()
 
     async def is_held(self) -> bool:
-        """Whether a member holds the level back, or does not respond and so might."""
+        """Return whether a member holds the level back, or does not respond and so might."""
         if self._config.hold_level:
             return True
         return any(each is None or each.holds_level for each in (await self._reports()).values())
 
     async def receive(self, _peer_id: str, _content: bytes) -> bytes:
+        """Respond to a peer with this member's hold, migration progress and older clients."""
         return msgspec.msgpack.encode(self._own_report())
 
     def _own_report(self) -> _Report:
@@ -79,7 +81,7 @@ class Upgrades:
         return _Report(self._config.hold_level, bool(background and background.level), recent, position)
 
     def _levels(self) -> dict[str, int]:
-        """The registered level of each voter and learner, by id; 0 if it has not registered."""
+        """Return the registered level of each voter and learner, by id; 0 if it has not registered."""
         status = self._consensus.status()
         records = self._roster.all_records()
         return {
@@ -87,7 +89,10 @@ class Upgrades:
         }
 
     async def _reports(self) -> dict[str, _Report | None]:
-        """By name, from the members whose version has this RPC. None if one did not respond."""
+        """Poll the members whose version has this RPC, and return their reports by name.
+
+        The report is None for a member that did not respond.
+        """
         own = self._config.member_id
         peers = [each for each, level in self._levels().items() if level >= HOLDS_SINCE and each != own]
         reports = await asyncio.gather(*map(self._request, peers))
@@ -102,6 +107,7 @@ class Upgrades:
         return msgspec.msgpack.decode(response, type=_Report)
 
     async def _show(self, _: ShowLevel, _who: Identity, _deadline: float) -> LevelStatus:
+        """Poll the members, and return the enabled feature level and what delays the next one."""
         polled = await self._reports()
         levels = self._levels()
         reports = {name: each for name, each in polled.items() if each is not None}
@@ -122,6 +128,7 @@ class Upgrades:
         )
 
     async def _enable(self, _: EnableLevel, who: Identity, deadline: float) -> LevelStatus:
+        """Enable the newest feature level. Raises NotEnabled if a member is older or unreachable."""
         await self._consensus.read_barrier(deadline)
         status = await self._show(ShowLevel(), who, deadline)
         if status.enabled == status.newest:
@@ -139,6 +146,7 @@ class Upgrades:
 
 
 def _rows_to_migrate(db: sqlite3.Connection) -> list[int]:
+    """Count the etcd values, file versions and chat messages that an upgrade will migrate."""
     tables = {"etcd_rows": ETCD_VALUES_SINCE, "file_versions": INODES_SINCE, "chat_messages": SPELLINGS_SINCE}
     return [
         db.execute(f"SELECT count(*) FROM {table}").fetchone()[0] if enabled_level(db) < level else 0  # noqa: S608

@@ -62,6 +62,7 @@ class UserService:
     async def plan_handover(
         self, request: rpc.PlanHandover, who: Identity, deadline: float
     ) -> rpc.HandoverPlan:
+        """Return the grants and obstacles of a transfer of a user's belongings to another user."""
         found = await self.belongings(rpc.GetBelongings(request.name), who, deadline)
         items = [each for each in found.items if each.is_left or request.with_current]
         _, plan = await self._member.reads.read_at_once(partial(handover.plan, request, items))
@@ -69,6 +70,7 @@ class UserService:
 
 
 def _own_grants(who: Identity, db: sqlite3.Connection) -> rpc.OwnGrants:
+    """Describe the caller's policies and grants, and the prefixes withheld from it."""
     grants = who.grants
     has_policies = who.role in POLICY_ROLES and enabled_level(db) >= POLICIES_SINCE
     attached = policies.effective(db, who.principal) if has_policies else []
@@ -81,10 +83,18 @@ def _own_grants(who: Identity, db: sqlite3.Connection) -> rpc.OwnGrants:
         read, write = ([each for each in old if not each.startswith("secret:")] for old in (read, write))
         read += [f"secret:{name}" for name in grants.prefixes("read", "secret")]
     read, write, withheld = (list(map(as_grant, each)) for each in (read, write, withheld))
-    return rpc.OwnGrants(grants.restricted, attached, read, write, withheld, grants.rate)
+    return rpc.OwnGrants(
+        restricted=grants.restricted,
+        policies=attached,
+        read=read,
+        write=write,
+        withheld=withheld,
+        rate=grants.rate,
+    )
 
 
 def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
+    """List what a current or removed user owns. Raises NotFound."""
     principal = f"user:{name}"
     earlier = names.removed(db, name)
     users = {each.name for each in list_users(db, ListUsers()).items}
@@ -107,5 +117,8 @@ def _belongings(name: str, db: sqlite3.Connection) -> rpc.Belongings:
         if (count := names.count_under(db, prefix, rpc.MAX_COUNTED)) or is_withheld:
             kind, _, pattern = as_grant(prefix).partition(":")
             is_left = name not in users or is_withheld
-            items.append(rpc.Belonging(kind, pattern, count, True, is_left, names.overlaps(prefix, others)))
+            is_shared = names.overlaps(prefix, others)
+            items.append(
+                rpc.Belonging(kind, pattern, count, is_prefix=True, is_left=is_left, is_shared=is_shared)
+            )
     return rpc.Belongings(items, len(tokens_of(db, name)), name not in users)

@@ -37,12 +37,14 @@ class WorkloadSigner:
     async def sign_instance(
         self, request: rpc.SignInstance, who: Identity, _deadline: float
     ) -> rpc.WorkloadCertificate:
+        """Issue the certificate of a service instance, to the node that runs it."""
         name = self._member.read_now(lambda db: self._service_of(db, request.instance, who))
         return self._sign(request.public_key, f"service/{name}", dns_name(name))
 
     async def sign_client(
         self, request: rpc.SignClient, who: Identity, _deadline: float
     ) -> rpc.WorkloadCertificate:
+        """Issue a certificate that names the caller's principal, for calls to services."""
         path = "/".join(quote(part, safe="") for part in who.principal.split(":", 1))
         return self._sign(request.public_key, path, None)
 
@@ -63,6 +65,7 @@ class WorkloadSigner:
             raise InvalidInput("public_key must be a P-256 public key in PEM") from None
 
     def _service_of(self, db: sqlite3.Connection, instance: int, who: Identity) -> str:
+        """Return the service of an instance whose certificate the caller may get. Raises Denied, NotFound."""
         row = self._member.machine.level >= SERVICES_SINCE and queries.tls_instance(db, instance)
         service, node_name = row or ("", "")
         if not row or (record := records.load(db, service)) is None:
@@ -84,6 +87,7 @@ class WorkloadSigner:
         return list(self._by_secret.values())
 
     def _sign(self, public_key: str, path: str, host: str | None) -> rpc.WorkloadCertificate:
+        """Issue a certificate for the SPIFFE id with this path, and return it with the CAs."""
         if self._member.lost is not None:
             raise NotReady(self._member.lost)
         uri = f"spiffe://{quote(self._member.config.cluster.lower(), safe='')}/{path}"

@@ -29,7 +29,7 @@ Its trigger controller raises `TRIGGER_FAILED` while a trigger has failed, is st
 `BACKUP_OVERDUE` is raised while no backup has completed within the maximum age, if one is set.
 
 Any alarm fails `status --check`, so a new condition in which a cluster can still work is a **warning**
-instead: see `Member.warning_sources`, `Machines.warnings` and `notices.py`.
+instead: see `Member.add_warning_source`, `Machines.warnings` and `notices.py`.
 
 Alarms are not stored in the log: each is active exactly while its cause holds. The member that serves a
 status request collects reports and computes the alarms with a pure function. Only LAGGING needs history,
@@ -44,7 +44,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 import msgspec
 
 from raftos.config import Config
-from raftos.member.health.reports import Judgement, Reading, Report
+from raftos.member.health.reports import Reading, Report, StateComparison
 from raftos.rpc.cluster import Alarm
 from raftos.state.domains.cluster.backups import backup_status
 from raftos.state.domains.files import OLD_BYTES
@@ -128,7 +128,7 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
     lagging: Mapping[str, int] = {}
     failing: Mapping[str, str] = {}
     """Nodes on which tasks fail to start: name -> reason."""
-    judgement: Judgement = Judgement({}, {})
+    comparison: StateComparison = StateComparison({}, {})
     wall_ms: int = 0
     backup_ms: int = 0
     """When the newest backup completed."""
@@ -141,7 +141,7 @@ class AlarmInputs(msgspec.Struct, frozen=True, kw_only=True):
         return set(self.readings).union(*(report.linked for _, report in self.reports()))
 
     def may_be_gone(self, member_id: str) -> bool:
-        """Whether a leader and a majority respond, and none of them has a link to the member."""
+        """Return whether a leader and a majority respond, and none of them has a link to the member."""
         has_leader = any(report.leader_id in self.readings for _, report in self.reports())
         has_majority = 2 * len(self.readings.keys() & set(self.voters)) > len(self.voters)
         return has_leader and has_majority and member_id not in self.running()
@@ -158,6 +158,7 @@ def raised(inputs: AlarmInputs) -> list[Alarm]:
 
 
 def job_warnings(node: str, jobs: tuple[str, ...]) -> list[Alarm]:
+    """Return a warning for each of a node's failing background jobs."""
     text = "the background job {!r} keeps failing; the node's log has the error"
     return [Alarm("JOB_FAILING", text.format(name), node) for name in jobs]
 
@@ -169,7 +170,7 @@ def warnings(inputs: AlarmInputs) -> list[Alarm]:
 
 
 def _cut_links(inputs: AlarmInputs) -> Iterable[Alarm]:
-    """Name the running members that have no link."""
+    """Yield a warning for each pair of running members that have no link."""
     running = inputs.running()
     for name, report in inputs.reports():
         for peer in sorted(running.intersection(report.unlinked)):
@@ -178,17 +179,18 @@ def _cut_links(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield CORRUPT for damaged members, and for states that differ."""
     for name, report in inputs.reports():
         if report.lost is not None:
             yield Alarm(CORRUPT, report.lost, name)
         elif report.journal_damage:
             yield Alarm(CORRUPT, report.journal_damage, name)
-    for member_id, verdict in inputs.judgement.wrong.items():
+    for member_id, verdict in inputs.comparison.wrong.items():
         name = inputs.name(member_id)
         yield Alarm(
             CORRUPT, f"the state of {name} differs from the majority's at entry {verdict.index}", name
         )
-    suspects = inputs.judgement.suspects
+    suspects = inputs.comparison.suspects
     if suspects:
         names = " and ".join(sorted(map(inputs.name, suspects)))
         yield Alarm(
@@ -200,6 +202,7 @@ def _corrupt(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _own_trouble(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield TROUBLE or DISK_FULL for each problem that a member reports itself."""
     for name, report in inputs.reports():
         if report.trouble and report.lost is None:
             full = any(words in report.trouble for words in FULL_DISK)
@@ -215,6 +218,7 @@ def _own_trouble(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _disks(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield DISK_FULL or DISK_LOW for each member that is short of disk space."""
     for name, report in inputs.reports():
         disk = report.disk
         store = report.store
@@ -241,6 +245,7 @@ def _slow_disks(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _space(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield NOSPACE or SPACE_LOW if the state has reached or nears its size quota."""
     used_bytes = inputs.tallies[STATE_BYTES]
     limit = inputs.limits[STATE_BYTES]
     holds = f"the state holds {used_bytes} bytes of the {limit} that the quota `{STATE_BYTES}` allows"
@@ -252,6 +257,7 @@ def _space(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _quorum(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield NO_QUORUM or NO_SPARE if too few voters respond."""
     voters = len(inputs.voters)
     reached = sum(voter in inputs.readings for voter in inputs.voters)
     majority = voters // 2 + 1
@@ -271,12 +277,14 @@ def _quorum(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _down(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield DOWN for each member that is recorded as down and does not respond."""
     for member_id in sorted(set(inputs.down) - inputs.readings.keys(), key=inputs.name):
         remedy = "remove it from the cluster" if inputs.may_be_gone(member_id) else "check the network"
         yield Alarm(DOWN, f"the member is not responding; start it, or {remedy}", inputs.name(member_id))
 
 
 def _starts(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield the alarms about tasks that cannot start: NO_STARTS, SUSPENDED and the scheduler's."""
     for name, reason in sorted(inputs.failing.items()):
         message = "tasks fail to start on this node, so it is assigned none for a minute"
         yield Alarm(NO_STARTS, f"{message}: {reason}" if reason else message, name)
@@ -307,6 +315,7 @@ def _overload(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _clocks(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield CLOCK_SKEW for each member whose wall clock is far from the reference clock."""
     readings = inputs.readings
     if inputs.clock not in readings:
         return
@@ -331,6 +340,7 @@ def _clocks(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _files(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield DAMAGED, FEW_COPIES and STORE_FULL from the members' chunk store reports."""
     stores = [(name, report.store) for name, report in inputs.reports() if report.store]
     for name, store in stores:
         if store.damaged:
@@ -374,6 +384,7 @@ def _secret_key(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _backups(inputs: AlarmInputs) -> Iterable[Alarm]:
+    """Yield BACKUP_OVERDUE if the newest backup exceeds the maximum age."""
     backup = backup_status(inputs.tallies)
     if backup.max_age_ms and inputs.wall_ms - inputs.backup_ms > backup.max_age_ms:
         remedy = "see `raftos backup status`, and check the job that runs `raftos backup create`"
@@ -381,6 +392,7 @@ def _backups(inputs: AlarmInputs) -> Iterable[Alarm]:
 
 
 def _old_bytes(inputs: AlarmInputs) -> int:
+    """Return the bytes that deleted files and old versions use."""
     return inputs.tallies.get(OLD_BYTES, 0)
 
 
@@ -437,6 +449,7 @@ class LagTracker:
         self.behind = {each: max(0, commit - index) for each, index in self._applied.items()}
 
     def _note_one(self, member_id: str, behind: int, now_s: float) -> None:
+        """Start or reset one member's lag timer, and mark it as lagging once that has run out."""
         if behind <= self._config.lagging_entries:
             self._behind_since_s.pop(member_id, None)
             self.lagging.pop(member_id, None)

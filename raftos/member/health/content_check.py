@@ -66,6 +66,7 @@ class ContentCheck:
             await asyncio.wait([self._hashing])
 
     async def _request(self, peer: str, index: int) -> bool:
+        """Request a peer's check at `index`. Returns False only if the peer has passed that index."""
         try:
             return (
                 await self._consensus.ask(peer, b"%s %d" % (REQUEST, index), REQUEST_TIMEOUT_S) != _TOO_LATE
@@ -74,14 +75,17 @@ class ContentCheck:
             return True
 
     async def receive(self, _peer_id: str, content: bytes) -> bytes:
+        """Schedule the check that a peer requests, or respond that its index has passed."""
         if not content.isdigit():
             raise InvalidInput("a content check needs a log index")
         return b"" if self._schedule(int(content)) else _TOO_LATE
 
     def _schedule(self, index: int) -> bool:
+        """Schedule hashing the state at `index`. Returns False if this member has passed it."""
         return self._machine.request_view(index, lambda view: self._start(index, view))
 
     def _start(self, index: int, view: Viewed) -> None:
+        """Start hashing a view of the state in the background, and cancel the previous check."""
         if not isinstance(view, StateView):  # A state that cannot be saved or read has its own alarm.
             _log.warning("skipping a content check", reason=str(view))
             return
@@ -96,6 +100,7 @@ class ContentCheck:
         self._hashing.add_done_callback(lambda done: self._finish(index, done))
 
     def _finish(self, index: int, done: asyncio.Future[bytes]) -> None:
+        """Record the digest of a finished check, or why it failed."""
         try:
             digest = done.result()
         except (InterruptedError, asyncio.CancelledError):
@@ -108,6 +113,7 @@ class ContentCheck:
         self.record(index, digest)
 
     def record(self, index: int, digest: bytes) -> None:
+        """Add the digest at `index` to those that this member reports."""
         if self.digests and self.digests[-1][0] == index:
             self.digests.pop()
         self.digests.append((index, digest))

@@ -32,7 +32,7 @@ class CutOffTimer:
             self._since_s = time.monotonic()
 
     def has_lasted(self) -> bool:
-        """Whether the member has been cut off, or unable to apply, for `LASTING_S`."""
+        """Return whether the member has been cut off, or unable to apply, for `LASTING_S`."""
         self.observe()
         cut_off_s = 0.0 if self._since_s is None else time.monotonic() - self._since_s
         is_leader = self._consensus.status().role == Role.LEADER

@@ -38,6 +38,7 @@ class DiskGuard:
 
     @property
     def is_rejecting(self) -> bool:
+        """Whether a majority of the voters is reachable, but too few of them have disk space."""
         if not self._full_until_s:
             return False
         status = self._consensus.status()
@@ -49,7 +50,7 @@ class DiskGuard:
         return 2 * len(reachable - self._full_until_s.keys()) <= len(status.voters) < 2 * len(reachable)
 
     async def rejections(self, writes: Mapping[int, Write], deadline: float) -> dict[int, RaftosError]:
-        """The errors of growing writes, by position. A retry of an applied write still gets its result."""
+        """Return the errors of growing writes, by position. A retry of an applied write gets its result."""
         growing = {
             place: request_id
             for place, (request_id, command) in writes.items()
@@ -84,7 +85,8 @@ class DiskGuard:
                 if is_full != was_full or (is_full and time.monotonic() >= repeat_at_s):
                     was_full = is_full
                     repeat_at_s = time.monotonic() + REPEAT_S
-                    await self.receive(own_id, content := _FULL if is_full else b"")
+                    content = _FULL if is_full else b""
+                    await self.receive(own_id, content)
                     for peer in self._consensus.status().connected:
                         notices.create_task(self._notify(peer, content))
                 is_ample = space and space.free_bytes - space.reserve_bytes > AMPLE_BYTES
@@ -96,6 +98,7 @@ class DiskGuard:
             await self._consensus.ask(peer, b"%s %s" % (NOTICE, content), REPEAT_S)
 
     async def receive(self, member_id: str, content: bytes) -> bytes:
+        """Record a member's notice that its disk is full, or has space again."""
         if content == _FULL:
             self._full_until_s[member_id] = time.monotonic() + NOTICE_VALID_S
         else:

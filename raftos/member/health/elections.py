@@ -28,6 +28,7 @@ class ElectionCounter:
         self._threshold = MIN_ELECTIONS
 
     def observe(self, status: Status) -> None:
+        """Count an election if the status shows a leader in a new term."""
         now_s = time.monotonic()
         self._threshold = max(MIN_ELECTIONS, ELECTIONS_PER_VOTER * len(status.voters))
         if status.leader_id is not None and status.term != self._term:

@@ -108,12 +108,14 @@ class LoadHistory:
             self._last_added_s = time.monotonic()
 
     def _now_ms(self) -> int:
+        """Return the time for a new row, which advances even while cluster time stands still."""
         if not self._rows:
             return self._consensus.cluster_time_ms()
         elapsed_ms = int((time.monotonic() - self._last_added_s) * 1000)
         return max(self._consensus.cluster_time_ms(), self._rows[-1].at_ms + max(1, elapsed_ms))
 
     def _since(self, at_ms: int) -> list[Row]:
+        """Return the rows that are newer than `at_ms`."""
         rows = list(self._rows)
         return rows[bisect_right(rows, at_ms, key=lambda row: row.at_ms) :]
 
@@ -136,5 +138,6 @@ def _round_two_digits(value: float) -> int:
 
 
 def _lane(samples: list[Sample]) -> Lane:
+    """Transpose one node's samples into a series for each measure."""
     role, *loads = map(list, zip(*samples, strict=True))
     return Lane(role=role, **dict(zip(_LOADS, loads, strict=True)))

@@ -25,7 +25,10 @@ Result = TypeVar("Result")
 def run_in_background(
     function: Callable[[*Arguments], Result], *arguments: *Arguments
 ) -> asyncio.Future[Result]:
-    """A large table takes minutes, and Python would wait for an executor's threads when it exits."""
+    """Run a function on a new daemon thread of low priority, and return its future.
+
+    A large table takes minutes, and Python would wait for an executor's threads when it exits.
+    """
     future: Future[Result] = Future()
 
     def run() -> None:
@@ -42,7 +45,10 @@ def run_in_background(
 
 
 class Pacer:
-    """Called between the steps of a long read, on its thread. `position` changes while the member is busy."""
+    """Slows a long read down while the member is busy.
+
+    Called between the steps of a long read, on its thread. `position` changes while the member is busy.
+    """
 
     def __init__(self, position: Callable[[], int]) -> None:
         self.cancelled = threading.Event()
@@ -52,7 +58,7 @@ class Pacer:
         self._paced_until_s = time.monotonic() + PACED_S
 
     def __call__(self) -> None:
-        """Raises InterruptedError once cancelled."""
+        """Rest in proportion to the work since the last call. Raises InterruptedError once cancelled."""
         position, self._seen = self._seen, self._position()
         should_rest = position != self._seen and time.monotonic() < self._paced_until_s
         rest_s = REST_SHARE * (time.thread_time() - self._worked_s) if should_rest else 0.0

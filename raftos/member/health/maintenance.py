@@ -94,6 +94,7 @@ class Poll(NamedTuple):
 
 
 def read_placement(db: sqlite3.Connection) -> Placement:
+    """Read the placement groups that have chunks, and the registered stores."""
     used = queries.groups_in_use(db)
     groups = queries.groups(db, files.Groups()).items if used else ()
     return Placement(
@@ -128,6 +129,7 @@ def blockers(
 def _members(
     inputs: AlarmInputs, member_ids: Collection[str], reports: Mapping[str, Report]
 ) -> Iterator[Blocker]:
+    """Yield a blocker for each member that is unresponsive, not ready, behind, or not yet replaced."""
     commit_index = max((report.commit_index for report in reports.values()), default=0)
     for each in sorted(member_ids, key=inputs.name):
         if (report := reports.get(each)) is None:
@@ -142,6 +144,7 @@ def _members(
 
 
 def _links(inputs: AlarmInputs, reports: Mapping[str, Report]) -> Iterator[Blocker]:
+    """Yield a blocker for each running voter that has no link to another running voter."""
     running = set(reports).union(*(report.linked for report in reports.values())).intersection(inputs.voters)
     for each in sorted(running.intersection(reports), key=inputs.name):
         if peers := sorted(map(inputs.name, running.intersection(reports[each].unlinked))):
@@ -156,6 +159,7 @@ def _replicas(
     *,
     with_failed: bool,
 ) -> Iterator[Blocker]:
+    """Yield blockers for the placement groups that have too few complete replicas."""
     if placement is None:
         yield Blocker(REPLICAS, UNREADABLE)
         return
@@ -208,8 +212,8 @@ def removal_blocker(
     stores: Mapping[str, StoreReport],
     names: Mapping[str, str],
     down: Collection[str] = (),
-) -> str:
-    """Return why a leaving member cannot be removed yet; empty if it can.
+) -> str | None:
+    """Return why a leaving member cannot be removed yet; None if it can.
 
     Every replica node must report, except a minority that the replicated state marks as `down`.
     """
@@ -222,8 +226,8 @@ def removal_blocker(
     if unsure:
         return f"too few replicas of {unsure} placement groups have reported their missing chunks"
     if reported != expected:
-        silent = sorted(names.get(each, each) for each in expected - reported)
-        return f"no report on missing chunks has arrived from {' and '.join(silent)}"
+        unresponsive = sorted(names.get(each, each) for each in expected - reported)
+        return f"no report on missing chunks has arrived from {' and '.join(unresponsive)}"
     newest = max((group.revision for group in groups), default=0)
     others = {names.get(each, each): stores[each] for each in reported}
     if any(store.revision < newest for store in others.values()):
@@ -242,4 +246,4 @@ def removal_blocker(
         reasons.append(
             f"if only {name} has them, start it, or abandon them with `raftos node remove {name} --force`"
         )
-    return "; ".join(reasons)
+    return "; ".join(reasons) or None

@@ -4,9 +4,9 @@ Any member can serve the status. It polls all members concurrently, and lists on
 time as `unreachable`, or as `down` once the replicated state says so. Conditions that develop over time are
 tracked only by the leader, which polls continuously (`receive`) and shares them in its report.
 
-The leader also compares state hashes (`reports.judge`), and sends a verdict to a member whose state has
-diverged. The verdict names an index and the majority's hash there, so the member can verify it. Without
-a majority it notifies the suspects, which check themselves.
+The leader also compares state hashes (`reports.compare_states`), and sends a verdict to a member whose state
+has diverged. The verdict names an index and the majority's hash there, so the member can verify it. Without a
+majority it notifies the suspects, which check themselves.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from raftos.errors import UNDECODABLE, RaftosError, Unavailable
 from raftos.member.health.alarms import LEADERLESS, AlarmInputs, LagTracker, raised, warnings
 from raftos.member.health.maintenance import Placement, Poll, blockers, removal_blocker
 from raftos.member.health.reports import (
-    Judgement,
     Reading,
     Report,
+    StateComparison,
     Verdict,
+    compare_states,
     decode_report,
     encode_verdict,
-    judge,
 )
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Blocker, Node, Status
@@ -45,9 +45,9 @@ from raftos.state.tally import SCHEDULING
 ASK_TIMEOUT_S = 0.3
 PROOF_TIMEOUT_S = 2.0
 """The timeout of a poll for a check that cannot pass without a slow member's report."""
-ASK_REPORT = b"report"
-TELL_VERDICT = b"verdict"
-TELL_SUSPECT = b"suspect"
+REPORT_REQUEST = b"report"
+VERDICT_NOTICE = b"verdict"
+SUSPECT_NOTICE = b"suspect"
 
 _log = structlog.get_logger(__name__)
 
@@ -67,8 +67,8 @@ def proof_timeout_s(deadline: float) -> float:
 class ClusterMonitor:
     """Polls the members, and builds the cluster status and alarms.
 
-    `report` returns this member's health report, and `records` returns the member records. `heed` is called
-    when the leader reports that this member's state hash differs from the majority's.
+    `report` returns this member's health report, and `records` returns the member records. `on_verdict` is
+    called when the leader reports that this member's state hash differs from the majority's.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class ClusterMonitor:
         records: Callable[[], Records],
         backup_ms: Callable[[], int],
         placement: Callable[[], Awaitable[Placement | None]],
-        heed: Callable[[Verdict], None],
+        on_verdict: Callable[[Verdict], None],
     ) -> None:
         self._config = config
         self._consensus = consensus
@@ -90,10 +90,14 @@ class ClusterMonitor:
         self._records = records
         self._backup_ms = backup_ms
         self.placement = placement
-        self._on_verdict = heed
-        self._last_judgement = Judgement({}, {})
+        self._on_verdict = on_verdict
+        self._last_comparison = StateComparison({}, {})
         self.lag_tracker = LagTracker(config)
-        self.on_suspected: Handler | None = None
+        self._suspect_handler: Handler | None = None
+
+    def on_suspected(self, handler: Handler) -> None:
+        """Set the handler that runs when this member, as the leader, finds its own state suspect."""
+        self._suspect_handler = handler
 
     # Polling.
 
@@ -128,10 +132,11 @@ class ClusterMonitor:
         return {own: Reading(self._report()), **found}
 
     async def _ask(self, member_id: str, timeout_s: float) -> Reading | None:
+        """Request a member's report, and estimate its clock offset; None if it does not respond."""
         sent_ms = wall_ms()
         sent_s = time.monotonic()
         try:
-            report = decode_report(await self._consensus.ask(member_id, ASK_REPORT, timeout_s))
+            report = decode_report(await self._consensus.ask(member_id, REPORT_REQUEST, timeout_s))
         except (Unavailable, TimeoutError, *UNDECODABLE):
             return None  # Whatever the cause, the caller lists the member as unreachable.
         half_ms = int((time.monotonic() - sent_s) * 500) + 1
@@ -257,6 +262,7 @@ class ClusterMonitor:
         lagging: Mapping[str, int] = MappingProxyType({}),
         failing: Mapping[str, str] = MappingProxyType({}),
     ) -> AlarmInputs:
+        """Collect what the alarms are computed from, and compare the states in these reports."""
         reports = {member_id: reading.report for member_id, reading in readings.items()}
         member_ids = set(self.member_ids())
         return AlarmInputs(
@@ -270,17 +276,19 @@ class ClusterMonitor:
             down=[each for each, record in records.items() if record.state == "down" and each in member_ids],
             lagging={each: behind for each, behind in lagging.items() if each in member_ids},
             failing=failing,
-            judgement=judge(reports, voters),
+            comparison=compare_states(reports, voters),
             wall_ms=wall_ms(),
             backup_ms=self._backup_ms(),
         )
 
     def _names(self, records: Records) -> dict[str, str]:
+        """Return the members' names by id, from the records or else from the configuration file."""
         known = {voter.id: voter.name for voter in self._config.voters}
         known[self._config.member_id] = self._config.name
         return known | {member_id: record.name for member_id, record in records.items()}
 
     def _node_view(self, member_id: str, leader_id: str | None, report: Report | None, record: Any) -> Node:
+        """Build the status entry of a member, from its report if it responded."""
         status = self._consensus.status()
         known = record or self._config.voter(member_id)
         view = Node(
@@ -315,32 +323,34 @@ class ClusterMonitor:
         readings = await self.readings()
         self.lag_tracker.note(readings, time.monotonic(), self.member_ids())
         reports = {member_id: reading.report for member_id, reading in readings.items()}
-        judgement = judge(reports, self._consensus.status().voters)
-        if judgement != self._last_judgement and (judgement.wrong or judgement.suspects):
+        comparison = compare_states(reports, self._consensus.status().voters)
+        if comparison != self._last_comparison and (comparison.wrong or comparison.suspects):
             _log.critical(
                 "members have applied the same log to different states",
-                wrong={member_id: verdict.index for member_id, verdict in judgement.wrong.items()},
-                suspects=judgement.suspects,
+                wrong={member_id: verdict.index for member_id, verdict in comparison.wrong.items()},
+                suspects=comparison.suspects,
             )
-        self._last_judgement = judgement
-        for member_id, verdict in judgement.wrong.items():
+        self._last_comparison = comparison
+        for member_id, verdict in comparison.wrong.items():
             await self._notify(member_id, verdict)
-        await asyncio.gather(*map(self._notify_suspect, judgement.suspects))
+        await asyncio.gather(*map(self._notify_suspect, comparison.suspects))
         return reports
 
     async def _notify_suspect(self, member_id: str) -> None:
+        """Notify a member that its state is suspect, so that it checks itself."""
         if member_id != self._config.member_id:
             with suppress(RaftosError):  # The next poll repeats it.
-                await self._consensus.ask(member_id, TELL_SUSPECT, ASK_TIMEOUT_S)
-        elif self.on_suspected:
-            await self.on_suspected(member_id, b"")
+                await self._consensus.ask(member_id, SUSPECT_NOTICE, ASK_TIMEOUT_S)
+        elif self._suspect_handler:
+            await self._suspect_handler(member_id, b"")
 
     async def _notify(self, member_id: str, verdict: Verdict) -> None:
+        """Send a member the verdict that its state differs from the majority's."""
         if member_id == self._config.member_id:
             self._on_verdict(verdict)
             return
         try:
-            body = TELL_VERDICT + b" " + encode_verdict(verdict)
+            body = VERDICT_NOTICE + b" " + encode_verdict(verdict)
             await self._consensus.ask(member_id, body, ASK_TIMEOUT_S)
         except RaftosError as error:
             _log.warning(

@@ -88,7 +88,7 @@ WHERE stored_bytes > ?1 AND i.total_bytes - s.total_bytes > max(?1, 2 * state_by
 
 
 def notices(db: sqlite3.Connection, who: Identity, now_ms: int) -> list[Alarm]:
-    """The warnings that the caller may see, at this cluster time."""
+    """Return the warnings that the caller may see, at this cluster time."""
     level = enabled_level(db)
     found = list(_count_quotas(db))
     if level >= OWN_PURGE_SINCE:
@@ -110,6 +110,7 @@ def _is_low(used: int, limit: int) -> bool:
 
 
 def _count_quotas(db: sqlite3.Connection) -> Iterator[Alarm]:
+    """Yield a warning for each nearly full quota on a number of objects."""
     for name, used, limit in db.execute(_QUOTAS, (UNLIMITED - 1, STATE_BYTES, SCHEDULING)).fetchall():
         if _is_low(used, limit):
             rejected = _REJECTED.get(name, "new ones")
@@ -121,6 +122,7 @@ def _count_quotas(db: sqlite3.Connection) -> Iterator[Alarm]:
 
 
 def _folder_quotas(db: sqlite3.Connection, who: Identity, level: int) -> Iterator[Alarm]:
+    """Yield a warning for each nearly full quota of a folder that the caller may read."""
     for number, used, limit in db.execute(_FOLDERS).fetchall() if level >= NOTICES_SINCE else ():
         if not (_is_low(used, limit) and (row := db.execute(_PATH, (number,)).fetchone())):
             continue
@@ -141,6 +143,7 @@ def _folder_quotas(db: sqlite3.Connection, who: Identity, level: int) -> Iterato
 
 
 def _overdue_snapshots(db: sqlite3.Connection, who: Identity) -> Iterator[Alarm]:
+    """Yield one warning for the readable replicated instances whose snapshots are overdue."""
     rows = db.execute(_OVERDUE_SNAPSHOTS, (OVERDUE_LOG_BYTES,))
     names = [repr(name) for (name,) in rows if who.grants.allows("read", "kv", name)]
     if names:
@@ -152,6 +155,7 @@ def _overdue_snapshots(db: sqlite3.Connection, who: Identity) -> Iterator[Alarm]
 
 
 def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> Iterator[Alarm]:
+    """Yield a warning for each token that expires soon, if that would stop work or joins."""
     # A token from before NOTICES_SINCE has no recorded lifetime.
     is_long_lived = "ifnull(ttl_ms > ?2, 1)" if level >= NOTICES_SINCE else "0"
     rows = db.execute(_EXPIRING.format(is_long_lived=is_long_lived), (now_ms, NOTICE_MS)).fetchall()
@@ -180,7 +184,7 @@ def _tokens(db: sqlite3.Connection, who: Identity, now_ms: int, level: int) -> I
 
 
 def _outdated_agents(db: sqlite3.Connection) -> Iterator[Alarm]:
-    """The agents that cannot follow the rotation of their credential."""
+    """Yield a warning for each agent that cannot follow the rotation of its credential."""
     for agent_id, token_id in db.execute(_ROTATED_AGENTS).fetchall():
         node = with_id(db, agent_id)
         if node is None or node.supported_level >= TOKEN_ROTATION_SINCE:
@@ -195,7 +199,7 @@ def _outdated_agents(db: sqlite3.Connection) -> Iterator[Alarm]:
 
 
 def _lasting_work(db: sqlite3.Connection, who: Identity) -> dict[int | None, list[str]]:
-    """The active services and triggers that the caller may read, by the number of their owner."""
+    """Return the active services and triggers that the caller may read, by the number of their owner."""
     owned: dict[int | None, list[str]] = defaultdict(list)
     for service in services.load_all(db):
         if not (service.stopped or service.removing) and who.grants.allows("read", "service", service.name):

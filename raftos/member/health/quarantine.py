@@ -28,7 +28,7 @@ REMEDY = (
 _log = structlog.get_logger(__name__)
 
 
-class Record(msgspec.Struct, frozen=True):
+class QuarantineRecord(msgspec.Struct, frozen=True):
     """The contents of `corrupt.json`."""
 
     reason: str
@@ -39,7 +39,7 @@ class Quarantine:
 
     def __init__(self, directory: Path | None = None) -> None:
         self._file = None if directory is None else directory / FILE_NAME
-        self._unwritten: Record | None = None
+        self._unwritten: QuarantineRecord | None = None
         self.lost: str | None = self._load()
         """A message that says why the state is untrusted and what to do; None while the state is healthy."""
 
@@ -47,7 +47,7 @@ class Quarantine:
         """Mark the state as corrupt. Only the first reason is retained."""
         if self.lost is None:
             self.lost = _message(reason)
-            self._unwritten = Record(reason)
+            self._unwritten = QuarantineRecord(reason)
             _log.critical("the state of this member is not to be trusted", reason=reason)
         self.persist()
 
@@ -61,12 +61,13 @@ class Quarantine:
             self._unwritten = None
 
     def _load(self) -> str | None:
+        """Return the message for the corruption that an earlier run recorded, or None."""
         if self._file is None or not self._file.exists():
             return None
         reason = "an earlier run found it damaged"
         # The marker file's existence is what quarantines the member; its content only gives the reason.
         with suppress(OSError, msgspec.MsgspecError):
-            reason = msgspec.json.decode(self._file.read_bytes(), type=Record).reason
+            reason = msgspec.json.decode(self._file.read_bytes(), type=QuarantineRecord).reason
         return _message(reason)
 
 
@@ -74,7 +75,7 @@ def _message(reason: str) -> str:
     return f"the state of this member cannot be trusted: {reason}; {REMEDY}"
 
 
-def _write_record(file: Path, record: Record) -> bool:
+def _write_record(file: Path, record: QuarantineRecord) -> bool:
     """Write the file durably, and return whether that succeeded."""
     try:
         write_file(file, msgspec.json.encode(record))

@@ -29,11 +29,12 @@ def link_obstacle(poll: Poll) -> str | None:
 
 
 def _is_cluster_starting(poll: Poll) -> bool:
-    """Whether no member serves, so that waiting would only prolong an outage."""
+    """Return whether no member serves, so that waiting would only prolong an outage."""
     return not poll.late and all(poll.reports[each].is_starting for each in poll.connected)
 
 
 def _own_replicas_obstacle(poll: Poll) -> str | None:
+    """Return which file replicas the polling member still waits for, or None."""
     placement = poll.placement
     if placement is None:
         return UNREADABLE
@@ -64,10 +65,10 @@ def new_store_obstacle(poll: Poll) -> str | None:
     if _are_all_empty(poll):
         return None
     stores = poll.stores
-    silent = set(poll.member_ids) - stores.keys()
+    unresponsive = set(poll.member_ids) - stores.keys()
     hiding = {each for each, store in stores.items() if store.hides_chunks}
     verified = {
-        each: placement.verified(each, store, _unproved(store, trusts_losses=not (silent or hiding)))
+        each: placement.verified(each, store, _unproved(store, trusts_losses=not (unresponsive or hiding)))
         for each, store in stores.items()
     }
     left = Counter[str]()
@@ -83,13 +84,13 @@ def new_store_obstacle(poll: Poll) -> str | None:
         return None
     reasons = [
         f"{poll.names_of([each])} {progress(left[each], stores[each])}"
-        for each in sorted(left.keys() - silent)
+        for each in sorted(left.keys() - unresponsive)
     ]
     if unassigned:
         reasons.append(unassigned_message(unassigned))
     if hiding:
         reasons.append(f"mount the cold disk of {poll.names_of(hiding)}")
-    for each in sorted(silent):
+    for each in sorted(unresponsive):
         name = poll.names_of([each])
         reasons.append(f"{name} does not respond; start it, or run `raftos node remove {name}` if it is gone")
     return "; ".join(reasons)

@@ -3,9 +3,9 @@
 A **report** is a member's response to a peer's poll, and `/v1/status` is built from reports. Fields added in
 later versions must have defaults.
 
-`judge` compares states. Every report carries **stamps**: (log index, state hash) pairs at indexes that all
-members record, so that members under load can be compared at a common index. The **digests** of the stored
-rows are compared in the same way:
+`compare_states` uses the reports' hashes. Every report carries **stamps**: (log index, state hash) pairs at
+indexes that all members record, so that members under load can be compared at a common index. The **digests**
+of the stored rows are compared in the same way:
 
 | at one index                               | verdict                                               |
 |--------------------------------------------|-------------------------------------------------------|
@@ -138,7 +138,7 @@ encode_verdict = msgspec.msgpack.Encoder().encode
 decode_verdict = msgspec.msgpack.Decoder(Verdict).decode
 
 
-class Judgement(msgspec.Struct, frozen=True):
+class StateComparison(msgspec.Struct, frozen=True):
     """The result of comparing states, keyed by member id. Both maps are empty if all states agree."""
 
     wrong: dict[str, Verdict]
@@ -146,10 +146,8 @@ class Judgement(msgspec.Struct, frozen=True):
     """Members whose state hashes differ with no majority: id -> the first log index at which they differ."""
 
 
-def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:
-    """Compare the members' hashes at every index that two of them report. Skip members known to be
-    corrupt.
-    """
+def compare_states(reports: Mapping[str, Report], voters: Collection[str]) -> StateComparison:
+    """Compare the members' hashes at every index that two of them report, except corrupt members'."""
     trusted = {member_id: report for member_id, report in reports.items() if report.lost is None}
     independent = {each for each, report in trusted.items() if report.is_independent}
 
@@ -163,12 +161,13 @@ def judge(reports: Mapping[str, Report], voters: Collection[str]) -> Judgement:
     by_rows = _compare(
         {each: dict(report.digests) for each, report in trusted.items()}, is_majority, is_digest=True
     )
-    return Judgement(by_rows.wrong | by_hash.wrong, by_rows.suspects | by_hash.suspects)
+    return StateComparison(by_rows.wrong | by_hash.wrong, by_rows.suspects | by_hash.suspects)
 
 
 def _compare(
     stamps: Mapping[str, Mapping[int, bytes]], is_majority: Callable[[list[str]], bool], *, is_digest: bool
-) -> Judgement:
+) -> StateComparison:
+    """Find the members whose hashes differ from a majority's, or differ without a majority."""
     wrong: dict[str, Verdict] = {}
     for index, sides in _differences(stamps):
         right = next((each for each, member_ids in sides.items() if is_majority(member_ids)), None)
@@ -180,10 +179,11 @@ def _compare(
     for index, sides in _differences(rest):
         for member_id in _others(sides, None):
             suspects.setdefault(member_id, index)
-    return Judgement(wrong, suspects)
+    return StateComparison(wrong, suspects)
 
 
 def _stamps(report: Report) -> dict[int, bytes]:
+    """Return a report's state hashes by log index, including the latest."""
     latest = report.state_hash
     return {**dict(report.stamps), latest.index: bytes.fromhex(latest.hash)}
 
@@ -200,6 +200,7 @@ def _differences(stamps: Mapping[str, Mapping[int, bytes]]) -> Iterator[tuple[in
 
 
 def _others(sides: Mapping[bytes, list[str]], right: bytes | None) -> list[str]:
+    """Return the ids of the members whose hash is not `right`."""
     return [
         member_id for state_hash, members in sides.items() if state_hash != right for member_id in members
     ]

@@ -19,7 +19,10 @@ MESSAGE = (
 
 
 def shared_uid_alarms(db: sqlite3.Connection) -> tuple[Alarm, ...]:
-    """One alarm per such node. A node that is not isolated runs only the tasks of admins."""
+    """Return an alarm for each node that runs the tasks of several principals under one uid.
+
+    A node that is not isolated runs only the tasks of admins.
+    """
     if enabled_level(db) < PRINCIPALS_SINCE or not principals.has_non_admin(db):
         return ()
     return tuple(

@@ -33,7 +33,10 @@ _log = structlog.get_logger(__name__)
 
 class Startup:
     def __init__(self, member: Member, *, is_new_disk: bool, may_be_unmounted: bool = False) -> None:
-        """`may_be_unmounted` says that the disk counts as new only because its cold directory is missing."""
+        """Prepare the wait of a starting member.
+
+        `may_be_unmounted` says that the disk counts as new only because its cold directory is missing.
+        """
         self._may_be_unmounted = may_be_unmounted
         self._member = member
         self._is_new_disk = is_new_disk
@@ -42,13 +45,16 @@ class Startup:
         """Why this member is not ready yet; None once it has been."""
 
     def begin(self) -> None:
+        """Mark the member as not ready, until `wait` has finished."""
         self._set("this member has not checked its links and file replicas yet")
 
     def _set(self, reason: str | None) -> None:
+        """Record what the member waits for, or None once it is ready."""
         self.waits_for = reason
         self._member.is_starting = reason is not None
 
     async def wait(self) -> None:
+        """Poll the cluster until nothing keeps this member from being ready."""
         began_s = serving_s = time.monotonic()
         while self.waits_for:
             if self._member.not_ready():
@@ -59,6 +65,7 @@ class Startup:
                 await asyncio.sleep(min(MIN_PAUSE_S + (time.monotonic() - began_s) / 20, MAX_PAUSE_S))
 
     async def _obstacle(self, *, is_overdue: bool) -> str | None:
+        """Return why this member is not ready yet, or None. If `is_overdue`, only a new disk still waits."""
         member = self._member
         try:  # A state that is a few entries behind may lack the uploads, or even this member.
             await member.authorizer.catch_up(time.monotonic() + CATCH_UP_S)

@@ -16,7 +16,10 @@ from raftos.state.machine import Machine
 
 
 class StateTrust:
-    """`digests` is the live list of this member's content checks."""
+    """Tracks whether this member's state is corrupt.
+
+    `digests` is the live list of this member's content checks.
+    """
 
     def __init__(
         self,
@@ -43,15 +46,16 @@ class StateTrust:
         return self._quarantine.lost
 
     def with_remedy(self, damage: str | None) -> str | None:
+        """Append the status of the automatic repair to a description of damage."""
         return f"{damage}. {self.repair_status}" if damage and self.repair_status else damage
 
     def require(self) -> None:
-        """Raises NotReady if the state cannot be trusted."""
+        """Raise NotReady if the state cannot be trusted."""
         if lost := self.lost:
             raise NotReady(lost)
 
     def distrust(self, reason: str) -> None:
-        """Stop serving, also after a restart."""
+        """Mark the state as corrupt, so that this member stops serving, also after a restart."""
         self._quarantine.mark_corrupt(reason)
         if self._quarantine.lost is not None:
             self._consensus.distrust(self._quarantine.lost)
@@ -62,6 +66,7 @@ class StateTrust:
             self._quarantine.persist()
 
     async def receive_verdict(self, peer_id: str, content: bytes) -> bytes:
+        """Handle a peer's verdict that this member's state differs, if that peer is the leader."""
         try:
             verdict = decode_verdict(content)
         except UNDECODABLE as error:

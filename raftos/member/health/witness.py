@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import AsyncGenerator, Callable
 from contextlib import closing, suppress
+from typing import Protocol
 
 import msgspec
 import structlog
@@ -46,7 +47,19 @@ class Opinion(msgspec.Struct, frozen=True):
     is_copy: bool
 
 
+class Verifier(Protocol):
+    """Verifies this member's own snapshots (`node/verifier.py`)."""
+
+    def is_copy(self) -> bool:
+        """Return whether the state comes from an unverified snapshot."""
+
+    def join_round(self, index: int, view: StateView) -> Digest | None:
+        """Return the future digest of a snapshot at `index`, or None if no snapshot joins this round."""
+
+
 class Witness:
+    """Hashes this member's rows for the snapshots of its peers, and collects their digests for its own."""
+
     def __init__(
         self, consensus: Consensus, machine: Machine, check: ContentCheck, distrust: Callable[[str], None]
     ) -> None:
@@ -60,11 +73,16 @@ class Witness:
         self._started_s = -math.inf
         self._notices: set[asyncio.Task[None]] = set()
         self._closed = threading.Event()
-        self.is_copy: Callable[[], bool] = lambda: False
-        """Whether the state comes from an unverified snapshot, and so may share another member's damage."""
-        self.join: Callable[[int, StateView], Digest | None] = lambda _index, _view: None
-        """Offers a round to this member's own snapshot, which then provides the digest."""
+        self._verifier: Verifier | None = None
         self.handlers: dict[bytes, Handler] = {START: self._start, HASH: self._hash, OPINION: self._answer}
+
+    def attach(self, verifier: Verifier) -> None:
+        """Register the verifier of this member's own snapshots, which then shares the rounds."""
+        self._verifier = verifier
+
+    def is_copy(self) -> bool:
+        """Whether the state comes from an unverified snapshot, and so may share another member's damage."""
+        return self._verifier is not None and self._verifier.is_copy()
 
     @property
     def is_round_ahead(self) -> bool:
@@ -72,7 +90,10 @@ class Witness:
         return self._machine.applied_index < self._index
 
     async def request_round(self) -> None:
-        """Raises RaftosError without a leader, or if the leader runs an older version."""
+        """Request a hashing round from the leader.
+
+        Raises RaftosError without a leader, or if the leader runs an older version.
+        """
         status = self._consensus.status()
         seen = b"%d" % self._index
         if status.leader_id is None or not status.has_quorum:
@@ -83,32 +104,38 @@ class Witness:
             await self._consensus.ask(status.leader_id, b"%s %s" % (START, seen), REQUEST_TIMEOUT_S)
 
     async def _start(self, _peer_id: str, seen: bytes) -> bytes:
+        """As the leader, start a round at the last log index, unless the caller's round is in flight."""
         status = self._consensus.status()
         is_on_its_way = int(seen) < self._index and time.monotonic() - self._started_s < WAIT_S
         if status.role == Role.LEADER and not is_on_its_way:
             self._started_s = time.monotonic()
             index = b"%d" % status.last_index
             for peer in status.connected:
-                self._notices.add(notice := asyncio.create_task(self._notify(peer, index)))
+                notice = asyncio.create_task(self._notify(peer, index))
+                self._notices.add(notice)
                 notice.add_done_callback(self._notices.discard)
             await self._hash(status.member_id, index)
         return b""
 
     async def _notify(self, peer: str, index: bytes) -> None:
+        """Request that a peer hashes its rows at `index`."""
         with suppress(RaftosError):  # Then it has no opinion.
             await self._consensus.ask(peer, b"%s %s" % (HASH, index), REQUEST_TIMEOUT_S)
 
     async def _hash(self, _peer_id: str, content: bytes) -> bytes:
+        """Handle the start of a round: schedule hashing the rows at the requested index."""
         self._index = index = int(content)
         if self._consensus.status().trouble is None:
             self._machine.request_view(index, lambda view: self._on_view(index, view))
         return b""
 
     def _on_view(self, index: int, view: Viewed) -> None:
+        """Start hashing a round's view of the state, unless this member's own snapshot does so."""
         if not isinstance(view, StateView):  # A state that cannot be saved or read has its own alarm.
             return
         hashing = [at for at, each in self._digests.items() if not each.done()]
-        if (digest := self.join(index, view)) is not None:
+        digest = self._verifier.join_round(index, view) if self._verifier else None
+        if digest is not None:
             view.close()
         elif len(hashing) < MAX_HASHING and index not in hashing:
             digest = asyncio.get_running_loop().run_in_executor(None, self._digest_of, view)
@@ -121,6 +148,7 @@ class Witness:
             del self._digests[old]
 
     def _digest_of(self, view: StateView) -> bytes | None:
+        """Hash the rows of a view on this thread, and close it. Returns None if that fails."""
         try:
             with closing(view):
                 return view.digest(self.require_open)
@@ -133,13 +161,17 @@ class Witness:
             return None
 
     def _report(self, index: int, done: Digest) -> None:
+        """Record a round's digest for the health report, and quarantine a state found damaged."""
         if self._damage:
             self._distrust(self._damage)
         if not done.cancelled() and (digest := done.result()):
             self._check.record(index, digest)
 
     async def _answer(self, _peer_id: str, content: bytes) -> bytes:
-        """The encoded opinion, or nothing if it is not known yet. Raises NotFound if there will be none."""
+        """Return this member's encoded opinion at an index, or nothing if it is not known yet.
+
+        Raises NotFound if there will be none.
+        """
         index = int(content)
         if self._consensus.status().trouble is None:
             if (digest := self._digests.get(index)) is None:
@@ -157,7 +189,8 @@ class Witness:
         try:
             while polls:
                 await asyncio.wait(polls, return_when=asyncio.FIRST_COMPLETED)
-                polls.remove(done := next(each for each in polls if each.done()))
+                done = next(each for each in polls if each.done())
+                polls.remove(done)
                 if opinion := done.result():
                     yield opinion
         finally:
@@ -165,6 +198,7 @@ class Witness:
                 poll.cancel()
 
     async def _poll(self, peer: str, index: int, deadline: float) -> Opinion | None:
+        """Request a peer's opinion at `index` until it arrives; None if there is none by the deadline."""
         while time.monotonic() < deadline and peer in self._consensus.status().connected:
             self._machine.work.report(Phase("comparing the rows with the other members"))
             try:

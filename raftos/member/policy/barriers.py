@@ -33,6 +33,7 @@ _EXEMPT = WITHOUT_QUORUM | READS | CHECKED_LATER
 
 
 def needs_barrier(name: str, request: msgspec.Struct, own_node: str) -> bool:
+    """Return whether an RPC may be authorized only after a recent read barrier."""
     if name in ON_OWN_NODE:
         return getattr(request, "node", None) != own_node
     return name not in _EXEMPT

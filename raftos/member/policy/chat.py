@@ -18,6 +18,7 @@ from raftos.state.domains.chat import queries
 
 
 def check_beacon(who: Identity, request: Announce | ListTopic) -> None:
+    """Require access to the chat room of a beacon's topic. Raises Denied."""
     if not request.topic.startswith(CHAT_TOPICS):
         raise Denied("beacon topics other than chat/ROOM require the policy `unrestricted`")
     mode: Mode = "write" if isinstance(request, Announce) else "read"
@@ -35,13 +36,17 @@ def search(db: sqlite3.Connection, who: Identity, query: chat.Search) -> chat.Fo
 
 
 def sign_post(who: Identity, post: chat.Post, level: int) -> Command:
-    """Only roles above `user` can post under another name."""
+    """Add the caller's login to a post. Only roles above `user` can post under another name."""
     sender = who.name if who.role == "user" else post.sender
     login = who.name if level >= POLICIES_SINCE else post.login
     return chat.Post(post.room, sender, post.text, post.reply_to, login)
 
 
 def sign_change(who: Identity, command: chat.Edit | chat.Redact | chat.Mark, level: int) -> Command:
+    """Set the sender or reader of a chat command to the caller, if its role is `user`.
+
+    An edit also records the caller's login.
+    """
     fields = ["reader" if isinstance(command, chat.Mark) else "sender"] if who.role == "user" else []
     if isinstance(command, chat.Edit) and level >= POLICIES_SINCE:
         fields.append("login")

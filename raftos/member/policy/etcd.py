@@ -18,6 +18,7 @@ def check_range(who: Identity, query: etcd.Range) -> None:
 
 
 def check_txn(who: Identity, command: etcd.Txn) -> None:
+    """Require access to every key that a transaction compares, reads or writes. Raises Denied."""
     for part in _parts(command):
         if isinstance(part, etcd.Put):
             who.grants.require_range("write", part.key)
@@ -27,11 +28,13 @@ def check_txn(who: Identity, command: etcd.Txn) -> None:
 
 
 def check_txn_leases(db: sqlite3.Connection, who: Identity, command: etcd.Txn) -> None:
+    """Require write access to all keys of each lease that a transaction uses. Raises Denied."""
     for lease in {part.lease for part in _parts(command) if isinstance(part, etcd.Put) and part.lease}:
         _require_lease(db, who, "write", lease)
 
 
 def check_writer(who: Identity, _command: etcd.Grant | etcd.Renew | etcd.Revoke) -> None:
+    """Require write access to at least one etcd prefix. Raises Denied."""
     if not who.grants.prefixes("write", "etcd"):
         raise missing_grant("write", "etcd", "PREFIX")
 
@@ -43,11 +46,15 @@ def check_compaction(who: Identity, _command: etcd.Compact) -> None:
 def check_lease(
     db: sqlite3.Connection, who: Identity, request: etcd.Renew | etcd.Revoke | etcd.ShowLease
 ) -> None:
+    """Require access to all keys of the lease that a request names. Raises Denied."""
     _require_lease(db, who, "read" if isinstance(request, etcd.ShowLease) else "write", request.id)
 
 
 def list_leases(db: sqlite3.Connection, who: Identity, query: etcd.ListLeases) -> etcd.Leases:
-    """Omits leases without keys: their ids are all that protects them."""
+    """List the leases whose keys the caller may all read.
+
+    Leases without keys are omitted: their ids are all that protects them.
+    """
     leases = queries.list_leases(db, query)
     visible = []
     for lease in leases.ids:
@@ -58,12 +65,16 @@ def list_leases(db: sqlite3.Connection, who: Identity, query: etcd.ListLeases) -
 
 
 def _parts(command: etcd.Txn) -> Iterator[etcd.Compare | etcd.Step]:
+    """Yield the comparisons and operations of all branches of a transaction."""
     for branch in command.branches:
         yield from (*branch.compare, *branch.success, *branch.failure)
 
 
 def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int) -> bool:
-    """Whether a lease has keys, reading one per grant. Raises Denied, without naming the key."""
+    """Require access to every key of a lease, and return whether it has any.
+
+    It reads one key per grant. Raises Denied, without naming the key.
+    """
     prefixes = [each.encode("latin-1") for each in who.grants.prefixes(mode, "etcd")]
     key = first = queries.next_leased_key(db, lease, b"")
     while key is not None and b"" not in prefixes:
@@ -74,7 +85,7 @@ def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int
 
 
 def deleted_ranges(txn: etcd.Txn) -> str | None:
-    """The ranges that any branch deletes, whether or not it runs."""
+    """Describe for the audit log the ranges that any branch deletes, whether or not it runs."""
     steps = [step for step in txn.steps if isinstance(step, etcd.Remove) and step.range_end]
     if not steps:
         return None

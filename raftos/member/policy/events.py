@@ -27,7 +27,7 @@ class Audience(msgspec.Struct, frozen=True):
     """Reads the state, on the event loop only."""
 
     def __call__(self, event: Event) -> Event | None:
-        """The visible part of an event, or None. Raises NotReady."""
+        """Return the visible part of an event, or None. Raises NotReady."""
         rule = EVENT_RULES.get(event["type"], hidden)
         if self.grants.restricted or (isinstance(rule, Readable) and rule.kind == "secret"):
             return rule(self, event)
@@ -35,7 +35,7 @@ class Audience(msgspec.Struct, frozen=True):
 
 
 def audience_of(who: Identity, read: Read) -> Audience | None:
-    """None for an admin, who sees everything."""
+    """Return the filter for the caller's events; None for an admin, who sees everything."""
     if who.role == "admin":
         return None
     return Audience(who.grants, who.principal if who.grants.restricted else "", read)
@@ -53,15 +53,16 @@ class Readable(msgspec.Struct, frozen=True):
 
 
 def public(_audience: Audience, event: Event) -> Event:
+    """Show an event to every caller."""
     return event
 
 
 def hidden(_audience: Audience, _event: Event) -> None:
-    return None
+    """Hide an event from restricted callers."""
 
 
 def _moved(audience: Audience, event: Event) -> Event | None:
-    """A move across the edge of the grants appears as a removal or a creation."""
+    """Return the visible part of a move. Across the edge of the grants, it is a removal or a creation."""
     source, target = (audience.grants.allows("read", "files", event[field]) for field in ("path", "to"))
     if source:
         return event if target else {"type": "files.removed", "path": event["path"], "kind": event["kind"]}
@@ -73,12 +74,16 @@ def _moved(audience: Audience, event: Event) -> Event | None:
 
 
 def _own_submission(audience: Audience, event: Event) -> Event | None:
+    """Return an event only if its submission belongs to the audience."""
     [is_own] = audience.read(lambda db: owned(db, audience.principal, [event["id"]]))
     return event if is_own else None
 
 
 def _own_tasks(audience: Audience, event: Event) -> Event | None:
-    """An event about a node can list the tasks of several principals."""
+    """Reduce an event to the audience's own tasks, or return None if it has none.
+
+    An event about a node can list the tasks of several principals.
+    """
     own = audience.read(lambda db: owned(db, audience.principal, event["tasks"]))
     lists = {field: list(compress(event[field], own)) for field in ("tasks", "attempts") if field in event}
     return event | lists if any(own) else None
@@ -111,8 +116,9 @@ EVENT_RULES = {name: rule for names, rule in _TABLE.items() for name in names.sp
 
 
 def check_watch(grants: Grants, topics: frozenset[str] | None, prefix: str, subject: str | None) -> None:
-    """Raises Denied for a watch of one kind of resource whose prefix or subject is outside the grants."""
-    rules = [rule for topic in topics or () if isinstance(rule := EVENT_RULES.get(topic), Readable)]
+    """Raise Denied for a watch of one kind of resource whose prefix or subject is outside the grants."""
+    topic_rules = [EVENT_RULES.get(topic) for topic in topics or ()]
+    rules = [rule for rule in topic_rules if isinstance(rule, Readable)]
     if not rules or not (prefix or subject) or len({each.partition(".")[0] for each in topics or ()}) > 1:
         return
     for rule in rules:
@@ -125,7 +131,7 @@ def check_watch(grants: Grants, topics: frozenset[str] | None, prefix: str, subj
 def narrows_watch(
     old: Grants, new: Grants, topics: frozenset[str] | None, prefix: str, subject: str | None
 ) -> bool:
-    """Whether a watch could carry an event under the old grants that the new ones hide."""
+    """Return whether a watch could carry an event under the old grants that the new ones hide."""
     for rule in {EVENT_RULES.get(topic, hidden) for topic in topics or EVENT_RULES}:
         readable = Readable("files", "path") if rule is _moved else rule
         if not isinstance(readable, Readable):

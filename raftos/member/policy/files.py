@@ -24,6 +24,7 @@ from raftos.state.tally import enabled_level
 
 
 def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:
+    """Require write access to every file of a bundle. Raises Denied."""
     for file in command.files:
         who.grants.require("write", "files", file.path)
 
@@ -31,22 +32,26 @@ def check_bundle(who: Identity, command: files.CommitMany | PutMany) -> None:
 def check_both_paths(
     who: Identity, command: files.Move | files.Copy | files.Restore | inodes.RenameInode
 ) -> None:
+    """Require access to the source and the destination of a command. Raises Denied."""
     who.grants.require("read" if isinstance(command, files.Copy) else "write", "files", command.path)
     who.grants.require("write", "files", command.to or command.path)
 
 
 def check_restores(who: Identity, command: files.RestoreMany) -> None:
+    """Require write access to both paths of each restored item. Raises Denied."""
     for item in command.items:
         who.grants.require("write", "files", item.path)
         who.grants.require("write", "files", item.to)
 
 
 def check_plan(who: Identity, query: files.PlanRestore) -> None:
+    """Require read access to the source and the destination of a planned restore. Raises Denied."""
     who.grants.require("read", "files", query.path)
     who.grants.require("read", "files", query.to or query.path)
 
 
 def check_moved_plan(who: Identity, query: files.PlanMoved) -> None:
+    """Require what `check_plan` does, and read access to `query.place`. Raises Denied."""
     check_plan(who, query)
     who.grants.require("read", "files", query.place or query.path)
 
@@ -54,7 +59,10 @@ def check_moved_plan(who: Identity, query: files.PlanMoved) -> None:
 def check_upload(
     db: sqlite3.Connection, who: Identity, request: files.Begun | files.Part | files.Join | files.Abandon
 ) -> None:
-    """An unknown id passes, so that a retried command gets its stored result."""
+    """Require access to the path of an upload. Raises Denied.
+
+    An unknown id passes, so that a retried command gets its stored result.
+    """
     upload = request.whole if isinstance(request, files.Part) else request.upload
     mode: Mode = "read" if isinstance(request, files.Begun) else "write"
     if found := begun(db, upload):
@@ -64,6 +72,7 @@ def check_upload(
 
 
 def check_purge(db: sqlite3.Connection, who: Identity, command: files.Purge) -> None:
+    """Require write access to a purged path, which a `user` must also own. Raises Denied."""
     who.grants.require("write", "files", command.path)
     if who.role != "user":
         return
@@ -76,6 +85,7 @@ def check_purge(db: sqlite3.Connection, who: Identity, command: files.Purge) -> 
 
 
 def check_parts(db: sqlite3.Connection, who: Identity, query: files.Parts) -> None:
+    """Require read access to the path of the upload whose parts are listed. Raises Denied."""
     _require_upload(who, "read", queries.upload_path(db, query.content))
 
 
@@ -85,19 +95,20 @@ def _require_upload(who: Identity, mode: Mode, path: str | None) -> None:
 
 
 def require_visible(who: Identity, folder: str) -> None:
-    """Raises Denied unless the folder is readable or lies above a grant."""
+    """Raise Denied unless the folder is readable or lies above a grant."""
     if folder != "/" and not _is_visible(who.grants, f"{folder}/"):
         raise missing_grant("read", "files", folder)
 
 
 def _is_visible(grants: Grants, path: str) -> bool:
-    """A folder's path ends in a slash."""
+    """Return whether a path is readable, or is a folder above a grant. A folder's ends in a slash."""
     if path.endswith("/"):
         return bool(grants.prefixes("read", "files", path))
     return grants.allows("read", "files", path)
 
 
 def stat(db: sqlite3.Connection, who: Identity, query: files.Stat) -> files.Status:
+    """Return a path's status, without totals for a folder that only lies above a grant."""
     require_visible(who, query.path)
     status = queries.stat(db, query)
     if who.grants.allows("read", "files", query.path):
@@ -108,6 +119,7 @@ def stat(db: sqlite3.Connection, who: Identity, query: files.Stat) -> files.Stat
 
 
 def list_folder(db: sqlite3.Connection, who: Identity, query: files.List) -> files.Entries:
+    """List the entries of a folder that are readable or lead to a grant."""
     if who.grants.allows("read", "files", query.path):
         return queries.list_folder(db, query)
     require_visible(who, query.path)
@@ -122,6 +134,7 @@ def list_folder(db: sqlite3.Connection, who: Identity, query: files.List) -> fil
 
 
 def walk_folder(db: sqlite3.Connection, who: Identity, query: files.Walk) -> files.FoundFiles:
+    """List the files below a folder that the caller may see."""
     require_visible(who, query.path)
     base = query.path.removesuffix("/") + "/"
     page = walk_visible(db, query, lambda name: _is_visible(who.grants, base + name))
@@ -130,12 +143,15 @@ def walk_folder(db: sqlite3.Connection, who: Identity, query: files.Walk) -> fil
 
 
 def list_deleted(db: sqlite3.Connection, who: Identity, query: files.ListDeleted) -> files.DeletedFiles:
+    """List the deleted files below a folder that the caller may read."""
     require_visible(who, query.path)
     readable = who.grants.prefixes("read", "files", query.path.removesuffix("/") + "/")
     return list_deleted_under(db, query, readable)
 
 
 def list_moves(db: sqlite3.Connection, who: Identity, query: files.ListMoves) -> files.PastMoves:
+    """List past moves, without the paths that the caller may not see."""
+
     def if_visible(path: str | None) -> str | None:
         return path if _is_visible(who.grants, f"{path}/") else None
 
@@ -152,7 +168,7 @@ def list_uploads(db: sqlite3.Connection, who: Identity, query: files.Uploads) ->
 
 
 def _masked(who: Identity, path: str, inode: inodes.Inode) -> inodes.Inode:
-    """The inode as the caller may see it: a folder above a grant has no attributes."""
+    """Return the inode as the caller may see it: a folder above a grant has no attributes."""
     if who.grants.allows("read", "files", path):
         return inode
     if inode.kind != "folder":
@@ -175,6 +191,7 @@ def list_inodes(db: sqlite3.Connection, who: Identity, query: inodes.ListInodes)
 
 
 def read_content(db: sqlite3.Connection, who: Identity, query: inodes.OpenContent) -> msgspec.Struct:
+    """Open a readable inode's content, or return its layout."""
     who.grants.require("read", "files", query.path)
     if isinstance(query, inodes.GetLayout):
         return inode_queries.layout(db, query, partial(_is_visible, who.grants))
@@ -186,8 +203,10 @@ def check_write(who: Identity, request: Any) -> None:
 
 
 def limit_purge(who: Identity, command: files.Purge, _level: int) -> files.Purge:
+    """Restrict the purge of a `user` to the path that it names."""
     return msgspec.structs.replace(command, only_path=True) if who.role == "user" else command
 
 
 def deleted_tree(command: files.Remove) -> str | None:
+    """Return the path of a recursive removal for the audit log, or None for any other removal."""
     return command.path if command.recursive else None

@@ -15,6 +15,7 @@ def check_lock(who: Identity, command: kv.Lock | kv.Renew | kv.Unlock) -> None:
 
 
 def check_txn(who: Identity, command: kv.Txn) -> None:
+    """Require read access to the compared keys, and write access to the written ones. Raises Denied."""
     for compare in command.compare:
         who.grants.require("read", "kv", compare.key)
     for write in command.writes:
@@ -22,6 +23,7 @@ def check_txn(who: Identity, command: kv.Txn) -> None:
 
 
 def list_keys(db: sqlite3.Connection, who: Identity, query: kv.List) -> kv.Page:
+    """List the readable keys under a prefix. Raises Denied if no grant overlaps it."""
     prefixes = who.grants.prefixes("read", "kv", query.prefix)
     if not prefixes:
         raise missing_grant("read", "kv", query.prefix)
@@ -29,4 +31,5 @@ def list_keys(db: sqlite3.Connection, who: Identity, query: kv.List) -> kv.Page:
 
 
 def deleted_prefix(command: kv.DeletePrefix) -> str:
+    """Return the audit log's subject for the deletion of a prefix."""
     return f"{command.prefix}*"

@@ -14,6 +14,7 @@ from raftos.state.domains.usage import records
 
 
 def check_transfers(who: Identity, command: ledger.PostTransfers | ledger.PlaceHold) -> None:
+    """Require write access to each debited account, and read access to each credited one."""
     for transfer in (command.transfer,) if isinstance(command, ledger.PlaceHold) else command.transfers:
         who.grants.require("write", "ledger", transfer.debit)
         who.grants.require("read", "ledger", transfer.credit)
@@ -22,7 +23,7 @@ def check_transfers(who: Identity, command: ledger.PostTransfers | ledger.PlaceH
 def check_hold(
     db: sqlite3.Connection, who: Identity, command: ledger.SettleHold | ledger.ReleaseHold
 ) -> None:
-    """Ending a hold needs a write grant for either of its accounts."""
+    """Require a write grant for either account of the hold that a command ends. Raises Denied."""
     who.grants.require("read", "ledger", command.debit)
     found = entries_with_id(db, command.debit, command.id)
     if not any(who.grants.allows("write", "ledger", entry.credit) for entry, _ in found):
@@ -30,12 +31,14 @@ def check_hold(
 
 
 def check_call(who: Identity, request: CallContract) -> None:
+    """Require write access to a contract, and to the account that pays for the call."""
     who.grants.require("write", "ledger", request.name)
     if request.payment is not None:
         who.grants.require("write", "ledger", request.payment.debit)
 
 
 def check_all(who: Identity, _query: ledger.ListBlocks) -> None:
+    """Require read access to the whole ledger. Raises Denied."""
     who.grants.require("read", "ledger", "")
 
 
@@ -54,6 +57,7 @@ def own_budget(db: sqlite3.Connection, who: Identity, _query: usage.ListBudgets)
 async def verify_signatures(
     _member: object, _who: Identity, command: ledger.PostTransfers | ledger.PlaceHold, _deadline: float
 ) -> None:
+    """Verify the signatures of a command's transfers, before it is proposed. Raises Denied."""
     if isinstance(command, ledger.PlaceHold):
         await check_signatures([command.transfer], command.timeout_ms)
     else:

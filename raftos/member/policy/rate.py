@@ -46,5 +46,6 @@ class RateLimiter:
             self._swept_s = now_s
 
     def _used(self, principal: str, rate: int) -> float:
+        """Return how many tokens of a principal's bucket are in use now."""
         used, counted_s = self._buckets.get((principal, rate), (0.0, 0.0))
         return max(0.0, used - (self._clock() - counted_s) * rate)

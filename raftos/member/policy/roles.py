@@ -17,6 +17,7 @@ from raftos.state.domains.access import USER_ROLES, Role
 
 
 def _may_send(role: Role, request: Request) -> bool:
+    """Return whether a role permits a request, before any grant is checked."""
     if role in USER_ROLES and request.role in USER_ROLES:
         return USER_ROLES.index(role) >= USER_ROLES.index(request.role)
     return role in {"admin", request.role} or (role == "agent" and request.agents)
@@ -36,7 +37,7 @@ STEP_LAUNCHER = LAUNCHER | {"files.stat", "files.list", "tasks.show"}
 
 
 def rule_for(who: Identity, name: str) -> Rule:
-    """The rule that applies to this caller. Raises Denied if no grant can allow the request."""
+    """Return the rule that applies to this caller. Raises Denied if no grant can allow the request."""
     rule = REQUESTS.get(name, UNDECLARED).rule
     if not who.grants.restricted:
         has_all_secrets = who.role == "admin" and who.grants.named_secrets is None

@@ -37,7 +37,7 @@ FORBIDDEN = Rule()
 
 
 def needs(mode: Mode, kind: Kind, field: str) -> Rule:
-    """The rule for a request that names its one resource in a field."""
+    """Return the rule for a request that names its one resource in a field."""
 
     def check(who: Identity, request: Any) -> None:
         who.grants.require(mode, kind, getattr(request, field))

@@ -18,6 +18,9 @@ def list_readable(db: sqlite3.Connection, who: Identity, query: List) -> Secrets
 
 
 def check_spec(cipher: SecretCipher, db: sqlite3.Connection, who: Identity, command: Any) -> None:
-    """Raises Denied, NotFound, InvalidInput."""
+    """Check that the caller may give a task the secrets that its spec names.
+
+    Raises Denied, NotFound, InvalidInput.
+    """
     with suppress(Conflict):  # The tasks will wait until the secrets are unlocked.
         cipher.for_task(db, command.spec, who.grants)

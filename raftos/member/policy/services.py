@@ -43,18 +43,21 @@ def list_volumes(db: sqlite3.Connection, who: Identity, query: ListVolumes) -> V
 
 
 def check_volume_owner(db: sqlite3.Connection, who: Identity, command: RemoveVolume) -> None:
+    """Raise NotFound unless the named volume belongs to the caller."""
     volume = volumes.resolve(db, command.name.removesuffix(".0"), Origin(who.principal))
     if volume is None or not volumes.belongs_to(db, volume, Origin(who.principal)):
         raise NotFound(f"you have no volume {command.name}; your policy shows only your own volumes")
 
 
 def check_transfer(who: Identity, command: StartTransfer) -> None:
+    """Require the grants for a volume transfer: tasks, and the path of an export or import."""
     who.grants.require("write", "tasks")
     if command.kind != "move":
         who.grants.require("write" if command.kind == "export" else "read", "files", command.path)
 
 
 def check_transfer_owner(db: sqlite3.Connection, who: Identity, command: StartTransfer) -> None:
+    """Raise NotFound unless the existing volume of a transfer belongs to the caller."""
     if command.volume and (command.kind != "import" or "." in command.volume):
         check_volume_owner(db, who, RemoveVolume(command.volume))
 

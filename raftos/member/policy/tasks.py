@@ -21,6 +21,7 @@ from raftos.state.limits import MAX_COLUMN, shown
 
 
 def check_submitter(who: Identity, request: object) -> None:
+    """Require the grant to submit tasks, and to write their logs if those are retained."""
     who.grants.require("write", "tasks")
     if isinstance(request, tasks.Submit) and request.spec.keep_logs:
         who.grants.require("write", "files", f"{layout.user_folder(who.name)}/{layout.LOGS_FOLDER}")
@@ -32,6 +33,7 @@ def check_owner(db: sqlite3.Connection, who: Identity, request: Any) -> None:
 
 
 def check_references(db: sqlite3.Connection, who: Identity, command: tasks.Submit) -> None:
+    """Check that the caller owns the tasks that a submission depends on, and its key."""
     for task in command.after:
         _require_own(db, who, task)
     holder = (
@@ -60,7 +62,7 @@ def summarize(db: sqlite3.Connection, who: Identity, query: summaries.Summarize)
 
 
 def owned(db: sqlite3.Connection, principal: str, ids: list[str]) -> list[bool]:
-    """Whether each of these valid task ids belongs to the principal."""
+    """Return whether each of these valid task ids belongs to the principal."""
     number = _number(db, principal)
     submissions = [min(tasks.task_of(each) >> NUMBER_BITS, MAX_COLUMN) for each in ids]
     is_own = {each: queries.is_owner(db, number, each) for each in set(submissions)}
@@ -68,11 +70,12 @@ def owned(db: sqlite3.Connection, principal: str, ids: list[str]) -> list[bool]:
 
 
 def _number(db: sqlite3.Connection, principal: str) -> int:
-    """-1, which matches no task, for a principal that never owned one."""
+    """Return a principal's number; -1, which matches no task, if it never owned one."""
     return principals.number_of(db, principal) or -1
 
 
 def _require_own(db: sqlite3.Connection, who: Identity, task: str) -> None:
+    """Raise NotFound unless the task belongs to the caller."""
     check_id(task)
     if owned(db, who.principal, [task]) != [True]:
         raise NotFound(f"you have no task {task}; your policy shows only your own tasks")

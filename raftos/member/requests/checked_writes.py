@@ -26,6 +26,7 @@ class CheckedWrites:
         self.uploads: dict[int, Command] = {}
 
     def admit(self, index: int, write: Write, request: Request, rule: Rule, level: int) -> None:
+        """Record a write as admitted, and note which further checks it needs."""
         self.admitted[index] = write
         _, command = write
         if request.simple and not rule.lookup and level == LEVEL:

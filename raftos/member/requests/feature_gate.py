@@ -9,7 +9,10 @@ BOOTSTRAPPING = "the cluster was just bootstrapped, and no member has registered
 
 
 def not_enabled(name: str, needed: int, enabled: int, roster: Roster) -> RaftosError:
-    """Name the members to upgrade. With none and no known hold, the level is due: clients retry."""
+    """Return the error for a request that needs a higher feature level.
+
+    It names the members to upgrade. With none and no known hold, the level is due, so clients retry.
+    """
     if not enabled:
         return NotReady(BOOTSTRAPPING)
     needs = f"this {name} request needs feature level {needed}"

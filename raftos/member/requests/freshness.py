@@ -15,7 +15,10 @@ class _Target(NamedTuple):
 
 
 class Freshness:
-    """`fresh_s` is the latest monotonic time whose known commits have all been applied."""
+    """Tracks how current the local state is.
+
+    `fresh_s` is the latest monotonic time whose known commits have all been applied.
+    """
 
     def __init__(self, fresh_s: float) -> None:
         self.fresh_s = fresh_s
@@ -23,6 +26,7 @@ class Freshness:
         """A commit index and when it was seen. A busy follower may never reach the newest one."""
 
     def observe(self, status: Status, now_s: float) -> None:
+        """Advance `fresh_s` if the status shows that the commits known at some time are all applied."""
         if self._target is not None and status.applied_index >= self._target.commit_index:
             self.fresh_s = self._target.seen_s
             self._target = None

@@ -35,6 +35,7 @@ class Guarded(NamedTuple):
         return self.query.point
 
     def run(self, db: sqlite3.Connection, ask: Ask) -> msgspec.Struct:
+        """Check the rule's lookup, and run the query or the rule's replacement for it."""
         if self.rule.lookup:
             self.rule.lookup(db, self.who, self.query)
         if self.rule.answer:
@@ -65,6 +66,7 @@ class Metered(NamedTuple):
         return self.query.point
 
     def answer(self, reader: Reader) -> Any:
+        """Run the query, and charge its encoded result to the budget; DEFERRED if that is used up."""
         if self.budget.left_bytes <= 0:
             return DEFERRED
         result = _answer(reader, self.query)
@@ -79,12 +81,12 @@ Admitted = Query | Guarded | Metered
 
 
 def answer_all(reader: Reader, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
-    """The answer or the error of each query."""
+    """Run the queries, and return the result or the error of each."""
     return [each.answer(reader) if isinstance(each, Metered) else _answer(reader, each) for each in queries]
 
 
 def answer_some(reader: Reader, queries: Sequence[Admitted]) -> list[Any | RaftosError]:
-    """Answer the first queries, until they have taken `TURN_S`."""
+    """Run the first queries, until they have taken `TURN_S`."""
     results = []
     until_s = time.monotonic() + TURN_S
     for query in queries:
@@ -95,7 +97,7 @@ def answer_some(reader: Reader, queries: Sequence[Admitted]) -> list[Any | Rafto
 
 
 def answer_short(reader: Reader, queries: Sequence[Admitted]) -> tuple[list[Any | RaftosError], bool]:
-    """Answer the first queries for `LOOP_TURN_S`; also return whether the next needs the reader thread."""
+    """Run the first queries for `LOOP_TURN_S`; also return whether the next needs the reader thread."""
     results: list[Any | RaftosError] = []
     until_s = time.monotonic() + LOOP_TURN_S
     with reader.together():
@@ -111,6 +113,7 @@ def answer_short(reader: Reader, queries: Sequence[Admitted]) -> tuple[list[Any 
 
 
 def _answer(reader: Reader, query: Query | Guarded) -> Any | RaftosError:
+    """Run one query, and return its result or its error."""
     try:
         if isinstance(query, Guarded):
             return reader.query(query.query, query.run)

@@ -49,7 +49,10 @@ _ADMINISTRATOR_S3 = (
 
 
 def dependents(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> list[Alarm]:
-    """The warnings once all members use the new secret, whose CA has the fingerprint `pin`."""
+    """Return a warning for everything that still needs the old cluster secret.
+
+    Call it once all members use the new secret, whose CA has the fingerprint `pin`.
+    """
     nodes = list(_all_agents(db))
     outdated = {each.name for each in nodes if each.supported_level < SECRET_ROTATION_SINCE}
     found = [*_nodes(nodes, seen, has_link=bool(load(db).incoming)), *_credentials(db, seen, now_ms)]
@@ -69,6 +72,7 @@ def _all_agents(db: sqlite3.Connection) -> Iterator[agents.Agent]:
 
 
 def _nodes(nodes: list[agents.Agent], seen: Usage, *, has_link: bool) -> Iterator[Alarm]:
+    """Yield a warning for each node that has not moved to the new secret."""
     for node in nodes:
         if (usage.AGENT, node.id) in seen.new:
             continue
@@ -104,16 +108,19 @@ def unseen_pins(db: sqlite3.Connection, seen: Usage, retired_revision: int, pin:
 
 
 def _old_clients(db: sqlite3.Connection, seen: Usage, now_ms: int, pin: str) -> Iterator[Alarm]:
+    """Yield a warning for each token in use by a client that cannot follow the new CA."""
     for _, token in _still_old(db, seen, usage.CLIENT, now_ms):
         text = f"a client that cannot follow the new CA uses {token}, and may be refused after round 3"
         yield Alarm(OLD_CLIENT, f"{text}; {_new_prefix(pin)}, and start the client again")
 
 
 def _new_prefix(pin: str) -> str:
+    """Return the advice to give a stored token the prefix of the new CA."""
     return f"where it is stored outside a context, make it start with `raftos_{pin}_`"
 
 
 def _credentials(db: sqlite3.Connection, seen: Usage, now_ms: int) -> Iterator[Alarm]:
+    """Yield a warning for each credential in use that is derived from the old secret."""
     for kind, remedy in _REMEDIES.items():
         for token_id, token in _still_old(db, seen, kind, now_ms):
             text = _ADMINISTRATOR_S3 if (kind, token_id) == (usage.S3, ADMINISTRATOR) else remedy
@@ -146,7 +153,8 @@ def _latest_by_token(db: sqlite3.Connection, times: usage.Times, kind: str) -> d
     return latest
 
 
-def _problem_of(attempt: RunningAttempt, seen: Usage, now_ms: int, *, is_node_outdated: bool) -> str:
+def _problem_of(attempt: RunningAttempt, seen: Usage, now_ms: int, *, is_node_outdated: bool) -> str | None:
+    """Return why a running attempt still depends on the old secret, or None."""
     name = usage.attempt_name(attempt.task, attempt.fencing_token)
     service = attempt.kept.service
     if service and not service.transfer:
@@ -170,4 +178,4 @@ def _problem_of(attempt: RunningAttempt, seen: Usage, now_ms: int, *, is_node_ou
     asked_for_access = spec.access and (service or spec.argv[0] != layout.PROGRAM)
     if asked_for_access and (usage.RENEWED, name) in seen.old and (usage.ATTEMPT, name) not in seen.new:
         return f"{subject} has not used its new credential; {remedy}"
-    return ""
+    return None

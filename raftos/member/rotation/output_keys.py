@@ -16,11 +16,12 @@ from raftos.state.domains.secrets.domain import wrapped_output_keys
 
 
 def output_key(secret: bytes) -> bytes:
+    """Derive the key of stored task output from a cluster secret."""
     return derive(secret, "raftos task output", 32)
 
 
 def readable_output_keys(db: sqlite3.Connection, secrets: Sequence[bytes]) -> list[bytes]:
-    """The keys of these secrets, and then those of former ones."""
+    """Return the output keys of these secrets, and then the former keys that those unwrap."""
     stored = wrapped_output_keys(db)
     found = []
     pending = [output_key(each) for each in secrets]
@@ -32,14 +33,14 @@ def readable_output_keys(db: sqlite3.Connection, secrets: Sequence[bytes]) -> li
 
 
 def missing_output_keys(db: sqlite3.Connection, secret: bytes, keys: Iterable[bytes]) -> list[WrapOutputKey]:
-    """The commands with which a secret opens the output under these other keys."""
+    """Return the commands with which a secret opens the output under these other keys."""
     readable = readable_output_keys(db, [secret])
     cipher = SecretCipher(readable[:1])
     return [WrapOutputKey(id_of(key), cipher.wrap(key)) for key in keys if key not in readable]
 
 
 def exposed_output_keys(db: sqlite3.Connection, secret: bytes) -> list[DropOutputKey]:
-    """The commands with which no other secret opens this one's output.
+    """Return the commands with which no other secret opens this one's output.
 
     Round 1 has also wrapped the new key under the old one, so that the rotation can be undone.
     """

@@ -69,10 +69,10 @@ class RotationProgress:
         self._started_s = time.monotonic()
 
     def serve_peers(self) -> None:
-        self._member.peer_handlers[ASK] = self._receive
+        self._member.add_peer_handler(ASK, self._receive)
 
     async def warnings(self, who: Identity) -> list[Alarm]:
-        """What still needs the old secret. Only an admin gets the names."""
+        """Return the warnings about what still needs the old secret. Only an admin gets the names."""
         record = self._member.rotation.record
         found = [REPLACED] if record.replaced and self._member.config.tls else []
         if record.is_rotating or self._credentials.is_rotating:
@@ -84,6 +84,7 @@ class RotationProgress:
         return found
 
     def _advice(self) -> list[Alarm]:
+        """Return the general warnings that last throughout a rotation."""
         record = self._member.rotation.record
         if not record.has_started and self._member.config.tls:
             return [IN_PROGRESS, UNRECORDED]
@@ -92,6 +93,7 @@ class RotationProgress:
         return [IN_PROGRESS]
 
     async def _old_pins(self) -> list[Alarm]:
+        """Return warnings for the tokens that name, or may name, a retired CA."""
         seen = merged(report.usage for report in (await self._poll()).values())
         now_ms = self._member.consensus.cluster_time_ms()
         pin = self._credentials.pin
@@ -105,6 +107,7 @@ class RotationProgress:
         return [Alarm(OLD_CA, text) for text in texts[:MAX_NAMED]]
 
     async def _obstacles(self, who: Identity) -> list[Alarm]:
+        """Poll the members, and return what delays the rotation, the most important first."""
         reports = await self._poll()
         try:
             found = self._unfinished_members(reports) or self._dependents(reports)
@@ -129,7 +132,10 @@ class RotationProgress:
             await member.consensus.read_barrier(deadline)
 
     async def end_old_logins(self, deadline: float) -> None:
-        """On the leader, revoke them once no member creates any more. Raises Unavailable."""
+        """On the leader, revoke the old secret's logins once no member creates any more.
+
+        Raises Unavailable.
+        """
         member = self._member
         if not self._credentials.is_rotating or member.consensus.status().role != Role.LEADER:
             return
@@ -140,7 +146,7 @@ class RotationProgress:
                     await member.submit_own(RevokeToken(token_id), deadline)
 
     def _old_logins(self, db: sqlite3.Connection) -> list[str]:
-        """The administrator's dashboard logins, and the logins of etcd clients, which log in again."""
+        """Return the administrator's dashboard logins, and the logins of etcd clients, which log in again."""
         new, old = self._credentials.secrets
         prefix = keys.bound_prefix(new)
         return [
@@ -151,6 +157,7 @@ class RotationProgress:
         ]
 
     def _unfinished_members(self, reports: dict[str, _Report]) -> list[Alarm]:
+        """Return a warning for each member that does not respond, or uses another secret."""
         records = self._member.roster.records()
         found = []
         for member_id in self._member.monitor.member_ids():
@@ -163,6 +170,7 @@ class RotationProgress:
         return found
 
     def _dependents(self, reports: dict[str, _Report]) -> list[Alarm]:
+        """Return warnings for an unfinished round, or else for the users of the old secret."""
         member = self._member
         record = member.rotation.record
         if not self._credentials.is_rotating or any(len(each.secret_ids) == 1 for each in reports.values()):
@@ -188,6 +196,7 @@ class RotationProgress:
         return found
 
     def _has_work_left(self, db: sqlite3.Connection) -> bool:
+        """Return whether keys remain to be wrapped under the new secret, or old logins to be revoked."""
         new, old = self._credentials.secrets
         return bool(
             self._member.secret_cipher.missing_wraps(db)
@@ -196,7 +205,7 @@ class RotationProgress:
         )
 
     async def _poll(self) -> dict[str, _Report]:
-        """The reports of the members that respond, by id."""
+        """Return the reports of the members that respond, by id."""
         member = self._member
         reports = {member.config.member_id: self._report()}
 

@@ -19,7 +19,10 @@ class TaskTokenService:
         self.served = (RENEW_TOKENS.by(self.renew),)
 
     async def renew(self, request: RenewTokens, who: Identity, deadline: float) -> RenewedTokens:
-        """Raises Denied, NotFound, Unavailable."""
+        """Return an agent's task credentials under the current secret, and record its progress.
+
+        Raises Denied, NotFound, Unavailable.
+        """
         member = self._member
         credentials = member.credentials
         if not (who.may_learn_secret or (who.role, who.name) == ("agent", request.agent)):

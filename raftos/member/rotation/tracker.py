@@ -48,7 +48,7 @@ class RotationTracker:
         return tuple(secret for name, secret in self._in_file.items() if name not in self.record.retired)
 
     def has_state(self) -> bool:
-        """False for a new member, which has yet to receive the record if there is one."""
+        """Return False for a new member, which has yet to receive the record if there is one."""
         return self._machine.level > 0
 
     def is_unrecorded(self) -> bool:
@@ -69,6 +69,7 @@ class RotationTracker:
         return stage_of(self.record, member_ids)
 
     def mark_caught_up(self) -> None:
+        """Record that the state is current, so that a missing record means that there is none."""
         self.refresh()
         self.awaits_record = False
         self._notify()
@@ -94,7 +95,7 @@ class RotationTracker:
             listener()
 
     def is_settled(self) -> bool:
-        """Whether this member has nothing to do until the record changes."""
+        """Return whether this member has nothing to do until the record changes."""
         if len(self.secrets) > 1 or self.record.is_rotating:
             return False
         return self._machine.level < AUTHORITY_LINKS_SINCE or self.record.current in self._in_file
@@ -113,6 +114,7 @@ class RotationTracker:
         return ReportSecrets(member_id, secret_ids, tuple(link_between(*pair) for pair in pairs))
 
     def warnings(self) -> list[Alarm]:
+        """Return a warning for each retired secret that is still in this member's secret file."""
         text = "its secret file holds a retired secret, which it ignores; keep only the other one"
         # A retired secret in the first line must stop a rotation's script, which would keep only that line.
         return [
@@ -123,6 +125,7 @@ class RotationTracker:
 
 
 def link_between(old_secret: bytes, new_secret: bytes) -> AuthorityLink:
+    """Build the link by which the old secret's CA signs the new one's."""
     from raftos.security.certificates import Authority  # Slow to import.
 
     old = Authority(old_secret)

@@ -53,11 +53,12 @@ class UsageRecorder:
 
 
 def attempt_name(task: int, fencing_token: int) -> str:
+    """Return the name under which the uses of an attempt's credential are recorded."""
     return f"{task} {fencing_token}"
 
 
 def merged(usages: Iterable[Usage]) -> Usage:
-    """The latest uses on any member."""
+    """Return the latest uses on any member."""
     total = Usage()
     for usage in usages:
         for latest, times in ((total.old, usage.old), (total.new, usage.new)):

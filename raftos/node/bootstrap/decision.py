@@ -1,14 +1,14 @@
 """Decides from the seeds' responses whether to create a cluster, join one or wait.
 
-| responses                                                  | step                                         |
-|------------------------------------------------------------|----------------------------------------------|
-| some are in a cluster that lists this member as a founder  | `Follow`: start with the same founders       |
-| some are in a cluster                                      | `Join` it                                    |
-| they are in several clusters                               | `Wait` for an operator to stop all but one   |
-| none is in a cluster, and one has `--no-bootstrap`         | `Wait` for a member to start                 |
-| all seeds respond, and all hosts found are empty           | the first seed: `Begin`; the others: `Wait`  |
-| some have another secret, and none has this one            | `End`                                        |
-| anything else                                              | `Wait`, with the reason                      |
+| responses                                                 | step                                       |
+|-----------------------------------------------------------|--------------------------------------------|
+| some are in a cluster that lists this member as a founder | `Follow`: start with the same founders     |
+| some are in a cluster                                     | `Join` it                                  |
+| they are in several clusters                              | `KeepPolling` until all but one stop       |
+| none is in a cluster, and one has `--no-bootstrap`        | `KeepPolling` until a member starts        |
+| all seeds respond, and all hosts found are empty          | `Bootstrap` on the first seed; others poll |
+| some have another secret, and none has this one           | `Abort`                                    |
+| anything else                                             | `KeepPolling`, with the reason             |
 
 Bootstrap needs all seeds, not just a majority, because the missing ones may hold an existing cluster's data.
 Otherwise a first seed with an emptied disk could replace that cluster with a new one.
@@ -24,7 +24,7 @@ from raftos.rpc.cluster import Founder, Seed
 
 
 @dataclass(frozen=True)
-class Begin:
+class Bootstrap:
     """Bootstrap a cluster with these founders as its voters."""
 
     founders: tuple[Founder, ...]
@@ -45,36 +45,36 @@ class Join:
 
 
 @dataclass(frozen=True)
-class Wait:
+class KeepPolling:
     reason: str
 
 
 @dataclass(frozen=True)
-class End:
+class Abort:
     """Fail the startup, because waiting would not help."""
 
     reason: str
 
 
-Step = Begin | Follow | Join | Wait | End
+Step = Bootstrap | Follow | Join | KeepPolling | Abort
 Answers = Mapping[str, Seed | RaftosError]
 """Each host's bootstrap state, or the error of querying it. Includes this member if it is a seed."""
 
 
 def decide(own: Seed, answers: Answers) -> Step:
-    """The next bootstrap step of `own`, a member with an empty directory."""
+    """Return the next bootstrap step of `own`, a member with an empty directory."""
     found = {host: each for host, each in answers.items() if isinstance(each, Seed) and each.id != own.id}
     members = {host: each for host, each in found.items() if each.state == "member"}
     if len({each.cluster_id for each in members.values()}) > 1:
         names = ", ".join(sorted(f"{each.name} to {each.cluster_id}" for each in members.values()))
-        return Wait(f"its seeds belong to different clusters ({names}); stop the unwanted ones")
+        return KeepPolling(f"its seeds belong to different clusters ({names}); stop the unwanted ones")
     for each in members.values():
         if any(founder.id == own.id for founder in each.founders):
             return Follow(each)
     if members:
         return Join(tuple(members))
     if reason := other_secret(answers, own.id):
-        return End(reason)
+        return Abort(reason)
     return _decide_bootstrap(own, answers)
 
 
@@ -88,10 +88,10 @@ def other_secret(answers: Answers, own_id: str) -> str | None:
 
 
 def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
-    """The next step when no responding host belongs to a cluster."""
+    """Return the next step when no responding host belongs to a cluster."""
     for seed in (own, *answers.values()):
         if isinstance(seed, Seed) and not seed.may_bootstrap:
-            return Wait(
+            return KeepPolling(
                 f"no seed responds as a member, and {seed.name} has --no-bootstrap (RAFTOS_BOOTSTRAP=false); "
                 "start a seed that has data, or allow a new cluster on all seeds"
             )
@@ -102,30 +102,36 @@ def _decide_bootstrap(own: Seed, answers: Answers) -> Step:
         named = [host for host in own.seeds if host in missing] or list(missing)
         why = missing[named[0]]
         assert isinstance(why, RaftosError)
-        return Wait(
+        return KeepPolling(
             f"bootstrap requires all seeds to be reachable and empty; missing: {', '.join(named)} "
             f"({why.message})"
         )
     responding = [each for each in answers.values() if isinstance(each, Seed)]
     for each in responding:
         if each.state == "removed":
-            return Wait(f"{each.name} was removed from a cluster, which may still exist; {REJOIN_ADVICE}")
+            return KeepPolling(
+                f"{each.name} was removed from a cluster, which may still exist; {REJOIN_ADVICE}"
+            )
         if each.restores != own.restores:
-            return Wait(f"only one of {each.name} and {own.name} has --restore-from; give it to all or none")
+            return KeepPolling(
+                f"only one of {each.name} and {own.name} has --restore-from; give it to all or none"
+            )
         if each.seeds != own.seeds:
-            return Wait(f"{each.name} was started with other seeds than {own.name}; give all the same ones")
+            return KeepPolling(
+                f"{each.name} was started with other seeds than {own.name}; give all the same ones"
+            )
     seeds = [each for host, each in answers.items() if host in own.seeds and isinstance(each, Seed)]
     for attribute in ("id", "name"):
         if len({getattr(each, attribute) for each in seeds}) != len(seeds):
-            return Wait(
+            return KeepPolling(
                 f"two of the seeds are one machine, or share the name {own.name}; each needs a unique name"
             )
     first = answers[own.seeds[0]]
     assert isinstance(first, Seed)
     if first.id != own.id:
-        return Wait(f"{first.name} is about to bootstrap the cluster")
+        return KeepPolling(f"{first.name} is about to bootstrap the cluster")
     # On a restore, the first seed is the only initial voter: it alone has the state, and empty voters could
     # outvote it. The other seeds join later.
     if own.restores:
         seeds = [first]
-    return Begin(tuple(Founder(each.id, each.name, each.peer_address, each.endpoint) for each in seeds))
+    return Bootstrap(tuple(Founder(each.id, each.name, each.peer_address, each.endpoint) for each in seeds))

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 ROUND_S = 0.2
 CALL_S = 10.0
 """The timeout of a join request, which may wait for another membership change."""
-SILENT_S = 5.0
+UNRESPONSIVE_S = 5.0
 """How long a member that joined but never ran must be unresponsive before its id may be replaced.
 
 A timeout is needed because the leader never marks such a member as down.
@@ -92,6 +92,7 @@ async def find_cluster(start: Start, folder: Folder, port: Port) -> Config | Non
 
 
 async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: Port) -> Config:
+    """Return the directory's configuration, bootstrapping or joining a cluster first if it has none."""
     # Slow to import.
     from raftos.node.member_tls import MemberTls
     from raftos.security.certificates import Authority
@@ -124,6 +125,7 @@ async def _bootstrap(
     member_tls: MemberTls,
     access: Target,
 ) -> Config:
+    """Serve the bootstrap API until this member has found its cluster, and return its configuration."""
     bootstrapper = Bootstrapper(start, folder, access)
     authorities = member_tls.certificates.authorities_pem
     app = BootstrapApp(bootstrapper.seed, lambda: bootstrapper.reason, secrets, authorities)
@@ -165,12 +167,12 @@ class Bootstrapper:
         self._access = access
         self._seeds = SeedClient(start, access)
         self._own_id = ""
-        self._silent_since: dict[str, float] = {}
+        self._unresponsive_since: dict[str, float] = {}
         """Member id -> monotonic time since which it has been unresponsive, for members with our name."""
         self._mismatch_since: float | None = None
 
     def seed(self) -> Seed:
-        """This member's bootstrap state, as reported to the other seeds."""
+        """Return this member's bootstrap state, as reported to the other seeds."""
         start = self._start
         return Seed(
             state="waiting" if self._own_id else "removed",
@@ -209,14 +211,14 @@ class Bootstrapper:
 
     async def _execute(self, step: decision.Step) -> Config | None:
         """Execute a bootstrap step; return the configuration, or None to keep polling."""
-        if not isinstance(step, decision.End):
+        if not isinstance(step, decision.Abort):
             self._mismatch_since = None
         match step:
-            case decision.Wait(reason):
+            case decision.KeepPolling(reason):
                 self._wait(reason)
-            case decision.End(reason):
+            case decision.Abort(reason):
                 self._fail_if_persistent(reason)
-            case decision.Begin(founders):
+            case decision.Bootstrap(founders):
                 voters = tuple(Voter(**msgspec.structs.asdict(each)) for each in founders)
                 _log.info("bootstrapping a cluster", members=[each.name for each in voters])
                 return await self._create_cluster(voters)
@@ -228,6 +230,7 @@ class Bootstrapper:
         return None
 
     async def _create_cluster(self, voters: tuple[Voter, ...]) -> Config:
+        """Save the membership of a new cluster with these voters, restoring a backup if requested."""
         cluster = self._start.cluster
         cluster_id = str(uuid.uuid4())
         if (restore := self._start.restore) is not None:
@@ -239,11 +242,13 @@ class Bootstrapper:
         return self._folder.save_membership(cluster, cluster_id, voters, joined=False)
 
     def _wait(self, reason: str) -> None:
+        """Record what the bootstrap waits for, and log it if it has changed."""
         if reason != self.reason:
             _log.info("waiting", reason=reason)
         self.reason = reason
 
     def _fail_if_persistent(self, reason: str) -> None:
+        """Raise StartupError once the seeds have rejected the secret for `SECRET_MISMATCH_S`."""
         self._wait(reason)
         now_s = time.monotonic()
         self._mismatch_since = self._mismatch_since or now_s
@@ -253,6 +258,7 @@ class Bootstrapper:
     # Joining an existing cluster.
 
     async def _join(self, hosts: Sequence[str]) -> Config | None:
+        """Join the cluster of these hosts, replacing this member's former id; None to retry later."""
         endpoints = tuple(f"https://{host}" for host in hosts)
         core = Core(
             msgspec.structs.replace(self._access, endpoints=endpoints),
@@ -279,10 +285,10 @@ class Bootstrapper:
         return self._folder.save_membership(joined.cluster, joined.cluster_id, others, joined=True)
 
     async def _is_gone(self, core: Core, other: Known) -> bool:
-        """Whether the joining member may replace `other`, an existing member with the same name.
+        """Return whether the joining member may replace `other`, an existing member with the same name.
 
         `other` must have the joining member's peer address or none, unless `remove_dead_voters` is set. It
-        must also be marked down or, if not recorded as alive, have been unresponsive for `SILENT_S` seconds.
+        must also be marked down or, if not recorded as alive, not have responded for `UNRESPONSIVE_S`.
         """
         name = self._start.name
         if mount := unmounted(self._folder.data):
@@ -300,10 +306,10 @@ class Bootstrapper:
         nodes = [] if other.state == "alive" else (await core.ask(STATUS, ShowStatus())).nodes
         if any(node.id == other.id and node.state != "alive" for node in nodes):
             now_s = time.monotonic()
-            if now_s - self._silent_since.setdefault(other.id, now_s) >= SILENT_S:
+            if now_s - self._unresponsive_since.setdefault(other.id, now_s) >= UNRESPONSIVE_S:
                 return True
         else:
-            self._silent_since.pop(other.id, None)
+            self._unresponsive_since.pop(other.id, None)
         self._wait(
             f"{name} is registered under another id that may still be running; this member replaces it once "
             "it has been unresponsive for a few seconds"
@@ -311,6 +317,7 @@ class Bootstrapper:
         return False
 
     async def _request_join(self, core: Core) -> Joined:
+        """Send the join request. If the cluster has removed this id, generate another for the retry."""
         start = self._start
         try:
             return await core.ask(JOIN, Join(self._own_id, start.name, start.peer_address, start.endpoint))

@@ -67,7 +67,7 @@ class Folder:
     # Inspecting the member that the directory already contains.
 
     def config(self) -> Config | None:
-        """The saved configuration of this directory's member; None if it has no usable membership."""
+        """Return the saved configuration of this directory's member; None if it has no usable membership."""
         if self.is_removed or self.must_rejoin:
             return None
         if self.config_file.exists():
@@ -87,6 +87,7 @@ class Folder:
 
     @property
     def must_rejoin(self) -> bool:
+        """Whether an operator has requested a rejoin under a new id."""
         return (self._path / retained.REQUEST_FILE).exists()
 
     def record_incarnation(self) -> None:
@@ -96,7 +97,7 @@ class Folder:
                 write_file(self._path / "incarnation", self._incarnation)
 
     def belonged_in_this_incarnation(self) -> bool:
-        """Whether the member has been in the cluster since its host was last replaced.
+        """Return whether the member has been in the cluster since its host was last replaced.
 
         If so, a removed member must not rejoin automatically.
         """
@@ -112,7 +113,7 @@ class Folder:
     # Becoming a member.
 
     def own_id(self) -> str:
-        """The id that this member will have, generated on first use."""
+        """Return the id that this member will have, generated on first use."""
         file = self._path / retained.SEAT
         try:
             return str(msgspec.json.decode(file.read_bytes(), type=dict[str, str])["id"])
@@ -159,6 +160,7 @@ class Folder:
     def new_config(
         self, cluster: str, cluster_id: str, own_id: str, voters: tuple[Voter, ...], *, joined: bool
     ) -> Config:
+        """Build a member's configuration from the start options and its former settings, unsaved."""
         start = self._start
         config = Config(
             cluster=cluster,
@@ -205,6 +207,7 @@ class Folder:
     # Restoring from a backup.
 
     def begin_restore(self, restore: Restore) -> None:
+        """Record a restore durably, so that a restart resumes it."""
         with self._writing():
             write_json(self._restore_file, restore)
 
@@ -222,6 +225,7 @@ class Folder:
         return msgspec.structs.replace(self._start.restore or recorded, backup_id=recorded.backup_id)
 
     def end_restore(self) -> None:
+        """Durably delete the record of a restore."""
         with self._writing():
             self._restore_file.unlink(missing_ok=True)
             sync_folder(self._path)
@@ -259,6 +263,7 @@ class Folder:
 
     @contextmanager
     def _writing(self) -> Iterator[None]:
+        """Convert the errors of locking or writing the directory in the block into StartupError."""
         try:
             yield
         except Conflict as error:

@@ -92,6 +92,7 @@ def start_sending_contents(restore: Restore, folder: Folder, access: Target, see
 
 
 async def _send(restore: Restore, folder: Folder, access: Target, seeds: int) -> None:
+    """Restore the file contents from the backup. Raises NotReady until all seeds are voters."""
     core = Core(access, timeout_s=CALL_S, attempt_timeout_s=CALL_S)
     try:
         known = (await core.ask(MEMBERS, ShowMembers())).items

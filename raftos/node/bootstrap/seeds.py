@@ -44,6 +44,7 @@ class SeedClient:
         return {**others, **seeds}
 
     async def _ask_service(self) -> Answers:
+        """Resolve the service name, and query every host behind it."""
         if not self._start.service:
             return {}
         host, port = split_address(self._start.service)
@@ -58,6 +59,7 @@ class SeedClient:
         return dict(zip(hosts, await asyncio.gather(*map(self._ask, hosts)), strict=True))
 
     async def _ask(self, host: str) -> Seed | RaftosError:
+        """Return a host's bootstrap state, or the error of querying it."""
         pool = self._pools.get(host)
         if pool is None:
             pool = self._pools[host] = Pool((f"https://{host}",), self._access.token, self._trust)

@@ -41,6 +41,7 @@ class Repair(msgspec.Struct):
 
     @property
     def label(self) -> str:
+        """The repair's time as text, which names the directory of its damaged files."""
         return time.strftime("%Y%m%d-%H%M%S", time.gmtime(self.at_s))
 
 
@@ -81,17 +82,21 @@ class RepairRecord:
 
     @property
     def pending(self) -> Repair | None:
+        """The repair that has begun and must be finished before the member starts, or None."""
         return self.last if self.last and not self.last.is_done and self.config.auto_repair else None
 
     def save(self) -> None:
-        """Raises StartupError."""
+        """Write the record durably. Raises StartupError."""
         try:
             write_json(self._file, self.contents)
         except OSError as error:
             raise StartupError(f"{self._file} cannot be written: {error.strerror}") from error
 
     def note_start(self, *, is_first: bool) -> None:
-        """Call it once the data directory has been opened."""
+        """Record the journal's mount point, end any pending repair, and copy the configuration.
+
+        Call it once the data directory has been opened.
+        """
         contents = self.contents
         config = self.config
         copy = self.data / CONFIG_COPY
@@ -113,6 +118,7 @@ class RepairRecord:
             _log.warning("this member may be unable to repair itself", reason=str(error))
 
     def missing_mount(self) -> str | None:
+        """Return a message if the journal's filesystem may be unmounted, or else None."""
         journal = self.data / "journal"
         known = self.contents.mount
         missing = unmounted(journal) or (known if known != mount_of(journal)[0] else "")

@@ -60,6 +60,7 @@ class Repairer:
         return not task.cancelled()
 
     async def _repair(self, damage: StartupError | None) -> None:
+        """Lock the data directory, get a permit for new damage, and carry out the pending repair."""
         record = self._record
         data = self._record.data
         try:
@@ -90,6 +91,7 @@ class Repairer:
             raise StartupError(f"{damage.message}. It was not repaired automatically: {error}") from error
 
     async def _begin(self, damage: StartupError) -> None:
+        """Get the leader's permit, and record the repair. Raises RaftosError if it is not allowed."""
         rejoins = isinstance(damage, LogLost)
         if obstacle := self._record.obstacle(rejoins=rejoins):
             raise StartupError(obstacle)
@@ -100,13 +102,17 @@ class Repairer:
         self._record.begin(damage.message.partition(";")[0], permit.role, rejoins=rejoins)
 
     async def _check_address(self, core: Core) -> None:
-        """Without a journal, only the address tells a member from a copy whose original is stopped."""
+        """Raise StartupError if this member last ran at another address.
+
+        Without a journal, only the address tells a member from a copy whose original is stopped.
+        """
         config = self._config
         for each in (await _retry(lambda: core.ask(MEMBERS, ShowMembers()))).items:
             if each.id == config.member_id and each.peer_address not in {"", config.told_peer_address}:
                 raise StartupError(f"it last ran at {each.peer_address}, so this directory may be a copy")
 
     async def _rejoin(self, repair: Repair, new_id: str, *, is_resumed: bool) -> None:
+        """Replace this member's id by `new_id` in the cluster, and move its damaged data aside."""
         config = self._config
         data = self._record.data
         file = self._record.config_file
@@ -131,6 +137,7 @@ class Repairer:
 
     @asynccontextmanager
     async def _client(self) -> AsyncIterator[Core]:
+        """Open a client of the other members for the block. Raises StartupError if none is known."""
         config = self._config
         authority = ""
         known = dict.fromkeys(repair_endpoints(config, self._record.contents.peers))
@@ -149,7 +156,11 @@ class Repairer:
 
 
 async def _retry(call: Callable[[], Awaitable[Answer]]) -> Answer:
-    """`Busy` means that another repair or a join comes first. The leader decides how long those may take."""
+    """Repeat a call to the cluster until it succeeds, or has failed for `MAJORITY_WAIT_S`.
+
+    `Busy` restarts that time: another repair or a join comes first, and the leader limits how long those
+    take.
+    """
     logged_s = busy_s = time.monotonic()
     while True:
         try:

@@ -40,12 +40,12 @@ class RepairWatcher:
         self._journal = journal
         self._started_s = self._retry_s = time.monotonic()
         self._renewer_peers: list[str] = []
-        member.warning_sources.append(self._warnings)
+        member.add_warning_source(self._warnings)
         for former in record.data.parent.glob("data.was-*"):
             _log.info("the data from before a rejoin remains until you delete it", folder=str(former))
 
     def _warnings(self) -> list[Alarm]:
-        """What this member has done automatically in the last week."""
+        """Return a warning for each repair or replacement that this member has made in the last week."""
         member = self._member
         contents = self._record.contents
         found = []
@@ -65,6 +65,7 @@ class RepairWatcher:
         return found
 
     async def step(self) -> None:
+        """Request a repair if this member is damaged; else save its peers, and remove a replaced voter."""
         member = self._member
         record = self._record
         if record.is_due.is_set():
@@ -88,6 +89,7 @@ class RepairWatcher:
                 await self._remove_replaced()
 
     async def _request_repair(self, damage: str) -> None:
+        """Get a permit and stop the member for its repair, or record why that is not possible."""
         member = self._member
         record = self._record
         # If a rebuilt state is wrong again, the damage may be in the unverified snapshot that it came from.
@@ -103,7 +105,10 @@ class RepairWatcher:
         self._retry_s = time.monotonic() + RETRY_S
 
     async def _remove_replaced(self) -> None:
-        """Remove at most one voter, so that the cluster is never smaller than before this member joined."""
+        """Remove the dead voter that this member has replaced.
+
+        At most one is removed, so that the cluster is never smaller than before this member joined.
+        """
         member = self._member
         status = self._member.consensus.status()
         contents = self._record.contents
@@ -115,17 +120,22 @@ class RepairWatcher:
         removed = await member.query_one(MEMBER, members.ListRemoved(), deadline)
         status = member.consensus.status()
         records = member.roster.all_records()
-        silent = [each for each in contents.replaceable if each in status.voters and each in records]
-        if not silent or has_taken_a_place(member.config, contents.joined_s, status.removed, removed.items):
+        unresponsive = [each for each in contents.replaceable if each in status.voters and each in records]
+        if not unresponsive or has_taken_a_place(
+            member.config, contents.joined_s, status.removed, removed.items
+        ):
             await self._keep([])
-        elif [records[each].state for each in silent] == ["down"]:  # Of several, one may only be rebooting.
-            name = records[silent[0]].name
+        elif [records[each].state for each in unresponsive] == [
+            "down"
+        ]:  # Of several, one may only be rebooting.
+            name = records[unresponsive[0]].name
             contents.replaced = name
             await asyncio.to_thread(self._record.save)
             _log.warning("removing the dead voter that this member replaces", name=name, note=REJOIN_ADVICE)
-            await MembershipService(member).remove(Remove(silent[0], force=True), MEMBER, deadline)
+            await MembershipService(member).remove(Remove(unresponsive[0], force=True), MEMBER, deadline)
 
     async def _keep(self, replaceable: list[str]) -> None:
+        """Save the ids of the members that this one may still replace."""
         if replaceable != self._record.contents.replaceable:
             self._record.contents.replaceable = replaceable
             await asyncio.to_thread(self._record.save)
@@ -134,7 +144,7 @@ class RepairWatcher:
 def has_taken_a_place(
     config: Config, joined_s: int, removed_ids: Collection[str], removed: Iterable[members.RemovedMember]
 ) -> bool:
-    """Whether a member has been removed since this one joined, or this one has only rejoined."""
+    """Return whether a member has been removed since this one joined, or this one has only rejoined."""
     return any(each.id in removed_ids for each in config.voters) or any(
         each.name == config.name and each.removed_ms > 1000 * joined_s - REJOIN_MS for each in removed
     )

@@ -31,7 +31,9 @@ def _instant_sleeps(monkeypatch):
 
 @either
 async def test_repair_holds_its_permit_while_it_replays(advances):
-    permits = RepairPermits(SimpleNamespace(peer_handlers={}, roster=SimpleNamespace(name_of=str)))
+    permits = RepairPermits(
+        SimpleNamespace(add_peer_handler=lambda *_: None, roster=SimpleNamespace(name_of=str))
+    )
     permits._permit = _Permit("n1", SimpleNamespace(id="n1", rejoins=False), StallTimer(PERMIT_S))
     for step in range(10):
         await asyncio.sleep(PERMIT_S / 2)

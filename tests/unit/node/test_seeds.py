@@ -11,7 +11,7 @@ import pytest
 
 from raftos.errors import Denied, RaftosError, StartupError, Unreachable
 from raftos.host.retained import MEMBERSHIP
-from raftos.node.bootstrap.decision import Begin, End, Follow, Join, Step, Wait, decide
+from raftos.node.bootstrap.decision import Abort, Bootstrap, Follow, Join, KeepPolling, Step, decide
 from raftos.node.bootstrap.folder import Folder
 from raftos.rpc.cluster import Founder, Seed
 from tests.unit.node.member_folders import HOSTS, member, start
@@ -37,20 +37,20 @@ OLD = seed("c", "member", cluster_id="1", founders=(founder("c"),))
 @pytest.mark.parametrize(
     ("own", "answers", "step"),
     [
-        ("a", [seed("a"), seed("b"), seed("c")], Begin(ALL)),
-        ("b", [seed("a"), seed("b"), seed("c")], Wait),
-        ("a", [seed("a"), seed("b"), UNREACHABLE], Wait),
-        ("a", [seed("a"), UNREACHABLE, UNREACHABLE], Wait),
+        ("a", [seed("a"), seed("b"), seed("c")], Bootstrap(ALL)),
+        ("b", [seed("a"), seed("b"), seed("c")], KeepPolling),
+        ("a", [seed("a"), seed("b"), UNREACHABLE], KeepPolling),
+        ("a", [seed("a"), UNREACHABLE, UNREACHABLE], KeepPolling),
         ("a", [seed("a"), seed("b"), OLD], Join(("c:4001",))),
         ("a", [seed("a"), UNREACHABLE, OLD], Join(("c:4001",))),
         ("b", [seed("a", "member", founders=ALL), seed("b"), UNREACHABLE], Follow),
-        ("a", [seed("a"), seed("b", "member", cluster_id="2"), OLD], Wait),
-        ("a", [seed("a"), seed("b"), seed("c", "removed")], Wait),
-        ("a", [seed("a"), seed("b"), seed("c", seeds=("c:4001",))], Wait),
-        ("a", [seed("a"), seed("b"), seed("b")], Wait),
-        ("a", [seed("a"), seed("b"), seed("c", may_bootstrap=False)], Wait),
-        ("a", [seed("a"), OTHER_SECRET, UNREACHABLE], End),
-        ("a", [seed("a"), OTHER_SECRET, seed("c")], Wait),
+        ("a", [seed("a"), seed("b", "member", cluster_id="2"), OLD], KeepPolling),
+        ("a", [seed("a"), seed("b"), seed("c", "removed")], KeepPolling),
+        ("a", [seed("a"), seed("b"), seed("c", seeds=("c:4001",))], KeepPolling),
+        ("a", [seed("a"), seed("b"), seed("b")], KeepPolling),
+        ("a", [seed("a"), seed("b"), seed("c", may_bootstrap=False)], KeepPolling),
+        ("a", [seed("a"), OTHER_SECRET, UNREACHABLE], Abort),
+        ("a", [seed("a"), OTHER_SECRET, seed("c")], KeepPolling),
     ],
 )
 def test_bootstrap_step_follows_from_the_seeds_responses(
@@ -70,7 +70,7 @@ def test_cluster_found_through_the_service_prevents_bootstrap() -> None:
     """All seeds have lost their data, but members that joined later are still running."""
     answers = dict(zip(HOSTS, map(seed, "abc"), strict=True))
     assert decide(seed("a"), {"10.0.0.4:4001": seed("d", "member"), **answers}) == Join(("10.0.0.4:4001",))
-    assert isinstance(decide(seed("a"), {"10.0.0.4:4001": UNREACHABLE, **answers}), Wait)
+    assert isinstance(decide(seed("a"), {"10.0.0.4:4001": UNREACHABLE, **answers}), KeepPolling)
 
 
 class Hosts:
@@ -104,7 +104,7 @@ class Hosts:
     def take(self, own: Seed, step: Step) -> None:
         changes: dict[str, object] = {}
         match step:
-            case Begin(founders):
+            case Bootstrap(founders):
                 with_data = [disk.name for disk in self.disks.values() if disk.state == "member"]
                 assert not with_data, f"{own.name} bootstraps a cluster beside that of {with_data}"
                 changes = {"cluster_id": f"x{next(self.ids)}", "founders": founders}
@@ -119,7 +119,7 @@ class Hosts:
             case _:
                 return
         self.disks[own.name] = seed(own.name, "member", id=own.id, **changes)
-        self.begun += isinstance(step, Begin)
+        self.begun += isinstance(step, Bootstrap)
 
 
 @pytest.mark.slow
