@@ -21,7 +21,11 @@ import msgspec
 import raftos.client
 from raftos import Compare, TxnDelete, TxnPut
 from raftos.client import AsyncClient
+from raftos.client.options.spec import TaskOptions
 from raftos.testing import Cluster
+
+MAX_SIGNATURE_WIDTH = 110
+"""A longer signature is printed with one parameter to a line."""
 
 Kinds = dict[type, None]
 """An ordered set of types, in order of first appearance."""
@@ -30,7 +34,7 @@ Kinds = dict[type, None]
 def reference() -> str:
     """Render all methods, followed by the objects and response structs that they return."""
     met: Kinds = {}
-    made = f"```py\nclient = AsyncClient{_signature(AsyncClient.__init__).removesuffix(' -> None')}\n```\n"
+    made = _constructor_block("client = AsyncClient", AsyncClient)
     parts = ["### `AsyncClient`\n", made, *_class_part("client", AsyncClient, AsyncClient.__doc__ or "", met)]
     for name, kind, module in _namespaces():
         summary = (module.__doc__ or "").partition("\n\n")[0]
@@ -41,10 +45,25 @@ def reference() -> str:
     structs = sorted(
         (kind for kind in met if issubclass(kind, msgspec.Struct)), key=lambda kind: kind.__name__
     )
+    parts += ["### `TaskOptions`\n", f"{inspect.getdoc(TaskOptions)}\n"]
     parts += _argument_types()
     parts += ["### Return types\n", *map(_struct_part, structs)]
     parts += _class_part("Cluster", Cluster, _cluster_introduction(), {})
     return "\n".join(parts)
+
+
+def documented_methods() -> Iterator[tuple[str, Any]]:
+    """Yield every constructor and method of the reference, with a title such as `client.kv.put`."""
+    yield "AsyncClient", AsyncClient.__init__
+    yield "Cluster", Cluster.__init__
+    namespaces = {f"client.{name}": kind for name, kind, _ in _namespaces()}
+    met: Kinds = {}
+    for title, kind in {"client": AsyncClient, **namespaces}.items():
+        for called, method in _methods(title, kind):
+            _collect_types(_hints(method).get("return"), met)
+            yield called, method
+    for kind in (*met, Cluster):
+        yield from _methods(kind.__name__, kind)
 
 
 def _argument_types() -> Iterator[str]:
@@ -70,9 +89,8 @@ def _option_types() -> Kinds:
 
 
 def _cluster_introduction() -> str:
-    signature = _signature(Cluster.__init__).removesuffix(" -> None")
     return (
-        f"```py\nraftos.testing.Cluster{signature}\n```\n\n"
+        f"{_constructor_block('raftos.testing.Cluster', Cluster)}\n"
         "A private cluster for [tests](howto/resilience.md), which runs inside its `with` block. "
         f"The fixture `raftos_cluster` yields one.\nIt has {inspect.getdoc(Cluster)}"
     )
@@ -100,11 +118,17 @@ def _class_part(title: str, kind: type, text: str, met: Kinds) -> Iterator[str]:
     ]
     if properties:
         yield "\n".join(properties) + "\n"
+    for called, method in _methods(title, kind):
+        yield from _method_part(called, method, met)
+
+
+def _methods(title: str, kind: type) -> Iterator[tuple[str, Any]]:
+    """Yield the public methods of a class, each with the expression that calls it."""
     for name, member in vars(kind).items():
         is_method = inspect.isfunction(member) and not name.startswith("_")
         if is_method or (name == "__call__" and title.startswith("client.")):
             called = title if name == "__call__" else f"{title}.{name}"
-            yield from _method_part(called, member, met)
+            yield called, member
 
 
 def _is_public(name: str, member: object) -> bool:
@@ -119,15 +143,38 @@ def _method_part(called: str, method: Any, met: Kinds) -> Iterator[str]:
     _collect_types(_hints(method).get("return"), met)
     waits = "await " if inspect.iscoroutinefunction(method) else ""
     yield f"#### `{called}{'()' if method.__name__ == '__call__' else ''}`\n"
-    yield f"```py\n{waits}{called}{_signature(method)}\n```\n"
+    yield _signature_block(f"{waits}{called}", inspect.signature(method))
     if method.__doc__:
-        yield inspect.cleandoc(method.__doc__) + "\n"
+        yield (
+            inspect.cleandoc(method.__doc__).replace("`TaskOptions`", "[`TaskOptions`](#taskoptions)") + "\n"
+        )
 
 
-def _signature(method: Any) -> str:
-    given = inspect.signature(method)
-    parameters = [part for name, part in given.parameters.items() if name != "self"]
-    return re.sub(r"(: |-> )'([^']*)'", r"\1\2", str(given.replace(parameters=parameters)))
+def _constructor_block(called: str, kind: Any) -> str:
+    signature = inspect.signature(kind.__init__)
+    return _signature_block(called, signature.replace(return_annotation=signature.empty))
+
+
+def _signature_block(called: str, signature: inspect.Signature) -> str:
+    """Render a call as a code block, with one parameter to a line if it is long."""
+    parameters = _parameter_texts(signature)
+    returns = "" if signature.return_annotation is signature.empty else f" -> {signature.return_annotation}"
+    text = f"{called}({', '.join(parameters)}){returns}"
+    if len(text) > MAX_SIGNATURE_WIDTH:
+        lines = "".join(f"    {parameter},\n" for parameter in parameters)
+        text = f"{called}(\n{lines}){returns}"
+    return f"```py\n{text}\n```\n"
+
+
+def _parameter_texts(signature: inspect.Signature) -> list[str]:
+    """Return the parameters after `self` as they are written, with a `*` before the keyword-only ones."""
+    texts: list[str] = []
+    for name, parameter in signature.parameters.items():
+        if parameter.kind is parameter.KEYWORD_ONLY and not any(text.startswith("*") for text in texts):
+            texts.append("*")
+        if name != "self":
+            texts.append(re.sub(r": '([^']*)'", r": \1", str(parameter), count=1))
+    return texts
 
 
 def _hints(method: Any) -> dict[str, Any]:

@@ -27,13 +27,16 @@ from raftos.state.command import Command, Query
 class AsyncClient(AsyncNouns):
     """A client of one cluster.
 
-    `endpoints` are base URLs of members, the preferred first; `token` is the cluster's credential; `context`
-    names a saved context, which provides both. Omitted values come from the environment (`RAFTOS_ENDPOINTS`,
-    `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then from the current context. A call is retried for `timeout_s`
-    seconds in total (at least 0.1). By default that is 10 s, but a call that only waits its turn keeps
-    waiting while the client's other calls succeed. An attempt gets `attempt_timeout_s`; by default 1 s, and
-    up to 6 s at a member that is busy. A file transfer continues while it makes progress, and leaves a member
-    that stops responding. A host of another cluster is skipped. Raises InvalidInput.
+    - `endpoints`: the base URLs of members, the preferred first. A host of another cluster is skipped.
+    - `context`: the name of a saved context, which provides the endpoints and the token.
+    - `token`: the cluster's credential.
+    - `timeout_s`: how long a call is retried in total; at least 0.1 s. By default that is 10 s, but a call
+      that only waits its turn keeps waiting while the client's other calls succeed.
+    - `attempt_timeout_s`: the timeout of one attempt; by default 1 s, and up to 6 s at a member that is busy.
+
+    Omitted values come from the environment (`RAFTOS_ENDPOINTS`, `RAFTOS_TOKEN` or `RAFTOS_TOKEN_FILE`), then
+    from the current context. A file transfer continues while it makes progress, and leaves a member that
+    stops responding. Raises InvalidInput.
     """
 
     def __init__(
@@ -77,16 +80,19 @@ class AsyncClient(AsyncNouns):
     ) -> AsyncFollowing[Event]:
         """Follow cluster events. Returns an async iterator that is also a context manager.
 
-        `topics` are domains (`kv`) or event types (`kv.written`); empty means all. `prefix` and `subject`
-        filter on an event's subject, such as a key. `since` is the revision to start after; -20 means the
-        last 20. By default the stream starts at its first bookmark, so a disconnect before that moves the
-        start. The client leaves a member that is partitioned from the cluster, unless `stale` is set.
-        With `values`, a written key has its `value`, and a chat post its `message`.
+        - `topics`: domains (`kv`) or event types (`kv.written`); empty means all.
+        - `prefix`: only events whose subject, such as a key, starts with this.
+        - `subject`: only events with exactly this subject.
+        - `since`: the revision to start after; -20 means the last 20. By default the stream starts at its
+          first bookmark, so a disconnect before that moves the start.
+        - `stale`: stay with a member that is partitioned from the cluster, instead of leaving it.
+        - `give_up_s`: fail once no member has been reachable for this long. By default the stream retries
+          indefinitely.
+        - `values`: give a written key its `value`, and a chat post its `message`.
 
-        The stream fails over without losing, reordering or repeating events. It retries indefinitely, or
-        until no member has been reachable for `give_up_s` seconds. Raises Compacted (events after `since` are
-        no longer retained), InvalidInput, LimitReached, Unauthorized, and with `give_up_s` NoQuorum and
-        Unreachable.
+        The stream fails over without losing, reordering or repeating events. Raises Compacted (events after
+        `since` are no longer retained), InvalidInput, LimitReached, Unauthorized, and with `give_up_s`
+        NoQuorum and Unreachable.
         """
         subscription = Wanted(
             topics=topics,

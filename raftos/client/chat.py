@@ -199,12 +199,19 @@ class AsyncChat:
         stale: bool = False,
         on_gap: OnGap = None,
     ) -> AsyncIterator[Message]:
-        """Iterate over up to `limit` messages of a room in order, fetching pages as needed.
+        """Iterate over the messages of a room in order, fetching pages as needed.
 
-        Selects sequences greater than `since` and less than `before`, sent at or after `since_ms` (Unix time
-        in milliseconds). `last` keeps only the newest N. `stale` reads one member's local state, which may be
-        out of date. If retention deleted messages after `since`, `on_gap` is called with a `Gap`; by default
-        a warning is logged. Raises NotFound.
+        - `room`: the room's name.
+        - `since`: only messages with a greater sequence.
+        - `before`: only messages with a smaller sequence.
+        - `since_ms`: only messages sent at or after this Unix time, in milliseconds.
+        - `last`: only the newest N messages.
+        - `limit`: the maximum number of messages.
+        - `stale`: read one member's local state, which may be out of date.
+        - `on_gap`: called with a `Gap` if retention deleted messages after `since`. By default a warning is
+          logged.
+
+        Raises NotFound.
         """
         pages = self.pages(
             room,
@@ -232,7 +239,7 @@ class AsyncChat:
         stale: bool = False,
         on_gap: OnGap = None,
     ) -> AsyncIterator[Sequence[Message]]:
-        """Iterate over a room's history in pages."""
+        """Iterate over a room's history in pages. The arguments are those of `history`."""
         after = since or 0
         if last is not None:
             after = await self._sequence_before_last(room, last, after, before, stale=stale)
@@ -276,7 +283,10 @@ class AsyncChat:
         limit: int = MAX_ROWS,
         stale: bool = False,
     ) -> Messages:
-        """Return one page of history, with the room's range and whether more follows. Raises NotFound."""
+        """Return one page of history, with the room's range and whether more follows.
+
+        The arguments are those of `history`. Raises NotFound.
+        """
         query = History(room, since, before, since_ms, last, limit)
         return await self._core.query(query, Messages, stale=stale)
 

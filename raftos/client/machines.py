@@ -76,8 +76,13 @@ class AsyncMachines:
     ) -> AsyncGenerator[Execution, None]:
         """Run a command on one node and yield its output in pages; the last has `exit_code`.
 
-        Closing the iterator stops the command. A relative `cwd` is resolved at the client. Raises NotFound,
-        LimitReached, Unavailable.
+        - `node`: the node's name.
+        - `argv`: the command and its arguments.
+        - `env`: environment variables to add.
+        - `cwd`: the working directory. A relative path is resolved at the client.
+        - `input`: the command's standard input; empty by default.
+
+        Closing the iterator stops the command. Raises NotFound, LimitReached, Unavailable.
         """
         request = Execute(
             node=node,

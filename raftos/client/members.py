@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Literal
 
+from raftos.client.arguments import Duration, optional_seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.outages import Wait
@@ -90,7 +91,7 @@ class AsyncMembers:
         target: str,
         *,
         force: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: Duration | None = None,
         on_progress: Callable[[str], None] | None = None,
     ) -> Changed:
         """Permanently remove a member, by name or id. A leader transfers leadership first.
@@ -100,6 +101,7 @@ class AsyncMembers:
         reachable quorum would remain, or the removal was cancelled), NoQuorum, and TimeoutError, after which
         the copying continues.
         """
+        timeout_s = optional_seconds("timeout_s", timeout_s)
         reporter = asyncio.create_task(self._report_progress(target, on_progress)) if on_progress else None
         try:
             async with asyncio.timeout(timeout_s):

@@ -62,17 +62,19 @@ class AsyncSnapshot:
     ) -> Saved:
         """Save the replicated state as of the call. File contents are not included: see `client.backup`.
 
-        A path is replaced atomically by FILE.raftos.part. With `verify`, its checksums and the state's
-        integrity are checked first, which needs the state's size in TMPDIR, and a damaged state is fetched
-        again from another member. Then `check` is called with the temporary file; if it raises, FILE is
-        unchanged. Symbolic links are followed. A file object is not checked, and must be seekable because a
-        failed download restarts on another member. `stale` saves one member's local state and works without a
-        leader. Raises InvalidInput (FILE is not a regular file), Conflict (another save to it is in
-        progress), DamagedBackup, NoQuorum, NotReady, LimitReached, Unreachable, OSError, and any error from
-        `check`.
+        - `file`: a path, which is replaced atomically by FILE.raftos.part; symbolic links are followed. Or a
+          file object, which is not checked, and must be seekable because a failed download restarts on
+          another member.
+        - `stale`: save one member's local state. It works without a leader.
+        - `progress`: called with the bytes written so far, and the total.
+        - `check`: called with the temporary file after its verification. If it raises, FILE is unchanged.
+        - `verify`: first check the checksums and the state's integrity, which needs the state's size in
+          TMPDIR. A damaged state is fetched again from another member.
+        - `on_phase`: called, on any thread, with a value that has `name`, `done_bytes` and `total_bytes`.
 
-        It waits as long as the member makes progress. `on_phase` is called, on any thread, with a value that
-        has `name`, `done_bytes` and `total_bytes`.
+        It waits as long as the member makes progress. Raises InvalidInput (FILE is not a regular file),
+        Conflict (another save to it is in progress), DamagedBackup, NoQuorum, NotReady, LimitReached,
+        Unreachable, OSError, and any error from `check`.
         """
         on_phase = on_phase or ignore_phase
         if not isinstance(file, str | Path):

@@ -145,8 +145,8 @@ class AsyncTriggers:
     ) -> TriggerChange:
         """Create a trigger that runs `argv`, a local `script` with `argv` as its arguments, or a `flow`.
 
-        The options are those of `raftos trigger add`, named as in `TriggerOptions`. Raises InvalidInput, and
-        Conflict if the trigger exists.
+        The options are those of `raftos trigger add`, named as in `TriggerOptions`; `TaskOptions` explains
+        the shared ones. Raises InvalidInput, and Conflict if the trigger exists.
         """
         command = await staged(self._core, _definition(name, argv, options, 0), argv, options)
         return await self._core.command(command, TriggerChange)
@@ -163,7 +163,8 @@ class AsyncTriggers:
     ) -> Difference:
         """Create a trigger or replace its whole definition, and return what differed.
 
-        Writes nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
+        `dry_run` and `if_revision` are as in `services.apply`, and the other arguments as in `add`. Writes
+        nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
         """
         command = _definition(name, argv, options, if_revision)
         return await apply_definition(self._core, command, argv, options, dry_run=dry_run)

@@ -82,16 +82,20 @@ class AsyncBackup:
     ) -> Backup:
         """Back up everything that was acknowledged before the call; needs the role admin.
 
-        `target` is a directory or `s3://BUCKET/PREFIX`. A `passphrase` given with its first backup encrypts
-        it. `progress(done_bytes, total_bytes)` is called on another thread. **Check `complete` in the
-        result**: it is false if no member had some contents. `stale` backs up one member's state, which may
-        lack acknowledged writes, and works without a quorum. Raises Denied, Conflict (another writer, or a
-        newer backup than the stale state), DamagedBackup (no member has an intact state), InvalidInput,
-        Unavailable, and RaftosError if the target fails.
+        - `target`: a directory or `s3://BUCKET/PREFIX`.
+        - `passphrase`: encrypts the target if it is given with the first backup. Every later call needs it
+          too.
+        - `progress`: called as `progress(done_bytes, total_bytes)`, on another thread.
+        - `stale`: back up one member's state, which may lack acknowledged writes. It works without a quorum.
+        - `on_phase`: as in `snapshot.save`.
+        - `require_existing`: raise NotFound instead of starting a new target.
 
-        It waits as long as the member makes progress. `on_phase` is as in `snapshot.save`.
-        It repairs the damage that is known in the target, as far as the cluster has the data.
-        With `require_existing`, it raises NotFound instead of starting a new target.
+        **Check `complete` in the result**: it is false if no member had some contents. The call waits as long
+        as the member makes progress. It repairs the damage that is known in the target, as far as the cluster
+        has the data.
+
+        Raises Denied, Conflict (another writer, or a newer backup than the stale state), DamagedBackup (no
+        member has an intact state), InvalidInput, Unavailable, and RaftosError if the target fails.
         """
         from raftos.backup.create import create
         from raftos.backup.repository import open_for_backup, open_target
@@ -194,11 +198,17 @@ class AsyncBackup:
         passphrase: str | None = None,
         progress: Progress | None = None,
     ) -> Extracted:
-        """Copy a file or a folder out of a backup, by default the newest complete one. Needs no cluster.
+        """Copy a file or a folder out of a backup. Needs no cluster.
 
-        A folder's contents go into `destination`. Raises NotFound, Denied, Conflict (a local file exists),
-        InvalidInput (several clusters and no `backup_id`), OSError, and DamagedBackup after copying the rest.
-        Without `links`, a symbolic link becomes a file that contains its target.
+        - `path`: the file or folder in the backup.
+        - `destination`: the local path. A folder's contents go into it.
+        - `backup_id`: the backup to read; by default the newest complete one.
+        - `overwrite`: replace local files that exist.
+        - `links`: create symbolic links. Otherwise a link becomes a file that contains its target.
+
+        `target`, `passphrase` and `progress` are as in `create`. Raises NotFound, Denied, Conflict (a local
+        file exists), InvalidInput (several clusters and no `backup_id`), OSError, and DamagedBackup after
+        copying the rest.
         """
 
         def operation(worker: BackupWorker) -> Extracted:
@@ -229,9 +239,15 @@ class AsyncBackup:
     ) -> FilesFromBackup:
         """Send a file or a folder from a backup into the cluster, with its headers, modes and times.
 
-        Without `overwrite`, only missing files are created, and lost contents repaired. `to` is the new
-        path of the file or folder itself. Check `skipped` in the result.
-        An interrupted restore can be repeated. Raises NotFound, Denied, InvalidInput, Unavailable.
+        - `path`: the file or folder in the backup.
+        - `backup_id`: the backup to read, as in `get`.
+        - `to`: the new path of the file or folder itself; by default `path`.
+        - `overwrite`: also replace files that differ. Otherwise only missing files are created, and lost
+          contents repaired.
+        - `dry_run`: return what would be restored, and write nothing.
+
+        `target`, `passphrase` and `progress` are as in `create`. Check `skipped` in the result. An
+        interrupted restore can be repeated. Raises NotFound, Denied, InvalidInput, Unavailable.
         """
         from raftos.client.backup.restore_files import Selection, restore_files
 
@@ -324,11 +340,18 @@ class AsyncBackup:
         verify: bool = True,
         passphrase: str | None = None,
     ) -> Pruned:
-        """Delete the backups that no rule keeps. Each cluster counts separately, unless `across_clusters`.
+        """Delete the backups that no rule keeps.
 
-        It keeps the `keep` newest intact backups, and the newest of each of the last `keep_daily` days (UTC)
-        that have one; likewise for weeks and months. With `verify`, they are first read in full. Raises
-        NotFound, Denied, Conflict (a writer), and DamagedBackup after it has found new damage.
+        - `keep`: keep this many of the newest intact backups.
+        - `keep_daily`: keep the newest backup of each of the last N days (UTC) that have one.
+        - `keep_weekly`: the same for weeks.
+        - `keep_monthly`: the same for months.
+        - `across_clusters`: count the backups of all clusters together, instead of each cluster's separately.
+        - `dry_run`: return what would be deleted, and delete nothing.
+        - `verify`: first read the backups to keep in full.
+
+        `target` and `passphrase` are as in `create`. Raises NotFound, Denied, Conflict (a writer), and
+        DamagedBackup after it has found new damage.
         """
         from raftos.backup.prune import prune
         from raftos.backup.retention import Retention

@@ -201,7 +201,11 @@ class AsyncFiles:
     ) -> list[Downloaded | RaftosError]:
         """Download many files to local paths. Returns a result or an error for each.
 
-        Missing directories are created. `progress` is called with the bytes of completed files.
+        - `items`: pairs of a stored path and a local one. Missing directories are created.
+        - `version`: the version to read of each file; by default the newest.
+        - `progress`: called with the bytes of the completed files, and 0 for the unknown total.
+        - `preserve`: give each file its stored mode and modification time, if any.
+        - `stale`: read one member's local state, which needs no quorum.
         """
         semaphore = asyncio.Semaphore(READ_AT_ONCE)
 
@@ -240,9 +244,14 @@ class AsyncFiles:
     ) -> list[Downloaded | RaftosError]:
         """Download a folder with its modes and times. Returns a result or an error for each file.
 
-        `links` creates stored links, and never writes through a local one. Otherwise a local link that leads
-        outside `to` is followed with a warning, or with `confine` gives an error. A name that this system
-        cannot store gives an error. Raises NotFound, Conflict (a file).
+        - `path`: the stored folder.
+        - `to`: the local directory that gets its contents.
+        - `links`: create stored links as links, and never write through a local one.
+        - `confine`: without `links`, give an error for a local link that leads outside `to`, instead of
+          following it with a warning.
+
+        `version`, `progress` and `stale` are as in `get_many`. A name that this system cannot store gives an
+        error. Raises NotFound, Conflict (a file).
         """
         download = TreeDownload(self, self._core, self._sender, Path(to), path, progress, links=links)
         download.version = version
@@ -494,14 +503,24 @@ class AsyncFiles:
         update: bool = False,
         max_delete: int | None = None,
     ) -> Synced:
-        """Sync a local directory to a remote folder, or with `down` the reverse, keeping modes and times.
+        """Sync a local directory to a stored folder, keeping modes and times.
 
-        `delete` removes entries that only the destination has. `exclude` takes rsync patterns, and `include`
-        exceptions to them. `links` keeps symbolic links, `update` files that are newer in the destination,
-        and `dry_run` only lists the changes. Files of the same size are compared by their SHA-256, and
-        contents that the cluster has lost are sent again. Entries that cannot be copied are in `skipped`,
-        and are logged as warnings. At most `max_delete` files and folders are deleted, and `over_limit`
-        counts the rest. Raises OSError, NotFound, Conflict, LimitReached.
+        - `local`: the local directory.
+        - `remote`: the stored folder.
+        - `delete`: remove the entries that only the destination has.
+        - `progress`: called with the bytes of the completed files, and 0 for the unknown total.
+        - `down`: sync in the other direction, from `remote` to `local`.
+        - `exclude`: rsync patterns for the entries to leave out.
+        - `dry_run`: only list the changes.
+        - `include`: patterns for the exceptions to `exclude`.
+        - `links`: copy symbolic links as links.
+        - `update`: keep the files that are newer in the destination.
+        - `max_delete`: delete at most this many files and folders. `over_limit` in the result counts the
+          rest.
+
+        Files of the same size are compared by their SHA-256, and contents that the cluster has lost are sent
+        again. Entries that cannot be copied are in `skipped`, and are logged as warnings. Raises OSError,
+        NotFound, Conflict, LimitReached.
         """
         if max_delete is not None and max_delete < 0:
             raise InvalidInput("`max_delete` must be at least 0, or None for no limit")

@@ -83,6 +83,7 @@ class AsyncFlows:
     ) -> FlowRun:
         """Upload a flow's scripts and inputs, and submit its steps.
 
+        `TaskOptions` explains the options that a step shares with a task.
         Steps and items that succeeded with the same inputs in the run `reuse` do not run again.
         Before any is submitted, raises InvalidInput, NotFound (`reuse`), or Conflict if no node may run the
         caller's tasks.

@@ -76,9 +76,12 @@ class AsyncJobs:
     ) -> Spec:
         """Upload a script and its inputs, and return the spec that runs it. Nothing is submitted.
 
-        `base` gives the other fields of the spec; its `argv` is ignored. With `expires=False` the files stay
-        while a trigger or service uses them. With `upload=False` only the spec is computed.
-        Without a script, `args` is a command on the nodes. Raises InvalidInput.
+        - `script`: as in `submit`. Without a script or a module, `args` is a command on the nodes.
+        - `expires`: if false, the files stay while a trigger or service uses them.
+        - `upload`: if false, only the spec is computed.
+        - `base`: the other fields of the spec. Its `argv` is ignored.
+
+        The other arguments are those of `submit`. Raises InvalidInput.
         """
         job = await asyncio.to_thread(
             Package, script, args, inputs, keep_logs=keep_logs, project=project, module=module,
@@ -116,16 +119,24 @@ class AsyncJobs:
         progress: Progress | None = None,
         **options: Unpack[JobOptions],
     ) -> Submitted:
-        """Upload a script, or a bundled job given by name, with its inputs and submit it.
+        """Upload a script with its inputs, and submit it.
 
-        `project` is a directory that is sent as git sees it, and in whose environment the job runs. `module`
-        runs instead of a script. `exclude` has rsync patterns for files to leave out. `package`, `extras`
-        and `groups` select what to install, as in `uv run`. With `resume_outputs`, a later attempt gets
-        `$RAFTOS_OUTPUT` back with its checkpoint.
+        - `script`: a local file, or the name of a bundled job.
+        - `args`: the arguments of the script or module.
+        - `inputs`: local files and directories to send. One that an entry of `items` names goes only to that
+          item's task.
+        - `keep_logs`: store the job's output in the file store, so that it outlives the node.
+        - `project`: a directory that is sent as git sees it, and in whose environment the job runs.
+        - `module`: a Python module to run instead of a script.
+        - `exclude`: rsync patterns for the files to leave out.
+        - `package`: the member of the project's workspace to install, as in `uv run`.
+        - `extras`: the project's extras to install.
+        - `groups`: the project's dependency groups to install.
+        - `resume_outputs`: a later attempt gets `$RAFTOS_OUTPUT` back with its checkpoint.
+        - `progress`: called with the bytes uploaded so far, and the total.
+        - `options`: the arguments of `tasks.submit`, including `TaskOptions`, except `cwd`.
 
-        `options` are those of `tasks.submit`, except `cwd`. An input that one of `items` names goes only to
-        that item's task. `progress` counts uploaded bytes. Raises InvalidInput before anything is submitted,
-        and Conflict if `key` belongs to a different job.
+        Raises InvalidInput before anything is submitted, and Conflict if `key` belongs to a different job.
         """
         if script is None and module is None:
             raise InvalidInput("give a script or a module")

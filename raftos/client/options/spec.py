@@ -41,7 +41,60 @@ _CONVERSIONS: Mapping[str, Callable[[Any], Any]] = {
 
 
 class TaskOptions(TypedDict, total=False):
-    """The options that everything with a command accepts; `tasks.submit` describes them."""
+    """The options that tasks, jobs, flows, services, sessions and triggers share.
+
+    A method's signature or option type shows which of them it takes. The steps of a flow have them as keys,
+    which are spelled like the flags of the CLI. A feature level in parentheses is the lowest that supports
+    the option.
+
+    Resources and placement:
+
+    - `cpu`: the cores to reserve, like `0.5` or `"500m"`; one by default.
+    - `memory`: the memory to reserve, in bytes or like `"2GiB"`.
+    - `gpu`: the number of GPUs to reserve.
+    - `needs`: any resources to reserve, by name. As integers, `cpu` is in thousandths of a core and `memory`
+      in bytes. The three arguments above override its entries.
+    - `where`: the labels that the node must have. The label `node` is its name.
+    - `exclude_nodes`: the nodes on which it never runs (level 9).
+    - `ports`: the names of ports to allocate. The node picks each number, and passes it in
+      `RAFTOS_TASK_PORT_NAME`. A service can also fix one, as `NAME=NUMBER`.
+    - `priority`: from 0 to 100, and 50 by default. Higher priorities start first.
+    - `preemptible`: whether it may use any idle capacity. It is then queued again when other work goes first.
+      The default is in `tasks.defaults`.
+
+    Environment:
+
+    - `env`: environment variables to add.
+    - `secrets`: each `NAME` or `NAME=VARIABLE` sets an environment variable to that secret. By default,
+      `db/password` sets `DB_PASSWORD`.
+    - `secret_files`: each `NAME=PATH` writes that secret to a file. The path is relative, or absolute in a
+      container.
+    - `access`: `viewer` or `user` gives each attempt a token with at most that role, so that `Client()` works
+      inside it. The default is `none`, or `user` with a script or inputs.
+    - `image`: run in a container of this image; for admins. An empty `argv` is then the image's own command.
+    - `cwd`: the working directory; a private one by default. A relative path is resolved at the client.
+    - `output_limit_bytes`: how much of the latest output the node retains, from the default of 16 MiB up to 8
+      GiB. It needs level 3 of the cluster (else NotEnabled) and of the node.
+
+    Stopping:
+
+    - `time_limit_s`: stop the task once it has run for this long.
+    - `stop_signal`: the signal that stops it; by default the image's, or `TERM`.
+    - `stop_target`: whether that signal goes to `all` its processes (the default) or to the `main` one.
+    - `stop_timeout_s`: the time from that signal to SIGKILL; 10 s by default.
+
+    Failures:
+
+    - `retries`: how often to retry a task that has failed; never by default.
+    - `retry_delay_s`: a fixed delay before each retry, instead of a backoff from 1 s to 5 minutes (level 10).
+    - `max_failures`: cancel the rest of an array once this many of its tasks have failed (level 10).
+    - `losses`: how often to run a task again after its node is lost; 3 by default. These runs do not count as
+      `retries`.
+    - `lost_after_s`: how long it may keep running while its node cannot reach the cluster. The default is the
+      setting `down_after_ms`, or 60 s for a job.
+    - `on_disconnect`: `stop` ends an attempt after that time. `pause` freezes it, so that it can continue
+      after the outage. The default is in `tasks.defaults`.
+    """
 
     env: Mapping[str, str]
     secrets: Sequence[str]

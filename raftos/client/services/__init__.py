@@ -61,8 +61,9 @@ class AsyncServices:
     ) -> ServiceChange:
         """Create a service that runs `argv`, or a local `script` with `argv` as its arguments.
 
-        The options are those of `raftos service run`, named as in `ServiceOptions`. It does not wait for the
-        instances. Raises InvalidInput, and Conflict if the service exists.
+        The options are those of `raftos service run`, named as in `ServiceOptions`; `TaskOptions` explains
+        the shared ones. It does not wait for the instances. Raises InvalidInput, and Conflict if the service
+        exists.
         """
         return await self._put(PutService(name, Spec(()), if_revision=0), argv, options)
 
@@ -96,8 +97,15 @@ class AsyncServices:
     ) -> Difference:
         """Create a service or replace its whole definition, and return what differed.
 
-        Writes nothing if nothing differs. The variables in `keep_env` keep their stored values, unless `env`
-        sets them. Raises InvalidInput, Denied, Conflict.
+        - `name`: the service's name.
+        - `argv`: its command, or the arguments of its `script`.
+        - `dry_run`: only compare, and write nothing.
+        - `if_revision`: make a change only if the service is at this revision; 0 means that it must not
+          exist.
+        - `keep_env`: the variables that keep their stored values, unless `env` sets them.
+        - `options`: as in `run`.
+
+        Writes nothing if nothing differs. Raises InvalidInput, Denied, Conflict.
         """
         base = PutService(name, Spec(()), keep_env=tuple(keep_env), if_revision=if_revision)
         command = with_options(base, argv, options)
@@ -153,7 +161,19 @@ class AsyncServices:
         routes: Sequence[str] | None = None,
         check_host: str | None = None,
     ) -> ServiceChange:
-        """Add an external instance by IP address; for operators. Raises InvalidInput, Denied, Conflict."""
+        """Add an instance that runs outside the cluster; for operators.
+
+        - `name`: the service's name.
+        - `address`: the instance's IP address.
+        - `port`: its port.
+        - `check`: its health check: `http:/PATH`, `http`, `tcp` or `none`.
+        - `zone`: its zone, by which `instances` orders the nearest first.
+        - `region`: its region, likewise.
+        - `routes`: if given, they replace the service's routes.
+        - `check_host`: the Host header of an HTTP check; by default the route's, or the address.
+
+        Raises InvalidInput, Denied, Conflict.
+        """
         parsed = None if routes is None else tuple(map(Route.parse, routes))
         command = services.RegisterInstance(name, address, port, parse_check(check), zone, region, parsed)
         if check_host is not None:

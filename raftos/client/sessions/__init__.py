@@ -66,10 +66,18 @@ class AsyncSessions:
         secrets: Sequence[str] = (),
         access: AccessOption = "none",
     ) -> SessionDetail:
-        """Queue a session. `needs`, `secrets` and `access` are as for tasks. By default: 1 core and 1 GiB.
+        """Queue a session, by default with 1 core and 1 GiB.
 
-        Raises Conflict if no node could ever run it, InvalidInput, Denied.
+        - `ports`: the names of ports that `forward` can reach.
+        - `app`: `jupyter` or `desktop` starts that app beside the shell, on the port `app`.
+        - `duration_s`: how long the session lasts, unless it is extended.
+        - `idle_s`: close it after this long without activity; 0 means never.
+        - `unenforced`: allow nodes without kernel limits or private uids.
+
+        `TaskOptions` explains the other arguments. Raises Conflict if no node could ever run it,
+        InvalidInput, Denied.
         """
+        # `normalized` has moved `cpu`, `memory` and `gpu` into `needs`.
         check_port_names(ports)
         command = OpenSession(
             dict(needs or {}),

@@ -115,31 +115,24 @@ class AsyncTasks:
         retry_delay_s: Duration | None = None,
         max_failures: int | None = None,
     ) -> Submitted:
-        """Submit a command to run once, `count` times, or for each of `items` (`{}` in `argv` is the item).
+        """Submit a command to run once, `count` times, or for each of `items`.
 
-        `cpu` reserves cores, and `memory` a size like `2GiB`. `needs` reserves any resource by name: as
-        integers, `cpu` in thousandths of a core and `memory` in bytes.
-        `where` selects node labels (`node` is its name). Reusing a `key` returns the existing
-        submission. A relative `cwd` is resolved at the client. With `access`, each attempt gets a token with
-        at most that role, so `Client()` works inside the task. `count` defaults to `together`.
-        Each of `secrets`, `NAME` or `NAME=VARIABLE`, sets an environment variable to that secret.
-        Each of `secret_files`, `NAME=PATH`, writes one to a file. A task is stopped with `stop_signal`, sent
-        to `all` its processes or the `main` one (`stop_target`), and with SIGKILL after `stop_timeout_s`.
-        `on_disconnect="pause"` freezes an attempt whose lease ends, so that it can continue after an outage.
-        A `preemptible` task may use any idle capacity, and is queued again when other work goes first.
-        It never runs on `exclude_nodes`, which needs feature level 9.
-        `retry_delay_s` replaces the backoff between retries. Once `max_failures` tasks of an array have
-        failed, the rest are cancelled. Both need level 10.
-        `name` replaces the program's name in lists; it needs feature level 5.
-        With `image` it runs in a container (admins only), where an empty `argv` is the image's own command.
+        - `argv`: the command and its arguments. With `items`, `{}` stands for the item.
+        - `count`: run an array of this many tasks. It defaults to `together`.
+        - `items`: run an array with one task for each item. All are validated before any is sent.
+        - `key`: an idempotency key. Reusing it returns the existing submission.
+        - `after`: the ids of submissions that must succeed first. If one fails, so does this one.
+        - `parallel`: run at most this many tasks of the array concurrently.
+        - `together`: start the tasks in groups of this size, all or none. It must divide their number.
+        - `quote`: how items enter the script of `sh -c`. `auto` quotes those with shell syntax; the other
+          values are `always` and `never`.
+        - `placeholders`: also replace GNU parallel's `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`.
+        - `replace`: the text that stands for the item, instead of `{}`.
+        - `large_output`: raise the output limit to 1 GiB, only where that is supported.
+        - `name`: the name in lists, instead of the program's. It needs feature level 5.
+        - `keep_logs`: copy the output to the file store, so that it outlives the node. It needs level 8.
 
-        A node keeps the last 16 MiB of output. `output_limit_bytes` raises that, and needs feature level 3 of
-        the cluster (else NotEnabled) and the node. `large_output` raises it to 1 GiB only where supported.
-        `keep_logs` copies the output to the file store, so that it outlives the node; it needs level 8.
-
-        In a script of `sh -c`, items with shell syntax are quoted, unless `quote` is `always` or `never`.
-        `placeholders` adds `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`; `replace` is used instead of `{}`. All
-        items are validated before any is sent. Raises InvalidInput, NotFound (`after`), LimitReached.
+        `TaskOptions` explains the other arguments. Raises InvalidInput, NotFound (`after`), LimitReached.
         """
         return await self._submit(**{name: value for name, value in locals().items() if name != "self"})
 
@@ -245,7 +238,7 @@ class AsyncTasks:
         name: str | None = None,
         owner: str | None = None,
     ) -> AsyncIterator[Sequence[Task]]:
-        """List tasks, the latest submission first, a page at a time, at most `limit` of them."""
+        """List tasks a page at a time, the latest submission first. The arguments are those of `list`."""
         left = limit
         cursor = None
         while left is None or left > 0:
@@ -270,7 +263,17 @@ class AsyncTasks:
         name: str | None = None,
         owner: str | None = None,
     ) -> AsyncIterator[Task]:
-        """List tasks, the latest submission first, at most `limit` of them."""
+        """List the tasks that match all filters, the latest submission first.
+
+        - `state`: only tasks in this state.
+        - `node`: only tasks that are on this node, or ended on it.
+        - `submission`: only the tasks of the submission with this id.
+        - `limit`: the maximum number of tasks.
+        - `stale`: read one member's local state, which may be out of date.
+        - `kind`: only `task`, `job`, `step`, `service`, `trigger` or `session`.
+        - `name`: only work with this name.
+        - `owner`: only the work of this owner.
+        """
         async for page in self.pages(
             state=state,
             node=node,
@@ -294,9 +297,14 @@ class AsyncTasks:
         stale: bool = False,
         with_archived: bool = False,
     ) -> Sequence[SubmissionRow]:
-        """List the latest `limit` submissions, at most 1,000. An array is one item.
+        """List the latest submissions that match all filters. An array is one item.
 
-        `name` matches work that ended over a day ago only `with_archived`.
+        - `state`: only submissions with a task in this state.
+        - `kind`: only work of this kind, as in `list`.
+        - `name`: only work with this name.
+        - `limit`: the maximum number of submissions, up to 1,000.
+        - `stale`: read one member's local state, which may be out of date.
+        - `with_archived`: let `name` also match work that ended over a day ago.
         """
         query = ListSubmissions(
             state, limit=limit, kind=kind or UNSET, name=name or UNSET, with_archived=with_archived or UNSET
@@ -342,7 +350,8 @@ class AsyncTasks:
     ) -> AsyncIterator[TaskDetail]:
         """Run a command for each item, and yield the tasks as they finish, in the order of the items.
 
-        `{}` in `argv` stands for the item. A task that failed is yielded too: check its `state`.
+        `argv`, `items`, `parallel` and `quote` are as in `submit`, and `TaskOptions` explains the other
+        arguments. A task that failed is yielded too: check its `state`.
         """
         async for page in self.map_pages(
             argv, items, parallel=parallel, needs=needs, where=where, env=env, retries=retries, quote=quote
