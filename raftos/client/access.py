@@ -103,10 +103,12 @@ def _data_grants(items: Sequence[rpc.Belonging]) -> list[str]:
 
 
 def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
+    """Return the texts as a tuple, taking one string as one element."""
     return (texts,) if isinstance(texts, str) else tuple(texts)
 
 
 def _hashed(password: str) -> str:
+    """Check a password, warn if it is short, and return its hash. Raises InvalidInput."""
     if not password:
         raise InvalidInput("the password must not be empty")
     if len(password) < ADVISED_PASSWORD_LENGTH:
@@ -117,7 +119,7 @@ def _hashed(password: str) -> str:
 
 
 def _milliseconds(ttl_s: Duration | None) -> int | None:
-    """Unlike `arguments.milliseconds`, it accepts 0, as all releases do."""
+    """Convert a lifetime to at least 1 ms. Unlike `arguments.milliseconds`, it accepts 0."""
     return None if ttl_s is None else max(1, int(seconds("ttl_s", ttl_s) * 1000))
 
 
@@ -160,6 +162,7 @@ class AsyncAccess:
         return NewToken(stored.id, str(minted), stored.role, stored.expires_ms)
 
     async def _mint(self) -> keys.Credential:
+        """Generate a new credential for this cluster."""
         # Connect first: the new token embeds the fingerprint of the cluster's CA certificate.
         return keys.mint(keys.pin_of(await self.authority()))
 
@@ -326,12 +329,14 @@ class AsyncAccess:
         return plan
 
     async def _check_unused(self, policy: str, principal: str) -> None:
+        """Raise Conflict if the policy has read grants, has other principals, or is the default."""
         listed = await self.policies()
         known = next((each for each in listed.items if each.name == policy), AccessPolicy(policy))
         if known.read or {*known.principals} - {principal} or listed.default == policy:
             raise Conflict(f"the policy {policy} exists for other principals; detach and remove it first")
 
     async def _add_grants(self, policy: str, principal: str, grants: list[str]) -> None:
+        """Add write grants to a policy, creating it if necessary, and attach it to the principal."""
         listed = await self.policies()
         known = next((each for each in listed.items if each.name == policy), AccessPolicy(policy))
         await self.set_policy(policy, write=sorted({*grants, *known.write}), rate=known.rate)

@@ -25,6 +25,7 @@ if sys.platform != "win32":
 
     @cache
     def _name_of(user_id: int) -> str | None:
+        """Return the name of a user id from the password database, or None."""
         import pwd
 
         try:

@@ -60,7 +60,8 @@ class AsyncClient(AsyncNouns):
         return {name: value for name, value in vars(self).items() if name not in vars(AsyncNouns)}
 
     def __copy__(self) -> Self:
-        vars(other := object.__new__(type(self))).update(vars(self))
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
         return other
 
     async def status(self) -> Status:
@@ -122,6 +123,7 @@ class AsyncClient(AsyncNouns):
         return outcomes
 
     async def _send(self, request: Command | Query, *, stale: bool, with_writes: bool) -> Any:
+        """Send one command or query, and decode its response with the type that its module declares."""
         answer = sys.modules[type(request).__module__].ANSWERS[type(request)]
         if isinstance(request, Query):
             return await self._core.query(request, answer, stale=stale, with_writes=with_writes)

@@ -65,6 +65,7 @@ def warn_once(message: str) -> None:
 
 
 def _parsed(name: str, parse: Callable[[str], Any], value: object) -> Any:
+    """Parse an argument's value as text. Raises InvalidInput, which names the argument."""
     try:
         return parse(str(value))
     except ValueError as error:
@@ -76,6 +77,10 @@ def optional_seconds(name: str, value: Duration | None) -> float | None:
 
 
 def seconds(name: str, value: Duration) -> float:
+    """Convert the duration argument `name` to seconds. A number is returned unchanged.
+
+    Raises InvalidInput.
+    """
     if isinstance(value, str):
         return float(_parsed(name, lambda text: parse_duration(text, allow_zero=True), value))
     if isinstance(value, timedelta):
@@ -86,13 +91,14 @@ def seconds(name: str, value: Duration) -> float:
 
 
 def milliseconds(name: str, value: Duration) -> int:
-    """Convert a positive duration. The result is at least 1."""
+    """Convert a positive duration to milliseconds. The result is at least 1."""
     if not 0 < (duration_s := seconds(name, value)) < 1e12:
         raise InvalidInput(f"{name} is {duration_s:g}; it must be above 0 and below 1e12 seconds")
     return max(1, round(duration_s * 1000))
 
 
 async def within(timeout_s: Duration | None, subject: str, wait: Awaitable[Value]) -> Value:
+    """Await `wait`, and raise a TimeoutError that names `subject` if that takes more than `timeout_s`."""
     try:
         async with asyncio.timeout(optional_seconds("timeout_s", timeout_s)):
             return await wait
@@ -101,14 +107,17 @@ async def within(timeout_s: Duration | None, subject: str, wait: Awaitable[Value
 
 
 def _size(name: str, value: object) -> object:
+    """Convert text such as `1GiB` to bytes, and return any other value unchanged."""
     return _parsed(name, parse_size, value) if isinstance(value, str) else value
 
 
 def _path(_name: str, value: object) -> object:
+    """Convert a `pathlib` path to text with slashes, and return any other value unchanged."""
     return value.as_posix() if isinstance(value, PurePath) else value
 
 
 def _text(value: object, *, numbers: bool = True) -> object:
+    """Convert a path, a subclass of str or, with `numbers`, a number to a plain str."""
     if isinstance(value, str):
         return str.__str__(value)  # msgspec rejects a subclass, such as NumPy's.
     if numbers and not isinstance(value, bool) and isinstance(value, Real):
@@ -117,6 +126,7 @@ def _text(value: object, *, numbers: bool = True) -> object:
 
 
 def _list(name: str, value: Any) -> object:
+    """Convert a list argument, such as a generator or a single path, to a list of strings."""
     if isinstance(value, str) and (name in _SPLIT or not value):
         if len(value) > 1:
             warn_once(f"`{name}` is one string, so each of its characters is an element; pass a list")
@@ -127,18 +137,22 @@ def _list(name: str, value: Any) -> object:
         raise WrongType(f"`{name}` must have one dimension; select a column")
     if isinstance(value, Mapping | bytes) or not isinstance(value, Iterable):
         return value
-    if not isinstance(value, list | tuple) and len(value := list(islice(value, MAX_WORDS))) == MAX_WORDS:
-        raise LimitReached(f"`{name}` has more than {MAX_WORDS - 1} elements; split it")
+    if not isinstance(value, list | tuple):
+        value = list(islice(value, MAX_WORDS))
+        if len(value) == MAX_WORDS:
+            raise LimitReached(f"`{name}` has more than {MAX_WORDS - 1} elements; split it")
     if name == "inputs" or all(type(each) is str for each in value):
         return value
     return [_text(each, numbers=name in _NUMERIC) for each in value]
 
 
 def _texts(_name: str, value: object) -> object:
+    """Convert the values of a mapping to strings."""
     return {key: _text(each) for key, each in value.items()} if isinstance(value, Mapping) else value
 
 
 def _needs(_name: str, value: object) -> object:
+    """Parse the amounts in `needs` that are text, and report a CPU amount that was meant as cores."""
     if not isinstance(value, Mapping):
         return value
     needs = dict(value)
@@ -155,7 +169,10 @@ def _needs(_name: str, value: object) -> object:
 
 
 def _conversion(name: str, annotation: str) -> Convert | None:
-    """`annotation` is empty for an argument in `**options`."""
+    """Choose the function that converts an argument, or None if it needs none.
+
+    `annotation` is empty for an argument in `**options`.
+    """
     if name.endswith(("_s", "_bytes")):
         return seconds if name.endswith("_s") else _size
     if annotation.startswith(("Sequence[str", "Sequence[Word")) if annotation else name in _LISTS:
@@ -166,7 +183,10 @@ def _conversion(name: str, annotation: str) -> Convert | None:
 
 
 def _problem(name: str, annotation: str, value: object) -> str | None:
-    """What is wrong with a converted argument's type. The value is not shown: it may be a secret."""
+    """Return what is wrong with a converted argument's type, or None.
+
+    The value is not shown, because it may be a secret.
+    """
     convert = _conversion(name, annotation)
     kind = annotation.removesuffix(" | None").partition("[")[0]
     if value is None and (not annotation or "None" in annotation):
@@ -187,6 +207,8 @@ def _problem(name: str, annotation: str, value: object) -> str | None:
 
 
 class _Parameters:
+    """Converts the arguments of one method, as their names and annotations require."""
+
     def __init__(self, method: Callable[..., Any]) -> None:
         code = method.__code__
         self._annotations = method.__annotations__
@@ -201,7 +223,10 @@ class _Parameters:
 
     @contextmanager
     def converted(self, args: Sequence[Any], kwargs: dict[str, Any]) -> Iterator[Sequence[Any]]:
-        """Yield the positional arguments, and convert the others in place."""
+        """Yield the converted positional arguments, and convert the keyword arguments in place.
+
+        If the block fails because an argument has the wrong type, raise WrongType, which names it.
+        """
         args = [*map(self._converted, self._positional, args), *args[len(self._positional) :]]
         kwargs.update((name, self._converted(name, value)) for name, value in kwargs.items())
         for name in _RESOURCES.keys() & kwargs.keys() if self._has_needs else ():
@@ -221,6 +246,7 @@ class _Parameters:
 
 
 def _wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function, coroutine or async generator so that its arguments are converted first."""
     if not (parameters := _Parameters(inspect.unwrap(method))).need_conversion:
         return method
 

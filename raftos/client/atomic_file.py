@@ -94,6 +94,7 @@ class _Part(io.FileIO):
 
 @contextmanager
 def _errors_with_path(path: object) -> Iterator[None]:
+    """Add `path` to an OSError that the block raises."""
     try:
         yield
     except OSError as error:
@@ -112,6 +113,7 @@ def _require_regular(path: Path, *, follow: bool) -> None:
 
 
 def _create_locked(part: Path, target: Path) -> int:
+    """Create and lock a new part file, replacing a stale one, and return its descriptor."""
     while True:
         _remove_stale(part, target)
         with suppress(FileExistsError):  # Another process created the part file first.
@@ -123,6 +125,7 @@ def _create_locked(part: Path, target: Path) -> int:
 
 
 def _remove_stale(part: Path, target: Path) -> None:
+    """Delete a part file that no process has locked. Raises Conflict if one has."""
     _require_regular(part, follow=False)
     # Windows cannot delete an open file, so keeping the part file open serves as the lock.
     if sys.platform == "win32":
@@ -145,12 +148,14 @@ def _remove_stale(part: Path, target: Path) -> None:
 
 
 def _in_progress(target: Path) -> Conflict:
+    """Return the error for a target that another process is writing."""
     return Conflict(
         f"another save to {target} is in progress; wait for it to finish, or save to another file"
     )
 
 
 def _lock(descriptor: int) -> bool:
+    """Try to lock a file, and return False if another process holds the lock."""
     try:
         if sys.platform != "win32":
             lock_file(descriptor)
@@ -163,6 +168,7 @@ def _lock(descriptor: int) -> bool:
 
 
 def _is_same_file(part: Path, descriptor: int) -> bool:
+    """Whether the path `part` still refers to the open file."""
     try:
         return os.path.samestat(part.lstat(), os.fstat(descriptor))
     except FileNotFoundError:

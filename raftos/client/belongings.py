@@ -29,25 +29,31 @@ VOLUME_WAIT_S = 120
 
 
 def is_purgeable(item: Belonging) -> bool:
-    """Ledger accounts are permanent, and a service or trigger under a grant may have another owner."""
+    """Whether a purge may delete this item of a removed user.
+
+    Ledger accounts are permanent, and a service or trigger under a grant may have another owner.
+    """
     return not item.is_shared and item.kind not in (
         {"ledger", "service", "trigger"} if item.is_prefix else {"ledger"}
     )
 
 
 async def kill(core: Core, tasks: Sequence[str]) -> None:
+    """Cancel tasks by force, ignoring those that have ended."""
     for task in tasks:
         with suppress(Conflict, NotFound):
             await AsyncTasks(core).cancel(task, force=True)
 
 
 async def purge(core: Core, items: Sequence[Belonging]) -> None:
+    """Delete those of a removed user's items that may be purged."""
     for item in filter(is_purgeable, items):
         with suppress(NotFound):
             await _DELETE[item.kind](core, item.name)
 
 
 async def change_owner(core: Core, items: Sequence[Belonging], to: str) -> None:
+    """Give the services, ledger accounts, triggers and volumes among `items` to the user `to`."""
     for item in items:
         match item.kind, item.is_prefix:
             case "service", False:
@@ -96,6 +102,7 @@ async def _delete_etcd_keys(core: Core, prefix: str) -> None:
 
 
 async def _delete_volume(core: Core, name: str) -> None:
+    """Delete a volume, waiting for its service to release it."""
     if any(each.name.startswith(f"{name}.") for each in await AsyncVolumes(core).list()):
         name += ".0"  # The bare name could mean the caller's own volume.
     for _ in range(VOLUME_WAIT_S):

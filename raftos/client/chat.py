@@ -31,7 +31,7 @@ from raftos.client.arguments import Duration, milliseconds, normalized, optional
 from raftos.client.blocking import Blocking, blocking, blocking_pages
 from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
-from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News, following
+from raftos.client.following import AsyncFollowing, Bookmark, Interruption, StreamItem, following
 from raftos.errors import Compacted, InvalidInput, NotFound, RaftosError
 from raftos.state.command import MAX_ROWS, tag_of
 from raftos.state.domains.chat import (
@@ -78,7 +78,7 @@ _MISSED_CHANGES = (
 )
 _log = logging.getLogger(__name__)
 
-Heard: TypeAlias = News[Message]
+RoomItem: TypeAlias = StreamItem[Message]
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -97,6 +97,7 @@ OnGap: TypeAlias = Callable[[Gap], None] | None
 
 
 def _report_gap(page: Messages, after: int, on_gap: OnGap, before: int | None = None) -> None:
+    """Call `on_gap`, or warn, if retention has deleted messages after the sequence `after`."""
     last = min(page.first, before or MAX_INTEGER) - 1
     if last > after:
         (on_gap or _log.warning)(Gap(page.room, after + 1, last))
@@ -287,7 +288,7 @@ class AsyncChat:
 
         The arguments are those of `history`. Raises NotFound.
         """
-        query = History(room, since, before, since_ms, last, limit)
+        query = History(room, since=since, before=before, since_ms=since_ms, last=last, limit=limit)
         return await self._core.query(query, Messages, stale=stale)
 
     async def search(
@@ -401,16 +402,18 @@ class RoomSource:
         return self._events.age_ms
 
     def place(self, message: Message) -> int:
+        """Return the stream position after a message: its sequence."""
         return message.sequence
 
     def begin(self, limit_s: float) -> None:
+        """Set a deadline for connecting."""
         self._entering = True
         self._events.begin(limit_s)
 
     async def aclose(self) -> None:
         await self._events.aclose()
 
-    async def step(self) -> Sequence[Heard]:
+    async def step(self) -> Sequence[RoomItem]:
         """Read the history if that is due; otherwise wait for events. Returns the items that are ready."""
         if self._behind or self._changed:
             items = await self._read()
@@ -441,6 +444,7 @@ class RoomSource:
         return [] if self._changed else self._take_ready()
 
     def _follow(self) -> EventSource[Event]:
+        """Subscribe to the room's events."""
         topics = [_POSTED, *_CHANGED]
         if not self._is_member_old:
             topics += [_DELETED, _TRIMMED]
@@ -471,6 +475,7 @@ class RoomSource:
                 self._changed.add(item.fields["sequence"])
 
     def _on_post(self, event: Event) -> None:
+        """Queue the copy of a message that came with its event, or else schedule a read of the history."""
         if self._behind or self._last is None:
             return  # The pending read of the history starts after this event, and so covers it.
         sequence = event.fields["sequence"]
@@ -490,10 +495,11 @@ class RoomSource:
             self._fall_behind()
 
     def _fall_behind(self) -> None:
+        """Drop the pushed messages, and schedule a read of the history."""
         self._pushed.clear()
         self._behind = True
 
-    async def _read(self) -> list[Heard]:
+    async def _read(self) -> list[RoomItem]:
         """Return the items that are ready for delivery, if any, reading the history as needed."""
         try:
             changed = await self._read_changed() if self._changed else []
@@ -506,7 +512,7 @@ class RoomSource:
         # Update the state only after the last await, so that cancellation loses nothing.
         self._changed.clear()
         self._failing_since_s = None
-        items: list[Heard] = [*changed]
+        items: list[RoomItem] = [*changed]
         if page is not None:
             items += page.items
             self._mark = mark
@@ -518,9 +524,9 @@ class RoomSource:
             self._entering = False
         return items + self._take_ready()
 
-    def _take_ready(self) -> list[Heard]:
+    def _take_ready(self) -> list[RoomItem]:
         """Remove and return the pushed messages, and the markers that no unread message precedes."""
-        items: list[Heard] = []
+        items: list[RoomItem] = []
         if self._pushed:
             items += self._pushed
             self._mark = self._pushed[-1]
@@ -538,11 +544,13 @@ class RoomSource:
         return _RoomBookmark(self._last or 0, marker.member, marker.age_ms, marker.position)
 
     async def _page(self, since: int, before: int | None = None) -> Messages:
+        """Read a page of history. Raises NotFound if the room was replaced."""
         page = await self._chat.page(self._room, since=since, before=before)
         _require_same_room(page, self._created_revision)
         return page
 
     async def _read_new(self) -> Messages:
+        """Read the messages after the last delivered one. Raises InvalidInput if a restore replaced it."""
         if self._last is None:
             return await self._page(since=MAX_INTEGER)
         page = await self._page(since=self._last)
@@ -558,11 +566,13 @@ class RoomSource:
         return page
 
     async def _read_mark(self, page: Messages) -> Message | None:
+        """Return the message at the position after `page`, by which a later restore is detected."""
         if page.items:
             return page.items[-1]
         return self._mark if self._was_read or not page.last else await self._message(page.last)
 
     async def _message(self, sequence: int) -> Message | None:
+        """Read the message with this sequence; None if it is no longer retained."""
         page = await self._page(since=sequence - 1, before=sequence + 1)
         return page.items[0] if page.items else None
 
@@ -571,7 +581,7 @@ class RoomSource:
         sequences = sorted(each for each in self._changed if self._last is not None and each <= self._last)
         return [message for message in await asyncio.gather(*map(self._message, sequences)) if message]
 
-    def _on_read_error(self, error: RaftosError) -> list[Heard]:
+    def _on_read_error(self, error: RaftosError) -> list[RoomItem]:
         """Raise a non-retryable read error; otherwise return an `Interruption`, and retry later."""
         now_s = time.monotonic()
         self._may_be_restored = True

@@ -33,7 +33,7 @@ ROUND_S = 1.5
 
 
 async def fetch_status(core: Core) -> Status:
-    """Raises RaftosError."""
+    """Return the status as the majority sees it, with its blockers. Raises RaftosError."""
     status = await fetch_majority_view(core)
     if status.blockers is not None:
         return status
@@ -70,7 +70,7 @@ async def fetch_majority_view(core: Core) -> Status:
 
 
 async def _ask_all(pool: Pool, timeout_s: float) -> list[tuple[Status, Endpoint]]:
-    """Collect the members' views, until one cannot be bettered."""
+    """Request the status from all members in parallel, until one returns the best possible view."""
 
     async def ask(endpoint: Endpoint) -> tuple[Status, Endpoint]:
         response = await pool.send(endpoint, Request("GET", STATUS.route), timeout_s)
@@ -107,17 +107,22 @@ def has_cut_links(status: Status) -> bool:
 
 
 def _is_best_view(status: Status, endpoint: Endpoint) -> bool:
+    """Whether a status comes from a member that has a quorum and sees all running members."""
     sees_all_followers = status.member == status.leader or not has_cut_links(status)
     return endpoint.has_quorum and shows_quorum(status) and sees_all_followers
 
 
 def _rank(status: Status, endpoint: Endpoint) -> tuple[bool, bool, int]:
+    """Return a sort key that is greater for a better-connected member's status."""
     alive = sum(node.state == "alive" for node in _members(status))
     return _is_best_view(status, endpoint), shows_quorum(status), alive
 
 
 def blockers_of_older(status: Status) -> list[Blocker]:
-    """What a version before 0.7.0 reveals. It shows missing replicas only as an alarm, after ten seconds."""
+    """Derive the blockers from the status of a version before 0.7.0.
+
+    It shows missing replicas only as an alarm, after ten seconds.
+    """
     return member_blockers(status.alarms, {*MEMBER_ALARMS, "FEW_COPIES"}) + [
         Blocker(MEMBER, "it does not respond, or has not caught up", node.name)
         for node in _members(status)
@@ -126,4 +131,5 @@ def blockers_of_older(status: Status) -> list[Blocker]:
 
 
 def _members(status: Status) -> list[Node]:
+    """Return the nodes that are members, without the agents."""
     return [node for node in status.nodes if node.role not in {"agent", "none"}]

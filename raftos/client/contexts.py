@@ -200,7 +200,10 @@ def saved_endpoints(target: Target) -> tuple[str, ...]:
 
 
 def saved_trust(target: Target) -> tuple[str, str]:
-    """The CAs and the pin that the context or token file now has for the target's token; empty if none."""
+    """Return the CAs and the pin that the context or token file now has for the target's token.
+
+    Both are empty if it has none.
+    """
     own = keys.read(target.token)
     try:
         context = load().contexts.get(target.context) if target.context else None
@@ -247,7 +250,13 @@ def resolve(
     if chosen is None:
         raise InvalidInput(NO_ACCESS if os.environ.get("RAFTOS_TASK_ID") else NO_CLUSTER)
     return Target(
-        _normalize(chosen.endpoints), token, chosen.cluster, authority, origin, chosen.members, file
+        endpoints=_normalize(chosen.endpoints),
+        token=token,
+        cluster=chosen.cluster,
+        authority=authority,
+        context=origin,
+        members=chosen.members,
+        token_file=file,
     )
 
 
@@ -263,6 +272,7 @@ def _target_from_secret(endpoints: Sequence[str] | None) -> Target | None:
 
 
 def _find(known: Contexts, name: str | None) -> Context | None:
+    """Return the named context, or None without a name. Raises InvalidInput if it does not exist."""
     if name is None:
         return None
     if name not in known.contexts:
@@ -274,6 +284,7 @@ def _find(known: Contexts, name: str | None) -> Context | None:
 
 
 def _listed_endpoints() -> list[str]:
+    """Return the endpoints in `RAFTOS_ENDPOINTS`, or else those derived from `RAFTOS_SEEDS`."""
     listed = os.environ.get("RAFTOS_ENDPOINTS", "").split(",")
     return [endpoint.strip() for endpoint in listed if endpoint.strip()] or secret_auth.endpoints()
 
@@ -311,6 +322,7 @@ def _normalize(endpoints: Sequence[str]) -> tuple[str, ...]:
 
 
 def _normalize_endpoint(endpoint: str) -> str:
+    """Return an endpoint as `SCHEME://HOST:PORT`. Raises InvalidInput."""
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
     try:
         parts = urlsplit(url)
@@ -325,6 +337,7 @@ def _normalize_endpoint(endpoint: str) -> str:
 
 
 def _check_token(token: object) -> None:
+    """Raise InvalidInput if a token has characters that no token has."""
     # The token goes into an HTTP header, where a line break would inject another header.
     if token and not (isinstance(token, str) and _TOKEN.fullmatch(token)):
         raise InvalidInput(
@@ -333,6 +346,7 @@ def _check_token(token: object) -> None:
 
 
 def _change(change: Callable[[Contexts], Contexts], *, waits: bool = True) -> None:
+    """Apply `change` to the saved contexts under their lock. Raises InvalidInput."""
     try:
         home().mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(waits=waits):
@@ -346,6 +360,7 @@ def _change(change: Callable[[Contexts], Contexts], *, waits: bool = True) -> No
 
 @contextmanager
 def _locked(*, waits: bool) -> Iterator[None]:
+    """Hold the lock of the contexts file during the block."""
     with (home() / "contexts.lock").open("a") as lock:
         lock_file(lock.fileno(), wait=waits)
         try:

@@ -39,7 +39,7 @@ from raftos.state.command import Command, Query
 
 
 class _Default(float):
-    """Tells an omitted timeout from an explicit one of the same length, which is never extended."""
+    """Marks an omitted timeout. An explicit one of the same length is never extended."""
 
     def __reduce__(self) -> str:
         return "DEFAULT_TIMEOUT_S" if self is DEFAULT_TIMEOUT_S else "DEFAULT_ATTEMPT_TIMEOUT_S"
@@ -122,7 +122,7 @@ class Core:
         at_fork.tell(self, Core._forked)
 
     def __reduce__(self) -> tuple[object, ...]:
-        """A pickled client contains its token, and opens its own connections."""
+        """Pickle the client with its token. The copy opens its own connections."""
         return self._create_copy, ()
 
     def _forked(self) -> None:
@@ -275,6 +275,7 @@ class Core:
         is_final: Callable[[RaftosError, int], bool] | None = None,
         writes: str = "",
     ) -> Value:
+        """Repeat `attempt` on the best member, with backoff, until it succeeds or the deadline passes."""
         failures = 0
         while attempts.has_time_left() and not (writes and attempts.maybe_applied):
             endpoint = self._pool.pick()
@@ -320,7 +321,15 @@ class Core:
             )
         encoded = msgspec.msgpack.encode(wanted)
         has_id = bool(getattr(wanted, "request_id", None))
-        request = Request("POST", verb.route, encoded, MSGPACK, verb.slow_after_s, has_id, verb.is_read)
+        request = Request(
+            "POST",
+            verb.route,
+            encoded,
+            content_type=MSGPACK,
+            slow_after_s=verb.slow_after_s,
+            has_id=has_id,
+            is_read=verb.is_read,
+        )
         return await self.request(
             request,
             lambda body: msgspec.msgpack.decode(body, type=verb.answer),
@@ -337,7 +346,7 @@ class Core:
         return self._pool
 
     def pool_for(self, endpoint: str) -> Pool:
-        """Connections to one member, with this client's credentials. The caller closes them."""
+        """Create a pool for one member, with this client's credentials. The caller closes it."""
         return Pool([endpoint], self._target.token, self.trust, token_file=self._token_file)
 
     def closes(self, follower: Closable) -> None:
@@ -358,6 +367,7 @@ class Core:
             await asyncio.gather(*self._context_updates)
 
     def _save_authority(self) -> None:
+        """Save the currently trusted CA certificates in the client's context."""
         authority = self.trust.authority
         self._update_context(lambda context: msgspec.structs.replace(context, authority=authority))
 
@@ -391,10 +401,15 @@ class Core:
             await asyncio.to_thread(learn, self._target, change)
 
     def _enter(self) -> None:
+        """Prepare for a call on the running event loop. Raises InvalidInput, as `_open` does."""
         if asyncio.get_running_loop() is not self._loop or self._closed:
             self._open()
 
     def _open(self) -> None:
+        """Bind the client to the running event loop, and create its pool and batchers.
+
+        Raises InvalidInput if it is closed or bound to another loop.
+        """
         if self._closed:
             raise InvalidInput("this client is closed; open a new one")
         if self._loop is not None:
@@ -407,9 +422,9 @@ class Core:
             self._target.endpoints,
             self._target.token,
             self.trust,
-            on_members,
-            self._token_file,
-            self._on_stranded,
+            on_members=on_members,
+            token_file=self._token_file,
+            on_stranded=self._on_stranded,
         )
         self._default_batcher = self._batcher(self._attempt_timeout_at)
         self._read_batcher = self._batcher(self._attempt_timeout_at)
@@ -420,10 +435,12 @@ class Core:
             self._save_authority()  # Another client in this process has received a newer CA certificate.
 
     def _attempt_timeout_at(self, endpoint: Endpoint) -> float:
+        """Return the timeout of one attempt at a member. Only the default adapts to its latency."""
         given_s = self.attempt_timeout_s
         return endpoint.attempt_timeout_s(given_s) if given_s is DEFAULT_ATTEMPT_TIMEOUT_S else given_s
 
     def _batcher(self, attempt_timeout_s: Callable[[Endpoint], float]) -> Batcher:
+        """Create a batcher on this client's pool, with the given timeout for each attempt."""
         return Batcher(
             self._pool,
             timeout_s=self.timeout_s,
@@ -465,6 +482,7 @@ _decoders: dict[object, Callable[[msgspec.Raw], Any]] = {bytes: bytes}
 
 
 def _decoder(decode: Decode[Value]) -> Callable[[msgspec.Raw], Value]:
+    """Return the function that decodes a result, cached by type."""
     if decode not in _decoders:
         if not isinstance(decode, type):
             return decode
@@ -476,6 +494,7 @@ Encoded = TypeVar("Encoded", bytes, msgspec.Raw)
 
 
 def _decode_response(encoded: Encoded, decode: Callable[[Encoded], Value], attempts: Attempts) -> Value:
+    """Decode a result, ignoring the fields that a newer member has added. Raises RaftosError."""
     try:
         try:
             return decode(encoded)

@@ -23,7 +23,10 @@ JOB_OPTIONS = ("inputs", "keep_logs", "project", "module", "exclude", "package",
 async def staged(
     core: Core, command: Put, argv: Sequence[str], options: Mapping[str, Any], *, upload: bool = True
 ) -> Put:
-    """The command, changed to run with the script and inputs that the options name. Raises InvalidInput."""
+    """Upload the script and inputs that the options name, and return the command that runs them.
+
+    Raises InvalidInput.
+    """
     if flow := options.get("flow"):
         from raftos.client.flows.scheduled import stage_flow
 

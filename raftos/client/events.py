@@ -29,7 +29,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from raftos.client.core import Core
-from raftos.client.following import Bookmark, Interruption, News
+from raftos.client.following import Bookmark, Interruption, StreamItem
 from raftos.client.http.connection import Broken
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import Attempts, error_from
@@ -139,6 +139,7 @@ class EventDecoder:
         return items
 
     def _read(self, message: Message, items: list[Event | Bookmark]) -> None:
+        """Decode one server-sent message, and append what it completes to `items`."""
         match message.event:
             case "bookmark":
                 items.append(_decode_bookmark(message.data))
@@ -151,6 +152,7 @@ class EventDecoder:
                     items += self._finish_revision(int(message.id))
 
     def _finish_revision(self, revision: int) -> list[Event]:
+        """Remove and return the buffered events. Raises ValueError unless all have this revision."""
         events, self._unfinished = self._unfinished, []
         if any(event.revision != revision for event in events):
             raise ValueError(f"revisions do not match the event id {revision}")
@@ -158,6 +160,7 @@ class EventDecoder:
 
 
 def _event(data: bytes) -> Event:
+    """Decode an event from JSON."""
     fields = _decode_fields(data)
     return Event(fields.pop("type"), fields.pop("revision"), fields.pop("time_ms"), fields)
 
@@ -199,9 +202,11 @@ class EventSource(Generic[Value]):
         return self._bookmark.age_ms + int((time.monotonic() - self._received_at) * 1000)
 
     def place(self, value: Value) -> int:
+        """Return the stream position after an item: its revision."""
         return value.revision
 
     def begin(self, limit_s: float) -> None:
+        """Set a deadline for connecting."""
         self._begin_search(limit_s)
 
     async def aclose(self) -> None:
@@ -215,7 +220,7 @@ class EventSource(Generic[Value]):
         if self._stream is not None:
             self._stream.abort_threadsafe()
 
-    async def step(self) -> Sequence[News[Value]]:
+    async def step(self) -> Sequence[StreamItem[Value]]:
         """Connect, or read from the stream once. Returns the resulting items, possibly none."""
         try:
             if self._stream is None:
@@ -226,6 +231,7 @@ class EventSource(Generic[Value]):
             return await self._fail_over(error)
 
     async def _connect(self) -> None:
+        """Open the event stream on one member, from the current position."""
         pool = self._core.open_pool()
         self._begin_search(self._subscription.give_up_s)
         path = self._subscription.path(self._position)
@@ -235,6 +241,7 @@ class EventSource(Generic[Value]):
         self._decoder = EventDecoder(self._endpoint.address.url)
 
     async def _read(self, stream: Stream) -> list[Event | Bookmark]:
+        """Read one piece of the stream, and return the items that it completes. Raises RaftosError."""
         if isinstance(self._decoder.end, Unauthorized):
             raise self._core.open_pool().retryable_rejection(self._decoder.end)
         if self._decoder.end is not None:
@@ -248,10 +255,10 @@ class EventSource(Generic[Value]):
             self._core.open_pool().learn_members(self._endpoint, self._decoder.members)
         return items
 
-    def _accept(self, items: Sequence[Event | Bookmark]) -> list[News[Value]]:
+    def _accept(self, items: Sequence[Event | Bookmark]) -> list[StreamItem[Value]]:
         """Advance the position and return the new items, dropping events that were already received."""
         before = position = -1 if self._position is None else self._position
-        updates: list[News[Value]] = []
+        updates: list[StreamItem[Value]] = []
         for item in items:
             if isinstance(item, Bookmark):
                 # Never move the position back: with `stale`, the new member may lag behind the previous one.
@@ -267,7 +274,7 @@ class EventSource(Generic[Value]):
             self._failures = 0
         return updates
 
-    async def _fail_over(self, error: RaftosError) -> list[News[Value]]:
+    async def _fail_over(self, error: RaftosError) -> list[StreamItem[Value]]:
         """Raise `error` if it is final; otherwise back off and prepare to try the next member."""
         interruption = Interruption(self.member, error)
         self._disconnect()
@@ -307,10 +314,12 @@ class EventSource(Generic[Value]):
         self._stream = self._bookmark = None
 
     def _begin_search(self, limit_s: float | None) -> Attempts:
+        """Start a reconnect with a deadline, unless one is in progress, and return its attempts."""
         if self._search is None:
             deadline = float("inf") if limit_s is None else time.monotonic() + limit_s
             self._search = Attempts(deadline=deadline, may_write=False)
         return self._search
 
     def _remaining_s(self) -> float:
+        """Return the time left for the current reconnect, or the idle timeout while connected."""
         return SILENCE_S if self._search is None else max(0.0, self._search.deadline - time.monotonic())

@@ -43,7 +43,7 @@ class FanOut:
     merge: Merge | None = None
 
     def required(self, total: int) -> int:
-        """The number of replies that decide. Raises InvalidInput."""
+        """Return the number of replies that decide. Raises InvalidInput."""
         if self.merge not in {None, "list", "object", "sum"}:
             raise InvalidInput(f"merge is {self.merge!r}; use list, object or sum")
         if self.agree and self.merge:
@@ -82,7 +82,10 @@ class Tally:
         return not 0 < self._required - len(self.accepted) <= self._outstanding
 
     def answer(self) -> Any:
-        """Raises RaftosError if too few replies succeeded or agree, or if they cannot be merged."""
+        """Merge the accepted replies into one value.
+
+        Raises RaftosError if too few replies succeeded or agree, or if they cannot be merged.
+        """
         replies = sorted(self.accepted, key=lambda reply: reply.index)
         if len(replies) < self._required:
             kind = "equal results" if self._rule.agree else "results"
@@ -93,14 +96,18 @@ class Tally:
         if self._rule.merge == "sum":
             return _sum([(reply.name, reply.value) for reply in replies])
         if self._rule.merge == "object":
-            if len(merged := {reply.name: reply.value for reply in replies}) < len(replies):
+            merged = {reply.name: reply.value for reply in replies}
+            if len(merged) < len(replies):
                 raise RaftosError("two results have the same name; merge them as a list")
             return merged
         return [reply.value for reply in replies]
 
 
 def _comparable(value: Any) -> Hashable:
-    """Equal for equal JSON: key order does not matter, 1 equals 1.0, and true does not."""
+    """Return a key that is equal for equal JSON values.
+
+    Key order does not matter, 1 equals 1.0, and true does not.
+    """
     if isinstance(value, dict):
         return frozenset((key, _comparable(inner)) for key, inner in value.items())
     if isinstance(value, list):
@@ -109,12 +116,14 @@ def _comparable(value: Any) -> Hashable:
 
 
 def _shape(value: Any) -> str | None:
+    """Describe a value's type for a message; None if it cannot be summed."""
     if isinstance(value, list):
         return f"a list of {len(value)}"
     return {int: "a number", float: "a number", dict: "an object"}.get(type(value))
 
 
 def _sum(named: Sequence[tuple[str, Any]]) -> Any:
+    """Add up named numbers, or lists or objects of numbers, element by element. Raises RaftosError."""
     _, first = named[0]
     expected = _shape(first) or "a number"
     for name, value in named:

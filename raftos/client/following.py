@@ -66,7 +66,7 @@ class Interruption(msgspec.Struct, frozen=True):
     error: RaftosError
 
 
-News: TypeAlias = Value | Bookmark | Interruption
+StreamItem: TypeAlias = Value | Bookmark | Interruption
 
 
 class Source(Protocol[Value]):
@@ -85,7 +85,7 @@ class Source(Protocol[Value]):
     def begin(self, limit_s: float) -> None:
         """Set a deadline for connecting: `step` raises if that takes more than `limit_s` seconds."""
 
-    async def step(self) -> Sequence[News[Value]]:
+    async def step(self) -> Sequence[StreamItem[Value]]:
         """Connect or read once; return the resulting items, often none. Raises only non-retryable errors."""
 
     async def aclose(self) -> None: ...
@@ -99,7 +99,7 @@ class Arrivals(Generic[Value]):
 
     def __init__(self, place: Callable[[Value], int] = _revision_of) -> None:
         self._place = place
-        self._waiting: deque[News[Value]] = deque()
+        self._waiting: deque[StreamItem[Value]] = deque()
         self._position: int | None = None
 
     @property
@@ -114,8 +114,8 @@ class Arrivals(Generic[Value]):
 
     revision = position
 
-    def add(self, news: Sequence[News[Value]]) -> None:
-        self._waiting += news
+    def add(self, updates: Sequence[StreamItem[Value]]) -> None:
+        self._waiting += updates
 
     def take(self) -> Value | None:
         """Remove and return the next item, consuming bookmarks and interruptions; None if there is none."""
@@ -129,7 +129,8 @@ class Arrivals(Generic[Value]):
                 return item
         return None
 
-    def take_all(self) -> list[News[Value]]:
+    def take_all(self) -> list[StreamItem[Value]]:
+        """Remove and return all buffered items, and advance the position past them."""
         taken = list(self._waiting)
         self._waiting.clear()
         for item in taken:
@@ -140,6 +141,7 @@ class Arrivals(Generic[Value]):
         return taken
 
     def _shares_position_with_next(self, item: Value) -> bool:
+        """Whether the next buffered item belongs to the same revision as this one."""
         following = self._waiting[0] if self._waiting else None
         if following is None or isinstance(following, Bookmark | Interruption):
             return False
@@ -214,12 +216,13 @@ class AsyncFollowing(Followed[Value]):
 
     async def __anext__(self) -> Value:
         while (item := self._arrivals.take()) is None:
-            self._arrivals.add(news := await self._next())
-            if not news:
+            updates = await self._next()
+            self._arrivals.add(updates)
+            if not updates:
                 raise StopAsyncIteration
         return item
 
-    async def news(self) -> list[News[Value]]:
+    async def news(self) -> list[StreamItem[Value]]:
         """Return all buffered items, bookmarks and interruptions in order, waiting for at least one.
 
         Empty only after the stream is closed. Raises the same errors as iteration.
@@ -241,8 +244,8 @@ class AsyncFollowing(Followed[Value]):
             wait = current_wait()
             left_s = wait.deadline - time.monotonic() if wait and wait.has_begun else 0
             self.source.begin(max(self._core.timeout_s, left_s))
-            while not self.source.connected and (news := await self._next()):
-                self._arrivals.add(news)
+            while not self.source.connected and (updates := await self._next()):
+                self._arrivals.add(updates)
         except BaseException:  # Also on cancellation: `__aexit__` does not run if entering fails.
             await self.aclose()
             raise
@@ -251,7 +254,7 @@ class AsyncFollowing(Followed[Value]):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    async def _next(self) -> Sequence[News[Value]]:
+    async def _next(self) -> Sequence[StreamItem[Value]]:
         """Wait for at least one item; return none only when closed. Raises non-retryable errors."""
         self._begin()
         if self._wait is not None:
@@ -260,8 +263,8 @@ class AsyncFollowing(Followed[Value]):
         try:
             async with asyncio.timeout(None) as self._wait:
                 while not self._closed:
-                    if news := await self.source.step():
-                        return news
+                    if updates := await self.source.step():
+                        return updates
         except TimeoutError:
             pass  # The wait has no deadline, so a timeout means that `aclose` interrupted it.
         finally:
@@ -281,7 +284,7 @@ class Following(Followed[Value]):
         self._background = background
         self._following = following
         self._read_lock = threading.Lock()
-        self._pending_read: Future[list[News[Value]]] | None = None
+        self._pending_read: Future[list[StreamItem[Value]]] | None = None
 
     def __iter__(self) -> Self:
         return self
@@ -294,7 +297,7 @@ class Following(Followed[Value]):
                     raise StopIteration
         return item
 
-    def news(self) -> list[News[Value]]:
+    def news(self) -> list[StreamItem[Value]]:
         """Return all buffered items, bookmarks and interruptions in order, waiting for at least one.
 
         Empty only after the stream is closed. Raises the same errors as iteration.
@@ -325,11 +328,11 @@ class Following(Followed[Value]):
             with suppress(CancelledError):
                 pending.exception()  # Block until the read is done, without raising its error.
             self._pending_read = None
-            news = result_of(pending)
+            updates = result_of(pending)
         finally:
             unlock(pending)
-        self._arrivals.add(news)
-        return bool(news)
+        self._arrivals.add(updates)
+        return bool(updates)
 
 
 def following(

@@ -69,11 +69,11 @@ async def find(pin: str, within_s: float = LOOK_S) -> str:
 
     names: asyncio.Queue[str] = asyncio.Queue()
 
-    def hear(**service: Any) -> None:
+    def on_announcement(**service: Any) -> None:
         names.put_nowait(service["name"])
 
     network = AsyncZeroconf(ip_version=IPVersion.V4Only)
-    browser = AsyncServiceBrowser(network.zeroconf, SERVICE, handlers=[hear])
+    browser = AsyncServiceBrowser(network.zeroconf, SERVICE, handlers=[on_announcement])
     try:
         async with asyncio.timeout(within_s):
             while True:

@@ -44,7 +44,7 @@ from raftos.state.domains.ledger import Transfer as Transfer
 
 
 def new_id() -> str:
-    """A unique id. It begins with the time, which keeps the members' index compact."""
+    """Return a unique id. It begins with the time, which keeps the members' index compact."""
     return f"{time.time_ns() // 1_000_000:012x}{os.urandom(8).hex()}"
 
 
@@ -62,7 +62,7 @@ def repeatable(id: str) -> Iterator[None]:
 
 
 def _arguments(args: Mapping[str, Any] | None) -> dict[str, Any]:
-    """The arguments of a contract's function. Raises InvalidInput."""
+    """Return the arguments of a contract's function. Raises InvalidInput."""
     arguments = dict(args or {})
     try:
         msgspec.msgpack.encode(arguments)
@@ -149,6 +149,7 @@ class AsyncLedger:
         return await self._core.command(ledger.PlaceHold(transfer, timeout_ms), HoldReceipt)
 
     async def _signed(self, transfer: Transfer, wallet: Wallet | None, timeout_ms: int = 0) -> Transfer:
+        """Return the transfer with the wallet's signature, or unchanged without a wallet."""
         if wallet is None:
             return transfer
         transfer.validate()

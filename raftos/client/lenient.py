@@ -18,6 +18,7 @@ def decode_leniently(encoded: msgspec.Raw, decoder: msgspec.msgpack.Decoder[Any]
 
 
 def _known(value: Any, kind: inspect.Type) -> Any:
+    """Return a decoded value without the struct fields that the type `kind` does not have."""
     match kind, value:
         case inspect.Metadata(type=inner), _:
             return _known(value, inner)

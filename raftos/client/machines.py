@@ -113,6 +113,7 @@ class AsyncMachines:
                 await self._core.ask(STOP, Stop(node=node, session=session))
 
     async def _write(self, node: str, session: str, source: AsyncIterable[bytes] | None) -> None:
+        """Send `source` to a remote command's standard input, and then close that."""
         at = 0
         if source is not None:
             async for data in source:

@@ -119,19 +119,22 @@ class AsyncMembers:
                 reporter.cancel()
 
     async def _resume_removal(self, target: str) -> Changed:
+        """Continue a removal that is in progress, without starting a new one."""
         try:
             return await self._core.ask(REMOVE, Remove(target, resume=True))
         except InvalidInput:  # Members before 0.8.0 reject the field.
             return await self._core.ask(REMOVE, Remove(target))
 
     async def _report_progress(self, target: str, on_progress: Callable[[str], None]) -> None:
+        """Poll the status, and call `on_progress` whenever what a leaving member has left changes."""
         reported = None
         while True:
             await asyncio.sleep(MOVING_S)
             with suppress(RaftosError):  # The removal itself reports errors.
                 for node in (await self._core.ask(STATUS, ShowStatus())).nodes:
                     if target in {node.id, node.name} and node.leaving and node.leaving != reported:
-                        on_progress(reported := node.leaving)
+                        reported = node.leaving
+                        on_progress(reported)
 
     async def cancel_removal(self, target: str) -> Changed:
         """Keep a member whose removal was interrupted. Raises NotFound, Conflict (it is gone), NoQuorum."""

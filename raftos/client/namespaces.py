@@ -69,7 +69,10 @@ _DOCSTRINGS = {
 
 
 def _async(name: str, class_name: str, *uses: str) -> cached_property[Any]:
-    """`uses` names the other namespaces that the class takes after the transport."""
+    """Return the property that imports and creates an async namespace on first use.
+
+    `uses` names the other namespaces that the class takes after the transport.
+    """
 
     def load(self: AsyncNouns) -> object:
         kind = getattr(import_module(f"raftos.client.{name}"), class_name)
@@ -80,6 +83,8 @@ def _async(name: str, class_name: str, *uses: str) -> cached_property[Any]:
 
 
 def _blocking(name: str, class_name: str) -> cached_property[Any]:
+    """Return the property that imports and creates a blocking namespace on first use."""
+
     def load(self: BlockingNouns) -> object:
         kind = getattr(import_module(f"raftos.client.{name}"), class_name)
         return kind(self._background, getattr(self._verbs, name))

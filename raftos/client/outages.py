@@ -32,6 +32,7 @@ current_wait = _current.get
 
 @contextmanager
 def _made_current(wait: Wait | None) -> Iterator[None]:
+    """Make `wait` the current one during the block."""
     token = _current.set(wait)
     try:
         yield
@@ -50,9 +51,11 @@ class Wait:
         self._is_waiting = False
 
     def active(self) -> AbstractContextManager[None]:
+        """Return a context manager in which queries belong to this wait."""
         return _made_current(self)
 
     def begin(self) -> None:
+        """Record that the cluster has responded, so that later outages are waited out."""
         self.has_begun = True
         if self._outer is not None:
             self._outer.begin()
@@ -64,7 +67,7 @@ class Wait:
             warn(f"waiting for the cluster to return: {error.message}")
 
     async def retry(self, query: Callable[[], Awaitable[Value]], is_closed: Callable[[], bool]) -> Value:
-        """Return the query's result. Raises RaftosError."""
+        """Run a query, and repeat it during an outage if the wait has begun. Raises RaftosError."""
         while True:
             try:
                 with _made_current(None):
@@ -82,12 +85,14 @@ class Wait:
 
 
 def _is_permanent(error: Unavailable) -> bool:
+    """Whether an error reports a lost chunk, which no wait brings back."""
     from raftos.rpc.chunks import LOST
 
     return LOST in error.message
 
 
 async def outlasting(wait: Awaitable[Value]) -> Value:
+    """Await `wait` as one wait, whose queries outlast outages."""
     with Wait().active():
         return await wait
 

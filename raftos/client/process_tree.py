@@ -38,12 +38,13 @@ class ProcessTree:
         self.include([pid])
 
     def include(self, pids: Iterable[int]) -> None:
+        """Add processes to the tree, ignoring those that have exited."""
         for pid in pids:
             with suppress(psutil.Error):
                 self._known.append(psutil.Process(pid))
 
     def roots(self) -> list[int]:
-        """The ids of the command and of the adopted processes."""
+        """Return the ids of the command and of the adopted processes."""
         return [self._pid, *(each.pid for each in self._orphans())]
 
     @contextmanager
@@ -57,12 +58,12 @@ class ProcessTree:
         finally:
             if sys.platform == "linux":
                 ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 0)
-            for (
-                daemon
-            ) in self._orphans():  # It stays a child of this process, which may be an interactive shell.
+            # An orphan stays a child of this process, which may be an interactive shell.
+            for daemon in self._orphans():
                 threading.Thread(target=daemon.wait, daemon=True).start()
 
     def _orphans(self) -> list[psutil.Process]:
+        """Return the processes that this one has adopted."""
         if self._unrelated is None:
             return []
         return [
@@ -117,7 +118,8 @@ def _deferring_signals() -> Iterator[None]:
     try:
         with ExitStack() as handlers:
             for number in numbers:
-                if callable(handler := signal.getsignal(number)):
+                handler = signal.getsignal(number)
+                if callable(handler):
                     handlers.callback(signal.signal, number, handler)
                     signal.signal(number, lambda sent, _: received.append(sent))
             yield

@@ -24,7 +24,7 @@ from raftos.rpc.snapshot import Preparation
 
 PREPARE_S = 60.0
 """The timeout for the response to begin. A member before 0.8.0 builds the whole snapshot first."""
-PATIENCE_S = 15.0
+STALL_TIMEOUT_S = 15.0
 """A member that sends neither progress nor data for this long is given up."""
 WRITE_BYTES = 2**20
 """Each write goes to a thread, which would limit the rate of smaller ones."""
@@ -178,7 +178,9 @@ class SnapshotSource:
         rest = b""
         while True:
             while (
-                b"\n" not in rest and len(rest) < MAX_LINE_BYTES and (piece := await stream.read(PATIENCE_S))
+                b"\n" not in rest
+                and len(rest) < MAX_LINE_BYTES
+                and (piece := await stream.read(STALL_TIMEOUT_S))
             ):
                 rest += piece
             text, _, rest = rest.partition(b"\n")
@@ -196,13 +198,17 @@ class SnapshotSource:
     async def _copy(
         self, stream: Stream, start: bytes, file: BinaryIO, size_bytes: int, progress: Progress
     ) -> None:
+        """Write the snapshot to `file`, beginning with the bytes `start`.
+
+        Raises Broken if it is cut short.
+        """
         file.seek(0)
         file.truncate()
         written = 0
         progress(written, size_bytes)
         buffer = bytearray(start)
         while True:
-            while len(buffer) < WRITE_BYTES and (piece := await stream.read(PATIENCE_S)):
+            while len(buffer) < WRITE_BYTES and (piece := await stream.read(STALL_TIMEOUT_S)):
                 buffer += piece
             if not buffer:
                 break
@@ -216,6 +222,7 @@ class SnapshotSource:
 
 
 def _verify(file: Path, on_phase: OnPhase) -> None:
+    """Check a snapshot file's checksums and the integrity of its state."""
     # Imported lazily, because the verification code is slow to load.
     from raftos.backup.state_copy import verify_snapshot
 
@@ -224,7 +231,7 @@ def _verify(file: Path, on_phase: OnPhase) -> None:
 
 
 def _ignore_progress(_written: int, _whole: int) -> None:
-    """The default progress callback, which does nothing."""
+    """Do nothing; the default progress callback."""
 
 
 class BlockingSnapshot(Blocking):

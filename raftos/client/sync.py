@@ -46,7 +46,8 @@ class Client(BlockingNouns):
         vars(self).update(state, _background=Background(state["_verbs"].close))
 
     def __copy__(self) -> Self:
-        vars(other := object.__new__(type(self))).update(vars(self))
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
         return other
 
     status = blocking(AsyncClient.status)

@@ -74,6 +74,7 @@ class TriggerOptions(TaskOptions, total=False):
 def _definition(
     name: str, argv: Sequence[str], options: TriggerOptions, if_revision: int | None
 ) -> PutTrigger:
+    """Build the command that stores a trigger from its options. Raises InvalidInput."""
     given = given_options(TriggerOptions, argv, options)
     if "flow" in given:
         other = ("script", *JOB_OPTIONS, "count", "env", "secrets", "secret_files", "image", "cwd", "access")
@@ -88,6 +89,7 @@ def _definition(
     )
 
     def fields(kind: type[msgspec.Struct]) -> dict[str, Any]:
+        """Return the given options that are fields of this struct."""
         return {key: given[key] for key in kind.__struct_fields__ if key in given}
 
     if given["cron"]:
@@ -102,7 +104,7 @@ def _definition(
 
 
 def _checked_schedule(cron: str, zone: str) -> tuple[str, str]:
-    """The expression and zone as members accept them. Raises InvalidInput."""
+    """Return the expression and zone as members accept them. Raises InvalidInput."""
     normalized = normalize_expression(cron), normalize_zone(zone)
     Schedule(*normalized)
     for warning in step_warnings(cron):
@@ -111,7 +113,7 @@ def _checked_schedule(cron: str, zone: str) -> tuple[str, str]:
 
 
 def _event_prefix(topics: str, prefix: str) -> str:
-    """The prefix, with the leading slash that every file's path has if only file events are selected."""
+    """Add the leading slash of a file's path to the prefix, if only file events are selected."""
     domains = {topic.partition(".")[0] for topic in topics.split(",")}
     if not prefix or prefix.startswith("/") or "files" not in domains:
         return prefix
@@ -122,7 +124,7 @@ def _event_prefix(topics: str, prefix: str) -> str:
 
 
 def preview(cron: str, *, zone: str = "UTC", after: datetime | None = None, count: int = 5) -> list[datetime]:
-    """The next times of a schedule. An `after` without an offset is in `zone`. Raises InvalidInput."""
+    """Return the next times of a schedule. An `after` without an offset is in `zone`. Raises InvalidInput."""
     check_number("count", count, 1, MAX_PREVIEW)
     schedule = Schedule(*_checked_schedule(cron, zone))
     start = after.replace(tzinfo=after.tzinfo or schedule.zone) if after else datetime.now(schedule.zone)

@@ -50,9 +50,10 @@ class AsyncUsage:
         It replaces the whole price list, so a price that is not given becomes 0.
         `used_cpu` charges each attempt the greater of its reserved and used CPU; None keeps the setting.
         """
+        grace_ms = round(seconds("grace_s", grace_s) * 1000)
         option = msgspec.UNSET if used_cpu is None else used_cpu
         return await self._core.command(
-            usage.SetPrices(account, cpu, memory, gpu, round(seconds("grace_s", grace_s) * 1000), option),
+            usage.SetPrices(account, cpu=cpu, memory=memory, gpu=gpu, grace_ms=grace_ms, used_cpu=option),
             Prices,
         )
 

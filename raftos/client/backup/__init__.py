@@ -103,6 +103,7 @@ class AsyncBackup:
         repository: Repository | None = None
 
         def on_new() -> None:
+            """Reject, or warn of, a target that is about to be started from scratch."""
             advice = "check the path, and that its disk is mounted"
             if require_existing:
                 raise NotFound(f"there is no backup target at {target}; {advice}")
@@ -129,6 +130,7 @@ class AsyncBackup:
         return made
 
     async def _record(self, made: Backup, timeout_s: float | None) -> None:
+        """Record a complete backup in the cluster, and only warn if that fails."""
         try:
             with suppress(NotEnabled):
                 async with asyncio.timeout(timeout_s):
@@ -146,7 +148,8 @@ class AsyncBackup:
         max_age_s = optional_seconds("max_age_s", max_age_s)
         if max_age_s and not 1 <= max_age_s <= MAX_BACKUP_AGE_MS / 1000:
             raise InvalidInput("the maximum age must be from 1 second to 3650 days, or 0 for none")
-        return await self._core.command(SetBackupMaxAge(round((max_age_s or 0) * 1000)), BackupStatus)
+        max_age_ms = round(max_age_s * 1000) if max_age_s else 0
+        return await self._core.command(SetBackupMaxAge(max_age_ms), BackupStatus)
 
     async def record_damage(
         self, *, repaired: bool = False, cluster_ids: Collection[str] | None = None
@@ -163,6 +166,7 @@ class AsyncBackup:
         return await self._core.command(RecordBackupDamage(repaired), BackupStatus)
 
     async def _report(self, repository: Repository) -> None:
+        """Report the damage that was found or repaired in a target to the cluster; only warn on failure."""
         damage = repository.damage
         if not (damage.seen or damage.is_repaired):
             return
@@ -249,11 +253,13 @@ class AsyncBackup:
         `target`, `passphrase` and `progress` are as in `create`. Check `skipped` in the result. An
         interrupted restore can be repeated. Raises NotFound, Denied, InvalidInput, Unavailable.
         """
-        from raftos.client.backup.restore_files import Selection, restore_files
+        from raftos.client.backup.restore_files import RestoreSelection, restore_files
 
         if "" in {path, to}:
             raise InvalidInput("a path is empty; use / for the root folder")
-        selection = Selection(path.rstrip("/") or "/", (to or path).rstrip("/") or "/", overwrite, dry_run)
+        selection = RestoreSelection(
+            path.rstrip("/") or "/", (to or path).rstrip("/") or "/", overwrite, dry_run
+        )
         async with self._opened(target, passphrase) as repository:
             done = await restore_files(self._core, repository, backup_id, selection, progress or no_progress)
         if to and to.endswith("/") and selection.to in done.created:
@@ -299,6 +305,7 @@ class AsyncBackup:
         passphrase: str | None,
         select: Callable[[Catalog], Iterable[Value]],
     ) -> builtins.list[Value]:
+        """Open a backup, and return what `select` reads from its catalog."""
         from raftos.backup.reader import open_backup
 
         def operation(_: BackupWorker) -> builtins.list[Value]:
@@ -448,7 +455,7 @@ class AsyncBackup:
 
     @asynccontextmanager
     async def _announced(self) -> AsyncIterator[None]:
-        """Let `fsck` know of a restore. After a failure, the announcement expires."""
+        """Announce a running restore to `fsck` during the block. After a failure, that expires."""
 
         async def announce(*, running: bool) -> None:
             with suppress(RaftosError):  # Such as from a member older than 0.5.
@@ -470,16 +477,18 @@ class AsyncBackup:
     async def _run(
         self, operation: Callable[[BackupWorker], Value], progress: Progress | None = None
     ) -> Value:
+        """Run a blocking backup operation on a thread."""
         return await BackupWorker(self._core, progress).run(operation)
 
     async def _require_admin(self) -> None:
+        """Raise Denied unless the client has the role admin."""
         try:
             await self._core.ask(HAS, AskStore([]))
         except Denied as error:
             raise Denied("backup and restore need a token with the role admin") from error
 
     async def _unlock_secrets(self, repository: Repository) -> None:
-        """Send the keys that the cluster cannot unwrap, if the backups have them."""
+        """Unlock the restored secrets with the keys in the backups, if they have them."""
         manifests = await self._run(lambda _: repository.manifests(problems=[]))
         store_keys = {name: key for each in manifests for name, key in each.store_keys.items()}
         output_keys = sorted({key for each in manifests for key in each.output_keys})
@@ -497,7 +506,10 @@ class AsyncBackup:
                     await self._core.ask(UNLOCK, UnlockSecrets(output_keys=(key,)))
 
     async def _wait_for_placement(self) -> None:
-        """A restored state assigns its placement groups to the members of the old cluster at first."""
+        """Wait until every placement group is on current members. Raises NotReady.
+
+        A restored state assigns its placement groups to the members of the old cluster at first.
+        """
         deadline = time.monotonic() + STALL_S
         while True:
             known = {each.id for each in (await self._core.query(members.List(), members.Members)).items}
@@ -509,6 +521,7 @@ class AsyncBackup:
             await asyncio.sleep(POLL_S)
 
     async def _wait_for_replication(self) -> Checked:
+        """Repeat fsck until it is clean, finds missing chunks or stalls, and return its last report."""
         fewest = None
         deadline = 0.0
         while True:
@@ -547,7 +560,7 @@ def get_files(
     overwrite: bool,
     links: bool = False,
 ) -> Extracted:
-    """`AsyncBackup.get` on an open repository."""
+    """Copy a file or a folder out of a backup in an open repository; implements `AsyncBackup.get`."""
     from raftos.backup.extract import extract
     from raftos.backup.reader import open_backup
     from raftos.client.files.local_names import LocalNames

@@ -43,6 +43,7 @@ class ChunkReader:
         await asyncio.gather(*(self._probe(each) for each in known.items if each.endpoint))
 
     async def _probe(self, member: members.Member) -> None:
+        """Check whether this client can reach a member directly, and record the result."""
         if member.endpoint not in self._pools:
             self._pools[member.endpoint] = self._core.pool_for(member.endpoint)
         pool = self._pools[member.endpoint]
@@ -54,7 +55,10 @@ class ChunkReader:
             self._reachable[member.id] = pool
 
     async def read(self, group: int, names: list[bytes]) -> dict[bytes, Content]:
-        """Verified chunks of one group, without those that no member has. Raises Unavailable, Denied."""
+        """Read and verify chunks of one group, omitting those that no member has.
+
+        Raises Unavailable, Denied.
+        """
         if time.monotonic() - self._refreshed_s > REFRESH_S:
             await self.refresh()
         found: dict[bytes, Content] = {}
@@ -67,7 +71,8 @@ class ChunkReader:
                 except RaftosError as error:
                     if error.retryable:
                         self._reachable.pop(member, None)
-        if len(rest := [name for name in names if name not in found]) > 1:
+        rest = [name for name in names if name not in found]
+        if len(rest) > 1:
             found |= _verified(await call_with_failover(self._core, READ, ReadStore(rest)), rest)
         for name in rest:
             if name not in found:
@@ -75,6 +80,7 @@ class ChunkReader:
         return found
 
     async def _relay(self, group: int, name: bytes) -> dict[bytes, Content]:
+        """Have the client's own endpoint fetch one chunk. The result is empty if it cannot."""
         pool = self._core.open_pool()
         for _ in range(2):
             try:
@@ -92,6 +98,7 @@ class ChunkReader:
 
 
 async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
+    """Read chunks from one member, and return the intact ones by hash."""
     if len(names) == 1:
         return await _read_one(pool, names[0], "", PATIENCE_S)
     exchange = partial(pool.exchange, pool.pick(), patience_s=PATIENCE_S)
@@ -99,9 +106,11 @@ async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
 
 
 async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> dict[bytes, Content]:
+    """Read one chunk, and return it by its hash. The result is empty if it is missing or damaged."""
     with suppress(NotFound):
         path = f"/v1/stores/{name.hex()}{query}"
-        watch = pool.watchdog(endpoint := pool.pick(), PROBE_S)
+        endpoint = pool.pick()
+        watch = pool.watchdog(endpoint, PROBE_S)
         async with pool.exchange(endpoint, "GET", path, patience_s=timeout_s, watch=watch) as reply:
             content = bytearray(min(reply.size_bytes, CHUNK_BYTES))
             await reply.fill(memoryview(content), timeout_s)
@@ -111,5 +120,6 @@ async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> di
 
 
 def _verified(answer: Contained, names: list[bytes]) -> dict[bytes, Content]:
+    """Return the received chunks whose hashes are among `names`, by hash."""
     wanted = set(names)
     return {name: content for content in answer.contents if (name := name_of(content)) in wanted}

@@ -45,7 +45,7 @@ Version = files.Found | files.Opened
 _warn = logging.getLogger(WARNINGS).warning
 
 
-class Selection(NamedTuple):
+class RestoreSelection(NamedTuple):
     """What to restore, and where."""
 
     path: str
@@ -54,6 +54,7 @@ class Selection(NamedTuple):
     dry_run: bool
 
     def destination(self, path: str) -> str:
+        """Return the path in the cluster to which a path in the backup is restored."""
         if self.to == self.path:
             return path
         return (self.to.removesuffix("/") + path.removeprefix(self.path.removesuffix("/"))).rstrip("/") or "/"
@@ -67,8 +68,9 @@ class _File(NamedTuple):
 
 
 async def restore_files(
-    core: Core, repository: Repository, backup_id: str | None, selection: Selection, progress: Progress
+    core: Core, repository: Repository, backup_id: str | None, selection: RestoreSelection, progress: Progress
 ) -> FilesFromBackup:
+    """Open a backup, and restore the selected files into the cluster."""
     from raftos.backup.reader import open_backup
 
     files.check_path(selection.path)
@@ -80,7 +82,10 @@ async def restore_files(
             opening = thread.submit(lambda: resources.enter_context(open_backup(repository, backup_id)))
             source = await asyncio.wrap_future(opening)
             async with aclosing(Sender(core)) as sender:
-                return await _Restore(core, sender, source, thread, selection, progress).run()
+                restore = _Restore(
+                    core, sender, source, thread=thread, selection=selection, progress=progress
+                )
+                return await restore.run()
         finally:
             await asyncio.shield(asyncio.wrap_future(thread.submit(resources.close)))
 
@@ -92,7 +97,7 @@ class _Restore:
         sender: Sender,
         source: OpenBackup,
         thread: ThreadPoolExecutor,
-        selection: Selection,
+        selection: RestoreSelection,
         progress: Progress,
     ) -> None:
         self._core = core
@@ -106,6 +111,7 @@ class _Restore:
         self._result = FilesFromBackup(source.backup.id)
 
     async def run(self) -> FilesFromBackup:
+        """Create the folders, send the files, repair lost contents, and return the report."""
         selection = self._selection
         result = self._result
         wanted, equal = await self._plan()
@@ -180,6 +186,7 @@ class _Restore:
         result.same.extend(to for to in equal if to not in recorded)
 
     async def _repair(self, path: str, to: str, extents: list[Extent]) -> None:
+        """Send the lost chunks of the file `to` from the backup's file `path`, unless a member has them."""
         with self._skipping(to):
             if not await lost_contents.needs_backup(self._core, to):
                 return
@@ -231,6 +238,7 @@ class _Restore:
             )
 
     async def _create_folder(self, path: str, folder: StoredFolder) -> None:
+        """Create a folder of the backup unless it exists, and record the outcome."""
         with self._skipping(path):
             with suppress(NotFound):
                 if (await self._core.query(files.Stat(path), files.Status)).kind == "folder":
@@ -247,6 +255,7 @@ class _Restore:
             self._result.folders.append(path)
 
     async def _mkdir(self, path: str, folder: StoredFolder) -> None:
+        """Create a folder with its stored attributes and, if it is restored in place, its policy."""
         is_in_place = self._selection.to == self._selection.path
         keep_ms = folder.keep_ms if is_in_place else None
         attributes = inodes.InodeAttributes(folder.mode, folder.mtime_ns, folder.uid, folder.gid)
@@ -295,6 +304,7 @@ class _Restore:
             raise
 
     def _read_small(self, batch: list[_File]) -> list[tuple[_File, bytes]]:
+        """Read small files from the backup into memory, skipping those that are damaged."""
         contents = []
         for file in batch:
             with self._skipping(file.to):
@@ -332,10 +342,12 @@ class _Restore:
             raise
 
     def _advance(self, size_bytes: int) -> None:
+        """Count restored bytes, and report the progress."""
         self._done_bytes += size_bytes
         self._progress(self._done_bytes, self._total_bytes)
 
     def _record(self, file: _File) -> None:
+        """List a file in the result as created or replaced."""
         (self._result.replaced if file.expect_version else self._result.created).append(file.to)
 
 
@@ -358,6 +370,7 @@ async def _existing(core: Core, path: str) -> dict[str, Version]:
 
 
 def _policy_text(folder: StoredFolder) -> str:
+    """Describe a folder's replication factor, retention and quota, for a message."""
     settings = {
         "{} copies": folder.copies,
         "versions kept for {} ms": folder.keep_ms,
@@ -396,6 +409,7 @@ def _are_equal(stored: Version, current: Version) -> bool:
 
 
 def _small_batches(wanted: list[_File]) -> Iterator[list[_File]]:
+    """Group the files of at most one chunk into batches of limited count and size."""
     batch: list[_File] = []
     size_bytes = 0
     for file in wanted:

@@ -42,7 +42,10 @@ class BackupWorker:
         self._is_stopped = False
 
     async def run(self, operation: Callable[[BackupWorker], Value]) -> Value:
-        """If cancelled, wait until the thread has stopped and released its lock and files."""
+        """Run `operation` on a thread, and return its result.
+
+        If cancelled, wait until the thread has stopped and released its lock and files.
+        """
         thread = self._loop.run_in_executor(None, operation, self)
         try:
             return await asyncio.shield(thread)
@@ -55,24 +58,29 @@ class BackupWorker:
             await self._sender.aclose()
 
     def progress(self, done_bytes: int, total_bytes: int) -> None:
+        """Pass the progress to the caller. Raises CancelledError once the operation is stopped."""
         if self._is_stopped:
             raise CancelledError
         if self._progress is not None:
             self._progress(done_bytes, total_bytes)
 
     def report(self, phase: Phase) -> None:
+        """Pass the current phase to the caller. Raises CancelledError once the operation is stopped."""
         if self._is_stopped:
             raise CancelledError
         self._on_phase(phase)
 
     def save_snapshot(self, file: BinaryIO) -> None:
+        """Download a snapshot into `file`, and look up where the chunks are."""
         self._start(self._snapshots.download(file)).result()
         self._start(self._reader.refresh()).result()
 
     def reject_snapshot(self, damage: DamagedBackup) -> None:
+        """Mark the last snapshot as damaged, so that the next comes from another member."""
         self._snapshots.reject(damage)
 
     def store_keys(self) -> StoreKeys:
+        """Export the keys that encrypt the cluster's secrets."""
         try:
             return self._start(self._core.ask(EXPORT, ExportKeys())).result()
         except Unavailable:
@@ -81,19 +89,23 @@ class BackupWorker:
             return StoreKeys({}, [])  # The export needs a quorum; the result says that the key is missing.
 
     def fetch(self, group: int, names: list[bytes]) -> Future[dict[bytes, Content]]:
+        """Start reading chunks of one placement group."""
         return self._start(self._reader.read(group, names))
 
     def lacking(self, names: list[bytes]) -> dict[bytes, int]:
+        """Return the placement group of each of these chunks that the cluster needs and is missing."""
         found: dict[bytes, int] = {}
         for start in range(0, len(names), MAX_CHUNKS):
             found |= self._start(self._lacking(names[start : start + MAX_CHUNKS])).result()
         return found
 
     def store(self, chunks: list[tuple[bytes, Content, int]]) -> None:
+        """Upload chunks, each given as its hash, contents and placement group."""
         contents = [Chunk(name, memoryview(content)) for name, content, _ in chunks]
         self._start(self._sender.store(contents, [group for _, _, group in chunks])).result()
 
     async def _lacking(self, names: list[bytes]) -> dict[bytes, int]:
+        """Implement `lacking` for as many chunks as one request can name."""
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)
         for chunk in (await self._core.query(Needed(b"".join(names)), NeededChunks)).items:
             by_group[chunk.group].append(chunk.hash)
@@ -103,9 +115,11 @@ class BackupWorker:
         return found
 
     def _start(self, request: Coroutine[Any, Any, Value]) -> Future[Value]:
+        """Schedule a request on the event loop, from the operation's thread."""
         return asyncio.run_coroutine_threadsafe(self._track(request), self._loop)
 
     async def _track(self, request: Coroutine[Any, Any, Value]) -> Value:
+        """Run a request as a task that is cancelled when the operation stops."""
         task = asyncio.create_task(request)
         self._requests.add(task)
         task.add_done_callback(self._requests.discard)

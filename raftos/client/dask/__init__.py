@@ -89,7 +89,7 @@ class AsyncDask:
 
     @asynccontextmanager
     async def _started(self, workers: int, options: DaskOptions) -> AsyncIterator[dict[str, Any]]:
-        """Yields the arguments of `distributed.Client`."""
+        """Run the scheduler and workers during the block; yield the arguments of `distributed.Client`."""
         given = given_options(DaskOptions, (), options)
         threads = given.pop("threads", 1)
         lease_s = given.pop("lease_s", 60)
@@ -112,7 +112,8 @@ class AsyncDask:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             script, helpers = await asyncio.to_thread(_write_script, directory, packages)
             await self._kv.put(lease, b"", ttl_s=lease_s)
-            stack.push_async_callback(self._release, lease, jobs := list[str]())
+            jobs: list[str] = []
+            stack.push_async_callback(self._release, lease, jobs)
             stack.callback(asyncio.create_task(self._renew(lease, lease_s)).cancel)
             inputs = [helpers, *given.pop("inputs", ())]
             arguments = [lease, str(threads), str(needs.get("memory", "auto"))]
@@ -142,10 +143,9 @@ class AsyncDask:
                 if client is None and (address := (await self._kv.get(lease)).value.decode()):
                     client = await stack.enter_async_context(await _connect(address, security))
                 joined = len(await client.nthreads()) if client else 0
-                is_placed = time.monotonic() - began_s > PLACEMENT_S
-                waiting = is_placed * sum(
-                    (workers.states or {}).get(each, 0) for each in ("pending", "assigned")
-                )
+                waiting = 0
+                if time.monotonic() - began_s > PLACEMENT_S:
+                    waiting = sum((workers.states or {}).get(each, 0) for each in ("pending", "assigned"))
                 status = f"{joined} of {workers.count} Dask workers are ready"
                 if cause := scheduler.waits_for or workers.waits_for or (waiting and "a free node"):
                     status += f"; the others wait for {cause}"
@@ -160,6 +160,7 @@ class AsyncDask:
                 await asyncio.sleep(POLL_S)
 
     async def _renew(self, lease: str, lease_s: float) -> None:
+        """Renew the Dask cluster's lease until it is lost."""
         due_s = 0.0  # The response that created the lease may have been late.
         while True:
             await asyncio.sleep(due_s - time.monotonic())
@@ -172,6 +173,7 @@ class AsyncDask:
                 warn(f"cannot renew the lease of the Dask cluster: {error.message}")
 
     async def _release(self, lease: str, jobs: list[str]) -> None:
+        """Cancel the Dask cluster's jobs, and delete its lease."""
         with suppress(Unavailable):  # The lease expires instead.
             for job in reversed(jobs):
                 with suppress(Conflict):  # It has ended.
@@ -199,6 +201,7 @@ class BlockingDask(Blocking):
 
 
 def _distributed() -> Any:
+    """Import `distributed`. Raises InvalidInput if it is not installed."""
     try:
         return importlib.import_module("distributed")
     except ImportError:
@@ -206,6 +209,7 @@ def _distributed() -> Any:
 
 
 async def _connect(address: str, security: object) -> Any:
+    """Connect to a Dask scheduler. Raises Unavailable."""
     try:
         return await _distributed().Client(
             address, security=security, asynchronous=True, set_as_default=False

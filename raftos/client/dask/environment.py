@@ -19,11 +19,12 @@ _COMPARED = {"lz4", "numpy", "pandas"}
 
 
 def _name_of(requirement: str) -> str:
+    """Return the normalized package name in a requirement."""
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement.strip())[0]).lower()
 
 
 def dependency_block(packages: Sequence[str] | None) -> str:
-    """The block for `packages`, or for all that is installed, in the installed versions.
+    """Return the block for `packages`, or for all that is installed, in the installed versions.
 
     Only packages that no other requires are named, so that those of another platform are left out.
     """

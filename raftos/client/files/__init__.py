@@ -228,7 +228,9 @@ class AsyncFiles:
 
         `links` stores symbolic links as links.
         """
-        copy = TreeUpload(self, self._core, self._sender, Path(directory), path, progress, links=links)
+        copy = TreeUpload(
+            self, self._core, self._sender, local=Path(directory), remote=path, progress=progress, links=links
+        )
         return await copy.copy_all()
 
     async def get_tree(
@@ -253,7 +255,9 @@ class AsyncFiles:
         `version`, `progress` and `stale` are as in `get_many`. A name that this system cannot store gives an
         error. Raises NotFound, Conflict (a file).
         """
-        download = TreeDownload(self, self._core, self._sender, Path(to), path, progress, links=links)
+        download = TreeDownload(
+            self, self._core, self._sender, local=Path(to), remote=path, progress=progress, links=links
+        )
         download.version = version
         download.stale = stale
         download.confine = confine
@@ -527,7 +531,7 @@ class AsyncFiles:
         if down and not (local and remote):
             raise InvalidInput("a path is empty; use . for the working directory, or / for the root folder")
         copy = (TreeDownload if down else TreeUpload)(
-            self, self._core, self._sender, Path(local), remote, progress, links=links
+            self, self._core, self._sender, local=Path(local), remote=remote, progress=progress, links=links
         )
         return await synchronize(
             copy,
@@ -605,6 +609,7 @@ async def _transfer_all(
     """Transfer files concurrently. Returns a result for each, or an error that names its path."""
 
     async def one(path: str, place: Place) -> Transferred | RaftosError:
+        """Transfer one file, and return its result or an error that names its path."""
         try:
             moved = await move(path, place)
         except RaftosError as error:
@@ -618,6 +623,7 @@ async def _transfer_all(
 
 
 def _source_of(content: bytes | bytearray | memoryview | BinaryIO) -> Source:
+    """Return the upload source for bytes or a binary file. Raises WrongType."""
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes_source(content)
     if not hasattr(content, "readinto"):
@@ -626,6 +632,7 @@ def _source_of(content: bytes | bytearray | memoryview | BinaryIO) -> Source:
 
 
 def _size_of(content: Content) -> int:
+    """Return the size of an upload. A file object counts as larger than one chunk."""
     if isinstance(content, Path):
         return content.stat().st_size
     return len(content) if isinstance(content, bytes | bytearray | memoryview) else CHUNK_BYTES + 1

@@ -14,7 +14,7 @@ RESOLUTION_NS = 100
 
 
 def metadata_of(headers: Mapping[str, str]) -> dict[str, str]:
-    """The headers that are neither attributes nor derived from the contents, such as S3 tags."""
+    """Return the headers that are neither attributes nor derived from the contents, such as S3 tags."""
     attributes = {"mode", "mtime_ns", LINK_HEADER}
     return {name: value for name, value in headers.items() if name not in attributes and not is_derived(name)}
 
@@ -29,11 +29,13 @@ class Inherited(Attributes, frozen=True):
 
 
 def attributes_of(status: os.stat_result) -> Attributes:
+    """Return the mode and modification time to store for a local file."""
     mtime_ns = max(-MAX_MTIME_NS, min(status.st_mtime_ns, MAX_MTIME_NS))
     return Attributes(None if IS_WINDOWS else status.st_mode & MODE_BITS, mtime_ns)
 
 
 def is_outdated(actual: Attributes, wanted: Attributes) -> bool:
+    """Whether a mode or modification time that is wanted differs from the actual one."""
     if not IS_WINDOWS and wanted.mode not in {None, actual.mode}:
         return True
     if wanted.mtime_ns is None:

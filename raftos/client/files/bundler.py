@@ -116,6 +116,7 @@ class Bundler:
         await asyncio.gather(*self._flights, return_exceptions=True)
 
     def _dispatch(self) -> None:
+        """Start a bundle for each queue that is due, while the pipeline has room."""
         self._dispatch_scheduled = False
         while self._queues and self._depth.has_room(len(self._flights), self._in_flight_bytes):
             in_flight = Counter[tuple[int, Any]]()
@@ -146,6 +147,7 @@ class Bundler:
         self._dispatch()
 
     async def _send_bundle(self, group: int, who: Any, taken: list[_Waiting]) -> None:
+        """Write a bundle, and pass each file's result or error to its caller."""
         upload = os.urandom(16)
         sent_at = time.monotonic()
         try:
@@ -186,7 +188,14 @@ class Bundler:
         names = tuple(each.name for each in chunks)
         sizes = tuple(len(each.data) for each in chunks)
         items = tuple(
-            Bundled(each.path, place, len(each.chunk.data), each.sha256, each.expect_version, each.headers)
+            Bundled(
+                path=each.path,
+                chunk=place,
+                size_bytes=len(each.chunk.data),
+                sha256=each.sha256,
+                expect_version=each.expect_version,
+                headers=each.headers,
+            )
             for place, each in enumerate(files)
         )
         claim = ClaimMany(upload, group, names, sizes)
@@ -200,6 +209,7 @@ class Bundler:
     async def _store_and_commit(
         self, who: Any, chunks: Sequence[Chunk], claim: ClaimMany, commit: CommitMany
     ) -> tuple[WrittenMany, Sequence[int]]:
+        """Claim the chunks, store them, and commit; return the results and the bytes sent for each."""
         claimed = await self._transport.submit(who, claim, ClaimedMany)
         sent = await self._transport.spread(chunks, claimed)
         return await self._transport.submit(who, commit, WrittenMany), sent

@@ -37,7 +37,7 @@ class ChangeGuard:
         self._chunks.append((size_bytes, digest))
 
     def verify(self) -> None:
-        """Raises RaftosError unless the file still has the chunks that were read. Blocks; raises OSError."""
+        """Raise RaftosError unless the file still has the chunks that were read. Blocks; raises OSError."""
         before = self._status
         now = os.fstat(self._file.fileno())
         if not self._is_recent and _signature(now) == _signature(before):
@@ -52,6 +52,7 @@ class ChangeGuard:
         return all(self._hash(size_bytes) == digest for size_bytes, digest in self._chunks)
 
     def _hash(self, size_bytes: int) -> bytes:
+        """Read the next `size_bytes` of the file, and return their BLAKE3 hash."""
         digest = blake3()
         while size_bytes and (block := self._file.read(min(size_bytes, BLOCK_BYTES))):
             digest.update(block)
@@ -60,7 +61,10 @@ class ChangeGuard:
 
 
 def guard_for(file: object) -> ChangeGuard | None:
-    """None for a pipe, a decompressor, a file of /proc or anything else that cannot be read twice."""
+    """Return a guard for a regular file on disk.
+
+    None for a pipe, a decompressor, a file of /proc or anything else that cannot be read twice.
+    """
     if not (isinstance(file, DiskFile) and isinstance(getattr(file, "raw", file), FileIO)):
         return None
     status = os.fstat(file.fileno())
@@ -68,4 +72,5 @@ def guard_for(file: object) -> ChangeGuard | None:
 
 
 def _signature(status: os.stat_result) -> tuple[int, int, int]:
+    """Return the size and times, which change when a file is written."""
     return status.st_size, status.st_mtime_ns, status.st_ctime_ns

@@ -102,6 +102,7 @@ async def synchronize(
 
 
 def _newer_files(copy: TreeUpload | TreeDownload) -> set[str]:
+    """Return the files that are newer in the destination than in the source."""
     source = copy.source.nodes
     target = copy.target.nodes
     return {
@@ -113,6 +114,8 @@ def _newer_files(copy: TreeUpload | TreeDownload) -> set[str]:
 
 
 class _Plan:
+    """What a sync has to send, update and delete."""
+
     def __init__(
         self,
         copy: TreeUpload | TreeDownload,
@@ -194,6 +197,7 @@ class _Plan:
             )
 
     def preview(self) -> Synced:
+        """Return the result of a dry run, which lists the planned changes."""
         source = self._copy.source.nodes
         target = self._copy.target.nodes
 
@@ -211,6 +215,7 @@ class _Plan:
         return msgspec.structs.replace(self._result, changes=changes)
 
     async def apply(self) -> Synced:
+        """Carry out the planned changes, and return their counts. Raises RaftosError if any failed."""
         copy = self._copy
         result = self._result
         repaired, sent_bytes = await self._prepare(copy) if isinstance(copy, TreeUpload) else (0, 0)
@@ -233,6 +238,7 @@ class _Plan:
         )
 
     async def _transfer(self, names: Sequence[str]) -> int:
+        """Copy these entries, cache the hashes of uploaded files, and return the bytes transferred."""
         copy = self._copy
         if isinstance(copy, TreeDownload):
             return sum(each.size_bytes for each in await copy.copy(names))
@@ -259,7 +265,7 @@ class _Plan:
 
 
 async def _equal_files(copy: TreeUpload | TreeDownload, cache: HashCache, ignored: set[str]) -> set[str]:
-    """The files with the same contents on both sides."""
+    """Return the files with the same contents on both sides."""
     source = copy.source.nodes
     target = copy.target.nodes
     stored, local = (target, source) if isinstance(copy, TreeUpload) else (source, target)
@@ -299,7 +305,7 @@ async def _equal_files(copy: TreeUpload | TreeDownload, cache: HashCache, ignore
 
 
 def _sha256_of(file: Path) -> str:
-    """Empty if the file is unreadable: its transfer reports that."""
+    """Return a file's SHA-256; empty if it is unreadable, which its transfer reports."""
     with suppress(OSError), file.open("rb", buffering=0) as opened:
         return file_digest(opened, "sha256").hexdigest()
     return ""

@@ -70,19 +70,26 @@ class Download:
         return self._verify()
 
     def _is_final(self, error: RaftosError, failures: int) -> bool:
+        """Whether to stop retrying, because a chunk is lost or out of a stale read's reach."""
         # A stale read waits for no recovery: the member has asked all that it can reach for the chunk.
         lacks_chunk = self._stale and type(error) is Unavailable and failures >= LOST_RETRIES
         return lacks_chunk or _is_lost(error, failures)
 
     async def _attempt(self, exchange: Exchange) -> None:
+        """Request the rest of the file from one member, and receive it."""
         async with exchange("GET", self._url(), headers=self._range()) as reply:
             await self._receive(self._begin(reply), reply)
 
     def _url(self) -> str:
-        query = [f"version={self._version}"] * bool(self._version) + ["consistency=stale"] * self._stale
+        query = []
+        if self._version:
+            query.append(f"version={self._version}")
+        if self._stale:
+            query.append("consistency=stale")
         return f"/v1/files/content{quote(self._path)}?{'&'.join(query)}".removesuffix("?")
 
     def _range(self) -> str:
+        """Return the headers that resume the download; empty at its start."""
         return f"Range: bytes={self._done_bytes}-\r\nIf-Match: {self._etag}\r\n" if self._done_bytes else ""
 
     def _begin(self, reply: Reply) -> Downloaded:
@@ -136,6 +143,7 @@ class Download:
                 await hashing
 
     def _verify(self) -> Downloaded:
+        """Return the result if the received bytes have the file's SHA-256. Raises Broken."""
         assert self._whole is not None
         # A multipart upload has no SHA-256, but the member has verified each chunk.
         if self._whole.sha256 not in {"", self._sha256.hexdigest()}:
@@ -144,10 +152,13 @@ class Download:
 
 
 def _is_lost(error: RaftosError, failures: int) -> bool:
+    """Whether the error reports a lost chunk, and the download was retried often enough."""
     return error.message.startswith(LOST) and failures >= LOST_RETRIES
 
 
 async def stale_age_ms(core: Core, path: str) -> int:
+    """Return how far the member that serves a stale read of `path` may be behind."""
+
     async def attempt(exchange: Exchange) -> int:
         async with exchange("GET", f"/v1/files/stat?path={quote(path)}&consistency=stale") as reply:
             return int(reply.headers["raftos-age-ms"])

@@ -38,7 +38,10 @@ class Excludes:
         ]
 
     def match(self, name: str, *, is_folder: bool) -> bool:
-        """`name` starts with a slash, at the synced directory. Its parents are not checked."""
+        """Whether an entry is excluded.
+
+        `name` starts with a slash, at the synced directory. Its parents are not checked.
+        """
         for excludes, rule, only_folders in self._rules:
             if (is_folder or not only_folders) and rule.search(name):
                 return excludes
@@ -46,11 +49,15 @@ class Excludes:
 
 
 def _expand(pattern: str) -> list[str]:
-    """`dir/***` matches the folder, and also all that `dir/**` matches."""
+    """Return the patterns that a pattern stands for.
+
+    `dir/***` matches the folder, and also all that `dir/**` matches.
+    """
     return [pattern, pattern[:-1]] if pattern.endswith("/***") else [pattern]
 
 
 def _compile(pattern: str) -> tuple[re.Pattern[str], bool]:
+    """Return a pattern's regular expression, and whether it matches only folders."""
     body = pattern.removesuffix("/***").rstrip("/")
     start = "^" if body.startswith("/") else "" if body.startswith("**") else "/"
     # As in rsync, a backslash escapes only in a pattern with a wildcard.
@@ -62,6 +69,7 @@ def _compile(pattern: str) -> tuple[re.Pattern[str], bool]:
 
 
 def _translate(part: str) -> str:
+    """Translate one wildcard, character class or character into a regular expression."""
     if part.startswith("*"):
         return "[^/]*" if part == "*" else ".*"
     if part.startswith("[") and len(part) > 1:

@@ -138,6 +138,7 @@ class AsyncWriting:
             await self.abandon()
 
     async def _begin(self) -> None:
+        """On first use, create the local spool file and load the current contents, as the mode needs."""
         if self._is_finished:
             raise InvalidInput(f"{self._path} is closed; open it again")
         if self._has_begun:
@@ -210,15 +211,18 @@ class AsyncWriting:
         return size_bytes
 
     async def _spooled(self) -> IO[bytes]:
+        """Return the local spool file. Raises UnsupportedOperation unless the mode has `+`."""
         await self._begin()
         if self._spool is None:
             raise io.UnsupportedOperation(f"mode {self._mode!r} only writes sequentially; add '+' to it")
         return self._spool
 
     def _mark_changed(self) -> None:
+        """Note a change, and arrange a warning in case the file is never closed."""
         self._warning = self._warning or weakref.finalize(self, _warn_unclosed, self._path, os.getpid())
 
     async def _store(self, data: bytes | bytearray | memoryview) -> None:
+        """Write data to the spool file if there is one, or else upload it."""
         if self._spool is None:
             await self._send(data)
             return
@@ -229,11 +233,13 @@ class AsyncWriting:
         self._has_gap = had_gap
 
     async def _send(self, data: bytes | bytearray | memoryview) -> None:
+        """Buffer data, and upload each chunk that is complete."""
         self._buffer += data
         while len(self._buffer) >= CHUNK_BYTES:
             await self._add_chunk()
 
     async def _add_chunk(self) -> None:
+        """Cut the next chunk from the buffer, and add it to the upload."""
         if self._has_gap:
             raise Conflict("part of this file could not be written; restart the upload")
         # Stays set if adding this chunk fails or is cancelled, so that an incomplete file is never committed.
@@ -260,6 +266,7 @@ class AsyncWriting:
         return self.uploaded
 
     async def _commit(self) -> Uploaded:
+        """Upload the rest and commit it. An unchanged file keeps its version."""
         if (base := self._base) and self._warning is None:
             await self._upload.abandon()
             return Uploaded(base.path, base.version, base.size_bytes, base.sha256, 0)
@@ -287,6 +294,7 @@ class AsyncWriting:
         await self._upload.abandon()
 
     def _finish(self) -> None:
+        """Mark the file as closed, and release its spool file."""
         self._is_finished = True
         if self._warning:
             self._warning.detach()

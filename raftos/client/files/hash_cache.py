@@ -22,7 +22,10 @@ _decode = msgspec.msgpack.Decoder(dict[str, tuple[str, str]]).decode
 
 
 def signature_of(status: os.stat_result, now_ns: int) -> str:
-    """Empty if a change could go unnoticed: within the resolution of file times, or without a ctime."""
+    """Return a text that changes whenever a local file does.
+
+    It is empty if a change could go unnoticed: within the resolution of file times, or without a ctime.
+    """
     if IS_WINDOWS or now_ns - status.st_ctime_ns < 2 * RECENT_NS:
         return ""
     return f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
@@ -39,7 +42,7 @@ class HashCache:
             self._old = _decode(self._file.read_bytes())
 
     def get(self, name: str, signature: str) -> str:
-        """The content's digest; empty if it is unknown."""
+        """Return the content's digest; empty if it is unknown."""
         known, digest = self._old.get(name, ("", ""))
         if not signature or known != signature:
             return ""
@@ -47,11 +50,12 @@ class HashCache:
         return digest
 
     def put(self, name: str, signature: str, digest: str) -> None:
+        """Cache a file's digest, unless it or the signature is empty."""
         if signature and digest:
             self._new[name] = (signature, digest)
 
     def save(self) -> None:
-        """Keep the entries that this run used."""
+        """Write the entries that this run used to disk. Errors are ignored."""
         if self._new == self._old:
             return
         part = self._file.with_suffix(f".{os.getpid()}-{time.monotonic_ns()}")

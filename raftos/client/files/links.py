@@ -36,13 +36,14 @@ async def put_link(
     mtime_ns: int | None,
     expect_version: int | None = None,
 ) -> Uploaded:
+    """Store a symbolic link as a file that contains its target."""
     source = bytes_source(target)
     source.attributes = LinkAttributes(None, mtime_ns)
     return await upload(core, sender, path, source, expect_version=expect_version)
 
 
 async def read_link(core: Core, path: str, version: int, *, stale: bool = False) -> bytes:
-    """Raises InvalidInput if the contents are no valid target, and as a download."""
+    """Download the target of a stored link. Raises InvalidInput if it is invalid, and as a download."""
     target = bytearray()
 
     def add(data: memoryview) -> None:

@@ -22,7 +22,10 @@ class LocalNames:
         self._taken: dict[str, str] = {}
 
     def key(self, name: str) -> str:
-        """Names with equal keys are the same local file."""
+        """Return a name in the form in which this system compares it.
+
+        Names with equal keys are the same local file.
+        """
         if self._platform == "darwin":
             return unicodedata.normalize("NFD", name).casefold()
         return name.upper() if self._platform == "win32" else name
@@ -42,6 +45,7 @@ class LocalNames:
 
 
 def _windows_problem(part: str) -> str | None:
+    """Return why Windows cannot store this part of a path, or None."""
     if found := _FORBIDDEN.search(part):
         return f"Windows does not allow {found[0]!r} in a name"
     if part.endswith((".", " ")):

@@ -21,7 +21,10 @@ class FileExists(Conflict, FileExistsError):
 
 
 def only_reads(mode: object) -> bool:
-    """Raises InvalidInput for an unknown mode. Its letters may be in any order."""
+    """Whether a mode opens a file only for reading.
+
+    Raises InvalidInput for an unknown mode. Its letters may be in any order.
+    """
     letters = "".join(sorted(mode, key="rwaxbt+".find)) if isinstance(mode, str) else ""
     if not re.fullmatch(r"[rwax][bt]?\+?", letters):
         raise InvalidInput(f"unknown mode {mode!r}; use 'r', 'w', 'a' or 'x', optionally with 'b' and '+'")

@@ -16,6 +16,7 @@ MAX_CARRIED = 20
 
 
 async def moves_since(core: Core, path: str, at_ms: int) -> PastMoves:
+    """Return all the moves since a time that concern a path."""
     query = ListMoves(path, at_ms)
     items: list[PastMove] = []
     while True:
@@ -42,6 +43,7 @@ class Places:
         return [prefix.removesuffix("/") or "/" for prefix in self._prefixes]
 
     def _follow(self, path: str, to: str | None) -> None:
+        """Add the places to which a move has carried the searched files."""
         source = f"{path}/"
         carried = [source] if self._covers(source) else self._prefixes[self._under(source)]
         if to is None:
@@ -55,15 +57,18 @@ class Places:
                 self._prefixes[self._under(prefix)] = [prefix]
 
     def _covers(self, prefix: str) -> bool:
+        """Whether a prefix is at or below one of the places."""
         position = bisect_right(self._prefixes, prefix)
         return position > 0 and prefix.startswith(self._prefixes[position - 1])
 
     def _under(self, prefix: str) -> slice:
+        """Return the slice of the places that are at or below a prefix."""
         end = prefix.removesuffix("/") + "0"  # `0` follows `/`.
         return slice(bisect_left(self._prefixes, prefix), bisect_left(self._prefixes, end))
 
 
 def _is_too_long(prefix: str) -> bool:
+    """Whether a prefix exceeds the limits of a stored path."""
     try:
         check_path(prefix.removesuffix("/"))
     except (InvalidInput, TooLarge):

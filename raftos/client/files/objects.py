@@ -52,10 +52,12 @@ class Reading(io.RawIOBase):
         return at
 
     async def _fetch(self, size_bytes: int) -> bytes:
+        """Read from the cluster at the current position."""
         await self._reading.seek(self._at)
         return await self._reading.read(size_bytes)
 
     def _take(self, size_bytes: int) -> memoryview:
+        """Return the next bytes from the read-ahead window, refilling it if necessary."""
         start = self._at - self._window_at
         if not 0 <= start < len(self._window) and self._at < self.opened.size_bytes:
             self._run_bytes = self._run_bytes + start if start == len(self._window) else 0
@@ -66,14 +68,16 @@ class Reading(io.RawIOBase):
         content = self._window[start : start + size_bytes]
         self._at += len(content)
         if len(self._window) > 2 * CHUNK_BYTES:  # Do not retain a large read.
-            self._window, self._window_at = memoryview(bytes(self._window[len(content) :])), self._at
+            self._window = memoryview(bytes(self._window[len(content) :]))
+            self._window_at = self._at
         return content
 
     def readall(self) -> bytes:
         """Read the rest in one request; the default implementation reads 8 KiB at a time."""
         if self._at - self._window_at >= 0 and self._window_at + len(self._window) == self.opened.size_bytes:
             return bytes(self._take(len(self._window)))
-        self._at += len(content := self._background.run(self._fetch(-1)))
+        content = self._background.run(self._fetch(-1))
+        self._at += len(content)
         return content
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
@@ -104,6 +108,7 @@ class Writing(io.RawIOBase):
         background.run(writing.__aenter__())
 
     def _send(self, data: bytearray | memoryview) -> None:
+        """Pass data to the async writer. After a failure, every later write raises Conflict."""
         if self._has_gap:
             raise Conflict("part of this file could not be written; restart the upload")
         if data:
@@ -117,6 +122,7 @@ class Writing(io.RawIOBase):
             raise ValueError("I/O operation on closed file")
 
     def _call(self, method: Callable[..., Work[Value]], *args: object) -> Value:
+        """Send the buffered writes, and then run a method of the async writer."""
         with self._lock:
             self._require_open()
             self._send(self._pending)
@@ -256,15 +262,16 @@ def open_object(
     mode: str,
     **text: str | None,
 ) -> Any:
-    """The file object for a mode. `text` has the options of `TextIOWrapper`."""
+    """Return the file object for a mode. `text` has the options of `TextIOWrapper`."""
     file = handle("rb" if only_reads(mode) else mode)
     given = {name: value for name, value in text.items() if value is not None}
     options: dict[str, Any] = {"encoding": "utf-8"}
     for name, value in given.items():
         if "b" in mode:
             raise InvalidInput(f"`{name}` needs a text mode, not {mode!r}")
+        options[name] = value
         try:
-            io.TextIOWrapper(io.BytesIO(), **(options := options | {name: value}))
+            io.TextIOWrapper(io.BytesIO(), **options)
         except (LookupError, TypeError, ValueError) as error:
             raise InvalidInput(f"`{name}`: {error}") from None
     if isinstance(file, AsyncReading):

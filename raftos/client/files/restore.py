@@ -67,6 +67,7 @@ class RestoredFiles(msgspec.Struct, frozen=True):
 async def restore_at(
     core: Core, path: str, at: Time, to: str | None, *, dry_run: bool, follow_moves: bool = False
 ) -> RestoredFiles:
+    """Restore the files under a path as of a time; implements `AsyncFiles.restore_at`."""
     at_ms = _time_ms(at)
     age_ms = time.time() * 1000 - at_ms
     if age_ms < -MAX_SKEW_MS:
@@ -101,6 +102,7 @@ async def restore_at(
 
 
 def _time_ms(at: object) -> int:
+    """Convert the argument `at` to milliseconds since 1970. Raises InvalidInput."""
     if isinstance(at, datetime):
         return int(at.timestamp() * 1000)
     if isinstance(at, timedelta):
@@ -118,6 +120,7 @@ def _time_ms(at: object) -> int:
 
 
 async def _plan(core: Core, query: PlanRestore) -> RestorePlan:
+    """Read all pages of a restore's plan, and merge them."""
     plan = page = await core.query(query, RestorePlan)
     while page.next is not None:
         page = await core.query(msgspec.structs.replace(query, after=page.next), RestorePlan)
@@ -152,10 +155,11 @@ async def _plan_moved(core: Core, query: PlanMoved, skipped: dict[str, SkipReaso
 
 
 async def _write(core: Core, plan: RestorePlan) -> list[int]:
-    """Add each item that fails to `plan.skipped`, and return the times of the commands."""
+    """Restore the planned items, and return the times of the commands. Failures go to `plan.skipped`."""
     times_ms = []
 
     async def send(items: Sequence[RestoreItem]) -> None:
+        """Restore items in batches, and record those that fail."""
         position = 0
         while batch := tuple(items[position : position + MAX_RESTORED]):
             result = await core.command(RestoreMany(batch), RestoreOutcomes)

@@ -99,6 +99,7 @@ async def lacking_extents(core: Core, paths: Sequence[str]) -> AsyncIterator[Ext
 
 
 async def _extents(core: Core, path: str) -> list[Extent]:
+    """Return the chunks of a stored file, in order and with their positions."""
     found: list[Extent] = []
     at = 0
     for piece in (await core.query(Open(path), Opened)).segments:
@@ -110,6 +111,7 @@ async def _extents(core: Core, path: str) -> list[Extent]:
 
 
 def _read(file: Path, extent: Extent) -> Chunk:
+    """Read a chunk from a local file. Raises Conflict if its hash differs from the stored one."""
     with file.open("rb") as opened:
         opened.seek(extent.at)
         content = opened.read(extent.size_bytes)
@@ -140,6 +142,7 @@ async def drop_lost(core: Core, files: RemoteFiles) -> list[LostVersion]:
 
 
 async def _drop(core: Core, files: RemoteFiles, lost: LostVersion) -> bool:
+    """Delete a lost version, unless it is current and its file has others. Return whether it did."""
     try:
         history = await files.log(lost.path) if lost.state == "current" else []
         if any(not kept.deleted and kept.version != lost.version for kept in history):

@@ -9,6 +9,7 @@ from raftos.rpc.chunks import CHECK, MAX_LOST, VERIFY, Checked, CheckFiles, Dama
 
 
 async def check_deeply(core: Core) -> Checked:
+    """Have the members read every replica, and return the fsck report with the damage found."""
     affected: dict[DamagedReplica, None] = {}
     after: str | None = ""
     verified = damaged = 0

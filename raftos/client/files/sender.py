@@ -100,6 +100,7 @@ class Sender:
 
     @property
     def _puts(self) -> asyncio.Semaphore:
+        """The limit on concurrent uploads of large chunks, which is higher for distant members."""
         return self._near_puts if self.windows == MIN_WINDOWS else self._distant_puts
 
     async def aclose(self) -> None:
@@ -111,7 +112,7 @@ class Sender:
         await asyncio.gather(*closing, *self._flights, return_exceptions=True)
 
     async def group_for(self, path: str) -> int:
-        """The placement group for an upload to a path. Raises RaftosError."""
+        """Return the placement group for an upload to a path. Raises RaftosError."""
         folder = path.rpartition("/")[0] or "/"
         copies = await self._cached(("copies", folder), lambda: self._copies(folder))
         return await self._cached(("group", str(copies)), lambda: self._choose(path))
@@ -166,9 +167,11 @@ class Sender:
         await self._core.command(command, lambda _: None)
 
     async def _copies(self, folder: str) -> int:
+        """Return a folder's replication factor."""
         return (await self._core.query(Policy(folder), Policies)).copies
 
     async def _choose(self, path: str) -> int:
+        """Have a member choose the placement group for a path."""
         return (await self._core.ask(CHOOSE, ChooseGroup(path))).group
 
     async def _cached(self, key: tuple[str, str], fetch: Callable[[], Coroutine[Any, Any, int]]) -> int:
@@ -238,6 +241,7 @@ class Sender:
             await _run_all([self._store_batch(group, each) for each in batches[start : start + FLIGHTS]])
 
     async def _store_batch(self, group: int, contents: list[bytes]) -> None:
+        """Store several small chunks with one request."""
         request = Store(group, contents)
         if sum(map(len, contents)) <= BUNDLED_BYTES:  # Too short to show progress, so the timeout applies.
             await self._core.ask(STORE, request)
@@ -263,6 +267,7 @@ class Sender:
         self._dispatch()
 
     async def _send_batch(self, group: int, taken: list[_Waiting]) -> None:
+        """Send the missing ones among queued chunks, and pass the outcome to each waiting upload."""
         try:
             sent = await self._send_missing(group, {each.chunk.name: each.chunk.data for each in taken})
         except BaseException as error:  # Pass the error to each waiting upload.
@@ -295,6 +300,7 @@ class Sender:
             await self._store_all(group, missing)
 
     async def _store_all(self, group: int, missing: dict[bytes, memoryview]) -> None:
+        """Store chunks of one group concurrently: small ones in batches, and large ones alone."""
         small = [data for data in missing.values() if len(data) <= SMALL_BYTES]
         large = {name: data for name, data in missing.items() if len(data) > SMALL_BYTES}
         await _run_all(
@@ -316,6 +322,7 @@ class Sender:
 
 
 def _cancel_if_abandoned(flight: asyncio.Task[None], taken: list[_Waiting], _sent: object) -> None:
+    """Cancel a request once all the uploads that wait for it are cancelled."""
     if all(each.sent.cancelled() for each in taken):
         flight.cancel()
 

@@ -29,7 +29,8 @@ def summing(progress: Progress | None) -> Callable[[int], None]:
     def report(size_bytes: int) -> None:
         nonlocal done_bytes
         if progress:
-            progress(done_bytes := done_bytes + size_bytes, 0)
+            done_bytes += size_bytes
+            progress(done_bytes, 0)
 
     return report
 
@@ -37,13 +38,14 @@ def summing(progress: Progress | None) -> Callable[[int], None]:
 async def download_small(
     core: Core, items: Sequence[Item], report: Callable[[int], None], *, preserve: bool
 ) -> dict[Item, Downloaded]:
-    """Return the files that were written. `report` gets the size of each."""
+    """Download small files in batches, and return those written. `report` gets the size of each."""
     done: dict[Item, Downloaded] = {}
     starts = iter(range(0, len(items), MAX_READ_FILES))
     writing = asyncio.Lock()
     has_ended = False
 
     def write(staging: Staging, batch: Sequence[Item], found: dict[str, ReadFile]) -> dict[Item, Downloaded]:
+        """Stage the received files of a batch, and return those that succeeded."""
         written = {}
         for path, to in batch:
             if (file := found.get(path)) and _stage(staging, file, to, preserve=preserve):
@@ -54,6 +56,7 @@ async def download_small(
         return written
 
     async def commit(staging: Staging, written: dict[Item, Downloaded]) -> None:
+        """Put the staged files in place, and report them as done."""
         with suppress(OSError):
             await asyncio.to_thread(staging.commit)
             done.update(written)
@@ -61,6 +64,7 @@ async def download_small(
             report(done[item].size_bytes)
 
     async def work(staging: Staging) -> None:
+        """Download and stage batches until none is left, committing them at intervals."""
         written: dict[Item, Downloaded] = {}
         with suppress(RaftosError, UnicodeError):  # Such as from a member older than 0.5.
             for start in starts:
@@ -88,6 +92,7 @@ async def download_small(
 
 
 def _stage(staging: Staging, file: ReadFile, to: Path, *, preserve: bool) -> bool:
+    """Write a received file to its temporary file. Return False if it is damaged or that fails."""
     if file.sha256 in {"", sha256(file.content).hexdigest()}:
         with suppress(OSError, RaftosError):
             to.parent.mkdir(parents=True, exist_ok=True)

@@ -66,6 +66,7 @@ class Staging:
             self.close()
 
     def close(self) -> None:
+        """Delete the temporary files that were not committed."""
         with suppress(KeyError):
             while True:
                 self._parts.popitem()[0].unlink(missing_ok=True)

@@ -78,6 +78,7 @@ class TreeCopy(ABC, Generic[Result]):
         return await self._copy_scanned()
 
     async def _copy_scanned(self) -> list[Result | RaftosError]:
+        """Copy all entries of the scanned source; return the results, errors and skipped entries."""
         done = await self.copy(list(self.source.nodes))
         await self.finish([])
         skipped = [
@@ -118,11 +119,12 @@ class TreeCopy(ABC, Generic[Result]):
         return await asyncio.gather(*map(transfer, names))
 
     def _report(self, batch_bytes: int, _total_bytes: int) -> None:
+        """Report the bytes done so far, including those of the current batch."""
         if self._progress:
             self._progress(self._done_bytes + batch_bytes, 0)
 
     async def _scan_remote(self, excludes: Excludes) -> Tree:
-        """Raises NotFound, Conflict."""
+        """List the stored folder. Raises NotFound, Conflict."""
         if (await self._files.status(self.remote_path(""), stale=self.stale)).kind != "folder":
             raise Conflict(f"{self._remote!r} is a file; specify a folder")
         tree = await scan_remote(self.core, self._remote, excludes, links=self._links, stale=self.stale)
@@ -133,17 +135,23 @@ class TreeCopy(ABC, Generic[Result]):
         return tree
 
     def key(self, name: str) -> str:
-        """Names with equal keys are the same entry in the target."""
+        """Return a name in the form in which the target compares it.
+
+        Names with equal keys are the same entry in the target.
+        """
         return name
 
     @abstractmethod
-    def source_path(self, name: str) -> str: ...
+    def source_path(self, name: str) -> str:
+        """Return an entry's full path in the source, for messages."""
 
     @abstractmethod
-    async def scan_source(self, excludes: Excludes) -> None: ...
+    async def scan_source(self, excludes: Excludes) -> None:
+        """List the source into `source`."""
 
     @abstractmethod
-    async def scan_target(self, excludes: Excludes) -> None: ...
+    async def scan_target(self, excludes: Excludes) -> None:
+        """List the destination into `target`, if it exists."""
 
     @abstractmethod
     async def delete(self, names: Sequence[str]) -> None:
@@ -154,16 +162,20 @@ class TreeCopy(ABC, Generic[Result]):
         """Set the attributes of these files and of all folders."""
 
     @abstractmethod
-    async def _create(self, folders: Sequence[str]) -> None: ...
+    async def _create(self, folders: Sequence[str]) -> None:
+        """Create folders in the destination."""
 
     @abstractmethod
-    async def _transfer(self, names: Sequence[str]) -> list[Result | RaftosError]: ...
+    async def _transfer(self, names: Sequence[str]) -> list[Result | RaftosError]:
+        """Copy files, and return a result or an error for each."""
 
     @abstractmethod
-    async def _transfer_link(self, name: str) -> Result: ...
+    async def _transfer_link(self, name: str) -> Result:
+        """Copy one symbolic link."""
 
     @abstractmethod
-    def _has_vanished(self, name: str, error: RaftosError) -> bool: ...
+    def _has_vanished(self, name: str, error: RaftosError) -> bool:
+        """Whether a transfer failed because its file was deleted from the source."""
 
 
 class TreeUpload(TreeCopy[Uploaded]):
@@ -183,6 +195,7 @@ class TreeUpload(TreeCopy[Uploaded]):
         self.can_update = await self.sender.prepare(self.remote_path("")) >= FILE_ATTRIBUTES_SINCE
 
     def _name_problem(self, name: str) -> str | None:
+        """Return why the cluster cannot store this name, or None."""
         try:
             check_path(self.remote_path(name))
         except InvalidInput as error:
@@ -206,7 +219,7 @@ class TreeUpload(TreeCopy[Uploaded]):
             self.target = await self._scan_remote(excludes)
 
     async def _create(self, folders: Sequence[str]) -> None:
-        """Create the empty ones. The others appear with their first file."""
+        """Create the empty folders. The others appear with their first file."""
         parents = {name.rpartition("/")[0] for name in self.source.nodes if name}
         for batch in batches([name for name in folders if name not in parents], BATCH):
             await asyncio.gather(*map(self.mkdir, batch))
@@ -230,7 +243,7 @@ class TreeUpload(TreeCopy[Uploaded]):
         return outcomes
 
     async def _keep_mode(self, name: str, version: int) -> None:
-        """A script that is edited on Windows stays executable."""
+        """Give a new version its predecessor's mode, so that a script edited on Windows stays executable."""
         former = self.target.nodes.get(name)
         if former is not None and not former.is_folder and former.attributes.mode is not None:
             await self._update(name, version, Attributes(former.attributes.mode))
@@ -267,6 +280,7 @@ class TreeUpload(TreeCopy[Uploaded]):
             )
 
     async def _update(self, name: str, version: int, attributes: Attributes) -> None:
+        """Set the attributes of a stored file or folder, if the cluster supports that."""
         try:
             if self.can_update:
                 await self.sender.set_attributes(self.remote_path(name), version, attributes)
@@ -326,6 +340,7 @@ class TreeDownload(TreeCopy[Downloaded]):
         kept: set[str] = set()
 
         def remove(name: str) -> None:
+            """Delete a local link at this name; if that fails, the name stays in `kept`."""
             if name and not self.source.nodes[name].is_link and not is_within(name, kept):
                 kept.add(name)
                 if self.local_path(name).is_symlink():
@@ -389,6 +404,7 @@ class TreeDownload(TreeCopy[Downloaded]):
 
     async def finish(self, files: Sequence[str]) -> None:
         def update(name: str) -> None:
+            """Set the stored mode and time of one local entry."""
             path = self.local_path(name)
             node = self.source.nodes[name]
             if node.is_link:
@@ -399,6 +415,8 @@ class TreeDownload(TreeCopy[Downloaded]):
         await self._each([*files, *reversed(self.source.folders())], update)
 
     async def _each(self, names: Sequence[str], operation: Callable[[str], None]) -> None:
+        """Apply an operation to each local entry on a thread, and collect its OSErrors."""
+
         def run(batch: Sequence[str]) -> None:
             for name in batch:
                 try:

@@ -32,7 +32,7 @@ JUNCTION_TAG = 0xA0000003
 Item = TypeVar("Item")
 
 
-class Node(msgspec.Struct, frozen=True, gc=False):
+class TreeEntry(msgspec.Struct, frozen=True, gc=False):
     """A file or folder. Only stored files have a version, and multipart uploads have no SHA-256."""
 
     is_folder: bool
@@ -52,7 +52,7 @@ class Node(msgspec.Struct, frozen=True, gc=False):
 
 class Tree:
     def __init__(self) -> None:
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, TreeEntry] = {}
         self.skipped: dict[str, str] = {}
         """Entries that cannot be transferred, each with the reason."""
         self.protected: set[str] = set()
@@ -64,9 +64,11 @@ class Tree:
         """Links that count as the files they point to."""
 
     def protect(self, name: str) -> None:
+        """Exempt an entry and its parents from deletion."""
         self.protected.update(lineage(name))
 
     def skip(self, name: str, reason: str) -> None:
+        """Leave an entry out of the copy for a reason, and protect it from deletion."""
         self.nodes.pop(name, None)
         self.skipped[name] = reason
         self.protect(name)
@@ -85,19 +87,20 @@ class Tree:
     def folders(self) -> list[str]:
         return [name for name, node in self.nodes.items() if node.is_folder]
 
-    def has(self, name: str, like: Node) -> bool:
+    def has(self, name: str, like: TreeEntry) -> bool:
         """Whether there is an entry of the same kind."""
         return name in self.nodes and self.nodes[name].is_folder == like.is_folder
 
 
 def lineage(name: str) -> Iterator[str]:
-    """A name and its parents, without the root."""
+    """Yield a name and its parents, without the root."""
     while name:
         yield name
         name = name.rpartition("/")[0]
 
 
 def is_within(name: str, roots: Container[str]) -> bool:
+    """Whether a name is one of `roots`, or below one."""
     return any(each in roots for each in lineage(name))
 
 
@@ -116,9 +119,10 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
     tree = Tree()
     pending = [""]
     now_ns = time.time_ns()
-    tree.nodes[""] = Node(True, attributes_of(root.stat()))
+    tree.nodes[""] = TreeEntry(True, attributes_of(root.stat()))
 
     def add(name: str, entry: os.DirEntry[str]) -> None:
+        """Add a directory entry to the tree, or skip it; queue a folder for listing."""
         status = entry.stat(follow_symlinks=False)
         is_folder = stat.S_ISDIR(status.st_mode) and getattr(status, "st_reparse_tag", 0) != JUNCTION_TAG
         is_followed = follow and entry.is_symlink() and os.path.isfile(entry)  # noqa: PTH113 - never raises
@@ -127,11 +131,19 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
         elif links and entry.is_symlink():
             target = target_of(Path(entry))
             attributes = Attributes(None, attributes_of(status).mtime_ns)
-            tree.nodes[name] = Node(False, attributes, len(target), 0, sha256(target).hexdigest(), True)
+            tree.nodes[name] = TreeEntry(
+                is_folder=False,
+                attributes=attributes,
+                size_bytes=len(target),
+                sha256=sha256(target).hexdigest(),
+                is_link=True,
+            )
         elif is_folder or is_followed or stat.S_ISREG(status.st_mode):
             status = entry.stat() if is_followed else status
             signature = signature_of(status, now_ns)
-            tree.nodes[name] = Node(is_folder, attributes_of(status), status.st_size, signature=signature)
+            tree.nodes[name] = TreeEntry(
+                is_folder, attributes_of(status), status.st_size, signature=signature
+            )
             tree.followed += [name] if is_followed else []
             pending.extend([name] if is_folder else [])
         else:
@@ -148,8 +160,9 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
             _skip_unreadable(tree, parent, error)
             continue
         for entry in entries:
+            name = f"{parent}/{entry.name}"
             try:
-                add(name := f"{parent}/{entry.name}", entry)
+                add(name, entry)
             except OSError as error:
                 _skip_unreadable(tree, name, error)
     if tree.vanished:
@@ -158,6 +171,7 @@ def scan_local(root: Path, excludes: Excludes, *, follow: bool, links: bool = Fa
 
 
 def _skip_unreadable(tree: Tree, name: str, error: OSError) -> None:
+    """Record an entry that could not be read as vanished or skipped."""
     if isinstance(error, FileNotFoundError):
         tree.nodes.pop(name, None)
         tree.vanished.add(name)
@@ -167,13 +181,17 @@ def _skip_unreadable(tree: Tree, name: str, error: OSError) -> None:
 
 
 def _reason(entry: Path) -> str:
+    """Return why an entry that is no regular file or folder is skipped."""
     if entry.is_dir():
         return "a symbolic link to a folder"
     return "a broken symbolic link" if entry.is_symlink() and not entry.exists() else "not a regular file"
 
 
 def _path_problem(path: str) -> str | None:
-    """Moving a folder can make the paths below it too long or too deep."""
+    """Return why a stored path is invalid, or None.
+
+    Moving a folder can make the paths below it too long or too deep.
+    """
     try:
         check_path(path)
     except InvalidInput as error:
@@ -184,11 +202,15 @@ def _path_problem(path: str) -> str | None:
 async def scan_remote(
     core: Core, root: str, excludes: Excludes, *, links: bool = False, stale: bool = False
 ) -> Tree:
-    """`root` has no trailing slash. The tree is empty if there is no such folder."""
+    """List a stored folder recursively.
+
+    `root` has no trailing slash. The tree is empty if there is no such folder.
+    """
     tree = Tree()
     pending = [""]
 
     async def scan(parent: str) -> None:
+        """Add one folder's files to the tree, and queue its subfolders."""
         after = ""
         more = True
         while more:
@@ -199,7 +221,7 @@ async def scan_remote(
             except NotFound:
                 tree.vanished.add(parent)
                 return
-            tree.nodes[parent] = Node(True, page.attributes or Attributes())
+            tree.nodes[parent] = TreeEntry(True, page.attributes or Attributes())
             more = page.more
             for each in page.items:
                 after = each.name
@@ -210,14 +232,14 @@ async def scan_remote(
                 elif problem := _path_problem(root + name):
                     tree.skip(name, problem)
                 elif each.version:
-                    tree.nodes[name] = Node(
-                        False,
-                        Attributes.from_headers(each.headers),
-                        each.size_bytes,
-                        each.version,
-                        each.sha256,
-                        links and is_link(each.headers, each.size_bytes),
-                        each.modified_ms,
+                    tree.nodes[name] = TreeEntry(
+                        is_folder=False,
+                        attributes=Attributes.from_headers(each.headers),
+                        size_bytes=each.size_bytes,
+                        version=each.version,
+                        sha256=each.sha256,
+                        is_link=links and is_link(each.headers, each.size_bytes),
+                        modified_ms=each.modified_ms,
                     )
                 else:
                     pending.append(name)

@@ -120,8 +120,9 @@ class Upload:
             self.size_bytes += sum(len(chunk.data) for chunk in chunks)
 
     async def _claim_and_send(self, chunks: Sequence[Chunk]) -> None:
+        """Register chunks with the cluster, start sending them, and wait for room for the next."""
         if len(self._hashes) == MAX_CHUNKS:
-            # A file is registered in segments of MAX_CHUNKS chunks. Registering the next segment tells the
+            # A file is registered in segments of MAX_CHUNKS chunks. Registering the next segment shows the
             # cluster that the previous one is fully stored, so wait until all its chunks are sent.
             await self._wait_for_flights(0)
             self._number = self._number + 1
@@ -165,6 +166,7 @@ class Upload:
         return Uploaded(written.path, written.version, written.size_bytes, written.sha256, self.sent_bytes)
 
     async def _send_spool(self, spool: IO[bytes], digest: str, expect_version: int | None) -> Uploaded:
+        """Upload the temporary file in one request."""
         spool.flush()
         with mmap(spool.fileno(), 0, access=ACCESS_READ) if self.size_bytes else nullcontext(b"") as content:
             written = await self._sender.put_whole(
@@ -315,6 +317,7 @@ def bytes_source(content: bytes | bytearray | memoryview) -> Source:
 
 
 def _split(rest: memoryview, cut: Cut) -> Iterator[memoryview]:
+    """Cut data into chunks."""
     while rest:
         chunk = cut(rest)
         yield chunk

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 
 async def warm_path(core: Core, files: AsyncFiles, path: str) -> Warmed:
+    """Move a file, or all files in a folder, to the hot tier."""
     if (await files.status(path)).kind == "file":
         return Warmed(path, 1, await _warm_file(core, path))
     count = moved_bytes = 0
@@ -30,6 +31,7 @@ async def warm_path(core: Core, files: AsyncFiles, path: str) -> Warmed:
 
 
 async def _warm_file(core: Core, path: str) -> int:
+    """Move one file to the hot tier, and return the bytes moved."""
     step = await core.ask(WARM, WarmFile(path))
     moved_bytes = step.moved_bytes
     while step.next_offset is not None:

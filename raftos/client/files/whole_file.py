@@ -53,7 +53,7 @@ class WholeBundler(Bundler):
         self._core = core
 
     async def _abandon(self, upload: bytes, who: Any) -> None:
-        """The member releases its own claims."""
+        """Do nothing, because the member releases its own claims."""
 
     async def _write(
         self, _upload: bytes, _group: int, _who: Any, files: Sequence[Short]
@@ -67,6 +67,8 @@ class WholeBundler(Bundler):
 
 
 async def _send(core: Core, method: str, url: str, content: Block, headers: str, subject: str) -> bytes:
+    """Send a write that has no request id, and return the body of the response."""
+
     async def attempt(exchange: Exchange) -> bytes:
         async with exchange(method, url, content, headers=headers) as reply:
             return (await reply.answer()).body
@@ -75,6 +77,7 @@ async def _send(core: Core, method: str, url: str, content: Block, headers: str,
 
 
 async def _condition(core: Core, path: str, expect_version: int | None) -> str:
+    """Return the HTTP header that makes a write conditional on `expect_version`. Raises Conflict."""
     if not expect_version:
         return "" if expect_version is None else "If-None-Match: *\r\n"
     try:

@@ -131,6 +131,7 @@ class AsyncFlows:
     async def _start(
         self, manifest: Manifest, contents: dict[str, bytes | Path], progress: Progress | None
     ) -> FlowRun:
+        """Upload a run's manifest and files, create its record, and submit its steps."""
         folder = await self._store.folder()
         encoded = msgspec.json.encode(manifest)
         sha256 = hashlib.sha256(encoded).hexdigest()
@@ -145,6 +146,7 @@ class AsyncFlows:
         return await self._status(await self._open(run))
 
     async def _status(self, reader: StatusReader) -> FlowRun:
+        """Read a run's status. An incomplete run counts as running while it has a driver."""
         status = await self._core.repeatable(reader.read)
         if status.state != "incomplete":
             return status
@@ -234,6 +236,7 @@ class AsyncFlows:
         return await self._retry(run, ())
 
     async def _retry(self, run: str, retried: Sequence[str]) -> FlowRun:
+        """Retry a run's unsuccessful steps and their dependents. The tasks in `retried` run already."""
         reader, manifest, status = await self._verify(run)
         repeated: set[str] = set()
         kept: dict[str, Sequence[str | None]] = {}
@@ -282,6 +285,7 @@ class AsyncFlows:
         return await self._core.repeatable(partial(self._fetch, run, output_dir))
 
     async def _fetch(self, run: str, output_dir: str | Path) -> builtins.list[Path]:
+        """Download the outputs of a run's steps. Raises NotFound afterwards if a step has expired."""
         reader = await self._open(run)
         attempts: dict[str, str] = {}
         folders: dict[str, str] = {}
@@ -313,7 +317,10 @@ class AsyncFlows:
         return record.trace_id
 
     async def _require_permitted_node(self) -> None:
-        """Otherwise a scheduled flow would wait forever, and its trigger would skip all later runs."""
+        """Raise Conflict if no node may run the caller's tasks.
+
+        Otherwise a scheduled flow would wait forever, and its trigger would skip all later runs.
+        """
         if (await self._core.ask(WHOAMI, WhoAmI())).role == "admin":
             return
         if not any(node.labels.get(ISOLATED) == "yes" for node in await AsyncMachines(self._core).list()):
@@ -323,9 +330,11 @@ class AsyncFlows:
             )
 
     async def _key(self, run: str) -> str:
+        """Return the key that stores the record of one of the caller's runs."""
         return f".flows/{escape(await self._store.user())}/{run}"
 
     async def _open(self, run: str) -> StatusReader:
+        """Load the record of one of the caller's runs, and return its status reader. Raises NotFound."""
         item = await self._kv.get(await self._key(run), default=None)
         if item is None:
             raise NotFound(f"you have no flow run {run!r}; `raftos flow ls` lists your runs")
@@ -335,14 +344,17 @@ class AsyncFlows:
         return StatusReader(self._files, self._tasks, await self._store.root(), record)
 
     async def _save(self, record: Record) -> None:
+        """Store a run's record, and renew its expiry."""
         await self._kv.put_json(await self._key(record.id), record, ttl_s=RECORD_TTL_S)
 
     async def _cancel(self, step: FlowStep) -> None:
+        """Cancel a step's task if it is active."""
         if step.task and step.state in ACTIVE:
             with suppress(Conflict):  # The task has already ended.
                 await self._tasks.cancel(step.task)
 
     async def _summary(self, record: Record) -> FlowSummary:
+        """Return a run's entry for `list`."""
         run = (record.id, record.name, record.created_ms)
         if record.succeeded:
             return FlowSummary(*run, "succeeded")
@@ -376,6 +388,7 @@ class AsyncFlows:
     async def _check_task(
         self, task: TaskDetail, record: Record, step: StepRecord, planned: PlannedStep
     ) -> None:
+        """Raise Conflict unless a step's task has the expected owner, key and command."""
         expected = (await self._store.user(), record.key_of(step), tuple(planned.arguments["argv"]))
         if (task.owner, task.key, task.argv) != expected:
             raise _altered(record.id, f"task {task.id} of {task.owner} is not its step {step.name}")
@@ -429,6 +442,7 @@ class AsyncFlows:
         return status
 
     async def _earlier(self, run: str) -> EarlierRun:
+        """Load and verify the run whose tasks are to be reused."""
         reader, manifest, _ = await self._verify(run)
         secrets = await AsyncSecrets(self._core).list() if DriverSecrets.of(manifest.steps).names else ()
         stored = await self._files.status(f"{await self._store.folder()}/{reader.record.manifest}")
@@ -487,6 +501,7 @@ class BlockingFlows(Blocking):
 
 
 def _decode(key: str, value: bytes) -> Record:
+    """Decode a run's record. Raises Conflict if it is malformed or belongs to another run."""
     try:
         record = msgspec.json.decode(value, type=Record)
     except msgspec.MsgspecError as error:
@@ -497,4 +512,5 @@ def _decode(key: str, value: bytes) -> Record:
 
 
 def _altered(run: str, cause: str) -> Conflict:
+    """Return the error for a run that failed verification."""
     return Conflict(f"run {run} failed verification: {cause}")

@@ -76,6 +76,7 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @contextmanager
 def _prefixed(place: str) -> Iterator[None]:
+    """Prefix the message of an InvalidInput from the block with `place`."""
     try:
         yield
     except InvalidInput as error:
@@ -85,7 +86,7 @@ def _prefixed(place: str) -> Iterator[None]:
 def plan_flow(
     file: Path, folder: str, nodes: Sequence[dict[str, str]] = (), *, records_commit: bool = True
 ) -> tuple[Manifest, dict[str, bytes | Path]]:
-    """The manifest of a new run, and the contents to stage in `folder`. Raises InvalidInput."""
+    """Return the manifest of a new run, and the contents to stage in `folder`. Raises InvalidInput."""
     try:
         text = read_text(file, MAX_FILE_BYTES)
     except OSError as error:
@@ -115,6 +116,7 @@ def plan_flow(
 
 
 def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedStep:
+    """Return a step's task arguments, with the digests by which a later run can reuse it."""
     arguments = task_arguments(package, folder, step.options)
     count = _checked_count(arguments)
     relevant = {key: value for key, value in arguments.items() if key not in {*_PLACEMENT, "argv", "items"}}
@@ -124,13 +126,23 @@ def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedS
     arguments = with_commit(arguments, package)
     if step.source:
         del arguments["items"]
-        return PlannedStep(name, step.after, None, arguments, digest, (), step.source, tuple(package.command))
+        return PlannedStep(
+            name,
+            after=step.after,
+            count=None,
+            arguments=arguments,
+            digest=digest,
+            source=step.source,
+            template=tuple(package.command),
+        )
     uses_index = package.mentions("RAFTOS_TASK_INDEX")
     items = tuple(
         _digest(item, package.item_inputs.get(item), at if uses_index else None)
         for at, item in enumerate(package.items or ())
     )
-    return PlannedStep(name, step.after, count, arguments, digest, items)
+    return PlannedStep(
+        name, after=step.after, count=count, arguments=arguments, digest=digest, item_digests=items
+    )
 
 
 def _digest(*values: object) -> str:
@@ -138,6 +150,7 @@ def _digest(*values: object) -> str:
 
 
 def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:
+    """Parse and validate the `[steps.NAME]` tables, and return them in dependency order."""
     if not (isinstance(tables, dict) and all(isinstance(each, dict) for each in tables.values())):
         raise InvalidInput("write each step as a [steps.NAME] table")
     if not 1 <= len(tables) <= MAX_STEPS:
@@ -161,6 +174,7 @@ def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:
 
 
 def _read_step(table: dict[str, Any]) -> Step:
+    """Parse one step's table into its own keys and its task options. Raises InvalidInput."""
     own = {field.replace("_", "-"): field for field in Step.__struct_fields__ if field != "options"}
     repeatable = ["extra", "group", *(name for name, option in _OPTIONS.items() if option.shape != "one")]
     aliases = {"input": "inputs", **{key: name for key, (name, _, _) in _NUMERIC_KEYS.items()}}
@@ -189,7 +203,7 @@ def _read_step(table: dict[str, Any]) -> Step:
 
 
 def _read_field(name: str, key: str, value: Any) -> object:
-    """The value of a key that is not a task option. Raises InvalidInput."""
+    """Return the value of a key that is not a task option. Raises InvalidInput."""
     if name == "keep-logs":
         return flag_of(key, value)
     if name in {"script", "project", "module", "package"}:
@@ -219,12 +233,14 @@ def _package(
     projects: dict[object, Project],
     nodes: Sequence[dict[str, str]],
 ) -> Package:
+    """Package a step's script or command with its inputs. Raises InvalidInput."""
     if sum(map(bool, (step.script, step.module, step.command))) != 1 or (step.command and step.args):
         raise InvalidInput("give either `script` or `module`, with optional `args`, or `command`")
     inputs = step.inputs
     items = step.each
     if isinstance(items, str):
-        inputs, items = (*inputs, "{}"), tuple(sorted(glob.glob(items, root_dir=file.parent, recursive=True)))  # noqa: PTH207
+        inputs = (*inputs, "{}")
+        items = tuple(sorted(glob.glob(items, root_dir=file.parent, recursive=True)))  # noqa: PTH207
         if not items:
             raise InvalidInput(f"`each` matches no file: {step.each!r}")
     elif isinstance(items, dict):  # It stands for the items until they are known.
@@ -254,15 +270,24 @@ def _package(
 
 
 def _own_pattern(file: Path, project: str | None) -> list[str]:
-    """Excludes the flow's file from its project, or else every edit would change the inputs of all steps."""
+    """Return the pattern that excludes the flow's file from its project, if it is inside.
+
+    Otherwise every edit of that file would change the inputs of all steps.
+    """
+    if not project:
+        return []
     directory = file.parent.resolve()
-    if not project or not directory.is_relative_to(root := (directory / project).resolve()):
+    root = (directory / project).resolve()
+    if not directory.is_relative_to(root):
         return []
     return ["/" + glob.escape((directory.relative_to(root) / file.name).as_posix())]
 
 
 def _checked_count(arguments: dict[str, Any]) -> int | None:
-    """The size of a step's array. Applies the cluster's checks now, before an earlier step is submitted."""
+    """Return the size of a step's array.
+
+    Applies the cluster's checks now, before an earlier step is submitted.
+    """
     items = arguments.get("items", ())
     together = arguments.get("together", 1)
     if items and "count" in arguments:

@@ -45,7 +45,11 @@ class Drivers:
         """A JWT or a task credential could not cancel the steps that a driver submits."""
 
     async def plan(self, manifest: Manifest) -> DriverSecrets | None:
-        """None if no node can run a driver, or if it would lack rights that an admin's steps may need."""
+        """Return the secrets that a run's drivers need, or None if it gets no drivers.
+
+        It gets none if no node can run one, or if one would not have the rights that an admin's steps may
+        need.
+        """
         nodes = await AsyncMachines(self._core).list()
         secrets = DriverSecrets.of(manifest.steps)
         isolated = [node for node in nodes if node.labels.get(ISOLATED) == "yes"]
@@ -75,6 +79,7 @@ class Drivers:
             warn(f"run {record.id} needs a client to finish, because it has no driver: {error.message}")
 
     async def active(self, record: Record) -> list[TaskDetail]:
+        """Return the unfinished drivers of a run."""
         rows = await self._find(ListSubmissions(name=record.driver_name)) if record.driver else []
         return [task for task in rows if task.state in ACTIVE]
 
@@ -92,10 +97,11 @@ class Drivers:
                 await self._tasks.cancel(task.id)
 
     async def find_steps(self, key: str) -> list[TaskDetail]:
-        """The caller's latest steps whose idempotency key contains `key`."""
+        """Return the caller's latest steps whose idempotency key contains `key`."""
         return await self._find(ListSubmissions(search=key, kind="step", limit=1_000))
 
     async def _find(self, query: ListSubmissions) -> list[TaskDetail]:
+        """Return the details of the caller's submissions that match a query."""
         query = msgspec.structs.replace(query, owner=await self._store.user())
         page = await self._core.query(query, SubmissionPage)
         return [*await self._tasks.show_many([row.id for row in page.items])]

@@ -58,6 +58,7 @@ class DriverSecrets(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, steps: Sequence[PlannedStep]) -> DriverSecrets:
+        """Collect the secrets that these steps name."""
         fields = []
         for key, parse in (("secrets", secret_variables), ("secret_files", secret_paths)):
             names = {name for step in steps for name in parse(step.arguments.get(key, ())).values()}
@@ -117,14 +118,17 @@ class Record(msgspec.Struct, omit_defaults=True):
         return f"flow-{self.id}"
 
     def key_of(self, step: StepRecord) -> str:
+        """Return the idempotency key of a step's task."""
         reused = f"/{step.reused[:ID_LENGTH]}" if step.reused else ""
         return f"flow/{self.manifest}/{step.name}/{step.generation}{reused}"
 
     def span_id(self, name: str) -> str:
+        """Derive the id of a trace span from the run and the span's name."""
         return hashlib.sha256(f"{self.manifest} {name}".encode()).hexdigest()[:16]
 
 
 def step_records(manifest: Manifest) -> list[StepRecord]:
+    """Return the initial records of a manifest's steps, without tasks."""
     positions = {step.name: at for at, step in enumerate(manifest.steps)}
     return [
         StepRecord(step.name, [positions[each] for each in step.after], step.count, source=step.source)

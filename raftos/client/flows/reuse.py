@@ -21,7 +21,7 @@ class EarlierRun:
     async def reusable(
         self, run: StatusReader, step: StepRecord, planned: PlannedStep, items: Sequence[str]
     ) -> list[str | None]:
-        """For each task that a step of `run` needs, a successful one with the same inputs, or else None."""
+        """Return, for each task that a step of `run` needs, a successful one with the same inputs or None."""
         old, old_plan = self._steps.get(step.name, (None, None))
         if not (old and old_plan and planned.digest and planned.digest == old_plan.digest):
             return []

@@ -44,7 +44,10 @@ class Plan(msgspec.Struct, frozen=True):
     """The hashes of the steps' files, which are pinned beside the plan."""
 
     def run_of(self, task: str, folder: str) -> Manifest:
-        """The manifest of a task's run, staged in `folder`. All attempts of the task get the same run."""
+        """Return the manifest of a task's run, staged in `folder`.
+
+        All attempts of the task get the same run.
+        """
         variables = {name: value for name, value in os.environ.items() if name.startswith(VARIABLE_PREFIX)}
         steps = []
         for step in self.manifest.steps:
@@ -56,7 +59,10 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def is_task_lost() -> bool:
-    """In a trigger's task after its stop signal: whether a shutdown or its lease is the cause. Blocks."""
+    """Whether a shutdown or the end of its lease stopped this trigger's task.
+
+    Call it after the stop signal. Blocks.
+    """
     marker = Path(os.environ["RAFTOS_RESULT"]).with_name(layout.LOST_MARKER)
     if not marker.exists():
         time.sleep(min(LOST_WITHIN_S, float(os.environ.get(layout.GRACE_VARIABLE, "0")) / 4))
@@ -64,7 +70,10 @@ def is_task_lost() -> bool:
 
 
 async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spec:
-    """The spec of a trigger that runs a flow. Raises InvalidInput, and Conflict if no node could run it."""
+    """Plan and upload a flow, and return the spec of a trigger that runs it.
+
+    Raises InvalidInput, and Conflict if no node could run it.
+    """
     store = JobStore(core, AsyncFiles(core))
     folder = await store.folder()
     nodes = await store.node_labels()
@@ -87,6 +96,7 @@ async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spe
 
 
 async def _require_nodes(core: Core) -> None:
+    """Raise Conflict unless the cluster has nodes for a scheduled flow and its steps."""
     nodes = await AsyncMachines(core).list()
     if not any(node.labels.get(ISOLATED) == "yes" for node in nodes):
         raise Conflict(

@@ -29,7 +29,10 @@ class StatusReader:
         self._steps: dict[str, FlowStep] = {}
 
     async def read(self) -> FlowRun:
-        """After the first call, only the steps that can have changed are read again."""
+        """Return the run's status.
+
+        After the first call, only the steps that can have changed are read again.
+        """
         record = self.record
         due = [step for step in record.steps if self._may_have_changed(step)]
         shown = {each.id: each for each in await self._tasks.show_many([s.task for s in due if s.task])}
@@ -50,6 +53,7 @@ class StatusReader:
         return bool(step.source) and self.is_due(step)
 
     def is_due(self, step: StepRecord) -> bool:
+        """Whether a step is still to be submitted, and its dependencies and items allow that now."""
         source = self._steps.get(step.source or "")
         has_items = not step.source or bool(source and source.state == "succeeded")
         return (
@@ -62,12 +66,14 @@ class StatusReader:
         return [self._steps[self.record.steps[at].name] for at in step.after]
 
     def _may_have_changed(self, step: StepRecord) -> bool:
+        """Whether a step is unread, or is active and waits for no other step."""
         return step.name not in self._steps or (
             self._steps[step.name].state in ACTIVE
             and not any(each.state in ACTIVE for each in self._dependencies(step))
         )
 
     async def _status(self, step: StepRecord, task: TaskDetail | None) -> FlowStep:
+        """Derive a step's status from its task, or from its saved result if the task has expired."""
         dependencies = self._dependencies(step)
         identity = (step.name, [each.name for each in dependencies], step.task)
         if not step.is_submitted:
@@ -101,13 +107,16 @@ class StatusReader:
         return FlowStep(*identity, "failed", "; ".join(causes))
 
     async def tasks_of(self, step: StepRecord) -> Sequence[str]:
-        """A step's own and reused tasks, in item order. Raises NotFound if its list has expired."""
+        """Return a step's own and reused tasks, in item order. Raises NotFound if its list has expired."""
         listed = await self._files.cat(f"{self._root}/staged/{step.reused}") if step.reused else b"[]"
         own = task_ids(step.task, step.count) if step.task else []
         return merge_tasks(msgspec.json.decode(listed, type=list[str | None]), own)
 
     async def accepted_attempts(self, step: StepRecord, *, partial: bool = False) -> Mapping[str, str]:
-        """The folder of each successful task's attempt; with `partial`, also of those that stored a part."""
+        """Return the folder of each successful task's attempt.
+
+        With `partial`, include the tasks that stored only a part of their outputs.
+        """
         tasks = await self.tasks_of(step)
         submissions = sorted({task.partition(".")[0] for task in tasks})
         stored = {each.id for each in await self._tasks.show_many(submissions)}
@@ -126,14 +135,17 @@ class StatusReader:
         }
 
     async def successful_tasks(self, step: StepRecord) -> list[str | None]:
-        """For each item, its task if that succeeded, or else None. Empty if the step's list has expired."""
+        """Return, for each item, its task if that succeeded, or else None.
+
+        Empty if the step's list has expired.
+        """
         with suppress(NotFound):
             accepted = await self.accepted_attempts(step)
             return [task if task in accepted else None for task in await self.tasks_of(step)]
         return []
 
     async def _saved_attempt(self, task: str) -> int:
-        """The last attempt of an expired task if it saved a result without being stopped, or else 0."""
+        """Return an expired task's last attempt if it saved a result without being stopped, or else 0."""
         folder = task_folder(self._root, task)
         with suppress(NotFound):
             attempts = [int(each.name) async for each in self._files.ls(folder) if each.name.isdecimal()]

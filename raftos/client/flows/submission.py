@@ -16,7 +16,7 @@ from raftos.state.domains.tasks.spec import check_argument_size
 
 
 def items_from(result: object, planned: PlannedStep) -> list[str]:
-    """The items in the result of an earlier step. Raises InvalidInput."""
+    """Return the items in the result of an earlier step. Raises InvalidInput."""
     try:
         items = [*map(str, msgspec.convert(result, list[str | int]))]
         for item in items:
@@ -33,6 +33,7 @@ def items_from(result: object, planned: PlannedStep) -> list[str]:
 def step_arguments(
     record: Record, step: StepRecord, planned: PlannedStep, items: Sequence[str], expired: Collection[str]
 ) -> dict[str, Any]:
+    """Return the arguments of `tasks.submit` for a step, with its key, dependencies and items."""
     earlier = [record.steps[at] for at in step.after]
     key = record.key_of(step)
     arguments = with_group_secret(planned.arguments)

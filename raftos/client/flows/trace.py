@@ -27,37 +27,67 @@ class Span(NamedTuple):
 
 
 def spans_of(record: Record, run: FlowRun, tasks: Mapping[str, Sequence[TaskDetail]]) -> list[Span]:
-    """`tasks` has the tasks of each step that the cluster still knows."""
+    """Return the spans of a run, its steps and their attempts.
+
+    `tasks` has the tasks of each step that the cluster still knows.
+    """
     spans: list[Span] = []
     ends_ms: dict[str, int] = {}
     for stored, step in zip(record.steps, run.steps, strict=True):
         if own := tasks.get(step.name):
             end_ms = ends_ms[step.name] = max(task.since_ms for task in own)
             ready_ms = min(end_ms, max([own[0].created_ms, *(ends_ms.get(name, 0) for name in step.after)]))
-            key = record.key_of(stored)
-            spans.append(Span(key, ROOT, step.name, ready_ms, end_ms, step.state, step.reason, {}))
-            spans += [span for task in own for span in _attempts(task, spans[-1])]
+            step_span = Span(
+                key=record.key_of(stored),
+                parent=ROOT,
+                name=step.name,
+                start_ms=ready_ms,
+                end_ms=end_ms,
+                state=step.state,
+                reason=step.reason,
+                attributes={},
+            )
+            spans.append(step_span)
+            spans += [span for task in own for span in _attempts(task, step_span)]
     start_ms = min((span.start_ms for span in spans), default=run.created_ms)
     end_ms = max(ends_ms.values(), default=start_ms)
-    return [Span(ROOT, None, run.name, start_ms, end_ms, run.state, None, {"raftos.flow": run.id}), *spans]
+    root = Span(
+        key=ROOT,
+        parent=None,
+        name=run.name,
+        start_ms=start_ms,
+        end_ms=end_ms,
+        state=run.state,
+        reason=None,
+        attributes={"raftos.flow": run.id},
+    )
+    return [root, *spans]
 
 
 def _attempts(task: TaskDetail, step: Span) -> Iterator[Span]:
-    """Only the accepted attempt's duration is stored, so an earlier one includes its time in the queue."""
+    """Yield a span for each attempt of a task.
+
+    Only the accepted attempt's duration is stored, so an earlier one includes its time in the queue.
+    """
     start_ms = step.start_ms
     for each in task.attempts:
         if each.accepted and task.usage:
             start_ms = max(start_ms, each.since_ms - task.usage.wall_ms)
         yield Span(
-            f"{task.id} {each.attempt}", step.key, f"{step.name} attempt",
-            min(start_ms, each.since_ms), each.since_ms, each.state, each.reason,
-            {"raftos.task": task.id, "raftos.attempt": each.attempt, "raftos.node": each.node},
-        )  # fmt: skip
+            key=f"{task.id} {each.attempt}",
+            parent=step.key,
+            name=f"{step.name} attempt",
+            start_ms=min(start_ms, each.since_ms),
+            end_ms=each.since_ms,
+            state=each.state,
+            reason=each.reason,
+            attributes={"raftos.task": task.id, "raftos.attempt": each.attempt, "raftos.node": each.node},
+        )
         start_ms = each.since_ms
 
 
 def check_export(endpoint: str) -> None:
-    """Raises InvalidInput for a bad URL, or without the extra `otel`."""
+    """Raise InvalidInput for a bad URL, or if the extra `otel` is not installed."""
     if not endpoint.startswith(("http://", "https://")):
         raise InvalidInput("the OTLP endpoint must be a URL such as http://localhost:4318")
     try:
@@ -67,7 +97,7 @@ def check_export(endpoint: str) -> None:
 
 
 def export(record: Record, spans: Sequence[Span], endpoint: str) -> None:
-    """Raises Unreachable."""
+    """Send the spans to an OTLP/HTTP collector. Raises Unreachable."""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.resources import Resource
     from opentelemetry.sdk.trace import ReadableSpan
@@ -79,6 +109,7 @@ def export(record: Record, spans: Sequence[Span], endpoint: str) -> None:
         return SpanContext(int(record.trace_id, 16), int(record.span_id(key), 16), False, flags)
 
     def convert(span: Span) -> Any:
+        """Convert a span to OpenTelemetry's type."""
         return ReadableSpan(
             span.name,
             context(span.key),

@@ -56,7 +56,7 @@ Their next calls then form two batches, so the client and the members work in pa
 together are still sent together.
 """
 BATCH_ITEMS = 512
-"""The most calls in one batch. They all wait for the slowest, and share one attempt's timeout."""
+"""The maximum calls in one batch. They all wait for the slowest, and share one attempt's timeout."""
 BATCH_BYTES = 1024 * 1024
 """The same limit in bytes. A larger call is sent alone."""
 MIN_WINDOW = 64
@@ -220,6 +220,7 @@ class Batcher:
         await asyncio.gather(*tasks, *(connection.close() for connection in used), return_exceptions=True)
 
     def _send(self, item: bytes, depth: PipelineDepth) -> Call:
+        """Queue an encoded call, and schedule its batch and its deadline. Raises TooLarge."""
         if len(item) > CALL_BYTES:
             raise TooLarge(f"a request of {len(item)} bytes exceeds the limit of {CALL_BYTES}; split it")
         call = Call(
@@ -236,6 +237,7 @@ class Batcher:
         return call
 
     def _launch_soon(self) -> None:
+        """Schedule `_launch` if there is a call to send."""
         # Defer, so that calls made in the same loop iteration share a batch.
         if not self._launching and self._has_room():
             self._launching = True
@@ -257,6 +259,7 @@ class Batcher:
         return sum([len(flight.calls) for flight in self._flights])
 
     def _launch(self) -> None:
+        """Send the queued calls in batches, while the pipeline has room."""
         self._launching = False
         while self._has_room():
             batch = self._take_batch()
@@ -271,6 +274,7 @@ class Batcher:
                 flight.task = self._loop.create_task(self._run_flight(flight))
 
     def _take_batch(self) -> list[Call]:
+        """Remove and return the next batch of queued calls, failing those that are too late."""
         batch: list[Call] = []
         size_bytes = 0
         max_items = min(BATCH_ITEMS, self._window // FLIGHTS)
@@ -297,6 +301,7 @@ class Batcher:
         sent_at = time.monotonic()
 
         def on_response(answer: Answer | RaftosError) -> None:
+            """Deliver the first attempt's results, and start a task if any call must be sent again."""
             flight.in_flight = False
             if self._closed:
                 return
@@ -368,6 +373,7 @@ class Batcher:
                 call.fail(Fault(message))
 
     def _end(self, flight: _Flight) -> None:
+        """Remove a finished flight, which makes room for the next."""
         self._flights.discard(flight)
         self._launch_soon()
 
@@ -398,6 +404,7 @@ class Batcher:
         return self._handle_response(endpoint, batch, answer, sent_at)
 
     def _request(self, batch: Sequence[Call]) -> Request:
+        """Build the HTTP request that carries a batch."""
         head = _BATCH_HEAD + len(batch).to_bytes(4, "big")
         body = b"".join((head, *[call.item for call in batch]))
         return Request(
@@ -445,6 +452,7 @@ class Batcher:
         return False
 
     def _record_time(self, batch: Sequence[Call], sent_at: float) -> None:
+        """Record a batch's round trip, for the pipeline depth and for `has_slow_writes`."""
         now = time.monotonic()
         batch[0].depth.record(sent_at, now, len(batch))
         if any(call.may_write for call in batch):
@@ -503,6 +511,7 @@ class Batcher:
             call.fail(self._timeout_error(call))
 
     def _timeout_error(self, call: Call, *, in_flight: bool = False) -> RaftosError:
+        """Return the error for a call that has run out of time."""
         if call.is_held_up and not in_flight:  # The calls before it show why.
             error = self._last_error or Overloaded(
                 f"the request waited behind other calls, and was not started within "
@@ -544,6 +553,7 @@ class Batcher:
 
 
 def _need_ids(batch: Sequence[Call]) -> list[Call]:
+    """Return the calls that need a new request id before they are sent."""
     return [call for call in batch if call.needs_id]
 
 

@@ -206,6 +206,7 @@ class Bulk:
             connection.abort()
 
     def _take(self, address: Address) -> BulkConnection | None:
+        """Remove and return an open idle connection to an address, or None."""
         idle = self._idle[address]
         while idle:
             connection = idle.pop()

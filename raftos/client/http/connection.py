@@ -95,7 +95,10 @@ def parse_simple_response(data: bytes) -> Answer | None:
     ahead = _field(head, b"\r\nraftos-ahead-ms: ")
     members = _field(head, b"\r\nraftos-members: ").decode("latin-1")
     has_quorum = b"\r\nraftos-quorum: lost" not in head
-    return Answer(200, data[end + 4 :], content_type, *_parse_times(stamp, ahead), members, has_quorum)
+    time_ms, ahead_ms = _parse_times(stamp, ahead)
+    return Answer(
+        200, data[end + 4 :], content_type, time_ms, ahead_ms=ahead_ms, members=members, has_quorum=has_quorum
+    )
 
 
 def _parse_times(stamp: bytes, ahead: bytes) -> tuple[int | None, int]:
@@ -181,10 +184,12 @@ class Connection(asyncio.Protocol):
             self._lost.set_result(None)
 
     def _break(self, error: OSError) -> None:
+        """Abort the connection, and fail the request in flight."""
         self.abort()
         self._end(error)
 
     def _end(self, outcome: Answer | OSError) -> None:
+        """Pass the outcome to the request in flight, if there is one."""
         ended, self._ended = self._ended, None
         if ended is not None:
             self._timer.cancel()
@@ -210,14 +215,17 @@ class Connection(asyncio.Protocol):
         self._end(self._complete_answer())
 
     def _complete_answer(self) -> Answer:
+        """Build the response from what the parser has collected."""
         stamp = self._headers.get(b"raftos-time", b"")
+        time_ms, ahead_ms = _parse_times(stamp, self._headers.get(b"raftos-ahead-ms", b""))
         return Answer(
-            self._parser.get_status_code(),
-            b"".join(self._body),
-            self._headers.get(b"content-type", b"").decode("latin-1"),
-            *_parse_times(stamp, self._headers.get(b"raftos-ahead-ms", b"")),
-            self._headers.get(b"raftos-members", b"").decode("latin-1"),
-            self._headers.get(b"raftos-quorum") != b"lost",
+            status=self._parser.get_status_code(),
+            body=b"".join(self._body),
+            content_type=self._headers.get(b"content-type", b"").decode("latin-1"),
+            time_ms=time_ms,
+            ahead_ms=ahead_ms,
+            members=self._headers.get(b"raftos-members", b"").decode("latin-1"),
+            has_quorum=self._headers.get(b"raftos-quorum") != b"lost",
             is_last=not self._parser.should_keep_alive(),
         )
 
@@ -260,7 +268,8 @@ class Connections:
         self._begin(connection, address, request, deadline - time.monotonic(), ended)
         try:
             with watch(connection.transport):
-                if isinstance(outcome := await answer, OutcomeUnknown):
+                outcome = await answer
+                if isinstance(outcome, OutcomeUnknown):
                     raise outcome
         except asyncio.CancelledError:
             connection.abort()
@@ -291,7 +300,10 @@ class Connections:
         timeout_s: float,
         ended: Callable[[Answer | OutcomeUnknown], None],
     ) -> None:
+        """Send a request on a connection. At its end, release the connection and call `ended`."""
+
         def end(outcome: Answer | OSError) -> None:
+            """Release the connection, and report the response, or the error as Silent or Broken."""
             self._release(address, connection)
             if isinstance(outcome, Answer):
                 ended(outcome)
@@ -324,6 +336,7 @@ class Connections:
         return self._lender.take(address) if self._lender else None
 
     def _release(self, address: Address, connection: Connection) -> None:
+        """Return a connection to the pool, or close it if it cannot be reused."""
         if connection.reusable:
             self._idle[address].append(connection)
         else:
@@ -388,10 +401,13 @@ class Dialer:
 
 
 def _has_failed(dialled: asyncio.Task[_Dialled]) -> bool:
+    """Whether a dial has ended without a usable connection."""
     return dialled.done() and (dialled.exception() is not None or dialled.result()[0].is_closing())
 
 
 def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
+    """Cancel a dial, and close its connection if it has made one."""
+
     def abort(ended: asyncio.Task[_Dialled]) -> None:
         if not ended.cancelled() and ended.exception() is None:
             ended.result()[0].abort()
@@ -401,6 +417,7 @@ def _cancel_dial(dialled: asyncio.Task[_Dialled]) -> None:
 
 
 async def _open_verified(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
+    """Open a connection, and with TLS verify that its host belongs to the cluster."""
     dial = partial(create_connection, protocol, address.host, address.port)
     if address.trust is None:
         return await dial()
@@ -408,6 +425,7 @@ async def _open_verified(address: Address, protocol: Callable[[], asyncio.BasePr
 
 
 async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol]) -> _Dialled:
+    """Open a verified connection, and refresh the trusted CAs. Raises Unreachable, Denied."""
     try:
         async with asyncio.timeout(MAX_HANDSHAKE_S):
             transport, connection = await _open_verified(address, protocol)

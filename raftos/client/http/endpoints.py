@@ -84,6 +84,7 @@ class Endpoint:
         return self._latency_s if time.monotonic() < self._measured_at + LATENCY_VALID_S else 0.0
 
     def attempt_timeout_s(self, minimum_s: float) -> float:
+        """Return the timeout of an attempt at this member, which grows with its latency."""
         return max(minimum_s, min(MAX_ATTEMPT_S, 3 * self.latency_s))
 
     def record_latency(self, sent_at: float, error: RaftosError | None) -> None:
@@ -138,6 +139,7 @@ class Endpoints:
                 gone.probe.cancel()
 
     def pick(self) -> Endpoint:
+        """Return the member for the next request: the least recently failed, then the latest to respond."""
         now = self._clock()
         ready = [endpoint for endpoint in self._known if endpoint.aside_until <= now]
         if ready:
@@ -145,6 +147,7 @@ class Endpoints:
         return min(self._known, key=lambda endpoint: endpoint.aside_until)
 
     def pick_for_stream(self) -> Endpoint:
+        """Return the next member round-robin that has not failed recently."""
         failed_before = self._clock() - STREAM_AVOID_S
         for _ in self._known:
             endpoint = self.rotate()
@@ -175,6 +178,7 @@ class Endpoints:
         return any(endpoint.answered_at for endpoint in self._known)
 
     def mark_responsive(self, endpoint: Endpoint) -> None:
+        """Record a successful response, so that the member is preferred."""
         endpoint.answered_at = self._clock()
         endpoint.aside_until = 0.0
         if endpoint.has_quorum:
@@ -206,6 +210,7 @@ class Endpoints:
         return asyncio.shield(self._checks[endpoint])
 
     async def _check(self, endpoint: Endpoint, probe_s: float) -> bool:
+        """Probe a member for up to `probe_s`, and return whether it is hung; implements `is_hung`."""
         started_at = self._clock()
         while True:
             is_live = await self._is_live(endpoint) or endpoint.answered_at >= started_at
@@ -226,6 +231,7 @@ class Endpoints:
         live = []
 
         async def probe(endpoint: Endpoint) -> None:
+            """Probe one member, and update its rank."""
             if await self._is_live(endpoint):
                 live.append(endpoint)
             if endpoint in live and endpoint.has_quorum:
@@ -246,11 +252,13 @@ class Endpoints:
             self._survey = asyncio.create_task(self.survey(failed))
 
     async def wait_for_survey(self) -> None:
+        """Wait briefly for a survey that has just started."""
         left_s = self._surveyed_at + SURVEY_WAIT_S - self._clock()
         if self._survey is not None and left_s > 0:
             await asyncio.wait([self._survey], timeout=left_s)
 
     def set_aside(self, endpoint: Endpoint, duration_s: float) -> None:
+        """Avoid a failed member for `duration_s`. If it seems to be down, probe it in the background."""
         endpoint.failed_at = self._clock()
         endpoint.aside_until = self._clock() + duration_s
         if duration_s >= GONE_S and (endpoint.probe is None or endpoint.probe.done()):
@@ -264,6 +272,7 @@ class Endpoints:
         await asyncio.gather(*probes, return_exceptions=True)
 
     async def _probe(self, endpoint: Endpoint) -> None:
+        """Probe a member that is set aside until it responds, and then make it available again."""
         while endpoint.aside_until:
             await asyncio.sleep(PROBE_EVERY_S)
             if await self._is_live(endpoint):

@@ -153,6 +153,7 @@ class ClusterClock:
         return time.monotonic() < self.valid_until_s
 
     def observe(self, time_ms: int, wall_ahead_ms: int = 0) -> None:
+        """Set the estimate from a member's cluster time, and its wall clock's lead over that."""
         self._ahead_ms = time_ms - time.monotonic() * 1000
         self._wall_ahead_ms = wall_ahead_ms
 
@@ -193,6 +194,7 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
     failures_since_denial: int = 0
 
     def record_failure(self, error: RaftosError) -> None:
+        """Record a failed attempt, and whether it may have been applied."""
         if self.denial:
             self.failures_since_denial += 1
         if isinstance(error, UnconfirmedDenial):
@@ -216,7 +218,7 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         return self.failures_since_denial >= max(1, len(endpoints) - 1)
 
     def doubt_after(self, error: RaftosError) -> OutcomeUnknown | None:
-        """The outcome of a write whose retry was rejected before its request id was looked up, or None."""
+        """Return OutcomeUnknown if a write's retry was rejected before its request id was looked up."""
         if isinstance(error, Expired | NoSpace) and self.maybe_applied:
             return OutcomeUnknown(f"{error.message}; an earlier attempt may have been applied")
         return None
@@ -260,6 +262,7 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
 
 
 def _quoted(error: str) -> str:
+    """Format the last error for the end of a message; empty if there is none."""
     return f" (last: {error})" if error else ""
 
 
@@ -299,7 +302,7 @@ class Pool:
         self._bulk = Bulk(self._dialling)
 
     def __len__(self) -> int:
-        """The number of known members."""
+        """Return the number of known members."""
         return len(self._endpoints)
 
     def __iter__(self) -> Iterator[Endpoint]:
@@ -355,7 +358,8 @@ class Pool:
         finally:
             if timer:
                 timer.cancel()
-        if isinstance(outcome := self._process_response(answer, endpoint, head), RaftosError):
+        outcome = self._process_response(answer, endpoint, head)
+        if isinstance(outcome, RaftosError):
             raise _retryable_if_stopping(outcome, request.path)
         return outcome
 
@@ -402,6 +406,7 @@ class Pool:
             self._connections.drop(endpoint.address)
 
     def _process_response(self, answer: Answer, endpoint: Endpoint, head: bytes) -> Answer | RaftosError:
+        """Record a response's quorum, time and members, and return it or its error."""
         self._note_quorum(endpoint, has_quorum=answer.has_quorum, is_last=answer.is_last)
         # A member without a quorum may have missed any amount of cluster time.
         if answer.time_ms is not None and (answer.has_quorum or not self.clock.is_synchronized):
@@ -424,7 +429,10 @@ class Pool:
             self._on_members(endpoint.address.url, members.split())
 
     def _error(self, answer: Answer, endpoint: Endpoint, head: bytes) -> RaftosError:
-        """Without TLS, only an unknown token shows that a host may belong to another cluster."""
+        """Convert an error response to the error to raise, rereading the token file after a rejection.
+
+        Without TLS, only an unknown token shows that a host may belong to another cluster.
+        """
         error = _parse_error(answer, endpoint)
         address = endpoint.address
         if isinstance(error, Unauthorized) and address.trust:
@@ -553,6 +561,7 @@ class Pool:
         await self._dialling.close()
 
     def _head(self, address: Address, request: Request, timeout_s: float, more: str = "") -> bytes:
+        """Encode the request line and the headers. `more` has further header lines."""
         if self._task_token:
             self._identity = _identity_of(str(self._task_token.current()))
         return (
@@ -573,21 +582,27 @@ class Pool:
 
 
 def _timeout_header(timeout_s: float) -> str:
-    """Give the member 80 % of the timeout: its "no quorum" error says more than a client timeout."""
+    """Return the header that gives the member 80 % of the timeout.
+
+    Its "no quorum" error says more than a client timeout.
+    """
     return f"Raftos-Timeout-Ms: {min(max(1, int(timeout_s * 800)), LONGEST_TIMEOUT_MS)}\r\n"
 
 
 def _identity_of(token: str) -> str:
+    """Return the header lines with the client's version and its token."""
     return _VERSION_HEADER + (f"Authorization: Bearer {token}\r\n" if token else "")
 
 
 def _aside_s(error: RaftosError) -> float:
+    """Return how long to avoid a member after this error."""
     if isinstance(error, Unreachable | Silent):
         return GONE_S
     return BROKEN_S if isinstance(error, Broken) else UNAVAILABLE_S
 
 
 def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:
+    """Decode the error in a response; Broken if it has no raftos error body."""
     media_type = answer.content_type.partition(";")[0]
     try:
         return error_from(_DECODE_ERROR[media_type](answer.body).error)

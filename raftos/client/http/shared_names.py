@@ -137,6 +137,7 @@ async def _dial(
 async def _try_address(
     ip: str, *, host: str, port: int, context: ssl.SSLContext | None, should_probe: bool
 ) -> _Candidate:
+    """Connect to one IP address, and with `should_probe` find out whether its member has a quorum."""
     transport, probe = await _dial(_Probe, ip, host, port, context)
     if not should_probe:
         return _Candidate(transport, has_quorum=True)
@@ -201,6 +202,7 @@ _WITH_QUORUM, _WITHOUT_QUORUM, _UNVERIFIED, _PENDING, _FAILED = range(5)
 
 
 def _rank(attempt: _Attempt) -> int:
+    """Return the state of a connection attempt; lower is better."""
     if not attempt.done():
         return _PENDING
     error = attempt.exception()
@@ -210,5 +212,6 @@ def _rank(attempt: _Attempt) -> int:
 
 
 def _close(attempt: _Attempt) -> None:
+    """Close the connection of an attempt that was not chosen."""
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().transport.abort()

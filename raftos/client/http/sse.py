@@ -73,6 +73,7 @@ class MessageParser:
         return lines
 
     def _end_block(self, messages: list[Message]) -> None:
+        """Append the message that an empty line has ended, if it has data, and reset the parser."""
         if self._data:
             stated = None if self._id is None else _text(self._id)
             messages.append(Message(_text(self._event) or "message", b"\n".join(self._data), stated))

@@ -106,6 +106,7 @@ class Stream(asyncio.Protocol):
             raise Silent(f"{self._url} sent no data for {patience_s:.3g} s")
 
     def _wake(self, has_timed_out: bool = False) -> None:
+        """Resume the reader that waits for data."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(has_timed_out)
 

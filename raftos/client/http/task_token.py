@@ -19,7 +19,7 @@ class TaskToken:
         self._due_s = 0.0
 
     def current(self) -> keys.Credential:
-        """The renewed credential if there is one, so that the members see that this program follows."""
+        """Return the latest renewed credential, so that the members see that this program follows."""
         if (now_s := time.monotonic()) >= self._due_s:
             self._due_s = now_s + REREAD_S
             with suppress(OSError, ValueError):
@@ -28,7 +28,7 @@ class TaskToken:
 
 
 def own_task_token(token: str) -> TaskToken | None:
-    """None unless this process's task started with `token`."""
+    """Return the renewable credential if this process's task started with `token`, or else None."""
     credential = keys.read(token)
     if credential is None or keys.task_in(credential) is None:
         return None

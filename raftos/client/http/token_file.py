@@ -22,7 +22,7 @@ _JWT = re.compile(r"[\w-]+\.[\w-]+\.[\w-]{86}", re.ASCII)
 
 
 def read_token(path: str) -> str:
-    """The token in a file; empty if the file is missing, unreadable or incomplete."""
+    """Return the token in a file; empty if the file is missing, unreadable or incomplete."""
     with suppress(OSError, InvalidInput):
         token = read_text(path, MAX_SECRET_BYTES).strip()
         if keys.read(token) or _JWT.fullmatch(token):
@@ -55,7 +55,7 @@ class TokenFile:
         self._wait_until: float | None = None
 
     def reread(self, *, has_worked: bool) -> bool:
-        """Call it when `token` was rejected. Return whether a retry may succeed."""
+        """Read the file again after `token` was rejected, and return whether a retry may succeed."""
         if self._on_rejected:
             self._on_rejected()
         found = read_token(self._path)

@@ -78,6 +78,7 @@ class Trust:
         """An outdated token file must not lead back to one of these."""
 
     def _start_from(self, authority: str, pin: str) -> None:
+        """Base the trust on these CA certificates, or else on the fingerprint `pin`."""
         self._pins = keys.pins_of(authority) if authority else frozenset([pin or keys.PLAIN])
         if authority and self._pins not in _trusted:
             self._trust(authority)
@@ -176,6 +177,7 @@ class Trust:
         return not await self._names(host, port) and await self._is_publicly_trusted(host, port)
 
     async def _is_publicly_trusted(self, host: str, port: int) -> bool:
+        """Whether the system's roots verify the server, and it lists one of the cluster's CAs."""
         return keys.overlap(await fetch_by_system_roots(host, port), self.authority)
 
     async def _names(self, host: str, port: int) -> bool:
@@ -198,15 +200,21 @@ class Trust:
         return True
 
     def _trust(self, authority: str) -> None:
+        """Trust exactly the CA certificates in this PEM text."""
         _trusted[self._pins] = _load(authority, is_complete=True)
 
 
 def _load(pem: str, *, is_complete: bool) -> _Authorities:
+    """Build the TLS context for CA certificates in PEM."""
     context = tls.trusting(pem)
     return _Authorities(pem, context, [each["subject"] for each in context.get_ca_certs()], is_complete)
 
 
 async def _fetch_pinned(host: str, port: int, pins: frozenset[str]) -> _Authorities:
+    """Download the CA that has one of these fingerprints, or its successor.
+
+    Raises Denied, InvalidInput, OSError.
+    """
     if keys.PLAIN in pins:
         raise InvalidInput(
             f"cannot verify the identity of https://{host}:{port}; provide a token or context for the cluster"

@@ -35,15 +35,18 @@ def abort_if_hung(
     """Watch the request on `transport`. Raises Silent about 1.5 times `probe_s` after its member hung."""
 
     async def watch() -> bool:
+        """Abort the connection once it is idle and its member is hung; return whether it did."""
         await asyncio.sleep(probe_s / 4)
-        while any(before := traffic(transport)):
+        while True:
+            before = traffic(transport)
+            if not any(before):
+                return False
             await asyncio.sleep(probe_s / 4)
             if traffic(transport) == before:
                 has_hung, _ = await asyncio.gather(is_hung(), asyncio.sleep(probe_s))
                 if has_hung and traffic(transport) == before:
                     transport.abort()
                     return True
-        return False
 
     watching = asyncio.create_task(watch())
     try:

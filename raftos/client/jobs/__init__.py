@@ -198,7 +198,10 @@ class AsyncJobs:
         return await self._core.repeatable(partial(download_outputs, self._files, attempts, Path(output_dir)))
 
     async def folder(self, job: str) -> str:
-        """The folder in the file store for a job's outputs and logs. It exists once a task has stored any."""
+        """Return the folder in the file store for a job's outputs and logs.
+
+        It exists once a task has stored any.
+        """
         return layout.task_folder(await self._root_of(job), job).rpartition("/")[0]
 
     async def checkpoint(self, task: str) -> StoredCheckpoint | None:
@@ -230,6 +233,7 @@ class AsyncJobs:
             return await self._tasks.retry(task, needs=needs, time_limit_s=time_limit_s)
 
     async def _root_of(self, job: str) -> str:
+        """Return the folder of a job's owner in the file store. Raises InvalidInput if it is no job."""
         argv = (await self._tasks.show(job)).argv
         if len(argv) < 2 or argv[0] != layout.PROGRAM:
             raise InvalidInput(f"task {job} is not a job, so it has no stored outputs or checkpoints")
@@ -246,6 +250,7 @@ class AsyncJobs:
         return await outlasting(self._gather(job, FanOut(need, agree, merge)))
 
     async def _gather(self, job: str, rule: FanOut) -> Gathered:
+        """Count an array's results until `rule` is decided, and cancel its other tasks."""
         tally = Tally(rule, (await self._tasks.show(job)).count)
         ids: dict[int, str] = {}
         async with aclosing(self._tasks.completed_pages(job)) as pages:
@@ -273,10 +278,12 @@ class BlockingJobs(Blocking):
 
 
 def _index(task: str) -> int:
+    """Return a task's position in its array, from 0."""
     return int(task.partition(".")[2] or 1) - 1
 
 
 def _reply(task: TaskDetail, *, needs_result: bool) -> Reply:
+    """Convert a finished task to its reply in a tally: its result, or why it has none."""
     error = None
     if task.state != "succeeded" or (task.reason or "").startswith(RESULT_DROPPED):
         error = task.reason or (f"exit code {task.exit_code}" if task.exit_code else task.state)

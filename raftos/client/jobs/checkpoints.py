@@ -45,6 +45,7 @@ class _Archive(NamedTuple):
 
 
 async def find_checkpoint(files: AsyncFiles, task: TaskDetail) -> StoredCheckpoint | None:
+    """Describe a task's stored checkpoint; None if no attempt has a checkpoint folder."""
     root = layout.root_of(task.argv[1])
     folders = await _read_folders(files, root, task)
     if not folders:
@@ -95,10 +96,12 @@ async def spares_in_place(
 
 
 def _folder(root: str, task: Task | TaskDetail, attempt: int) -> str:
+    """Return the checkpoint folder of an attempt."""
     return f"{layout.task_folder(root, task.id)}/{attempt}/{layout.CHECKPOINT_FOLDER}"
 
 
 async def _read_folders(files: AsyncFiles, root: str, task: Task | TaskDetail) -> Folders:
+    """List the checkpoint folder of each attempt that has one."""
     folders: Folders = {}
 
     async def read(attempt: int) -> None:
@@ -112,6 +115,7 @@ async def _read_folders(files: AsyncFiles, root: str, task: Task | TaskDetail) -
 
 
 def _newest_and_spare(folders: Folders) -> tuple[_Archive | None, _Archive | None]:
+    """Return the newest checkpoint archive, and the one to fall back to."""
     archives = [
         _Archive(attempt, folders[attempt][name])
         for attempt in sorted(folders, reverse=True)

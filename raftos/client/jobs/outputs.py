@@ -31,12 +31,15 @@ SHOWN_PROBLEMS = 10
 
 
 def has_outputs(task: Task) -> bool:
-    """The launcher fails a finished program whose outputs it could store only in part."""
+    """Whether a task has stored outputs.
+
+    The launcher fails a finished program whose outputs it could store only in part.
+    """
     return task.state == "succeeded" or (task.state == "failed" and task.exit_code == FAILED)
 
 
 def check_directory(directory: str | Path) -> None:
-    """Raises InvalidInput unless the directory is writable or can be created."""
+    """Raise InvalidInput unless the directory is writable or can be created."""
     path = Path(directory).absolute()
     existing = next(each for each in (path, *path.parents) if os.path.lexists(each))
     if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
@@ -56,14 +59,16 @@ class Destinations:
         self.problems: list[RaftosError] = []
 
     def choose(self, task: str, name: str) -> Path | None:
+        """Reserve and return the local path of a task's output; None, with a problem, if it is unsafe."""
         if problem := LocalNames().reserve(name):  # Before Windows interprets it as a path.
             self.problems.append(RaftosError(f"{name} was not fetched: {problem}"))
             return None
         path = Path(name)
         if other := self._owner(path):
             folder = f"task-{task}"
-            while self._owner(path := Path(folder, name)):
+            while self._owner(Path(folder, name)):
                 folder += "_"
+            path = Path(folder, name)
             self.problems.append(
                 Conflict(f"tasks {other} and {task} both wrote {name}; the second is {path}")
             )
@@ -91,6 +96,7 @@ class Destinations:
         )
 
     def _owner(self, path: Path) -> str | None:
+        """Return the task whose output already occupies this path or one of its parents, or None."""
         return next(filter(None, map(self._files.get, (path, *path.parents))), self._folders.get(path))
 
 
@@ -100,9 +106,13 @@ async def download_outputs(
     directory: Path,
     subdirectories: Mapping[str, str] | None = None,
 ) -> list[Path]:
-    """`attempts` has the folder of each task's accepted attempt. Fetches all it can before it raises."""
+    """Download the outputs of tasks into a directory, and return their paths.
+
+    `attempts` has the folder of each task's accepted attempt. Fetches all it can before it raises.
+    """
 
     async def list_outputs(task: str) -> tuple[str, list[str], Modes]:
+        """Return a task with the names and modes of its outputs."""
         folder = f"{attempts[task]}/output"
         names = []
         modes = Modes(executable=[], directories=[])
@@ -135,7 +145,8 @@ async def download_outputs(
         problems += [each for each in await files.get_many(pairs) if isinstance(each, RaftosError)]
         fetched += [target for _, target in pairs]
         for target in filter(Path.is_file, executable):
-            target.chmod((mode := target.stat().st_mode) | (mode & 0o444) >> 2)
+            mode = target.stat().st_mode
+            target.chmod(mode | (mode & 0o444) >> 2)
         for name in empty:
             destinations.make_directory(name)
     await _warn_of_marked(files, attempts, MISSING_MARKER, OUTPUTS_MISSING)
@@ -150,6 +161,7 @@ async def _warn_of_marked(files: AsyncFiles, attempts: Mapping[str, str], marker
     """Warn of the tasks whose launcher left a marker when it resumed."""
 
     async def if_marked(task: str) -> str | None:
+        """Return the task if its attempt has the marker, or else None."""
         with suppress(NotFound):
             await files.status(f"{attempts[task]}/{CHECKPOINT_FOLDER}/{marker}")
             return task

@@ -107,7 +107,7 @@ class Package:
             raise InvalidInput(f"the name {error.object!r} is not valid UTF-8") from error
 
     def spec(self, folder: str, base: Spec) -> Spec:
-        """`base`, changed to run this job once its contents are in `folder`. Raises InvalidInput."""
+        """Return `base`, changed to run this job once its contents are in `folder`. Raises InvalidInput."""
         if base.image is not None and (self._manifest["environment"] or self.bundled):
             raise InvalidInput("libraries cannot be installed in a container; put them in the image")
         if base.cwd is not None and (base.image is None or self._has_script):
@@ -141,12 +141,13 @@ class Package:
         return any(variable.encode() in text for text in self._texts)
 
     def shared_digest(self) -> str:
-        """A hash of everything that all tasks get."""
+        """Return a hash of everything that all tasks get."""
         return hashlib.sha256(
             msgspec.json.encode({**self._manifest, "shards": []}, order="sorted")
         ).hexdigest()
 
     def _add(self, content: bytes | Path) -> str:
+        """Add bytes or a file to the contents to upload, and return their SHA-256."""
         if isinstance(content, Path):
             if content not in self._hashes:
                 with content.open("rb") as file:
@@ -161,11 +162,13 @@ class Package:
         return Path(os.path.normpath(self._directory / path))
 
     def _name_of(self, path: Path) -> Path:
+        """Return the path that a local file gets inside the task."""
         if self._project and path.is_relative_to(self._project.root):
             return path.relative_to(self._project.root)
         return path.relative_to(self._directory if path.is_relative_to(self._directory) else path.parent)
 
     def _add_input(self, given: str | Path) -> None:
+        """Add a file, or all files in a directory, to the inputs."""
         root = self._absolute(given)
         if not given or not root.exists():
             raise InvalidInput(f"the input {str(given)!r} does not exist")
@@ -177,6 +180,7 @@ class Package:
                 raise TooLarge(f"a job has at most {MAX_INPUTS:,} input files; pack them into archives")
 
     def _add_script(self, given: str | Path) -> list[str]:
+        """Add the script and its dependencies, and return the command that runs it."""
         file = self.bundled.file if self.bundled else self._absolute(given)
         if self._project and not file.exists():
             file = Path(os.path.normpath(self._project.root / given))
@@ -210,12 +214,15 @@ class Package:
         selection: Selection,
         known: dict[object, Project],
     ) -> Project | None:
+        """Return the project at a path, reusing an equal one in `known`; None without a path."""
         if selection.flags() and given is None:
             raise InvalidInput("--package, --extra and --group need --project")
         if not given:
             return None
         root = self._absolute(given)
-        env = env if isinstance(env := self._task.get("env"), Mapping) else {}
+        env = self._task.get("env")
+        if not isinstance(env, Mapping):
+            env = {}
         variables = {name: str(env[name]) for name in env if str(name).startswith(layout.VERSION_VARIABLES)}
         where = {**dict(self._task.get("where") or {}), layout.V2_LABEL: "yes"}
         nodes = [each for each in self._nodes if where.items() <= each.items()]
@@ -226,11 +233,17 @@ class Package:
         return known[key]
 
     def _locked(self, project: Project) -> Project:
-        """In a container, a Poetry project uses the image's libraries."""
+        """Return the project with its dependencies locked.
+
+        In a container, a Poetry project uses the image's libraries.
+        """
         return project if self._task.get("image") and not project.source() else project.locked
 
     def _add_project(self, project: Project) -> None:
-        """As in uv, a script's own dependencies replace those of the project."""
+        """Add a project's files and environment.
+
+        As in uv, a script's own dependencies replace those of the project.
+        """
         self.project_files = project.table["files"]
         has_own = bool(self._manifest["environment"])
         if flags := project.selection.flags():
@@ -250,6 +263,7 @@ class Package:
         self._manifest["project"] = self._add(msgspec.json.encode(table, order="sorted"))
 
     def _warn_about_inputs(self) -> None:
+        """Warn of inputs that are private, list libraries that are not installed, or go to every task."""
         named = set(self._roots.values())
         found = (re.match(r"(.*/)?\.(git|env)(?=/|$)", name) for name in self.sources)
         if private := sorted({each[0] for each in found if each and Path(each[0]) not in named}):
@@ -273,6 +287,7 @@ class Package:
             )
 
     def _translate(self, word: str) -> str:
+        """Replace a local path in an argument or item with that file's path in the task."""
         if found := re.fullmatch(r"(--?[\w.-]+=)(.+)", word):
             return found[1] + self._translate(found[2])
         # A path through the project's directory would not exist in the task, which starts inside it.
@@ -285,10 +300,14 @@ class Package:
         return word
 
     def _is_sent(self, word: str) -> bool:
+        """Whether a word, up to any placeholder, names a local path that exists."""
         return os.path.lexists(self._absolute(word.partition("{")[0] if "/{" in word else word))
 
     def _is_windows_path(self, word: str) -> bool:
-        """Other words with a backslash, such as regular expressions, must stay as they are."""
+        """Whether a word is an existing local path in Windows syntax.
+
+        Other words with a backslash, such as regular expressions, must stay as they are.
+        """
         if not IS_WINDOWS or not {"\\", ":"} & set(word):
             return False
         path = self._absolute(word)
@@ -316,7 +335,7 @@ class Package:
 def _bundled_inputs(
     job: catalog.BundledJob | None, args: Sequence[str], items: Sequence[str] | None
 ) -> list[str]:
-    """The files that a bundled job's first argument names."""
+    """Return the files that a bundled job's first argument names."""
     if job is None or not job.takes_file or {"-h", "--help"} & set(args):
         return []
     if not args or args[0].startswith("-"):
@@ -325,7 +344,7 @@ def _bundled_inputs(
 
 
 def _walk(name: Path, path: Path, excludes: Excludes) -> Iterator[tuple[str, Path]]:
-    """The files and empty directories under a path, with their names in the task."""
+    """Yield the files and empty directories under a path, with their names in the task."""
     pending = [(name, path)]
     while pending:
         name, path = pending.pop()

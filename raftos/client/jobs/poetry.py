@@ -22,7 +22,10 @@ print(json.dumps([sorted(project.package.dependency_group_names()), python, proj
 
 
 def export_poetry(uv: Callable[..., str], copy: Path, flags: Sequence[str]) -> tuple[str, str]:
-    """What `poetry install` installs, and the Python that it requires. `uv` runs in `copy`."""
+    """Return the requirements that `poetry install` installs, and the Python that it requires.
+
+    `uv` runs in `copy`.
+    """
     if not (copy / "poetry.lock").exists():
         uv(
             *_TOOL,

@@ -52,7 +52,7 @@ class Selection(NamedTuple):
     groups: Sequence[str] = ()
 
     def flags(self) -> list[str]:
-        """Raises InvalidInput."""
+        """Return the selection as flags of uv. Raises InvalidInput."""
         given: dict[str, Any] = {"package": [self.package or ""], "extra": self.extras, "group": self.groups}
         for flag, names in given.items():
             if isinstance(names, str) or not all(
@@ -116,8 +116,10 @@ class Project:
                         self.table["is_python_optional"] = True
                     return self
                 if workspace := self._workspace():
-                    needed = [layout.UV_LABEL] * (not source) if workspace is self else [layout.V3_LABEL]
-                    self._check_nodes("the workspace", needed)
+                    if workspace is not self:
+                        self._check_nodes("the workspace", [layout.V3_LABEL])
+                    elif not source:
+                        self._check_nodes("the workspace", [layout.UV_LABEL])
                     return workspace.lock_workspace()
         except (InvalidInput, OSError) as error:
             if self._flags:
@@ -126,12 +128,15 @@ class Project:
         return self._lock(source)
 
     def _check_nodes(self, subject: str, labels: Sequence[str]) -> None:
-        """Raises InvalidInput if the job would lose a node on which version 0.4 ran it."""
+        """Raise InvalidInput if the job would lose a node on which version 0.4 ran it."""
         if not self._flags and (label := next((each for each in labels if each in self._missing), None)):
             raise InvalidInput(f"{subject} is ignored: a node has no {label}; add --label {label}=yes")
 
     def lock_workspace(self) -> Project:
-        """As `uv run` does, this updates a stale lock, though only the copy."""
+        """Lock a uv workspace, and return it.
+
+        As `uv run` does, this updates a stale lock, though only the copy.
+        """
         with suppress(InvalidInput):
             if self._has(LOCK):
                 return self._lock(LOCK)
@@ -141,7 +146,7 @@ class Project:
         return self
 
     def source(self) -> str | None:
-        """The file that defines the dependencies, apart from a workspace or Poetry."""
+        """Return the file that defines the dependencies, apart from a workspace or Poetry."""
         project = self._document.get("project")
         declared = isinstance(project, dict) and (
             project.get("dependencies") or "dependencies" in str(project.get("dynamic"))
@@ -154,6 +159,7 @@ class Project:
 
     @functools.cached_property
     def _document(self) -> dict[str, Any]:
+        """The parsed `pyproject.toml`; empty if there is none."""
         try:
             return parse_toml(
                 read_text(self.root / PYPROJECT, MAX_FILE_BYTES) if self._has(PYPROJECT) else ""
@@ -162,17 +168,21 @@ class Project:
             raise InvalidInput(f"{self.root / PYPROJECT}: {error}") from error
 
     def _is_poetry(self) -> bool:
-        return isinstance(tools := self._document.get("tool"), dict) and "poetry" in tools
+        tools = self._document.get("tool")
+        return isinstance(tools, dict) and "poetry" in tools
 
     def _has(self, name: str) -> bool:
+        """Whether a file or link is among those that are sent."""
         return name in self.table["files"] or name in self.table["links"]
 
     def _put(self, name: str, content: bytes) -> None:
-        self.contents[sha256 := hashlib.sha256(content).hexdigest()] = content
+        """Add a generated file to those that are sent."""
+        sha256 = hashlib.sha256(content).hexdigest()
+        self.contents[sha256] = content
         self.table["files"][name] = (sha256, False)
 
     def _workspace(self) -> Project | None:
-        """The uv workspace that this project is the root or a member of."""
+        """Return the uv workspace that this project is the root or a member of."""
         if "'workspace': {" in str(self._document.get("tool")):
             return self
         own = self.root.resolve()
@@ -190,27 +200,31 @@ class Project:
         return outer
 
     def _warn_about_unused(self, source: str | None) -> None:
+        """Warn of dependency files that are ignored in favour of `source`."""
         unused = [*_OTHER_SOURCES, REQUIREMENTS, *([] if source else [PYTHON, "setup.py"])]
         if not source and self._is_poetry():
             unused.append(PYPROJECT)
         advice = f"; to use its versions, list them in {REQUIREMENTS}"
-        advice += f" and run `uv add --dev -r {REQUIREMENTS}`" * (source == PYPROJECT)
+        if source == PYPROJECT:
+            advice += f" and run `uv add --dev -r {REQUIREMENTS}`"
         for name in filter(self._has, unused):
             if name != source:
-                how = advice * (source != REQUIREMENTS and name in {*_OTHER_SOURCES, REQUIREMENTS})
+                how = advice if source != REQUIREMENTS and name in {*_OTHER_SOURCES, REQUIREMENTS} else ""
                 warn(f"{name} is not used; the job's libraries come from {source or 'the node'}{how}")
         names = [LOCK] if source else [LOCK, POETRY_LOCK, PYPROJECT, REQUIREMENTS]
         if outer := [each / name for each in self.root.parents for name in names if (each / name).exists()]:
             warn(f"{outer[0]} is not used; to use it, give --project {outer[0].parent}")
 
     def _lock(self, source: str | None) -> Project:
+        """Resolve the dependencies in `source`, set `environment` and `table`, and return this project."""
         if source not in {LOCK, POETRY_LOCK}:
             self._warn_about_unused(source)
         if source is None:
             return self
         # Whether Poetry finds a package to install depends on these.
         modules = sorted(name for name in self.table["files"] if "/" not in name or "__init__" in name)
-        lock, requirements, *python = self._in_copy(self._resolve, source, *modules * (source == POETRY_LOCK))
+        cache_key = modules if source == POETRY_LOCK else []
+        lock, requirements, *python = self._in_copy(self._resolve, source, *cache_key)
         packages = []
         versions = {}
         for editable, path, marker in _LOCAL.findall(requirements):
@@ -271,9 +285,10 @@ class Project:
         return bool(self.commit) and any(_GIT_PLUGIN.search(each.read_bytes()) for each in files)
 
     def _in_copy(self, action: Callable[[str, Path], Sequence[str]], subject: str, *key: object) -> list[str]:
-        """The cached result of an action on a copy of the files."""
+        """Return the cached result of an action on a copy of the files."""
 
         def call(empty: Path) -> bytes:
+            """Copy the project's files into an empty directory, and return the action's result as JSON."""
             copy = share_history(self.root, empty) if self._uses_git([*self.table["files"]]) else empty
             for name in (*self.table["files"], *self.table["links"]):
                 (copy / name).parent.mkdir(parents=True, exist_ok=True)
@@ -288,12 +303,12 @@ class Project:
         return msgspec.json.decode(resolve_once(key, call), type=list[str])
 
     def _version(self, path: str, copy: Path) -> Sequence[str]:
-        """The name and version of a local package."""
+        """Return the name and version of a local package."""
         run_uv(self.root / path, copy, "build", "--sdist", "--out-dir=.raftos", path, env=self._variables)
         return next(copy.glob(".raftos/*-*")).name.removesuffix(".tar.gz").rsplit("-", 1)
 
     def _resolve(self, source: str, copy: Path) -> Sequence[str]:
-        """The text of `uv.lock`, the requirements, and for Poetry the required Python."""
+        """Return the text of `uv.lock`, the requirements, and for Poetry the required Python."""
         subject = self.root / source
         options = ["--no-header", "--no-annotate", *self._flags]
         uv = functools.partial(
@@ -309,7 +324,9 @@ class Project:
         if source == REQUIREMENTS:
             # This also checks `requires-python`.
             found = uv("python", "find", "--show-version", quiet=False)
-            options += ["--universal", "--emit-index-url", "--emit-find-links", *[source] * self._has(source)]
+            options += ["--universal", "--emit-index-url", "--emit-find-links"]
+            if self._has(source):
+                options.append(source)
             version = found.strip() if self._has(PYTHON) else OLDEST_PYTHON
             own = [*filter(self._has, _BUILD_FILES)][:1] if any(self.selection.extras) else []
             return "", uv("pip", "compile", *options, "--python-version", version, *own) + "-e .\n" * len(own)
@@ -317,5 +334,7 @@ class Project:
             copy / self.directory / source, MAX_FILE_BYTES
         ):
             warn(f"{subject} has no `requires-python`, so nodes need at least this machine's version")
-        exported = uv("export", *["--locked"] * (source == LOCK), *options, "--no-hashes")
+        if source == LOCK:
+            options.insert(0, "--locked")
+        exported = uv("export", *options, "--no-hashes")
         return (copy / LOCK).read_bytes().decode(), exported

@@ -65,9 +65,10 @@ def run_uv(
 
     if (uv := find_uv()) is None:
         raise InvalidInput(f"{subject} has dependencies, which need uv, so it {needs_extra('jobs')}")
+    flags = ["--quiet"] if quiet else []
     try:
         done = run_command(
-            [uv, *["--quiet"] * quiet, "--color", "never", *arguments],
+            [uv, *flags, "--color", "never", *arguments],
             env={"UV_PYTHON_DOWNLOADS": "never", **os.environ, **(env or {}), "PATH": _search_path()},
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, encoding="utf-8",
             cwd=directory, timeout_s=LOCK_S,

@@ -27,6 +27,7 @@ EQUIVALENTS = {
 
 
 def warn_of_directives(file: Path, text: str) -> None:
+    """Warn that a script's `#SBATCH` lines are ignored, and name the flags that replace them."""
     if lines := re.findall(r"(?m)^#SBATCH([ \t][^#\n]*)", text):
         used = re.findall(r"\s(--[a-z-]+|-[A-Za-z])", " ".join(lines))
         pairs = [

@@ -39,7 +39,10 @@ class Script(NamedTuple):
 
 
 def read_script(file: Path) -> Script:
-    """A script saved on Windows is converted to UTF-8 and LF. Raises InvalidInput, OSError."""
+    """Read a script, and determine its interpreter and dependencies.
+
+    A script saved on Windows is converted to UTF-8 and LF. Raises InvalidInput, OSError.
+    """
     content = read_bytes(file, MAX_SCRIPT_BYTES)
     if content.startswith(b"\x7fELF"):
         return Script(content, [], False, {})
@@ -77,8 +80,9 @@ def _blocks(text: str) -> Iterator[str]:
             body = [] if line.rstrip(" \t") == "# /// script" else None
         elif line == "#" or line.startswith("# "):
             if line.rstrip(" \t") == "# ///":
+                invalid = "".join(body)  # Until it has been parsed.
                 with suppress(InvalidInput):
-                    _metadata(invalid := "".join(body))
+                    _metadata(invalid)
                     yield invalid
                     body = invalid = None
             if body is not None:
@@ -89,11 +93,12 @@ def _blocks(text: str) -> Iterator[str]:
 
 
 def _metadata(body: str) -> dict[str, Any]:
+    """Parse the comment lines of a `# /// script` block as TOML."""
     return parse_toml(re.sub("(?m)^# ?", "", body))
 
 
 def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
-    """What the options of `uv run` ask for, as keys of a script block."""
+    """Return the options of `uv run` in a `#!` line, as keys of a script block."""
     asked: dict[str, Any] = {}
     try:
         words = iter(shlex.split(shebang.partition("uv run")[2], comments=True))
@@ -123,6 +128,7 @@ def _uv_options(shebang: str, file: Path) -> dict[str, Any]:
 
 
 def _dependency_block(text: str, file: Path, asked: dict[str, Any]) -> bytes | None:
+    """Return the script's PEP 723 block, merged with `asked`; None if it needs no environment."""
     blocks = list(_blocks(text))
     if len(blocks) > 1 or (not blocks and re.search(r"(?m)^# /// script\s*$", text)):
         raise InvalidInput(f"{file}: expected one `# /// script` block of comments that ends with `# ///`")
@@ -140,7 +146,8 @@ def _dependency_block(text: str, file: Path, asked: dict[str, Any]) -> bytes | N
         metadata |= asked | {"dependencies": [*listed, *asked.get("dependencies", ())]}
         body = "".join(f"# {key} = {json.dumps(value, default=str)}\n" for key, value in metadata.items())
     if not metadata.get("dependencies"):
-        if _ANY_NODE.fullmatch(wanted := str(metadata.get("requires-python", "")).replace(" ", "")):
+        wanted = str(metadata.get("requires-python", "")).replace(" ", "")
+        if _ANY_NODE.fullmatch(wanted):
             return None
         if find_uv() is None:
             warn(f"{file} requires Python {wanted}, which is ignored because uv is not installed")
@@ -151,11 +158,15 @@ def _dependency_block(text: str, file: Path, asked: dict[str, Any]) -> bytes | N
 
 
 def _lock(block: bytes, file: Path) -> bytes:
-    """The versions in SCRIPT.lock are kept where they still fit."""
+    """Resolve a dependency block with uv, and return the lock file.
+
+    The versions in SCRIPT.lock are kept where they still fit.
+    """
     beside = Path(f"{file}.lock")
     existing = read_bytes(beside, MAX_SCRIPT_BYTES) if beside.exists() else b""
 
     def resolve(directory: Path) -> bytes:
+        """Run `uv lock` on the block in an empty directory, and return the lock file."""
         script = directory / "env.py"
         lock = directory / "env.py.lock"
         script.write_bytes(block)

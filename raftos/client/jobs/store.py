@@ -31,18 +31,21 @@ class JobStore:
         self._user: str | None = None
 
     async def user(self) -> str:
+        """Return the caller's user name."""
         if self._user is None:
             self._user = (await self._core.ask(WHOAMI, WhoAmI())).name
         return self._user
 
     async def root(self) -> str:
+        """Return the caller's job folder in the file store."""
         return user_folder(await self.user())
 
     async def folder(self) -> str:
+        """Return the caller's staging folder."""
         return f"{await self.root()}/staged"
 
     async def node_labels(self) -> list[dict[str, str]]:
-        """These decide how a project is staged."""
+        """Return each node's labels, which decide how a project is staged."""
         return [{**each.labels, "node": each.name} for each in await AsyncMachines(self._core).list()]
 
     async def upload(
@@ -86,6 +89,7 @@ class JobStore:
             await gather(map(stage, hashes[at : at + BATCH]))
 
     async def _reuse(self, path: str, sha256: str) -> bool:
+        """Return whether a staged file has this hash, and if so postpone its expiry when that is due."""
         with suppress(NotFound):
             stored = await self._files.status(path)
             if stored.sha256 == sha256 and not _is_recent(stored.modified_ms):

@@ -14,7 +14,7 @@ from raftos.state.domains.tasks.spec import COMMIT_VARIABLE, Spec
 
 
 def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) -> dict[str, Any]:
-    """All arguments of `tasks.submit` for a job staged in `folder`. Raises InvalidInput."""
+    """Return all arguments of `tasks.submit` for a job staged in `folder`. Raises InvalidInput."""
     given = {name: value for name, value in options.items() if value is not None}
     template = {name: given.pop(name) for name in ("quote", "placeholders", "replace") if name in given}
     spec = package.spec(folder, build_spec("task", Spec(()), given))

@@ -24,10 +24,11 @@ _GIT_LOCATIONS = frozenset({"GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_I
 
 
 def project_files(root: Path, excludes: Excludes) -> dict[str, os.stat_result]:
-    """The files and links by their relative names. Raises InvalidInput, OSError."""
+    """Return the files and links by their relative names. Raises InvalidInput, OSError."""
 
     @functools.cache
     def is_wanted(folder: str) -> bool:
+        """Whether a folder and its parents are sent. Links, environments and caches are not."""
         parent, _, name = folder.rpartition("/")
         return not folder or (
             is_wanted(parent)
@@ -67,7 +68,10 @@ def run_git(root: Path, *arguments: str, stdin: str = "") -> str:
 
 
 def _git_files(root: Path) -> Iterator[str]:
-    """Tracked and untracked files, also of submodules. Any failure is an error: secrets might be sent."""
+    """Yield the tracked and untracked files, also of submodules.
+
+    Any failure is an error, because secrets might be sent otherwise.
+    """
     listed = run_git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
     for name in filter(None, listed.split("\0")):
         path = f"{root}/{name}"
@@ -78,6 +82,7 @@ def _git_files(root: Path) -> Iterator[str]:
 
 
 def _all_files(root: Path, prefix: str, is_wanted: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the files and links below a folder. In a nested git repository, git chooses them."""
     for entry in list(os.scandir(root / prefix)):
         name = prefix + entry.name
         if entry.is_symlink() or entry.is_file():
@@ -89,10 +94,12 @@ def _all_files(root: Path, prefix: str, is_wanted: Callable[[str], bool]) -> Ite
 
 
 def _check_limits(root: Path, found: dict[str, os.stat_result]) -> None:
+    """Raise TooLarge, naming the largest parts, if a project has too many files or bytes."""
     counts = Counter[str]()
     sizes = Counter[str]()
     for name, stat in found.items():
-        counts[top := "".join(name.partition("/")[:2])] += 1
+        top = "".join(name.partition("/")[:2])
+        counts[top] += 1
         sizes[top] += stat.st_size
     if len(found) > MAX_FILES or sizes.total() > MAX_BYTES:
         largest = ", ".join(

@@ -371,10 +371,16 @@ _CHANGES = (_WRITTEN, tag_of(KeyDeleted))
 
 
 def _change(event: Event) -> KeyChange:
+    """Convert a `kv.written` or `kv.deleted` event to a `KeyChange`."""
     fields = event.fields
     if event.type == _WRITTEN:
         return KeyChange(
-            "put", fields["key"], fields["version"], event.revision, event.time_ms, _value_in(fields)
+            "put",
+            fields["key"],
+            fields["version"],
+            revision=event.revision,
+            time_ms=event.time_ms,
+            value=_value_in(fields),
         )
     kind: Literal["delete", "expire"] = "expire" if fields.get("expired") else "delete"
     return KeyChange(kind, fields["key"], None, event.revision, event.time_ms)
@@ -390,7 +396,7 @@ def _value_in(fields: dict[str, Any]) -> bytes | None:
 
 
 def _pauses(key: str, function: object, timeout_s: Duration) -> Iterator[float]:
-    """The pause before each attempt of an update. Raises Conflict after the timeout."""
+    """Yield the pause before each attempt of an update. Raises Conflict after the timeout."""
     if not callable(function):
         raise WrongType("`function` must be callable; `put` writes a fixed value")
     deadline = time.monotonic() + seconds("timeout_s", timeout_s)
@@ -416,6 +422,7 @@ async def _compare_and_swap(
 
 
 def _bytes(value: object, name: str = "a value") -> bytes:
+    """Convert a value to bytes, encoding text as UTF-8. Raises WrongType."""
     if isinstance(value, str):
         return value.encode()
     if isinstance(value, bytes):
@@ -427,6 +434,7 @@ def _bytes(value: object, name: str = "a value") -> bytes:
 
 
 def _to_json(value: object) -> bytes:
+    """Encode a value as JSON, and warn of NaN or infinity. Raises WrongType."""
     try:
         encoded = msgspec.json.encode(value)
     except TypeError as error:

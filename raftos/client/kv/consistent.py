@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
+from raftos.client.following import AsyncFollowing, Bookmark, Interruption, StreamItem
 from raftos.client.kv.types import Item, KeyChange, KeyPage
 from raftos.errors import InvalidInput
 from raftos.state.domains.kv.types import LOCKED
@@ -35,7 +35,7 @@ class UnknownKeys:
         return bool(self._keys)
 
     def note(self, change: KeyChange) -> bool:
-        """Return whether the change tells what its key holds."""
+        """Record a change, and return whether it shows the key's value or its deletion."""
         if change.kind != "put" or change.value is not None:
             self._keys.discard(change.key)
             return True
@@ -44,7 +44,8 @@ class UnknownKeys:
         return False
 
 
-def changes_in(updates: Sequence[News[KeyChange]]) -> Iterator[KeyChange]:
+def changes_in(updates: Sequence[StreamItem[KeyChange]]) -> Iterator[KeyChange]:
+    """Yield the key changes among a stream's items."""
     return (item for item in updates if not isinstance(item, Bookmark | Interruption))
 
 
@@ -79,6 +80,7 @@ async def read_all(kv: KeySource, prefix: str, give_up_s: float | None) -> tuple
 
 
 def _apply(items: dict[str, Item], change: KeyChange) -> None:
+    """Apply a change to the keys that were read, keeping a rewritten key's expiry."""
     before = items.pop(change.key, None)
     if change.version is not None and change.value is not None:
         expires_ms = before.expires_ms if before else None

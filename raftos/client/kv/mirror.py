@@ -24,7 +24,7 @@ from typing import Any, Self
 from raftos.client import at_fork
 from raftos.client.blocking import Background
 from raftos.client.core import Core
-from raftos.client.following import AsyncFollowing, News
+from raftos.client.following import AsyncFollowing, StreamItem
 from raftos.client.kv.consistent import KeySource, UnknownKeys, changes_in, read_all
 from raftos.client.kv.types import KeyChange
 from raftos.common.backoff import backoff
@@ -88,12 +88,14 @@ class Copy:
             await asyncio.wait([self._reloading])
 
     async def _reload(self) -> None:
+        """Load the keys again after a fork, and start the update task even if that fails."""
         following = None
         with suppress(RaftosError):
             following = await self._load()
         self._start_updates(following)
 
     def _start_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
+        """Start the task that keeps the copy current."""
         self.was_forked = False
         at_fork.tell(self, Copy._forked)
         self._task = asyncio.get_running_loop().create_task(self._run_updates(following))
@@ -125,6 +127,7 @@ class Copy:
         self.gate = threading.Lock()
 
     async def _run_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
+        """Apply changes until the client is closed, and reload after an error."""
         pauses = backoff(FIRST_PAUSE_S, LONGEST_PAUSE_S)
         while True:
             try:
@@ -163,8 +166,9 @@ class Copy:
         return following
 
     def _apply_updates(
-        self, updates: Sequence[News[KeyChange]], following: AsyncFollowing[KeyChange]
+        self, updates: Sequence[StreamItem[KeyChange]], following: AsyncFollowing[KeyChange]
     ) -> None:
+        """Publish a stream's changes, or hold them back while a key is unknown."""
         for change in changes_in(updates):
             if self._unknown.note(change):
                 self._held_back[change.key] = change.value
@@ -190,7 +194,8 @@ class Copy:
         if self._on_change is not None:
             for key, value in new:
                 with _logging_failure(key):
-                    if inspect.iscoroutine(result := self._on_change(key, value)):
+                    result = self._on_change(key, value)
+                    if inspect.iscoroutine(result):
                         self._callbacks.append((key, result))
         if self._callbacks and (self._awaiting is None or self._awaiting.done()):
             self._awaiting = asyncio.create_task(self._await_callbacks())
@@ -203,8 +208,10 @@ class Copy:
 
 
 def _call(on_change: OnChange, key: str, value: bytes | None) -> None:
+    """Run a mirror's callback on this thread, and log its failure."""
     with _logging_failure(key):
-        if inspect.iscoroutine(result := on_change(key, value)):
+        result = on_change(key, value)
+        if inspect.iscoroutine(result):
             asyncio.run(result)
 
 
@@ -226,6 +233,7 @@ class Mirrored(Mapping[str, bytes]):
         """Reload in a forked child, if this kind of mirror can."""
 
     def _values(self) -> dict[str, bytes]:
+        """Return the current contents. Raises InvalidInput if they are not loaded or not this process's."""
         self._resume()
         if self.source.values is None:
             raise InvalidInput("this mirror is not loaded yet; await it, or enter it with `async with`")
@@ -265,7 +273,7 @@ class Mirrored(Mapping[str, bytes]):
         return self.copy().items()
 
     def values(self) -> ValuesView[bytes]:
-        """The values as of one revision."""
+        """Return the values as of one revision."""
         return self.copy().values()
 
     def __repr__(self) -> str:

@@ -194,7 +194,8 @@ class AsyncLock:
 
     async def _stop(self, reason: str | None = None) -> bool:
         """Stop renewing, and return whether the lock is still held. A `reason` marks it as lost."""
-        renewer, self._renewer, was_lost = self._renewer, None, self.lost
+        was_lost = self.lost
+        renewer, self._renewer = self._renewer, None
         if renewer is None:
             return False
         renewer.cancel()
@@ -241,6 +242,7 @@ class AsyncLock:
         return f"lock {self.name!r} was not renewed before its lease expired"
 
     def _end(self, reason: str) -> None:
+        """Mark the lock as lost, and wake those that wait for that."""
         self._lost_because = self._lost_because or reason
         self._over.set()
 
@@ -277,7 +279,8 @@ class Tenures:
             return await claim.win()
         except BaseException:  # After an error or cancellation, the request may still have acquired the lock.
             if claim.in_doubt:
-                self._withdrawals.add(task := asyncio.get_running_loop().create_task(claim.withdraw()))
+                task = asyncio.get_running_loop().create_task(claim.withdraw())
+                self._withdrawals.add(task)
                 task.add_done_callback(self._withdrawals.discard)
             raise
 
@@ -352,7 +355,14 @@ class AsyncLocks:
         check(name, ttl_s, wait_s)
         holder = _holder(owner, None)
         lease = await self._tenures.win(name, holder, ttl_s=ttl_s, wait_s=wait_s, keep_trying=keep_trying)
-        return Holding(name, lease.token, holder.owner, holder.host, holder.pid, _left_s(lease.ends_s))
+        return Holding(
+            name,
+            lease.token,
+            owner=holder.owner,
+            host=holder.host,
+            pid=holder.pid,
+            expires_in_s=_left_s(lease.ends_s),
+        )
 
     async def renew(self, name: str, token: int, *, ttl_s: Duration = TTL_S) -> Renewed:
         """Set a lock to expire `ttl_s` seconds from now.
@@ -396,11 +406,14 @@ class AsyncLocks:
         await self._tenures.aclose()
 
     def _holding(self, item: Item) -> Holding:
+        """Convert a lock's key to its holder and remaining time."""
         holder = holder_of(item)
         now_ms = self._core.open_pool().clock.wall_ms()
         left_s = None if item.expires_ms is None else max(0, item.expires_ms - now_ms) / 1000
         name = item.key.removeprefix(LOCKED)
-        return Holding(name, item.revision, holder.owner, holder.host, holder.pid, left_s)
+        return Holding(
+            name, item.revision, owner=holder.owner, host=holder.host, pid=holder.pid, expires_in_s=left_s
+        )
 
     async def _lock_error(self, name: str, token: int, error: RaftosError) -> RaftosError:
         """Translate the NotFound or Conflict of a renewal or release into an error that describes the
@@ -506,6 +519,7 @@ def check(name: str, ttl_s: float, wait_s: float | None) -> None:
 
 
 def _holder(owner: str | None, pid: int | None) -> Holder:
+    """Describe this process as a lock's holder. The owner defaults to USER@HOST."""
     host = socket.gethostname()
     owner = f"{_user()}@{host}" if owner is None else owner
     check_name("owner", owner, MAX_OWNER_BYTES)
@@ -519,4 +533,5 @@ def _user() -> str:
 
 
 def _left_s(ends_s: float) -> float:
+    """Return the seconds until a lease ends, at least 0."""
     return round(max(0.0, ends_s - now_s()), 3)

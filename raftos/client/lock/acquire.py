@@ -246,6 +246,7 @@ class Claim:
         return now_s() >= self._deadline_s
 
     def _final_error(self, error: Unavailable) -> Unavailable:
+        """Return `error`, or OutcomeUnknown if an attempt may have acquired the lock."""
         if not self.in_doubt:
             return error
         return OutcomeUnknown(
@@ -255,4 +256,5 @@ class Claim:
 
 
 async def _pause() -> None:
+    """Sleep for a random time before the next poll."""
     await asyncio.sleep(random.uniform(*PAUSE_S))  # noqa: S311 - spreading load, not secrets

@@ -17,7 +17,10 @@ from raftos.errors import InvalidInput
 def match_keys(
     keys: Collection[str], names: Collection[str], repeatable: Collection[str], aliases: Mapping[str, str]
 ) -> dict[str, str]:
-    """The key that spells each name. Raises InvalidInput for an unknown key, or two spellings of one."""
+    """Return the key that spells each name.
+
+    Raises InvalidInput for an unknown key, or two spellings of one.
+    """
     spellings = {name: name for name in names} | {f"{name}s": name for name in repeatable} | dict(aliases)
     found: dict[str, str] = {}
     for key in keys:
@@ -30,7 +33,7 @@ def match_keys(
 
 
 def texts_of(key: str, value: Any, *, repeatable: bool) -> list[str]:
-    """A value, or an array of values, as on the command line. Raises InvalidInput."""
+    """Return a value, or an array of values, as command-line texts. Raises InvalidInput."""
     texts = [_text(key, each, (str, int, float)) for each in (value if isinstance(value, list) else [value])]
     if len(texts) != 1 and not repeatable:
         raise InvalidInput(f"`{key}` takes one value")
@@ -38,24 +41,24 @@ def texts_of(key: str, value: Any, *, repeatable: bool) -> list[str]:
 
 
 def pairs_of(key: str, table: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """A table's entries as text. A float is rejected, because 1.10 would become 1.1."""
+    """Return a table's entries as text. A float is rejected, because 1.10 would become 1.1."""
     return [(name, _text(f"{key}.{name}", value, (str, int))) for name, value in table.items()]
 
 
 def words_of(key: str, value: Any) -> list[str]:
-    """An array of arguments, names or items. Whole numbers need no quotes. Raises InvalidInput."""
+    """Return an array of arguments, names or items. Whole numbers need no quotes. Raises InvalidInput."""
     if not isinstance(value, list):
         raise InvalidInput(f'`{key}` must be an array of strings, like ["a", "b"]')
     return [_text(key, each, (str, int)) for each in value]
 
 
 def command_of(key: str, value: Any) -> list[str]:
-    """A command: an array of arguments, or a string for `sh -c`. Raises InvalidInput."""
+    """Return a command: an array of arguments, or a string for `sh -c`. Raises InvalidInput."""
     return words_of(key, (["sh", "-c", value] if value else []) if isinstance(value, str) else value)
 
 
 def flag_of(key: str, value: Any) -> bool:
-    """The value of an option that is on or off. Raises InvalidInput."""
+    """Return the value of an option that is on or off. Raises InvalidInput."""
     if not isinstance(value, bool):
         raise InvalidInput(f"`{key}` must be true or false, without quotes")
     return value
@@ -85,6 +88,7 @@ def parse_value(option: Option, key: str, value: Any) -> Any:
 
 
 def _text(key: str, value: Any, types: tuple[type, ...]) -> str:
+    """Return a TOML value as text. Raises InvalidInput unless it has one of `types`."""
     if type(value) not in types or "\0" in str(value):
         raise InvalidInput(f"write `{key}` as a string in quotes, without NUL characters")
     return str(value)

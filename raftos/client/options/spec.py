@@ -20,6 +20,7 @@ AccessOption = Access | Literal["none"]
 
 
 def _stop_signal(value: object) -> str:
+    """Return the name of a stop signal, given as text or as a `signal.Signals`. Raises InvalidInput."""
     try:
         return parse_signal(str(getattr(value, "name", value)))
     except ValueError as error:
@@ -27,6 +28,7 @@ def _stop_signal(value: object) -> str:
 
 
 def node_names(lists: Sequence[str]) -> tuple[str, ...]:
+    """Split comma-separated lists of nodes into names."""
     return tuple(name.strip() for each in lists for name in each.split(","))
 
 
@@ -117,10 +119,10 @@ class TaskOptions(TypedDict, total=False):
 
 
 def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
-    """`base` with the arguments that apply to `kind` and are not None. Mappings are merged.
+    """Return `base` with the arguments that apply to `kind` and are not None. Mappings are merged.
 
-    `access="none"` is recorded as `launcher_token`.
-    Raises InvalidInput, but leaves the validation of values to the command.
+    `access="none"` is recorded as `launcher_token`. Raises InvalidInput, but leaves the validation of values
+    to the command.
     """
     changes = {}
     for option in options_of(kind):
@@ -130,7 +132,8 @@ def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
             value = round(value * 1000)
         elif convert := _CONVERSIONS.get(option.field):
             value = convert(value)
-        if isinstance(current := getattr(base, option.field), dict):
+        current = getattr(base, option.field)
+        if isinstance(current, dict):
             try:
                 value = current | dict(value)
             except (TypeError, ValueError):
@@ -145,13 +148,13 @@ def build_spec(kind: Kind, base: Spec, arguments: Mapping[str, Any]) -> Spec:
 
 
 def finished(spec: Spec) -> Spec:
-    """The spec with a token for the job launcher, if that cannot use the program's."""
+    """Return the spec with a token for the job launcher, if that cannot use the program's."""
     is_job = spec.argv[:1] == (PROGRAM,) and "".join(spec.argv[1:2]).startswith(f"{JOBS_FOLDER}/")
     return replace(spec, launcher_token=True) if is_job and (spec.access == "viewer" or spec.image) else spec
 
 
 def check_port_names(names: Sequence[str]) -> None:
-    """Raises InvalidInput for `NAME=NUMBER`, which the node could not turn into a variable."""
+    """Raise InvalidInput for `NAME=NUMBER`, which the node could not turn into a variable."""
     for name in names:
         if "=" in str(name):
             raise InvalidInput(
@@ -160,7 +163,7 @@ def check_port_names(names: Sequence[str]) -> None:
 
 
 def given_options(known: type, argv: Sequence[str], options: Mapping[str, Any]) -> dict[str, Any]:
-    """The options that are not None. Raises TypeError for one that the TypedDict `known` lacks."""
+    """Return the options that are not None. Raises TypeError for one that the TypedDict `known` lacks."""
     if unknown := options.keys() - known.__annotations__.keys():
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     if isinstance(argv, str):

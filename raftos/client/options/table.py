@@ -111,7 +111,10 @@ def options_of(kind: Kind) -> list[Option]:
 
 
 def to_arguments(values: Mapping[Option, Any]) -> dict[str, Any]:
-    """The SDK's keyword arguments for parsed values. An entry such as `cpu` overrides the same pair."""
+    """Return the SDK's keyword arguments for parsed values.
+
+    An entry such as `cpu` overrides the same pair.
+    """
     arguments: dict[str, Any] = {}
     for option in sorted(values, key=lambda option: (option.shape != "pairs", OPTIONS.index(option))):
         argument, _, entry = option.argument.partition(".")

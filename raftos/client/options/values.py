@@ -47,15 +47,19 @@ _SIZE = re.compile(r"([0-9]{1,16}(?:\.[0-9]{1,6})?) ?([A-Za-z]*)")
 
 
 def _may_be_months(text: str) -> bool:
-    """`6M` is six months to systemd and in ISO 8601. Beside hours or seconds, `M` is minutes."""
+    """Whether a duration has an `M` that could mean months.
+
+    `6M` is six months to systemd and in ISO 8601. Beside hours or seconds, `M` is minutes.
+    """
     return bool(_CAPITAL_M.search(text)) and not _HOURS_OR_SECONDS.search(text)
 
 
 def seconds_of(text: str) -> float:
-    """The seconds in a duration, or NaN if the text is not one."""
+    """Return the seconds in a duration, or NaN if the text is not one."""
     if _may_be_months(text):
         return math.nan
-    if _DURATION.fullmatch(text := text.strip().lower()):
+    text = text.strip().lower()
+    if _DURATION.fullmatch(text):
         return sum(float(number) * _SPELLINGS_S.get(unit, math.nan) for number, unit in _PART.findall(text))
     if clock := _CLOCK.fullmatch(text):
         return sum(
@@ -68,7 +72,7 @@ def seconds_of(text: str) -> float:
 
 
 def parse_duration(text: str, *, allow_zero: bool = False) -> float:
-    """Seconds, written as a number (`5`, `0.5`), with units (`1h30m`, `5min`, `1w`), or as `01:30:00`."""
+    """Parse seconds, written as a number (`5`, `0.5`), with units (`1h30m`, `1w`), or as `01:30:00`."""
     if _may_be_months(text):
         raise ValueError(f"{text!r} could mean months or minutes; write it like 180d or 6m")
     seconds = seconds_of(text)
@@ -86,7 +90,7 @@ def is_bare_number(text: str) -> bool:
 
 
 def parse_time(text: str, *, bare_seconds: bool = False) -> datetime:
-    """An ISO 8601 date or time, a Unix time in seconds or milliseconds, or a duration before now.
+    """Parse an ISO 8601 date or time, a Unix time in seconds or milliseconds, or a duration before now.
 
     The result is naive if the text is a date or time without an offset. With `bare_seconds`, a number that is
     neither a date like 20261121 nor a Unix time up to tomorrow is a duration.
@@ -119,14 +123,14 @@ def parse_time_ms(text: str, *, bare_seconds: bool = False) -> int:
 
 
 def parse_day(text: str) -> date:
-    """A date, or the UTC day of any other time that `parse_time` accepts."""
+    """Parse a date, or the UTC day of any other time that `parse_time` accepts."""
     with suppress(ValueError):
         return date.fromisoformat(text.strip())
     return datetime.fromtimestamp(parse_time_ms(text) // 1000, UTC).date()
 
 
 def parse_size(text: str) -> int:
-    """Bytes, written like 512MiB or 100GB. As in Docker and Slurm, 4G is 4GiB."""
+    """Parse a size in bytes, written like 512MiB or 100GB. As in Docker and Slurm, 4G is 4GiB."""
     found = _SIZE.fullmatch(text.strip())
     if found is None or (factor := _FACTORS.get(found[2].lower())) is None:
         raise ValueError(f"{text!r} is not a valid size; write it like 512MiB or 100GB")
@@ -134,7 +138,7 @@ def parse_size(text: str) -> int:
 
 
 def parse_memory(text: str) -> int:
-    """A size that needs a unit when it is too small to be meant as bytes."""
+    """Parse a size that needs a unit when it is too small to be meant as bytes."""
     size_bytes = parse_size(text)
     if is_bare_number(text) and 0 < float(text) < MIN_BARE_MEMORY_BYTES:
         raise ValueError(f"{text} would be {size_bytes} bytes; add a unit, like {text}MiB or {text}GiB")
@@ -142,7 +146,7 @@ def parse_memory(text: str) -> int:
 
 
 def parse_cores(text: str) -> int:
-    """CPU in thousandths of a core, written as `0.5` or `500m`."""
+    """Parse CPU cores, written as `0.5` or `500m`, into thousandths of a core."""
     with suppress(ValueError):
         cores = float(text[:-1]) / 1000 if text.endswith("m") else float(text)
         if 0 < cores <= MAX_CORES:
@@ -153,27 +157,27 @@ def parse_cores(text: str) -> int:
 
 
 def parse_signal(text: str) -> str:
-    """The name of a stop signal, written as `INT`, `int` or `SIGINT`."""
+    """Parse the name of a stop signal, written as `INT`, `int` or `SIGINT`."""
     if (name := text.strip().upper().removeprefix("SIG")) not in STOP_SIGNALS:
         raise ValueError(f"{text!r} is not a stop signal; use one of {', '.join(STOP_SIGNALS)}")
     return name
 
 
 def parse_pair(text: str) -> tuple[str, str]:
-    """`NAME=VALUE`."""
+    """Split `NAME=VALUE`."""
     name, sign, value = text.partition("=")
     if not (name and sign):
         raise ValueError(f"{text!r} is not NAME=VALUE")
     return name, value
 
 
-def whole_number(least: int, most: int | None = None) -> Callable[[str], int]:
-    """A parser of whole numbers from `least` to `most`."""
+def whole_number(minimum: int, maximum: int | None = None) -> Callable[[str], int]:
+    """Return a parser of whole numbers from `minimum` to `maximum`."""
 
     def parse(text: str) -> int:
         number = int(text) if text.isascii() and text.isdigit() and len(text) < 20 else -1
-        if number < least or (most is not None and number > most):
-            allowed = f"of at least {least}" if most is None else f"from {least} to {most}"
+        if number < minimum or (maximum is not None and number > maximum):
+            allowed = f"of at least {minimum}" if maximum is None else f"from {minimum} to {maximum}"
             raise ValueError(f"{text!r} is not a whole number {allowed}")
         return number
 

@@ -79,7 +79,8 @@ class AsyncServices:
         from raftos.client.files import AsyncFiles
         from raftos.client.services.script import carry_over
 
-        base = definition_of(service := await self.show(name))
+        service = await self.show(name)
+        base = definition_of(service)
         if service.current and service.current.image_digest and options.get("image") == base.spec.image:
             base = msgspec.structs.replace(base, pull=True)
         return await self._put(base, *await carry_over(AsyncFiles(self._core), base.spec.argv, argv, options))
@@ -119,6 +120,7 @@ class AsyncServices:
         return await apply_definition(self._core, command, argv, options, dry_run=dry_run)
 
     async def _put(self, base: PutService, argv: Sequence[str], options: ServiceOptions) -> ServiceChange:
+        """Apply the options to a definition, upload its script, and store it."""
         command = await staged(self._core, with_options(base, argv, options), argv, options)
         change = await self._core.command(command, ServiceChange)
         if command.volumes:
@@ -175,7 +177,9 @@ class AsyncServices:
         Raises InvalidInput, Denied, Conflict.
         """
         parsed = None if routes is None else tuple(map(Route.parse, routes))
-        command = services.RegisterInstance(name, address, port, parse_check(check), zone, region, parsed)
+        command = services.RegisterInstance(
+            name, address, port, check=parse_check(check), zone=zone, region=region, routes=parsed
+        )
         if check_host is not None:
             command = msgspec.structs.replace(command, check_host=check_host)
         return await self._core.command(command, ServiceChange)
@@ -193,23 +197,26 @@ class AsyncServices:
         return await self._core.query(services.ShowService(name), ServiceDetail, stale=stale)
 
     async def export(self, name: str) -> str:
-        """A service as TOML for `raftos apply`, without variables' values. Raises NotFound, InvalidInput."""
+        """Return a service as TOML for `raftos apply`, without variables' values.
+
+        Raises NotFound, InvalidInput.
+        """
         from raftos.client.services.export import to_toml
 
         return to_toml(await self.show(name))
 
     async def history(self, name: str) -> ServiceHistory:
-        """What each stored version changed, newest first. Raises NotFound."""
+        """Return what each stored version changed, newest first. Raises NotFound."""
         return await self._core.ask(HISTORY, GetHistory(name))
 
     async def stats(self, name: str) -> Sequence[InstanceStats]:
-        """The CPU and memory use of each running instance whose node responds. Raises NotFound."""
+        """Return the CPU and memory use of each running instance whose node responds. Raises NotFound."""
         return (await self._core.ask(STATS, GetStats(name))).items
 
     async def instances(
         self, name: str, *, near: str | None = None, zone: str = "", region: str = "", stale: bool = True
     ) -> Sequence[ServiceInstance]:
-        """The healthy instances, nearest first. Works without a quorum. Raises NotFound.
+        """Return the healthy instances, nearest first. Works without a quorum. Raises NotFound.
 
         `near` is a node; inside a task it defaults to the task's own.
         """
@@ -218,11 +225,11 @@ class AsyncServices:
         return (await self._core.query(query, services.ServiceInstances, stale=stale)).items
 
     async def catalog(self, *, routed: bool = False, stale: bool = True) -> Sequence[CatalogEntry]:
-        """All services, or those with a route, with their healthy instances. Works without a quorum."""
+        """List all services, or those with a route, with their healthy instances. Works without a quorum."""
         return (await self._core.query(services.ReadCatalog(routed), services.Catalog, stale=stale)).items
 
     async def tls_identity(self) -> TlsIdentity:
-        """A key and certificate for calling services that use mutual TLS; call it again to renew them.
+        """Return a key and certificate for calling services that use mutual TLS; call it again to renew them.
 
         Inside an instance with TLS they are the instance's. Otherwise they name the caller, who needs the
         role `user` and the policy `unrestricted`. Raises Denied.
@@ -245,16 +252,16 @@ class AsyncServices:
         It sends a GET, or a POST of `json`. By default all must succeed, and the result is a list in the
         order of the targets. Raises InvalidInput, NotFound, Denied, and RaftosError if too few succeed.
         """
-        from raftos.client.services.calls import MAX_REQUESTS, Call, Caller, parse_target
+        from raftos.client.services.calls import MAX_REQUESTS, Caller, ServiceRequest, parse_target
 
         check_count("targets", len(targets), 1, MAX_REQUESTS)
         calls = []
         for target, (name, path) in [(each, parse_target(each)) for each in targets]:
             found = [each for each in await self.instances(name) if each.port]
             if all_instances and found:
-                calls += [Call(f"{target}@{each.id}", name, path, [each]) for each in found]
+                calls += [ServiceRequest(f"{target}@{each.id}", name, path, [each]) for each in found]
             else:
-                calls.append(Call(target, name, path, found))
+                calls.append(ServiceRequest(target, name, path, found))
         check_count("requests", len(calls), 1, MAX_REQUESTS)
         needs_tls = any(each.tls for call in calls for each in call.instances)
         context = (await self.tls_identity()).client_context() if needs_tls else None

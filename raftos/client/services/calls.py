@@ -25,7 +25,7 @@ CONNECT_S = 3.0
 _PATH = re.compile("[!-~]{0,8191}")
 
 
-class Call(NamedTuple):
+class ServiceRequest(NamedTuple):
     """One request, with the instances to try in order. `name` labels its reply."""
 
     name: str
@@ -51,8 +51,11 @@ class Caller:
     context: ssl.SSLContext | None
     timeout_s: float
 
-    async def gather(self, calls: Sequence[Call], rule: FanOut) -> Any:
-        """Returns as soon as the outcome is decided. Raises RaftosError."""
+    async def gather(self, calls: Sequence[ServiceRequest], rule: FanOut) -> Any:
+        """Send the requests concurrently, and combine the replies as soon as the outcome is decided.
+
+        Raises RaftosError.
+        """
         tally = Tally(rule, len(calls))
         tasks = [asyncio.create_task(self._reply(index, call)) for index, call in enumerate(calls)]
         try:
@@ -65,7 +68,8 @@ class Caller:
             await asyncio.wait(tasks)
         return tally.answer()
 
-    async def _reply(self, index: int, call: Call) -> Reply:
+    async def _reply(self, index: int, call: ServiceRequest) -> Reply:
+        """Make one request within the timeout, and return its value or its error as a reply."""
         try:
             async with asyncio.timeout(self.timeout_s):
                 return Reply(index, call.name, await self._request(call))
@@ -74,8 +78,11 @@ class Caller:
         except (ConnectionError, ValueError, LookupError, RecursionError, msgspec.DecodeError) as error:
             return Reply(index, call.name, error=str(error))
 
-    async def _request(self, call: Call) -> Any:
-        """Fail over to the next instance, unless this one may have received a POST."""
+    async def _request(self, call: ServiceRequest) -> Any:
+        """Send a request to the first instance that responds, and return its value.
+
+        It does not fail over from an instance that may have received a POST.
+        """
         failure = "no healthy instance with a port"
         for each in call.instances:
             writer = None
@@ -96,7 +103,8 @@ class Caller:
                     writer.transport.abort()
         raise ConnectionError(failure)
 
-    def _message(self, call: Call) -> bytes:
+    def _message(self, call: ServiceRequest) -> bytes:
+        """Encode the HTTP request."""
         head = f"{call.path} HTTP/1.1\r\nHost: {dns_name(call.service)}\r\nConnection: close\r\n"
         if self.body is None:
             return f"GET {head}\r\n".encode()
@@ -105,6 +113,7 @@ class Caller:
 
 
 async def _read_all(reader: asyncio.StreamReader) -> bytes:
+    """Read a response until the connection closes. Raises ValueError if it is too large."""
     try:
         await reader.readexactly(MAX_BODY_BYTES + 1)
     except asyncio.IncompleteReadError as end:
@@ -113,7 +122,7 @@ async def _read_all(reader: asyncio.StreamReader) -> bytes:
 
 
 def _value_of(message: bytes) -> Any:
-    """The body as a JSON value if its content type says so, else as text."""
+    """Return the body as a JSON value if its content type says so, else as text."""
     with HTTPResponse(cast("Any", SimpleNamespace(makefile=lambda _: io.BytesIO(message)))) as response:
         response.begin()
         if not 200 <= response.status < 300:

@@ -87,17 +87,17 @@ def parse_check(text: str) -> HealthCheck:
 
 
 def definition_of(service: ServiceDetail) -> PutService:
-    """The command that leaves a service as it is. Raises InvalidInput for an external one."""
+    """Return the command that leaves a service as it is. Raises InvalidInput for an external one."""
     if (version := service.current) is None:
         raise InvalidInput(f"{service.name} is external; change it with `raftos service register`")
     return PutService(
-        service.name,
-        version.spec,
-        version.check,
-        version.fixed_ports,
-        service.settings,
-        tuple(version.env),
-        service.revision,
+        name=service.name,
+        spec=version.spec,
+        check=version.check,
+        fixed_ports=version.fixed_ports,
+        settings=service.settings,
+        keep_env=tuple(version.env),
+        if_revision=service.revision,
         tls=version.tls,
         volumes=version.volumes or msgspec.UNSET,
         before=version.before or msgspec.UNSET,
@@ -105,7 +105,7 @@ def definition_of(service: ServiceDetail) -> PutService:
 
 
 def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions) -> PutService:
-    """`base`, changed by the given options. Mappings are merged, lists replaced. Raises InvalidInput."""
+    """Return `base`, changed by the options. Mappings are merged, lists replaced. Raises InvalidInput."""
     given = given_options(ServiceOptions, argv, options)
     given |= {f"{name[:-2]}_ms": round(value * 1000) for name, value in given.items() if name.endswith("_s")}
     spec = base.spec
@@ -143,11 +143,12 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
 
 
 def _among(given: Mapping[str, Any], *names: str) -> dict[str, Any]:
+    """Return the given options that have one of these names."""
     return {name: given[name] for name in names if name in given}
 
 
 def _without_launcher(spec: Spec) -> Spec:
-    """The spec without what staging a script added to it."""
+    """Return the spec without what staging a script added to it."""
     if spec.argv[:1] != (layout.PROGRAM,):
         return spec
     added = {layout.LAUNCHER_LABEL, layout.V2_LABEL, layout.V3_LABEL, layout.UV_LABEL}
@@ -162,6 +163,7 @@ def _without_launcher(spec: Spec) -> Spec:
 
 
 def _parse_volumes(texts: Sequence[str]) -> dict[str, str]:
+    """Parse each `NAME` or `NAME:PATH` into paths by name. Raises InvalidInput."""
     if isinstance(texts, str | dict):
         raise TypeError("`volumes` must be a list of NAME or NAME:PATH")
     parts = [text.partition(":") for text in texts if text]
@@ -172,6 +174,7 @@ def _parse_volumes(texts: Sequence[str]) -> dict[str, str]:
 
 
 def _parse_ports(texts: Sequence[str]) -> tuple[tuple[str, ...], dict[str, int]]:
+    """Parse each `NAME` or `NAME=NUMBER`; return the names and the fixed numbers. Raises InvalidInput."""
     parts = [text.partition("=") for text in texts]
     for name, equals, number in parts:
         if name.isdigit() or (equals and not (number.isascii() and number.isdigit() and len(number) <= 5)):
@@ -182,6 +185,7 @@ def _parse_ports(texts: Sequence[str]) -> tuple[tuple[str, ...], dict[str, int]]
 
 
 def _check(current: HealthCheck | None, spec: Spec, given: Mapping[str, Any]) -> HealthCheck | None:
+    """Return the health check, changed by the given options."""
     if not _among(given, "check", "check_interval_ms", "check_timeout_ms"):
         return current
     current = current or HealthCheck("tcp" if spec.ports else "none")
@@ -193,6 +197,7 @@ def _check(current: HealthCheck | None, spec: Spec, given: Mapping[str, Any]) ->
 
 
 def _tls(current: TlsOptions | None, given: Mapping[str, Any]) -> TlsOptions | None:
+    """Return the TLS options, changed by the given options; None without TLS. Raises InvalidInput."""
     if not given.get("tls", current is not None):
         if given.get("reload_signal"):
             raise InvalidInput("--reload-signal needs --tls")
@@ -205,6 +210,7 @@ def _tls(current: TlsOptions | None, given: Mapping[str, Any]) -> TlsOptions | N
 
 
 def _settings(current: ServiceSettings, given: Mapping[str, Any]) -> ServiceSettings:
+    """Return the service's settings, changed by the given options. Raises InvalidInput."""
     changes = _among(given, *ServiceSettings.__struct_fields__)
     modes = [mode for mode in ("every_node", "singleton") if given.get(mode)]
     if len(modes) + ("replicas" in given) > 1:

@@ -20,10 +20,10 @@ _UNITS = {
 
 
 def to_toml(service: ServiceDetail) -> str:
-    """Raises InvalidInput for an external service."""
+    """Return a service's definition as TOML. Raises InvalidInput for an external service."""
     if (version := service.current) is None:
         raise InvalidInput(f"{service.name} is external, and `raftos apply` cannot define such a service")
-    blank = ServiceVersion(0, 0, Spec(()), [], None, {})
+    blank = ServiceVersion(version=0, created_ms=0, spec=Spec(()), env=[], check=None, fixed_ports={})
     defaults = _version(blank) | _settings(ServiceSettings())
     table = {}
     for field, value in (_version(version) | _settings(service.settings)).items():
@@ -43,6 +43,7 @@ def to_toml(service: ServiceDetail) -> str:
 
 
 def _version(version: ServiceVersion) -> dict[str, Any]:
+    """Return a version's command, resources, ports and checks as the fields to export."""
     spec = version.spec
     check = version.check or HealthCheck("none")
     needs = dict(version.spec.needs)
@@ -74,6 +75,7 @@ def _version(version: ServiceVersion) -> dict[str, Any]:
 
 
 def _settings(settings: ServiceSettings) -> dict[str, Any]:
+    """Return a service's scaling, routing and rollout settings as the fields to export."""
     fields = msgspec.structs.asdict(settings) | {"routes": list(map(str, settings.routes))}
     if (mode := fields.pop("mode")) != "replicas":
         fields[mode] = True

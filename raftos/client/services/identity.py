@@ -35,12 +35,13 @@ class TlsIdentity(msgspec.Struct, frozen=True):
         return "TlsIdentity(...)"
 
     def client_context(self) -> ssl.SSLContext:
-        """A context for connecting with the server name `NAME.service.raftos`."""
+        """Return a context for connecting with the server name `NAME.service.raftos`."""
         return _client_context(self)
 
 
 @lru_cache(maxsize=512)
 def _client_context(identity: TlsIdentity) -> ssl.SSLContext:
+    """Build the TLS context that presents this identity and trusts its roots."""
     from raftos.security.certificates import load_chain
 
     context = ssl.create_default_context(cadata=identity.roots)
@@ -49,7 +50,10 @@ def _client_context(identity: TlsIdentity) -> ssl.SSLContext:
 
 
 def instance_identity() -> TlsIdentity | None:
-    """The identity of the instance that this process belongs to, if it has one. Raises InvalidInput."""
+    """Return the identity of the instance that this process belongs to, if it has one.
+
+    Raises InvalidInput.
+    """
     if not (folder := os.environ.get(DIRECTORY_VARIABLE)):
         return None
     try:
@@ -64,9 +68,10 @@ def instance_identity() -> TlsIdentity | None:
 async def renewed(
     current: TlsIdentity | None, sign: Callable[[str], Awaitable[WorkloadCertificate]]
 ) -> TlsIdentity:
-    """`current`, unless it is due or the roots have changed. `sign` gets the public key.
+    """Return a newly signed identity, or `current` unless it is due or the roots have changed.
 
-    The key stays the same, so a program that reads the files during a renewal finds a matching pair.
+    `sign` gets the public key. The key stays the same, so a program that reads the files during a renewal
+    finds a matching pair.
     """
     from raftos.security.certificates import new_key, public_key_of
 

@@ -80,14 +80,14 @@ class AsyncSessions:
         # `normalized` has moved `cpu`, `memory` and `gpu` into `needs`.
         check_port_names(ports)
         command = OpenSession(
-            dict(needs or {}),
-            dict(where or {}),
-            dict(env or {}),
-            tuple(ports),
-            app,
-            round(seconds("duration_s", duration_s) * 1000),
-            round(seconds("idle_s", idle_s) * 1000),
-            unenforced,
+            needs=dict(needs or {}),
+            where=dict(where or {}),
+            env=dict(env or {}),
+            ports=tuple(ports),
+            app=app,
+            duration_ms=round(seconds("duration_s", duration_s) * 1000),
+            idle_ms=round(seconds("idle_s", idle_s) * 1000),
+            unenforced=unenforced,
             secrets=secret_variables(secrets) or msgspec.UNSET,
             access=msgspec.UNSET if access == "none" else access,
         )
@@ -204,6 +204,7 @@ class AsyncSessions:
         return await self._connect(session, ssh=True)
 
     async def _connect(self, session: str, **fields: Any) -> AsyncSessionStream:
+        """Wait for a session to run, and open a stream to it, retrying while it starts."""
         await self.wait_running(session)
         deadline = time.monotonic() + START_S
         while True:

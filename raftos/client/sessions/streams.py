@@ -36,7 +36,7 @@ class AsyncSessionStream:
 
     @classmethod
     async def connect(cls, core: Core, session: str, **fields: Any) -> Self:
-        """`fields` are those of `ConnectStream`."""
+        """Open a stream to a session. `fields` are those of `ConnectStream`."""
         stream = cls(core, session)
         stream._errors = bytearray() if fields.get("ssh") else None
         stream.login_path = (
@@ -62,6 +62,7 @@ class AsyncSessionStream:
                     raise Conflict(f"the connection to the session broke: {reason}")
 
     async def _page(self) -> Execution:
+        """Wait for the next page of output."""
         page = await self._core.ask(
             rpc.READ, rpc.ReadStream(**self._key, after=self._read, wait_ms=MAX_WAIT_MS)
         )
@@ -88,12 +89,14 @@ class AsyncSessionStream:
             await self.close()
 
     async def _send(self, source: AsyncIterable[bytes] | None) -> None:
+        """Write all of `source`, and then close the input."""
         if source is not None:
             async for data in source:
                 await self.write(data)
         await self.write_eof()
 
     async def _keep_open(self) -> None:
+        """Send empty writes, so that the node does not drop the stream."""
         while True:
             await asyncio.sleep(KEEPALIVE_S)
             with suppress(RaftosError):  # The next read reports it.
@@ -141,7 +144,7 @@ class AsyncPortForward:
         self.url = ""
 
     async def listen(self, port: int, path: str) -> None:
-        """Raises Conflict if the port is unavailable."""
+        """Listen on a local port, and set `port` and `url`. Raises Conflict if the port is unavailable."""
         try:
             self._server = await asyncio.start_server(self._accept, "127.0.0.1", port, limit=WRITE_BYTES)
         except OSError as error:
@@ -158,12 +161,14 @@ class AsyncPortForward:
         await asyncio.gather(*self._connections, return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Forward a new local connection in the background."""
         task = asyncio.create_task(self._serve(reader, writer))
         self._connections.add(task)
         task.add_done_callback(self._connections.discard)
         task.add_done_callback(lambda _: writer.close())
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Relay one local connection to the session's port, in both directions."""
         try:
             async with (
                 await AsyncSessionStream.connect(self._core, self._session, port=self._name) as stream,
@@ -188,6 +193,7 @@ class AsyncPortForward:
 
 
 async def _upload(reader: asyncio.StreamReader, stream: AsyncSessionStream) -> None:
+    """Copy a local connection's data to the session until its end."""
     while data := await reader.read(WRITE_BYTES):
         await stream.write(data)
     with suppress(NotFound):  # The remote end closed long ago.

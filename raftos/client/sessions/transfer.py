@@ -56,7 +56,10 @@ exec tar -cf - --hard-dereference --no-unquote -C "${{from%/*}}/" "./${{from##*/
 
 
 async def upload(execute: Execute, local: str, path: str) -> None:
-    """Raises NotFound, InvalidInput, and RaftosError if a file cannot be read or written."""
+    """Copy a local file or tree into a session.
+
+    Raises NotFound, InvalidInput, and RaftosError if a file cannot be read or written.
+    """
     if not await asyncio.to_thread(os.path.exists, local):
         raise NotFound(f"there is no file {local}")
 
@@ -72,7 +75,7 @@ async def upload(execute: Execute, local: str, path: str) -> None:
 
 
 async def download(execute: Execute, path: str, local: str) -> None:
-    """Raises as `upload`."""
+    """Copy a file or tree out of a session. Raises as `upload`."""
     path = _remote(path)
     target = Path(local)
     is_directory = local.endswith(("/", os.sep)) or await asyncio.to_thread(target.is_dir)
@@ -99,18 +102,21 @@ async def download(execute: Execute, path: str, local: str) -> None:
 
 
 def _remote(path: str) -> str:
-    """A path that contains a slash, and that no program takes for an option."""
+    """Return a path that contains a slash, and that no program takes for an option."""
     return path if path.startswith("/") else f"./{'' if path == '~' else path.removeprefix('~/')}"
 
 
 def _name(path: str) -> str:
-    """The name that a source gets in an existing directory; `.` copies its contents."""
+    """Return the name that a source gets in an existing directory; `.` copies its contents."""
     name = posixpath.basename(path.rstrip("/"))
     return "." if name in {"", ".."} else name
 
 
 def _check(exit_code: int | None, stderr: bytes, reason: str) -> None:
-    """A warning is a failure too, because tar exits with 0 after it skips a socket."""
+    """Raise unless the command in the session succeeded without a warning.
+
+    A warning is a failure too, because tar exits with 0 after it skips a socket.
+    """
     if exit_code != 0 or stderr:
         cause = stderr.decode(errors="replace").strip() or reason or f"exit code {exit_code}"
         raise (NotFound if exit_code == MISSING else RaftosError)(f"the copy failed in the session: {cause}")
@@ -118,7 +124,10 @@ def _check(exit_code: int | None, stderr: bytes, reason: str) -> None:
 
 @asynccontextmanager
 async def _piped(work: Callable[[IO[bytes]], None]) -> AsyncIterator[socket.socket]:
-    """A socket to `work` on a thread. An error of `work` is raised, unless it follows from the block's."""
+    """Run `work` on a thread, and yield a socket to it.
+
+    An error of `work` is raised, unless the block's error caused it.
+    """
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
 
@@ -136,6 +145,7 @@ async def _piped(work: Callable[[IO[bytes]], None]) -> AsyncIterator[socket.sock
 
 
 def _pack(source: Path, file: IO[bytes]) -> None:
+    """Write a file or tree to a tar stream as `item`, followed by the marker `complete`."""
     try:
         with tarfile.open(fileobj=file, mode="w|", format=tarfile.GNU_FORMAT) as archive:
             left = [(source.resolve(), "item")]
@@ -189,12 +199,14 @@ def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
 
 
 def _special(path: object) -> InvalidInput:
+    """Return the error for a special file, which cannot be copied."""
     return InvalidInput(
         f"{path} is not a file, directory or link, so nothing was copied; use rsync to skip it"
     )
 
 
 def _merge(source: Path, target: Path) -> None:
+    """Move a file or tree into place, merging directories that exist."""
     if source.is_dir() and not source.is_symlink() and target.is_dir():
         for child in source.iterdir():
             _merge(child, target / child.name)

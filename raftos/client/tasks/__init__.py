@@ -144,6 +144,7 @@ class AsyncTasks:
         together: int | None,
         **given: Any,
     ) -> Submitted:
+        """Validate the arguments of `submit`, build the command, and send it in as many parts as it needs."""
         if count is None and items is None and (together or 1) > 1:
             count = together
         check_array(count, items, together)
@@ -154,8 +155,18 @@ class AsyncTasks:
         base = Spec(tuple(argv), large_output=given["large_output"], keep_logs=given["keep_logs"])
         spec = finished(build_spec("task", base, given))
         parts = split_array(count, items, together or 1)
-        queueing = given["key"], given["priority"], given["parallel"]
-        command = Submit(spec, *parts[0], len(parts) > 1, *queueing, together, tuple(given["after"]))
+        first_count, first_items = parts[0]
+        command = Submit(
+            spec,
+            count=first_count,
+            items=first_items,
+            more=len(parts) > 1,
+            key=given["key"],
+            priority=given["priority"],
+            parallel=given["parallel"],
+            together=together,
+            after=tuple(given["after"]),
+        )
         if (name := given["name"]) is not None:
             command = msgspec.structs.replace(command, name=name)
         return await self._send(command, parts)
@@ -170,6 +181,7 @@ class AsyncTasks:
         return await self._core.command(msgspec.structs.replace(command, spec=plain), Submitted)
 
     async def _send(self, command: Submit, parts: Sequence[Part]) -> Submitted:
+        """Submit the first part, and extend the array with the others. Raises RaftosError."""
         done = await self._create(command)
         if len(parts) == 1:
             return done
@@ -243,7 +255,16 @@ class AsyncTasks:
         cursor = None
         while left is None or left > 0:
             size = MAX_PAGE if left is None else min(left, MAX_PAGE)
-            query = List(state, node, submission, size, cursor, kind or UNSET, name or UNSET, owner or UNSET)
+            query = List(
+                state=state,
+                node=node,
+                id=submission,
+                limit=size,
+                cursor=cursor,
+                kind=kind or UNSET,
+                name=name or UNSET,
+                owner=owner or UNSET,
+            )
             page = await self._core.query(query, Page, stale=stale)
             yield page.items
             cursor = page.cursor
@@ -322,6 +343,7 @@ class AsyncTasks:
         return await within(timeout_s, f"task {task}", outlasting(self._wait(task)))
 
     async def _wait(self, task: str) -> TaskDetail:
+        """Follow a task's events until it has ended, and return it."""
         shown = await self.show(task)
         if shown.state in ENDED:
             return shown
@@ -496,7 +518,7 @@ class AsyncTasks:
         return Retried(done.id, count, more=False)
 
     async def defaults(self) -> TaskDefaults:
-        """The cluster's defaults for task options."""
+        """Return the cluster's defaults for task options."""
         return await self._core.query(GetDefaults(), TaskDefaults)
 
     async def set_defaults(
@@ -590,4 +612,5 @@ class BlockingTasks(Blocking):
 
 
 def _number(name: str) -> int:
+    """Return a task's number in its array, from 1; 0 for a single task."""
     return int(name.partition(".")[2] or 0)

@@ -12,6 +12,7 @@ Part = tuple[int | None, tuple[str, ...]]
 
 
 def check_array(count: int | None, items: Sequence[str] | None, together: int | None) -> None:
+    """Validate an array's size, group size and items. Raises InvalidInput, LimitReached."""
     if items is not None and not items:
         raise InvalidInput("there are no items, so no task was submitted")
     total = count if items is None else len(items)

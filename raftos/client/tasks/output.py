@@ -113,6 +113,7 @@ class OutputReader:
                 await asyncio.sleep(next(pauses))
 
     async def _live(self, task: TaskDetail) -> AsyncIterator[Sequence[OutputEvent]]:
+        """Yield the output of a task's current attempt as it is printed, until that attempt ends."""
         after = None
         has_ended = task.state in ENDED
         while True:
@@ -137,6 +138,7 @@ class OutputReader:
                 return
 
     async def _stored(self, tasks: Sequence[TaskDetail]) -> AsyncIterator[Sequence[OutputEvent]]:
+        """Yield each task, followed by the output that it has printed so far."""
         events: list[OutputEvent] = []
         for task, first in zip(tasks, await gather(map(self._page, tasks)), strict=True):
             events.append(task)
@@ -151,6 +153,7 @@ class OutputReader:
     async def _page(
         self, task: TaskDetail, after: int | None = None, wait_ms: int = 0
     ) -> Logs | MissingOutput:
+        """Read one page of an attempt's output, or return why it cannot be read."""
         if task.node is None or _is_silent_job(task):
             return Logs(id=task.id, attempt=task.attempt, node=None, pieces=[], next=0, ended=True)
         if outage := self._outages.get(task.node):
@@ -174,7 +177,7 @@ class OutputReader:
             return missing
 
     async def _ask(self, request: ReadLogs, *, is_last_chance: bool) -> Logs:
-        """In a wait, the output of an ended task is given up early only if its node is marked down."""
+        """Request a page of output. In a wait, retry for an ended task unless its node is marked down."""
         for _ in range(SLOW_NODE_RETRIES if is_last_chance and current_wait() else 0):
             try:
                 return await self._core.ask(LOGS, request)

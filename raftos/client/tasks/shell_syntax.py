@@ -32,7 +32,7 @@ _WORD_ENDS = " \t\n;&|()<>"
 
 
 def find_script(argv: Sequence[str]) -> tuple[int, int] | None:
-    """The indexes of the shell and its script in `[WRAPPER...] sh [OPTIONS] -c SCRIPT`, if there is one."""
+    """Return the indexes of the shell and its script in `[WRAPPER...] sh [OPTIONS] -c SCRIPT`, or None."""
     names = [word.rpartition("/")[2] for word in argv]
     for shell, name in enumerate(names):
         if name not in _SHELLS or names[0] in _NOT_WRAPPERS:
@@ -73,19 +73,23 @@ class Scanner:
         self.unsplit.update(at for at in range(start, start + len(head)) if self.contexts.get(at) == "bare")
 
     def _take(self, text: str) -> bool:
+        """Advance past `text` if it comes next, and return whether it did."""
         found = bool(text) and self._script.startswith(text, self._at)
         self._at += len(text) if found else 0
         return found
 
     def _more(self) -> bool:
+        """Whether any of the script is left."""
         return self._at < len(self._script)
 
     def _step(self, context: Context) -> None:
+        """Advance by one character, and record `context` if it is a MARK."""
         if self._script.startswith(MARK, self._at):
             self.contexts[self._at] = context
         self._at += 1
 
     def _commands(self, end: str, *, is_array: bool = False) -> None:
+        """Scan a list of commands up to `end`, or to the end of the script."""
         words: list[str] = []  # The current command's words, without leading keywords and assignments.
         in_pattern = False
         while self._more() and (in_pattern or not self._take(end)):
@@ -133,12 +137,14 @@ class Scanner:
         return True
 
     def _parentheses(self) -> None:
+        """Scan what follows `(`: an arithmetic expression, a subshell or an array."""
         if self._take("("):
             self._until("))", "arithmetic")
         else:
             self._commands(")", is_array=self._script.endswith("=(", 0, self._at))
 
     def _word(self, end: str, stops: str = _WORD_ENDS) -> str:
+        """Scan one word with its quotes and expansions, and return it."""
         start = self._at
         while self._more() and self._script[self._at] not in stops + end:
             if self._take("'"):
@@ -154,6 +160,7 @@ class Scanner:
         return self._script[start : self._at]
 
     def _until(self, end: str, context: Context) -> None:
+        """Scan quoted text in `context`, up to and including `end`."""
         while self._more() and not self._take(end):
             if context == "ansi" and self._take("\\"):
                 self._step("escaped")
@@ -176,6 +183,7 @@ class Scanner:
             self._step(context)
 
     def _here_documents(self) -> None:
+        """Scan the bodies of the here-documents that the last line has opened."""
         documents, self._documents = self._documents, []
         for written in documents:
             delimiter = re.sub(r"""['"\\]""", "", written)

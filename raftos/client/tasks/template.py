@@ -57,7 +57,7 @@ def compile_command(
     placeholders: bool = False,
     replace: str = "{}",
 ) -> tuple[str, ...]:
-    """The argument list to store for these items; see `AsyncTasks.submit`. Raises InvalidInput."""
+    """Return the argument list to store for these items; see `AsyncTasks.submit`. Raises InvalidInput."""
     if quote not in {"auto", "always", "never"}:
         raise InvalidInput(f"quote is {quote!r}; use auto, always or never")
     if not replace:
@@ -77,16 +77,18 @@ def compile_command(
 
 
 def _slot(variable: str) -> str:
-    """A placeholder inside a word; splitting at MARK gives text and variable names in turn."""
+    """Return a placeholder inside a word; splitting at MARK gives text and variable names in turn."""
     return f"{MARK}{variable}{MARK}"
 
 
 def _ends_with_script(words: Sequence[str]) -> bool:
+    """Whether the last word is the script of `sh -c`."""
     found = find_script(words)
     return found is not None and found[1] == len(words) - 1
 
 
 def _shell_word(word: str) -> str:
+    """Quote a word for the shell, with its placeholders as references to their variables."""
     return "".join(
         f'"${part}"' if index % 2 else shlex.quote(part).replace("{}", "{''}")
         for index, part in enumerate(word.split(MARK))
