@@ -1,6 +1,6 @@
 """The consumer loop of a work queue, against JetStream that syncs: `tox -e bench -- --only consumers`.
 
-Each consumer is a process that takes one item at a time from a full queue, at the leader.
+Each consumer is a process that takes one item at a time from a full queue, at the leader. All were idle before.
 """
 
 from __future__ import annotations
@@ -70,15 +70,14 @@ def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row
         port = uvloop.run(create_stream(any_port, QUEUE, [QUEUE], "workqueue"))
         with closing(WorkerPool(ours, IDLE_CONSUMERS)) as pool:
             records = records_per_item(pool, leader, token)
-        yield Row(
-            f"records for each item, {IDLE_CONSUMERS} idle consumers", records, "", wanted=5, at_most=True
-        )
-        for count in PROCESSES:
-            our_loads = []
-            peer_loads = []
-            with closing(WorkerPool(ours, count)) as pool:
+            yield Row(
+                f"records for each item, {IDLE_CONSUMERS} idle consumers", records, "", wanted=5, at_most=True
+            )
+            for count in PROCESSES:
+                our_loads = []
+                peer_loads = []
                 for _ in range(rounds):
                     uvloop.run(fill(leader, token, port))
                     our_loads.append(pool.load("consume", leader, count, seconds))
                     peer_loads.append(pool.load("jetstream", f"127.0.0.1:{port}", count, seconds))
-            yield compare_rates(f"queue items, {count} consuming", our_loads, peer_loads)
+                yield compare_rates(f"queue items, {count} consuming", our_loads, peer_loads)

@@ -17,6 +17,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from operator import methodcaller
 from typing import Any, Protocol
 
 from raftos.client.arguments import Duration, WrongType, seconds
@@ -33,6 +34,8 @@ MAX_JITTER = 1.25
 RENEWALS_PER_LEASE = 3
 TAKEOVER_S = 0.25
 """How long the second waiter leaves an item to the first. Each further period admits twice as many."""
+BUSY_ITEMS = 8
+"""After this many items without a wait, a consumer stops following events: its claims bring the records."""
 STOP_POLL_S = 0.1
 """The event is polled, so that it can belong to threading, multiprocessing or asyncio."""
 RETRY_PAUSE_S = 1.0
@@ -59,7 +62,7 @@ class Consumer:
     ) -> None:
         self._instance = binding_of(queue).instance
         self._name = self._instance.name
-        self._queue = handle_for(Binding(self._instance, is_stale=True))
+        self._queue = handle_for(Binding(self._instance))
         self._handler = handler
         self._lease_s = seconds("lease_s", lease_s)
         self._backoff_s = seconds("backoff_s", backoff_s)
@@ -69,6 +72,7 @@ class Consumer:
         """For the next claim. It changes once the handler has had its item."""
         self._report: Callable[[], Awaitable[None]] | None = None
         """The `ack` or `release` of the last item, until the cluster has answered it."""
+        self._items_since_wait = 0
         self._renewer: asyncio.Task[None] | None = None
         self._step = asyncio.Lock()
         """After Ctrl-C, `_leave` waits until the cancellation of `_next_lease` is complete."""
@@ -126,11 +130,14 @@ class Consumer:
     def _finish(self, report: Callable[[], Awaitable[None]]) -> None:
         self._report = report
         self._lease_id = _new_lease_id()
+        self._items_since_wait += 1
 
     async def _next_lease(self) -> ItemLease | None:
         """Report the last item, and wait for the next, through outages. Returns None after a stop."""
         async with self._step:
             await self.aclose()
+            if self._items_since_wait == BUSY_ITEMS:
+                await self._instance.stop_following()
             while not self._stop.is_set():
                 try:
                     lease = await self._report_with(self._queue.claim(self._lease_id, self._lease_s))
@@ -155,6 +162,7 @@ class Consumer:
                 if self._report is not None:
                     text = "a consumer of %r could not report its last item, which may run again: %s"
                     _log.warning(text, self._name, error.message)
+            await self._instance.stop_following()
 
     async def _report_with(self, call: Awaitable[ItemLease | None]) -> ItemLease | None:
         """Send the report concurrently with a call, so that they share a record. Returns its result."""
@@ -197,11 +205,13 @@ class Consumer:
 
     async def _wait_for_item(self) -> None:
         """Watch the local replica until this consumer should claim an item, or must stop."""
+        self._items_since_wait = 0
         timer = ClaimTimer()
+        read_status = methodcaller("waiter_status", self._lease_id)
         while not self._stop.is_set():
             turn_ended = self._instance.turn_ended
-            status = await self._queue.waiter_status(self._lease_id)
-            claim_at_s = timer.update(status, time.monotonic())
+            status = await self._instance.follow_and_read(read_status)
+            claim_at_s = timer.update(status.unwrap(), time.monotonic())
             while not self._stop.is_set():
                 left_s = claim_at_s - time.monotonic()
                 if left_s <= 0:

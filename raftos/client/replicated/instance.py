@@ -41,6 +41,8 @@ class OpenInstance:
         self.schema = schema
         self.replicator = Replicator(core, name, schema)
         self._core = core
+        self._has_stale_readers = False
+        """Whether the program has used `stale` or `wait`, which rely on the follower from then on."""
         self._reset()
         at_fork.tell(self, OpenInstance._forked)
 
@@ -216,6 +218,11 @@ class OpenInstance:
 
     async def _read_stale(self, reader: Reader) -> Outcome:
         """Read the local replica, which follows the log from now on."""
+        self._has_stale_readers = True
+        return await self.follow_and_read(reader)
+
+    async def follow_and_read(self, reader: Reader) -> Outcome:
+        """Read the local replica, which follows the log at least until `stop_following`."""
         if self._follower is None or self._follower.done():
             with suppress(Unavailable):  # Other errors say why a follower has ended.
                 await self._catch_up()
@@ -228,6 +235,16 @@ class OpenInstance:
         reading.add_done_callback(lambda _: self._stale_read.release())
         [outcome] = await asyncio.shield(reading)
         return outcome
+
+    async def stop_following(self) -> None:
+        """Close the event stream, unless stale readers need it. Callers that wait for a turn reopen it."""
+        if self._follower is not None and not self._has_stale_readers:
+            await self.in_turn(self._cancel_follower)  # In a turn, so that it is not applying a record.
+
+    async def _cancel_follower(self) -> None:
+        if self._follower is not None and not self._has_stale_readers:
+            self._follower.cancel()
+            self._follower = None
 
     async def _follow(self) -> None:
         with suppress(RaftosError):  # The next reader catches up, and gets the error if it lasts.

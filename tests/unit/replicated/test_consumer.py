@@ -4,12 +4,13 @@ import asyncio
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 
 from raftos import WorkQueue, WorkQueueV2
-from raftos.client.replicated import FailedItem
-from raftos.client.replicated.consumer import MAX_BACKOFF_S, MAX_JITTER, TAKEOVER_S, retry_delay_s
+from raftos.client.replicated import FailedItem, instance
+from raftos.client.replicated.consumer import BUSY_ITEMS, MAX_BACKOFF_S, MAX_JITTER, TAKEOVER_S, retry_delay_s
 from raftos.client.replicated.replicator import Replicator
 from raftos.errors import Conflict, InvalidInput, NoQuorum, NotFound, OutcomeUnknown
 from tests.unit.api.harness import Api
@@ -55,6 +56,9 @@ class Workers:
     async def finished(self, count):
         await self.wait(lambda state: state.acknowledged == count)
 
+    def streams(self):
+        return len(self._api.app.streams)
+
     async def records(self):
         return (await self.replicated.list())[0].last
 
@@ -85,6 +89,54 @@ async def test_one_of_32_idle_consumers_answers_a_put(tmp_path, delay_s):
             await workers.finished(item + 1)
         await asyncio.sleep(2)
         assert await workers.records() - before <= 5 * 4
+
+
+async def test_busy_consumer_leaves_the_event_stream_until_it_is_idle_again(tmp_path):
+    async with workers_in(tmp_path) as workers:
+        streams = []
+
+        async def count_streams():
+            await asyncio.sleep(0.1)
+            streams.append(workers.streams())
+
+        await workers.start_idle(1, count_streams)
+        await asyncio.sleep(1)
+        idle_streams = workers.streams()
+        await asyncio.gather(*(workers.queue.put(item) for item in range(2 * BUSY_ITEMS)))
+        await workers.finished(2 * BUSY_ITEMS)
+        assert streams[0] == idle_streams
+        assert streams[-1] == idle_streams - 1
+
+        await asyncio.sleep(1)
+        put_s = time.monotonic()
+        await workers.queue.put("late")
+        await workers.finished(2 * BUSY_ITEMS + 1)
+        assert workers.times_s[-1] - put_s < TAKEOVER_S
+
+
+async def test_stopped_consumer_leaves_the_event_stream(tmp_path):
+    async with workers_in(tmp_path) as workers:
+        [task] = await workers.start_idle(1)
+        await asyncio.sleep(1)
+        idle_streams = workers.streams()
+        workers.stop.set()
+        await task
+        await asyncio.sleep(1)
+        assert workers.streams() == idle_streams - 1
+
+
+async def test_busy_consumer_keeps_the_stream_for_a_stale_reader(tmp_path):
+    async with workers_in(tmp_path) as workers:
+        await workers.start_idle(1)
+        replicated = workers.clients[0].replicated
+        await replicated.stale(await replicated.open("q", WorkQueueV2)).counts()
+        streams = []
+        await asyncio.sleep(1)
+        with patch.object(instance, "follow", side_effect=lambda *_: streams.append(1)):
+            await asyncio.gather(*(workers.queue.put(item) for item in range(2 * BUSY_ITEMS)))
+            await workers.finished(2 * BUSY_ITEMS)
+            await asyncio.sleep(1)
+        assert not streams
 
 
 async def test_idle_consumer_appends_nothing(tmp_path):
