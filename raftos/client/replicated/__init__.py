@@ -5,7 +5,9 @@ A call goes from `handle.py` through `instance.py` and `replicator.py` to `log.p
 
 from __future__ import annotations
 
+import asyncio
 import builtins
+import contextvars
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
@@ -167,7 +169,9 @@ class AsyncReplicated:
         return InstanceSnapshot(name, snapshot.version, snapshot.number, state)
 
     async def _show_current(self, name: str, cls: type[Replicated]) -> InstanceSnapshot:
-        replica = await Replicator(self._core, name, schema_of(cls)).catch_up()
+        replicator = Replicator(self._core, name, schema_of(cls))
+        # As in every replica, the commands must not see the caller's context, such as its decimal rounding.
+        replica = await asyncio.create_task(replicator.catch_up(), context=contextvars.Context())
         [outcome] = await in_thread(replica.read, [_plain_fields])
         if outcome.error is not None:
             raise Fault(f"the state of {name!r} cannot be shown as plain data: {outcome.error}")

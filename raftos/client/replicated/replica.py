@@ -129,7 +129,7 @@ class Replica:
             self.activity = "the trial of a migration"
             running.time_ms = 0
             try:
-                schema.migrate(copy.deepcopy(self._state))
+                schema.check_migration(copy.deepcopy(self._state))
             except BaseException as error:  # noqa: BLE001 - it is the upgrade's result
                 return Outcome(error=error)
             finally:

@@ -152,12 +152,21 @@ class Schema:
 
     def migrate(self, old: Replicated) -> Replicated:
         """Return this version's state for that of the previous one. Raises what the migration raises."""
+        return self.decode(_encode(vars(self._run_migration(old))))
+
+    def check_migration(self, old: Replicated) -> None:
+        """Migrate a state as a trial. Raises what `migrate` would, or TypeError if a zone would be lost."""
+        state = self._run_migration(old)
+        self.decode(_encode(vars(state)))
+        _check_zones(self._shapes, vars(state))
+
+    def _run_migration(self, old: Replicated) -> Replicated:
         state = self.decode(self.initial_state)
         for name in self._kept_fields():
             setattr(state, name, _carry_over(getattr(old, name), fields_of(self.cls)[name]))
         for method in self._migrations:
             method(state, old)
-        return self.decode(_encode(vars(state)))
+        return state
 
     def decode(self, encoded: bytes) -> Replicated:
         state = object.__new__(self.cls)

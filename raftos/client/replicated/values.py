@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import math
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
+from decimal import Decimal
 from typing import Any, get_origin
+from uuid import UUID
 
 import msgspec
 from msgspec import inspect
@@ -16,6 +18,8 @@ SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 DATETIME = "<datetime>"
 """Marks the shapes whose values need `has_local_time`. In `Any`, every zone is accepted, and becomes UTC."""
 
+_COMPARED_ENCODED = frozenset({UUID, Decimal, date, datetime})
+"""`==` would miss a Decimal's exponent, and reject NaN."""
 _SIMPLE_NAMES = {
     inspect.AnyType: "any",
     inspect.NoneType: "none",
@@ -171,8 +175,8 @@ def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:
             kind = type(value)
             if kind is not type(copied) and (kind, type(copied)) != (int, float):
                 return f"{field} holds a {kind.__name__}, which would return as a {type(copied).__name__}"
-            if kind in SCALARS:
-                if value != copied and kind is type(copied) and not (kind is float and math.isnan(value)):
+            if kind in SCALARS or kind in _COMPARED_ENCODED:
+                if kind is type(copied) and not _is_unchanged(value, copied):
                     return f"{field} holds a value that decoding would change, as a __post_init__ can"
                 continue
             if _is_mutable(value):
@@ -184,6 +188,12 @@ def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:
             except ValueError:
                 return f"{field} holds a {kind.__name__} with undeclared contents"
     return ""
+
+
+def _is_unchanged(value: Any, copied: Any) -> bool:
+    if type(value) in _COMPARED_ENCODED:
+        return msgspec.msgpack.encode(value) == msgspec.msgpack.encode(copied)
+    return value == copied or (type(value) is float and math.isnan(value))
 
 
 def _is_mutable(value: Any) -> bool:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal, localcontext
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -11,7 +11,7 @@ import pytest
 import raftos
 from raftos.client.replicated import values
 from raftos.client.replicated.schema import schema_of
-from raftos.errors import InvalidInput
+from raftos.errors import Conflict, InvalidInput
 from tests.unit.replicated.classes import Seats, two_processes
 
 NOON = datetime(2026, 1, 5, 12, 0, 0, 123457, UTC)
@@ -78,3 +78,57 @@ def test_any_accepts_every_zone():
 
 def test_stored_shapes_never_change():
     assert values.describe(tuple[UUID, Decimal, date, datetime]) == "(tuple uuid decimal date <datetime>)"
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "step"),
+    [(Decimal, Decimal(1), Decimal(1)), (date, date.min, timedelta(1)), (datetime, NOON, timedelta(1))],
+)
+def test_value_that_decoding_changes_does_not_fit(kind, value, step):
+    @dataclass
+    class Drifting:
+        amount: kind
+
+        def __post_init__(self):
+            self.amount += step
+
+    class Holder(raftos.Replicated):
+        item: Drifting | None = None
+
+    holder = Holder()
+    holder.item = Drifting(value)
+    with pytest.raises(TypeError, match="decoding would change"):
+        schema_of(Holder).encode_checked(holder)
+
+
+class Till(raftos.Replicated):
+    total: Decimal = Decimal(0)
+
+    @raftos.command
+    def add(self, amount: Decimal) -> Decimal:
+        self.total += amount.quantize(Decimal("0.01"))
+        return self.total
+
+
+async def test_callers_decimal_context_changes_no_replay(tmp_path):
+    async with two_processes(tmp_path) as (_, one, other):
+        with localcontext(rounding=ROUND_HALF_UP):
+            till = await one.open("t", Till)
+            assert await till.add(Decimal("2.665")) == Decimal("2.66")
+            shown = await other.show("t", Till)
+        assert Decimal(shown.state["total"]) == Decimal("2.66")
+
+
+class DatedShop(Shop, version=2, previous=Shop):
+    opened: datetime | None = None
+
+    @raftos.migration
+    def set_opening(self, _old):
+        self.opened = LOCAL_TIMES[0]
+
+
+async def test_migration_that_stores_a_local_time_is_rejected(tmp_path):
+    async with two_processes(tmp_path) as (_, one, other):
+        await one.open("s", Shop)
+        with pytest.raises(Conflict, match="local time"):
+            await other.upgrade(await other.open("s", DatedShop))
