@@ -69,7 +69,7 @@ never falls.
 |       |         | the revision at which a cluster secret was last retired                           |
 |       |         | the checksums and the history of replicated instances                             |
 
-A released level never changes. The **format** numbers the schema of the state (`state/migrations.py`); every
+A released level never changes. The **format** numbers the schema of the state (`state/migrations/`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 

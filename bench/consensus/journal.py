@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bench.harness.figures import parse_when_idle
-from raftos.consensus.journal import FileStorage, Identity, Journal
+from raftos.consensus.journal import FileStorage, Journal, JournalIdentity
 
 STEP_BYTES = 1 << 20
 
@@ -48,7 +48,7 @@ def bare_file(folder: Path, how: str, size_bytes: int) -> Operation:
 
 def whole_journal(folder: Path, size_bytes: int) -> Operation:
     """Return an operation that appends one entry to a journal and makes it durable."""
-    journal = Journal.open(FileStorage(folder / f"journal-{size_bytes}"), Identity("bench", "bench"))
+    journal = Journal.open(FileStorage(folder / f"journal-{size_bytes}"), JournalIdentity("bench", "bench"))
     data = os.urandom(size_bytes)
 
     def write() -> None:
@@ -75,7 +75,7 @@ def measure(name: str, size_bytes: int, operation: Operation, count: int) -> Non
 
 def encoding(folder: Path, size_bytes: int, count: int) -> None:
     """Print the microseconds per entry of `append` and `take`, without writing to disk."""
-    journal = Journal.open(FileStorage(folder / f"encoding-{size_bytes}"), Identity("bench", "bench"))
+    journal = Journal.open(FileStorage(folder / f"encoding-{size_bytes}"), JournalIdentity("bench", "bench"))
     data = os.urandom(size_bytes)
     start = time.perf_counter()
     for index in range(1, count + 1):
@@ -87,7 +87,7 @@ def encoding(folder: Path, size_bytes: int, count: int) -> None:
 
 def reading(folder: Path, size_bytes: int, count: int) -> None:
     """Print the CPU time to open a journal of `count` entries."""
-    identity = Identity("bench", "bench")
+    identity = JournalIdentity("bench", "bench")
     journal = Journal.open(FileStorage(folder / "reading"), identity)
     data = os.urandom(size_bytes)
     for index in range(1, count + 1):

@@ -1,6 +1,7 @@
 """The consumer loop of a work queue, against JetStream that syncs: `tox -e bench -- --only consumers`.
 
-Each consumer is a process that takes one item at a time from a full queue, at the leader. All were idle before.
+Each consumer is a process that takes one item at a time from a full queue, at the leader.
+All of them were idle before, as real ones have been.
 """
 
 from __future__ import annotations

@@ -491,11 +491,11 @@ def print_member(run: Invocation, home: Home, config: Config, **more: str) -> No
         "name": config.name,
         "id": config.member_id,
         "cluster": config.cluster,
-        "endpoint": config.told_endpoint,
+        "endpoint": config.effective_endpoint,
         "config": str(home.config_file),
         **more,
     }
-    run.output.data(value, lambda: f"{config.name}  {config.told_endpoint}  {home.config_file}")
+    run.output.data(value, lambda: f"{config.name}  {config.effective_endpoint}  {home.config_file}")
 
 
 def run_daemon(home: Home) -> None:

@@ -25,8 +25,7 @@ class LoadSampler:
         self._network = psutil.net_io_counters()
         self._sampled_s = time.monotonic()
         self._load: dict[str, int | float] = {}
-        self.count_tasks: Callable[[], int] = lambda: 0
-        """Returns the number of running tasks; replaced when the node has an agent."""
+        self._count_tasks: Callable[[], int] | None = None
         self.sample()
 
     def load(self) -> dict[str, int | float]:
@@ -34,7 +33,12 @@ class LoadSampler:
 
         `daemon_percent` is the CPU usage of the daemon itself.
         """
-        return {"tasks_running": self.count_tasks(), **self._load, **self._fixed}
+        running = self._count_tasks() if self._count_tasks else 0
+        return {"tasks_running": running, **self._load, **self._fixed}
+
+    def count_tasks_with(self, count: Callable[[], int]) -> None:
+        """Set the function that returns the number of running tasks, once the node has an agent."""
+        self._count_tasks = count
 
     def sample(self) -> None:
         """Take a sample, which needs about 200 microseconds."""

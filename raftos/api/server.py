@@ -157,7 +157,7 @@ class Server:
             partial(self._new_connection, protocol),
             lambda remote, reason: app.refusals.note("connection", remote, reason),
             context=context,
-            patience_s=HANDSHAKE_TIMEOUT_S,
+            timeout_s=HANDSHAKE_TIMEOUT_S,
             has_room=self._connections.has_room,
             plain=render(error_response(_TLS_REQUIRED), last=True, with_body=True),
         )

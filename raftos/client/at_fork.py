@@ -20,7 +20,7 @@ Each = TypeVar("Each")
 _listeners: WeakKeyDictionary[object, Callable[[Any], None]] = WeakKeyDictionary()
 
 
-def tell(each: Each, forked: Callable[[Each], None]) -> None:
+def register(each: Each, forked: Callable[[Each], None]) -> None:
     """Register `forked(each)` to run in every future child process, before any other thread starts there.
 
     Only a weak reference to `each` is retained.
@@ -37,7 +37,7 @@ if sys.platform != "win32":
     os.register_at_fork(after_in_child=_notify_listeners)
 
 
-def let_go(epoll: int) -> None:
+def close_inherited(epoll: int) -> None:
     """In a forked child, close the descriptors of the parent's event loop; `epoll` is the loop's descriptor.
 
     A connection stays open until both processes close it, so a member would otherwise keep streaming events

@@ -180,7 +180,7 @@ class _Worker:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self.resumers: weakref.WeakKeyDictionary[Any, Callable[[Any], None]] = weakref.WeakKeyDictionary()
-        at_fork.tell(self, _Worker._forked)
+        at_fork.register(self, _Worker._forked)
 
     def _forked(self) -> None:
         loop = self._loop
@@ -192,7 +192,7 @@ class _Worker:
             # Without /proc, the descriptors inherited from the parent cannot be closed, which is harmless.
             with suppress(OSError):
                 # uvloop has no public accessor for its epoll descriptor.
-                at_fork.let_go(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
+                at_fork.close_inherited(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
 
     def submit(self, work: Work[Any], schedule: Callable[[asyncio.AbstractEventLoop], Value]) -> Value:
         """Call `schedule` with the running loop, or else close `work` and raise InvalidInput."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftos.client.http.pool import MSGPACK
-from raftos.common.body_reader import PATIENCE_S
+from raftos.common.body_reader import IDLE_TIMEOUT_S
 from raftos.errors import RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 async def call_once(
-    exchange: Exchange, verb: Verb[Wanted, Given], request: Wanted, stall_s: float = PATIENCE_S
+    exchange: Exchange, verb: Verb[Wanted, Given], request: Wanted, stall_s: float = IDLE_TIMEOUT_S
 ) -> Given:
     """Call an RPC on one member. Raises RaftosError, also if the response stalls for `stall_s`."""
     encoded = msgspec.msgpack.encode(request)

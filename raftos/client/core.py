@@ -31,7 +31,7 @@ from raftos.client.http.task_token import own_task_token
 from raftos.client.http.token_file import TokenFile
 from raftos.client.http.trust import Trust
 from raftos.client.outages import current_wait
-from raftos.common.body_reader import PATIENCE_S
+from raftos.common.body_reader import IDLE_TIMEOUT_S
 from raftos.errors import InvalidInput, RaftosError
 from raftos.rpc.base import Given, Verb, Wanted
 from raftos.security.keys import read, task_in
@@ -119,7 +119,7 @@ class Core:
         self._reread_due_s = 0.0
         if target.context:
             self.trust.on_change = self._save_authority
-        at_fork.tell(self, Core._forked)
+        at_fork.register(self, Core._forked)
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle the client with its token. The copy opens its own connections."""
@@ -256,9 +256,11 @@ class Core:
             probe_s = self.timeout_s / 2 if writes else self._attempt_timeout_at(endpoint)
             watch = pool.watchdog(endpoint, probe_s)
             # Another search for a missing chunk is no progress, so it ends at the deadline.
-            patience_s = timeout_s if attempts.missing else PATIENCE_S
+            idle_timeout_s = timeout_s if attempts.missing else IDLE_TIMEOUT_S
             return attempt(
-                partial(pool.exchange, endpoint, watch=watch, timeout_s=timeout_s, patience_s=patience_s)
+                partial(
+                    pool.exchange, endpoint, watch=watch, timeout_s=timeout_s, idle_timeout_s=idle_timeout_s
+                )
             )
 
         return await self._with_failover(
@@ -317,7 +319,7 @@ class Core:
             return await self.request(
                 request,
                 lambda body: msgspec.json.decode(body, type=verb.answer),
-                attempt_timeout_s=verb.patience_s,
+                attempt_timeout_s=verb.attempt_timeout_s,
             )
         encoded = msgspec.msgpack.encode(wanted)
         has_id = bool(getattr(wanted, "request_id", None))
@@ -333,7 +335,7 @@ class Core:
         return await self.request(
             request,
             lambda body: msgspec.msgpack.decode(body, type=verb.answer),
-            attempt_timeout_s=verb.patience_s,
+            attempt_timeout_s=verb.attempt_timeout_s,
         )
 
     def __str__(self) -> str:

@@ -167,7 +167,7 @@ class Followed(Generic[Value]):
             raise InvalidInput("this follower belongs to the parent process; open one after the fork")
         if not self._has_begun:
             self._has_begun = True
-            at_fork.tell(self, Followed._forked)
+            at_fork.register(self, Followed._forked)
 
     def _forked(self) -> None:
         self._inherited = True

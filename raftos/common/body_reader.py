@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 
 OVERFLOW_BYTES = 64 * 1024
-PATIENCE_S = 30.0
+IDLE_TIMEOUT_S = 30.0
 """The idle timeout in seconds: the longest wait for more data. The total time is not limited."""
 
 
@@ -33,7 +33,7 @@ class Inflow(asyncio.BufferedProtocol):
         self._overflow: memoryview | None = None
         self._full: asyncio.Future[None] | None = None
 
-    async def fill(self, buffer: memoryview, idle_timeout_s: float = PATIENCE_S) -> int:
+    async def fill(self, buffer: memoryview, idle_timeout_s: float = IDLE_TIMEOUT_S) -> int:
         """Read until the buffer is full or the body ends, and return the byte count.
 
         Raises ConnectionResetError if the peer disconnects or sends nothing for `idle_timeout_s`.

@@ -182,23 +182,23 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return int(self.cold_after[:-1]) * _UNITS_S[self.cold_after[-1]]
 
     @property
-    def told_etcd_endpoint(self) -> str:
+    def effective_etcd_endpoint(self) -> str:
         """The advertised URL of the etcd listener. The API's host replaces a wildcard."""
         if self.advertised_etcd_endpoint:
             return self.advertised_etcd_endpoint
         host, port = split_address(self.etcd_listen or ":0")
         if host in EVERYWHERE:
-            host = urlsplit(self.told_endpoint).hostname or ""
+            host = urlsplit(self.effective_endpoint).hostname or ""
         return f"{'https' if self.tls else 'http'}://{with_port(host, port)}"
 
     @property
-    def told_peer_address(self) -> str:
+    def effective_peer_address(self) -> str:
         """The address that is advertised to peers; empty if there is none."""
         advertised = self.advertised_peer_address
         return self.peer_address if advertised is None else advertised
 
     @property
-    def told_endpoint(self) -> str:
+    def effective_endpoint(self) -> str:
         """The advertised URL of the API."""
         own = self.voter(self.member_id)
         scheme = "https" if self.tls else "http"

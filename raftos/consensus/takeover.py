@@ -51,7 +51,7 @@ class Takeover:
         self._id = config.member_id
         self._seeds = config.peer_seeds
         self._boot = os.urandom(8).hex()
-        self._address = config.told_peer_address
+        self._address = config.effective_peer_address
         self.holders = Holders(Path(config.data_dir), journal)
         if self._id not in self.holders.known:  # The file is missing, or from before a rejoin.
             self.holders.known = {each: Holder(address) for each, address in book.known.items()}

@@ -157,10 +157,10 @@ def _grace_ms(view: View) -> int:
 def _silent_ms(view: View, member: str) -> int:
     """How long a member has been unresponsive, counted from this leader's election at the earliest."""
     known = view.members.get(member)
-    heard_ms_ago = known.heard_ms_ago if known else None
-    if heard_ms_ago is None:
+    responded_ms_ago = known.responded_ms_ago if known else None
+    if responded_ms_ago is None:
         return view.leading_ms
-    return min(max(heard_ms_ago, view.hung_ms.get(member, 0)), view.leading_ms)
+    return min(max(responded_ms_ago, view.hung_ms.get(member, 0)), view.leading_ms)
 
 
 def _is_gone(view: View, member: str) -> bool:

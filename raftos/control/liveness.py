@@ -25,7 +25,7 @@ def plan(view: View) -> list[Command]:
 def _plan_one(view: View, member_id: str, member: Liveness) -> Command | None:
     if member.state == "joining":
         return None
-    is_responsive = member.heard_ms_ago is not None and member.heard_ms_ago < view.down_after_ms
+    is_responsive = member.responded_ms_ago is not None and member.responded_ms_ago < view.down_after_ms
     if member.state == "down":
         return members.Mark(member_id, state="alive", expect_state="down") if is_responsive else None
     if is_responsive or view.leading_ms < view.down_after_ms:

@@ -24,7 +24,7 @@ class Liveness(msgspec.Struct, frozen=True):
     """A member's recorded state, and when it last responded to the leader."""
 
     state: State
-    heard_ms_ago: int | None
+    responded_ms_ago: int | None
     """Milliseconds since the member last responded; None if it has never responded to this leader."""
 
 
@@ -57,7 +57,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     """For how long each member had been waiting for its disk at that poll."""
 
 
-class LastHeard:
+class LastResponses:
     """When each member last responded to the leader. `now_s` comes from a monotonic clock."""
 
     def __init__(self) -> None:
@@ -93,7 +93,7 @@ class PlacementGroupCache:
 async def gather(
     query: Callable[[Query], Awaitable[Any]],
     due: Callable[[int], Awaitable[Sequence[Command]]],
-    heard_ms_ago: Callable[[str], int | None],
+    responded_ms_ago: Callable[[str], int | None],
     *,
     now_ms: int,
     leading_ms: int,
@@ -115,7 +115,7 @@ async def gather(
     return View(
         leading_ms=leading_ms,
         down_after_ms=down_after_ms,
-        members={member.id: Liveness(member.state, heard_ms_ago(member.id)) for member in known.items},
+        members={member.id: Liveness(member.state, responded_ms_ago(member.id)) for member in known.items},
         removed=frozenset(removed),
         due=tuple(await due(now_ms)),
         level=enabled.level,

@@ -9,7 +9,7 @@ from raftos.chunks.content import name_of
 from raftos.client.files.bundler import Chunk
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.files.groups import Groups, checked
-from raftos.files.upload import Uploads, is_short
+from raftos.files.upload import Uploads, is_small
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
 from raftos.rpc.base import MEMBER, Identity
@@ -26,7 +26,7 @@ def _whole_small_file(request: WriteInode) -> Chunk | None:
     """Return the only chunk if the request carries a whole small file, or else None."""
     size_bytes = request.save.size_bytes
     sizes = list(map(len, request.contents))
-    if request.segment or request.sent or sizes != [size_bytes] or not is_short(size_bytes):
+    if request.segment or request.sent or sizes != [size_bytes] or not is_small(size_bytes):
         return None
     chunk = Chunk(name_of(request.contents[0]), memoryview(request.contents[0]))
     return chunk if request.hashes == [chunk.name] else None
@@ -115,11 +115,11 @@ class InodeWrites:
         )
         groups = (await self._uploads.submit(MEMBER, checked(claim), files.Claimed)).groups
         group_of = dict(zip(hashes, groups, strict=True))
-        small = [Chunk(name, data) for name, data in given.items() if is_short(len(data))]
+        small = [Chunk(name, data) for name, data in given.items() if is_small(len(data))]
         claimed = files.ClaimedMany([group_of[each.name] for each in small], [False] * len(small))
         await self._uploads.spread(small, claimed)
         for name, data in given.items():
-            if not is_short(len(data)):
+            if not is_small(len(data)):
                 async with self._uploads.store.from_clients.buffer() as buffer:
                     buffer[: len(data)] = data
                     await self._uploads.keep(group_of[name], name, buffer, len(data))

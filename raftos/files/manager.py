@@ -149,7 +149,7 @@ class Files:
     def start(self) -> None:
         """Start the background jobs: enrollment, repair, garbage collection and tiering."""
         self.startup.begin()
-        self._member.report_store = self._report
+        self._member.attach_store(self._report)
         self.repair.start()
         self.gc.start()
         if self._tiers:

@@ -96,7 +96,9 @@ class Peers:
         with self._track_failures(member):
             path = f"/v1/stores/{name.hex()}"
             body = buffer[:size_bytes]
-            async with pool.exchange(pool.pick(), "PUT", path, body, patience_s=TRANSFER_TIMEOUT_S) as reply:
+            async with pool.exchange(
+                pool.pick(), "PUT", path, body, idle_timeout_s=TRANSFER_TIMEOUT_S
+            ) as reply:
                 await reply.answer()
 
     async def keep_small(self, member: str, chunks: Sequence[Chunk]) -> None:
@@ -107,7 +109,7 @@ class Peers:
         contents = [bytes(content) for _, content in chunks]
         pool = await self._pool(member)
         with self._track_failures(member):
-            exchange = partial(pool.exchange, pool.pick(), patience_s=TRANSFER_TIMEOUT_S)
+            exchange = partial(pool.exchange, pool.pick(), idle_timeout_s=TRANSFER_TIMEOUT_S)
             await call_once(exchange, verbs.KEEP, verbs.Keep(contents))
 
     async def read(
@@ -124,7 +126,7 @@ class Peers:
                 abort_if_hung, pool.pick().address.url, partial(self._is_hung, member, pool), ASK_S
             )
             async with pool.exchange(
-                pool.pick(), "GET", path, headers=headers, patience_s=TRANSFER_TIMEOUT_S, watch=watch
+                pool.pick(), "GET", path, headers=headers, idle_timeout_s=TRANSFER_TIMEOUT_S, watch=watch
             ) as reply:
                 content = buffer[: await reply.fill(buffer)]
         if await self._store.name_of(content) != name:
@@ -142,7 +144,7 @@ class Peers:
     async def read_small(self, member: str, names: Sequence[bytes]) -> list[Chunk]:
         """Read those of these small chunks that a member has, as many as fit in one response."""
         pool = await self._pool(member)
-        exchange = partial(pool.exchange, pool.pick(), patience_s=TRANSFER_TIMEOUT_S)
+        exchange = partial(pool.exchange, pool.pick(), idle_timeout_s=TRANSFER_TIMEOUT_S)
         with self._track_failures(member):
             response = await call_once(exchange, verbs.READ, verbs.ReadStore(list(names)), TRANSFER_TIMEOUT_S)
         requested = set(names)

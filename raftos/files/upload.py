@@ -27,7 +27,7 @@ import msgspec
 
 from raftos.chunks.content import CHUNK_BYTES, name_of
 from raftos.chunks.disk import SMALL_BYTES
-from raftos.client.files.bundler import ENOUGH, Bundler, Chunk, Short
+from raftos.client.files.bundler import ENOUGH, BundleItem, Bundler, Chunk
 from raftos.errors import InvalidInput, NoQuorum, NotFound, NotReady, OutcomeUnknown, RaftosError, Unavailable
 from raftos.files.eviction import to_evict
 from raftos.files.groups import Groups, choose
@@ -90,7 +90,7 @@ class Stored(msgspec.Struct, frozen=True):
     sent_bytes: int
 
 
-def is_short(size_bytes: int | None) -> TypeGuard[int]:
+def is_small(size_bytes: int | None) -> TypeGuard[int]:
     """Whether a file of this size is small enough to be batched with others."""
     return size_bytes is not None and 0 < size_bytes < SMALL_BYTES
 
@@ -111,12 +111,12 @@ class Uploads:
 
     async def receive(self, who: Identity, request: UploadRequest, fill: Fill) -> tuple[files.Written, int]:
         """Store a stream as a file; return its version and the bytes newly stored. Raises RaftosError."""
-        if is_short(request.size_bytes):
+        if is_small(request.size_bytes):
             async with self.reading(request.size_bytes, fill) as content:
                 sha256 = hashlib.sha256(content).hexdigest()
                 _check_declared(request, len(content), sha256)
                 arguments = who, request.path, content, sha256, request.expect_version, request.headers
-                return await self._evicting(request.path, len(content), partial(self.write_short, *arguments))
+                return await self._evicting(request.path, len(content), partial(self.write_small, *arguments))
 
         async def end(stored: Stored) -> files.Written:
             """Commit the stored upload, and evict spare job files if a quota rejects it."""
@@ -124,7 +124,7 @@ class Uploads:
             return await self._evicting(request.path, stored.size_bytes, commit)
 
         may_fit = self._member.read_now(partial(to_evict, request.path, request.size_bytes or 0)) is not None
-        return await self.take_in(request.path, None if may_fit else request.size_bytes, fill, end)
+        return await self.store_stream(request.path, None if may_fit else request.size_bytes, fill, end)
 
     async def _evicting(self, path: str, size_bytes: int, commit: Callable[[], Awaitable[Value]]) -> Value:
         """Call `commit`, and while a quota rejects it, delete spare job files and retry."""
@@ -157,7 +157,7 @@ class Uploads:
         finally:
             self._small_slots.release()
 
-    async def write_short(
+    async def write_small(
         self,
         who: Identity,
         path: str,
@@ -174,7 +174,7 @@ class Uploads:
         files.check_headers(headers or {})
         group = await self.group_for(path)
         chunk = Chunk(name_of(content), content)
-        short = Short(path, chunk, sha256, expect_version, headers or {})
+        short = BundleItem(path, chunk, sha256, expect_version, headers or {})
         try:
             # Drop the address, so that one principal's writes share a batch wherever they come from.
             writer = msgspec.structs.replace(who, address="")
@@ -237,7 +237,7 @@ class Uploads:
             sent |= {name: len(data) for name, data in to_send.items()}
         return [sent.pop(chunk.name, 0) for chunk in chunks]
 
-    async def take_in(
+    async def store_stream(
         self,
         path: str,
         size_bytes: int | None,

@@ -121,7 +121,7 @@ def _is_routable(address: str) -> bool:
 
 
 def host_of(config: Config) -> str:
-    return urlsplit(config.told_endpoint).hostname or ""
+    return urlsplit(config.effective_endpoint).hostname or ""
 
 
 def _peer_hosts(config: Config) -> list[str]:
@@ -166,9 +166,9 @@ def follow_host(config_file: Path, config: Config, current: str = "") -> Config:
 def advertising(config: Config, address: str) -> Config:
     """Return `config` advertising HOST at its present ports, or HOST:PORT and the next port for peers."""
     before = host_of(config)
-    url = urlsplit(config.told_endpoint)
+    url = urlsplit(config.effective_endpoint)
     host, port = split_address(with_port(address, 0))
-    peer = config.told_peer_address
+    peer = config.effective_peer_address
     if peer and split_address(peer)[0] == before:  # Peers may have been given a network of their own.
         peer = with_port(host, port + 1 if port else split_address(peer)[1])
     endpoint = f"{url.scheme}://{with_port(host, port or url.port or 443)}"

@@ -227,7 +227,7 @@ class Home:
             authority = Authority(secret).pem
         others = (voter.endpoint for voter in config.voters if voter.id != config.member_id)
         token = keys.administrator(secret, keys.pin_of(authority))
-        return Context((config.told_endpoint, *others), str(token), config.cluster, authority)
+        return Context((config.effective_endpoint, *others), str(token), config.cluster, authority)
 
     def agent(self) -> AgentConfig | None:
         """Load the agent's configuration; None if the directory is a member's or is unconfigured."""
@@ -368,7 +368,7 @@ class Home:
     ) -> Plan:
         """Save the settings with which the member `known` will rejoin under a new id, on the same host."""
         # A detected address stays the first one, which the daemon replaces at its start if necessary.
-        host, own_port = split_address(known.told_endpoint.partition("://")[2])
+        host, own_port = split_address(known.effective_endpoint.partition("://")[2])
         stays = port is None and not is_loopback(f"[{host}]:1")
         return self.begin(
             known.name,
@@ -376,7 +376,7 @@ class Home:
             tls=known.tls,
             host=host,
             port=own_port if stays else port,
-            peer_port=split_address(known.told_peer_address)[1] if stays else port and port + 1,
+            peer_port=split_address(known.effective_peer_address)[1] if stays else port and port + 1,
             replaces=known.member_id,
             purge=purge,
         )
@@ -466,7 +466,11 @@ class Home:
             # A daemon that still runs stops its own tasks, and its removal may need its vote.
             await retire(core, member_id, name, ran_here=not self.is_in_use() and self.stop_tasks())
             config = self.config()
-            own = config and (name, "joining", address.follow_host(self.config_file, config).told_endpoint)
+            own = config and (
+                name,
+                "joining",
+                address.follow_host(self.config_file, config).effective_endpoint,
+            )
             for each in known:  # An interrupted automatic repair may have given the name to a new id.
                 if (each.name, each.state, each.endpoint) == own:
                     await retire(core, each.id, name, ran_here=False)
@@ -521,15 +525,15 @@ class Home:
                 new = msgspec.structs.replace(
                     new, **{advertised: f"{host}:{split_address(getattr(new, bound))[1]}"}
                 )
-        endpoint = msgspec.structs.replace(new, voters=()).told_endpoint
-        own = Voter(new.member_id, new.name, new.told_peer_address or peer_address, endpoint)
+        endpoint = msgspec.structs.replace(new, voters=()).effective_endpoint
+        own = Voter(new.member_id, new.name, new.effective_peer_address or peer_address, endpoint)
         voters = tuple(own if each.id == own.id else each for each in config.voters)
         return self._write(msgspec.structs.replace(new, voters=voters))
 
     def advertise(self, config: Config, host: str) -> Config:
         """Durably advertise a given HOST or HOST:PORT. The daemon announces it when it starts."""
         if (new := address.advertising(config, host)) != config:
-            self.add_to_contexts([new.told_endpoint])
+            self.add_to_contexts([new.effective_endpoint])
             self._write(new)
         with contextlib.suppress(OSError):  # A service passes the option at each start, also on a full disk.
             address.record_origin(self.config_file, host, is_detected=False)

@@ -179,9 +179,9 @@ def with_former_settings(config: Config, folder: Path) -> Config:
         former = load(folder / FORMER_CONFIG)
         new = {name: getattr(config, name) for name in _REPLACED}
         # A member that is reached as before also listens as before, perhaps on one interface only.
-        if former.told_endpoint == config.advertised_endpoint:
+        if former.effective_endpoint == config.advertised_endpoint:
             del new["api_address"]
-        if former.told_peer_address == config.advertised_peer_address:
+        if former.effective_peer_address == config.advertised_peer_address:
             del new["peer_address"]
         return msgspec.structs.replace(former, **new)
     file = folder / SETTINGS_FILE

@@ -96,7 +96,7 @@ class Member:
         self.consensus = consensus
         self.machine = machine
         self.version = version
-        self.endpoint = endpoint or config.told_endpoint
+        self.endpoint = endpoint or config.effective_endpoint
         self.load = load
         self._restore_problem = restore_problem
         self._is_restoring = is_restoring
@@ -488,7 +488,7 @@ class Member:
             id=self.config.member_id,
             name=self.config.name,
             endpoint=self.endpoint,
-            peer_address=self.config.told_peer_address,
+            peer_address=self.config.effective_peer_address,
             version=self.version,
             level=LEVEL,
         )

@@ -19,7 +19,7 @@ from raftos.common.timers import coalesced
 from raftos.consensus.base import Role
 from raftos.control import job_expiry, lifecycle, upgrade
 from raftos.control.loop import ControlLoop
-from raftos.control.view import LastHeard, PlacementGroupCache, View, gather
+from raftos.control.view import LastResponses, PlacementGroupCache, View, gather
 from raftos.errors import Conflict, Expired, Unavailable
 from raftos.levels import PRINCIPALS_SINCE
 from raftos.member.auth.audit import Audit
@@ -88,7 +88,7 @@ class Background:
         self._member = member
         self._renew = renew
         self._load_sampler = probe
-        self._last_contact = LastHeard()
+        self._last_contact = LastResponses()
         self._placement_groups = PlacementGroupCache()
         self._scans: dict[type, _CachedScan] = {}
         self._control = ControlLoop(view=self._view, submit=self._submit)

@@ -45,6 +45,6 @@ def repair_endpoints(config: Config, recorded: list[str]) -> list[str]:
     voters = (each for each in config.voters if (each.id, each.peer_address) not in stored.abandoned)
     known = [*recorded, *(each.endpoint for each in voters)]
     own = stored.holders.get(config.member_id)
-    if own and own.address != config.told_peer_address and config.peer_seeds:
+    if own and own.address != config.effective_peer_address and config.peer_seeds:
         return [each for each in known if each and next_port(each.partition("//")[2]) in config.peer_seeds]
     return known

@@ -58,7 +58,7 @@ async def served(
     pin = pin_of(member.credentials.authorities_pem)
     context = member_tls.etcd_context if member_tls else None
     gateway = Gateway(
-        member, AccessService(member, pin), refusals, config.told_etcd_endpoint, is_open=config.etcd_open
+        member, AccessService(member, pin), refusals, config.effective_etcd_endpoint, is_open=config.etcd_open
     )
     grpc = GrpcGateway(gateway.service, gateway.locks)
     server = Server(gateway, listener, context, partial(DualConnection, gateway.answer, grpc))

@@ -24,11 +24,11 @@ def certificate_names(config: Config) -> Iterator[str]:
         resolv_conf = Path("/etc/resolv.conf").read_text(encoding="ascii", errors="replace")
     except OSError:
         resolv_conf = ""
-    advertised = urlsplit(config.told_endpoint).hostname or ""
+    advertised = urlsplit(config.effective_endpoint).hostname or ""
     for name in (*config.names, config.name, advertised, socket.gethostname()):
         yield from dns_forms(name, resolv_conf)
     if config.etcd_listen:
-        etcd_host = urlsplit(config.told_etcd_endpoint).hostname or ""
+        etcd_host = urlsplit(config.effective_etcd_endpoint).hostname or ""
         if normalized(etcd_host) not in map(normalized, config.certificate_names):
             yield from dns_forms(etcd_host, resolv_conf)
     host, _ = split_address(config.api_address)

@@ -149,7 +149,7 @@ LOGIN = Verb(
     name="login",
     request=LogIn,
     answer=LoggedIn,
-    patience_s=PASSWORD_CHECK_S,
+    attempt_timeout_s=PASSWORD_CHECK_S,
     raises=(Unauthorized, LimitReached, NoQuorum, OutcomeUnknown),
     is_open=True,
 )

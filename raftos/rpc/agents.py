@@ -28,7 +28,7 @@ it freezes the attempt instead and keeps it in `held`, until a response grants a
 **Long polling.** With `wait_ms`, the response is held for up to that long, until there is an update. An agent
 with a change to report sends another heartbeat, which releases the pending response. An agent without
 attempts has no lease to lose, so it sends heartbeats less often. A heartbeat that gets no response within its
-RPC's `patience_s` is sent to another member.
+RPC's `attempt_timeout_s` is sent to another member.
 
 **Levels.** Each response states the cluster's enabled feature level, and the agent sends no field above it.
 The agent reports its own level in `about`, and is sent no spec above that.
@@ -306,11 +306,11 @@ SYNC = Verb(
     request=Sync,
     answer=Told,
     raises=(InvalidInput, Denied, NoQuorum),
-    patience_s=1.5,
+    attempt_timeout_s=1.5,
 )
 """The heartbeat RPC: an agent reports its attempts, and receives new assignments."""
 
-IDLE_SYNC = replace(SYNC, patience_s=3.0)
+IDLE_SYNC = replace(SYNC, attempt_timeout_s=3.0)
 """The heartbeat RPC with a longer timeout, for an agent that has no attempts and polls for longer."""
 
 URGENT_SYNC = replace(IDLE_SYNC, slow_after_s=0.4)

@@ -84,7 +84,7 @@ class Identity(msgspec.Struct, frozen=True):
         return self.role == "admin" and not self.is_delegated
 
 
-NOBODY = Identity("")
+UNAUTHENTICATED = Identity("")
 """The identity of an unauthenticated client, such as a health check."""
 HOLDER = Identity("admin", "admin", principal=CLUSTER_PRINCIPAL, grants=ADMIN_GRANTS)
 """The identity of a client that holds the cluster secret."""
@@ -118,7 +118,7 @@ class Verb(Generic[Wanted, Given]):
     """Whether the RPC can be called without a credential."""
     is_long: bool = False
     """Whether responses are large, and are gzipped for clients that accept it."""
-    patience_s: float | None = None
+    attempt_timeout_s: float | None = None
     """How long a client waits for one member before it tries another; None uses the client's default."""
     default_timeout_ms: int = 0
     """The member's timeout for a request without one, if that is longer than `request_timeout_ms`."""

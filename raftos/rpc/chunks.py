@@ -35,7 +35,7 @@ MAX_READ_FILES = 48
 RESTORING_S = 30.0
 MAX_BATCH_BYTES = 3 * 1024 * 1024
 """Maximum total size of the small chunks in one request."""
-PATIENCE_S = 10.0
+ATTEMPT_TIMEOUT_S = 10.0
 WARM_S = 60.0
 MAX_LOST = 10_000
 """Maximum number of lost file versions that one check lists."""
@@ -259,27 +259,31 @@ class Restoring(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 RESTORING = Verb(name="files.restoring", request=Restoring, answer=Restoring)
-GET_MANY = Verb(name="files.get_many", request=GetMany, answer=ReadFiles, patience_s=PATIENCE_S)
+GET_MANY = Verb(name="files.get_many", request=GetMany, answer=ReadFiles, attempt_timeout_s=ATTEMPT_TIMEOUT_S)
 PUT_MANY = Verb(name="files.put_many", request=PutMany, answer=files.WrittenMany)
 WARM = Verb(
     name="files.warm",
     request=WarmFile,
     answer=Promoted,
     raises=(NotFound, Conflict, NoSpace, Unavailable),
-    patience_s=WARM_S,
+    attempt_timeout_s=WARM_S,
 )
 CHOOSE = Verb(
     name="chunks.group", request=ChooseGroup, answer=Chosen, method="GET", raises=(NoQuorum, Unavailable)
 )
 LACKING = Verb(
-    name="chunks.lacking", request=FindLacking, answer=Lacking, raises=(Unavailable,), patience_s=PATIENCE_S
+    name="chunks.lacking",
+    request=FindLacking,
+    answer=Lacking,
+    raises=(Unavailable,),
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 STORE = Verb(
     name="chunks.store",
     request=Store,
     answer=Stored,
     raises=(Unavailable, NoSpace, TooLarge),
-    patience_s=PATIENCE_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 REPLICAS = Verb(
     name="chunks.replicas",
@@ -287,12 +291,14 @@ REPLICAS = Verb(
     answer=Replicas,
     method="GET",
     raises=(NotFound, Conflict, Unavailable),
-    patience_s=PATIENCE_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
-CHECK = Verb(name="files.check", request=CheckFiles, answer=Checked, raises=(Unavailable,), patience_s=60.0)
+CHECK = Verb(
+    name="files.check", request=CheckFiles, answer=Checked, raises=(Unavailable,), attempt_timeout_s=60.0
+)
 
 VERIFY = Verb(
-    name="files.verify", request=VerifyFiles, answer=Verified, raises=(Unavailable,), patience_s=60.0
+    name="files.verify", request=VerifyFiles, answer=Verified, raises=(Unavailable,), attempt_timeout_s=60.0
 )
 
 
@@ -357,12 +363,14 @@ class PromoteChunks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 PROMOTE = Verb(
-    name="stores.promote", request=PromoteChunks, answer=Promoted, raises=(NoSpace,), patience_s=WARM_S
+    name="stores.promote", request=PromoteChunks, answer=Promoted, raises=(NoSpace,), attempt_timeout_s=WARM_S
 )
 HAS = Verb(name="stores.has", request=AskStore, answer=Has)
-KEEP = Verb(name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), patience_s=PATIENCE_S)
-READ = Verb(name="stores.read", request=ReadStore, answer=Contained, patience_s=PATIENCE_S)
-INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, patience_s=60.0)
+KEEP = Verb(
+    name="stores.keep", request=Keep, answer=Stored, raises=(NoSpace,), attempt_timeout_s=ATTEMPT_TIMEOUT_S
+)
+READ = Verb(name="stores.read", request=ReadStore, answer=Contained, attempt_timeout_s=ATTEMPT_TIMEOUT_S)
+INSPECT = Verb(name="stores.inspect", request=Inspect, answer=Inspected, attempt_timeout_s=60.0)
 
 VERBS = (
     CHOOSE,

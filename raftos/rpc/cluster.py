@@ -206,14 +206,14 @@ class LevelStatus(msgspec.Struct, frozen=True):
 
 
 SHOW_LEVEL = Verb(
-    name="cluster.level", request=ShowLevel, answer=LevelStatus, method="GET", patience_s=CHANGE_S
+    name="cluster.level", request=ShowLevel, answer=LevelStatus, method="GET", attempt_timeout_s=CHANGE_S
 )
 ENABLE_LEVEL = Verb(
     name="cluster.enable_level",
     request=EnableLevel,
     answer=LevelStatus,
     raises=(NotEnabled, NoQuorum, OutcomeUnknown),
-    patience_s=CHANGE_S,
+    attempt_timeout_s=CHANGE_S,
 )
 
 
@@ -276,7 +276,7 @@ TRANSFER = Verb(
     request=Transfer,
     answer=Transferred,
     raises=(NotFound, Conflict, NoQuorum, OutcomeUnknown),
-    patience_s=TRANSFER_S,
+    attempt_timeout_s=TRANSFER_S,
 )
 
 
@@ -465,17 +465,21 @@ JOIN = Verb(
     request=Join,
     answer=Joined,
     raises=(*_CHANGING, InvalidInput),
-    patience_s=CHANGE_S,
+    attempt_timeout_s=CHANGE_S,
 )
 SEED = Verb(name="cluster.seed", request=ShowSeed, answer=Seed, method="GET", path="/v1/seed")
-PROMOTE = Verb(name="cluster.promote", request=Promote, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
-REMOVE = Verb(name="cluster.remove", request=Remove, answer=Changed, raises=_CHANGING, patience_s=CHANGE_S)
+PROMOTE = Verb(
+    name="cluster.promote", request=Promote, answer=Changed, raises=_CHANGING, attempt_timeout_s=CHANGE_S
+)
+REMOVE = Verb(
+    name="cluster.remove", request=Remove, answer=Changed, raises=_CHANGING, attempt_timeout_s=CHANGE_S
+)
 CANCEL_REMOVAL = Verb(
     name="cluster.cancel_removal",
     request=CancelRemoval,
     answer=Changed,
     raises=_CHANGING,
-    patience_s=CHANGE_S,
+    attempt_timeout_s=CHANGE_S,
 )
 REPEAT = "; repeat the request"
 """The end of the message with which a member reports the progress of its compaction."""
@@ -484,14 +488,14 @@ COMPACT = Verb(
     request=Compact,
     answer=CompactedMember,
     raises=(NotFound, Busy, NoSpace, NotReady),
-    patience_s=CHANGE_S,
+    attempt_timeout_s=CHANGE_S,
 )
 REPAIR = Verb(
     name="cluster.repair",
     request=RequestRepair,
     answer=RepairPermit,
     raises=(NotFound, Busy, Conflict, NoQuorum),
-    patience_s=CHANGE_S,
+    attempt_timeout_s=CHANGE_S,
 )
 
 VERBS = (

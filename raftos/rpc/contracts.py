@@ -37,7 +37,11 @@ class CallContract(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _RAISES = (Conflict, LimitReached, NoQuorum, NoSpace, NotEnabled, NotFound, OutcomeUnknown)
-DEPLOY = Verb(name="contracts.deploy", request=DeployContract, answer=Account, raises=_RAISES, patience_s=9.0)
-CALL = Verb(name="contracts.call", request=CallContract, answer=Receipt, raises=_RAISES, patience_s=9.0)
+DEPLOY = Verb(
+    name="contracts.deploy", request=DeployContract, answer=Account, raises=_RAISES, attempt_timeout_s=9.0
+)
+CALL = Verb(
+    name="contracts.call", request=CallContract, answer=Receipt, raises=_RAISES, attempt_timeout_s=9.0
+)
 
 VERBS = (DEPLOY, CALL)

@@ -8,7 +8,7 @@ import msgspec
 
 from raftos.errors import Conflict, LimitReached, NoSpace, NotFound, Unavailable
 from raftos.rpc.base import Verb
-from raftos.rpc.chunks import PATIENCE_S, Contents, Hashes
+from raftos.rpc.chunks import ATTEMPT_TIMEOUT_S, Contents, Hashes
 from raftos.state.command import described
 from raftos.state.domains.inodes import InodeResult, SaveInode
 
@@ -33,6 +33,6 @@ WRITE = Verb(
     request=WriteInode,
     answer=InodeResult,
     raises=(NotFound, Conflict, LimitReached, NoSpace, Unavailable),
-    patience_s=PATIENCE_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 VERBS = (WRITE,)

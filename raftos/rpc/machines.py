@@ -87,7 +87,7 @@ LOGS = Verb(
     request=ReadLogs,
     answer=Logs,
     raises=(NotFound, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
     is_read=True,
 )
 
@@ -181,28 +181,28 @@ EXECUTE = Verb(
     request=Execute,
     answer=Session,
     raises=(NotFound, LimitReached, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 WRITE = Verb(
     name="exec.write",
     request=Write,
     answer=Written,
     raises=(NotFound, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 READ = Verb(
     name="exec.read",
     request=Read,
     answer=Execution,
     raises=(NotFound, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 STOP = Verb(
     name="exec.stop",
     request=Stop,
     answer=Session,
     raises=(NotFound, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 
 # Processes
@@ -239,7 +239,7 @@ class Processes(msgspec.Struct, frozen=True, kw_only=True):
 
 PROCESSES = Verb(
     name="processes", request=ListProcesses, answer=Processes, method="GET", raises=(NotFound, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )  # fmt: skip
 
 
@@ -269,7 +269,7 @@ STATS = Verb(
     answer=ServiceStats,
     method="GET",
     raises=(NotFound, Unavailable),
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 
 VERBS = (LOGS, STORE_OUTPUT, EXECUTE, WRITE, READ, STOP, PROCESSES, STATS)

@@ -81,7 +81,9 @@ _WRITE = (*_READ, OutcomeUnknown)
 
 SET = Verb(name="secrets.set", request=SetSecret, answer=Secret, raises=(*_WRITE, LimitReached, NoSpace))
 GET = Verb(name="secrets.get", request=GetSecret, answer=SecretValue, raises=(*_READ, NotFound))
-ROTATE = Verb(name="secrets.rotate", request=RotateSecrets, answer=Rotation, raises=_WRITE, patience_s=5.0)
+ROTATE = Verb(
+    name="secrets.rotate", request=RotateSecrets, answer=Rotation, raises=_WRITE, attempt_timeout_s=5.0
+)
 UNLOCK = Verb(name="secrets.unlock", request=UnlockSecrets, answer=SecretsUnlocked, raises=_WRITE)
 EXPORT = Verb(name="secrets.export_keys", request=ExportKeys, answer=StoreKeys, raises=_READ)
 

@@ -80,20 +80,28 @@ CONNECT = Verb(
     request=ConnectStream,
     answer=StreamInfo,
     raises=_ERRORS,
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 READ = Verb(
-    name="sessions.read", request=ReadStream, answer=Execution, raises=_ERRORS, patience_s=ATTEMPT_TIMEOUT_S
+    name="sessions.read",
+    request=ReadStream,
+    answer=Execution,
+    raises=_ERRORS,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 WRITE = Verb(
-    name="sessions.write", request=WriteStream, answer=Written, raises=_ERRORS, patience_s=ATTEMPT_TIMEOUT_S
+    name="sessions.write",
+    request=WriteStream,
+    answer=Written,
+    raises=_ERRORS,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 DISCONNECT = Verb(
     name="sessions.disconnect",
     request=DisconnectStream,
     answer=StreamInfo,
     raises=_ERRORS,
-    patience_s=ATTEMPT_TIMEOUT_S,
+    attempt_timeout_s=ATTEMPT_TIMEOUT_S,
 )
 
 VERBS = (CONNECT, READ, WRITE, DISCONNECT)

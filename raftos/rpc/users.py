@@ -144,7 +144,7 @@ PASSWORD = Verb(
     name="login.password",
     request=ChangePassword,
     answer=Revoked,
-    patience_s=PASSWORD_CHECK_S,
+    attempt_timeout_s=PASSWORD_CHECK_S,
     raises=(Denied, NotEnabled, NoQuorum, OutcomeUnknown),
 )
 BELONGINGS = Verb(
@@ -170,7 +170,7 @@ PLAN_HANDOVER = Verb(
 )
 DRAFT_TOKEN = Verb(name="login.draft_token", request=DraftToken, answer=TokenDraft)
 HASH_PASSWORD = Verb(
-    name="access.hash_password", request=HashPassword, answer=PasswordHash, patience_s=PASSWORD_CHECK_S
+    name="access.hash_password", request=HashPassword, answer=PasswordHash, attempt_timeout_s=PASSWORD_CHECK_S
 )
 
 VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DEPENDENTS, PLAN_HANDOVER, DRAFT_TOKEN, HASH_PASSWORD)

@@ -712,7 +712,7 @@ class SchedulerCache:
         }
 
     @property
-    def has_updates(self) -> bool:
+    def brings_news(self) -> bool:
         """Whether any node must be notified of changed assignments."""
         return bool(self._updates)
 

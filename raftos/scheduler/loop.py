@@ -229,7 +229,7 @@ class SchedulerTerm:
             self._wakeup.set()
         if self._cache.take_has_ended():
             self._wake_upkeep()
-        if self._cache.has_updates:
+        if self._cache.brings_news:
             self._notify_soon()
 
     def _follow_one(self, batch: events.EventBatch) -> None:
@@ -495,7 +495,7 @@ class SchedulerTerm:
 
     def _on_notified(self, task: asyncio.Task[None]) -> None:
         self._notifying.discard(task)
-        if self._cache.has_updates:
+        if self._cache.brings_news:
             self._notify_soon()
 
     async def _notify(self) -> None:
@@ -536,7 +536,7 @@ class Scheduler:
         member.consensus.on_applied(self._applied)
         member.machine.on_events(self._follow)
         member.agent_relay.led_by(self._serve_heartbeats, self._machines)
-        member.agent_relay.metrics = self._metrics
+        member.agent_relay.set_metrics_source(self._metrics)
         member.agent_caller.led_by(self._send_call)
 
     def start(self) -> None:

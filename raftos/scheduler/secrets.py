@@ -94,7 +94,7 @@ class SecretGate:
 
     def _reason(self, db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> str:
         """Return why a submission's secrets cannot be delivered, or an empty string."""
-        if origin and principals.role_refusal(db, origin):
+        if origin and principals.role_rejection(db, origin):
             return ""  # Assigning it cancels it.
         try:
             read_secrets(self._member, spec, origin, db)

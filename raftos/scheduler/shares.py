@@ -191,7 +191,7 @@ class Holdings(dict[str, dict[str, int]]):
 
 def _has_grant(db: sqlite3.Connection, principal: str) -> bool:
     # The state machine decides on the tasks of a removed principal or a viewer when they are assigned.
-    is_gone = bool(principals.role_refusal(db, Origin(principal)))
+    is_gone = bool(principals.role_rejection(db, Origin(principal)))
     return is_gone or grants_of(db, principal).allows("write", "tasks")
 
 

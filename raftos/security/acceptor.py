@@ -4,7 +4,7 @@
              `-> waiting for data -> TLS handshake ..................................... -> served
                                   `-> not TLS: send an error message, and close
 
-An unauthenticated client that sends nothing holds only a socket, for at most `patience_s`. When too many
+An unauthenticated client that sends nothing holds only a socket, for at most `timeout_s`. When too many
 connections are waiting or in their handshake, the oldest is dropped, since legitimate clients finish quickly.
 The owner is notified of each rejected connection, with the reason.
 """
@@ -77,7 +77,7 @@ class Acceptor:
         turned_away: Callable[[str, str], None],
         *,
         context: Contexts | None,
-        patience_s: float,
+        timeout_s: float,
         plain: bytes = b"",
         has_room: Callable[[str], bool] = lambda _remote: True,
     ) -> None:
@@ -85,7 +85,7 @@ class Acceptor:
         self._make = make
         self._on_rejected = turned_away
         self._context = context
-        self._timeout_s = patience_s
+        self._timeout_s = timeout_s
         self._plain = plain
         self._has_room = has_room
         self._waiting = _TaskQueue(MAX_WAITING)

@@ -43,7 +43,7 @@ WORK = {
     "interrupted purges": "files.gc:GarbageCollector.purge",
     "job file expiry": "node.background:Background._submit",
     "lease renewal": "agent.heartbeats:Heartbeats._send_heartbeat",
-    "liveness": "control.view:LastHeard.note",
+    "liveness": "control.view:LastResponses.note",
     "load history": "member.health.load_history:LoadHistory._add",
     "load sampling": "agent.load_sampler:LoadSampler.sample",
     "lost chunks": "state.domains.files:copies_of",

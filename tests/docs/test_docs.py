@@ -18,6 +18,7 @@ from raftos.errors import BY_CODE
 from raftos_cli.main import root
 from tools import console, generate
 from tools.markdown import ROOT, Block, blocks, links, pages, sections
+from tools.schema import schema_script
 
 DOCS = ROOT / "docs"
 
@@ -26,6 +27,11 @@ DOCS = ROOT / "docs"
 def test_generated_reference_is_up_to_date(page: str) -> None:
     """Regenerate the reference pages with `python -m tools.generate`."""
     assert (DOCS / page).read_text(encoding="utf-8") == generate.whole(page)
+
+
+def test_generated_schema_is_up_to_date() -> None:
+    """Regenerate it with `python -m tools.generate`."""
+    assert generate.SCHEMA_FILE.read_text(encoding="utf-8") == schema_script()
 
 
 @pytest.mark.parametrize("page", generate.PAGES)

@@ -10,7 +10,7 @@ import pytest
 from raftos.member.health import alarms
 from raftos.member.health.alarms import NAMES, RULES, LagTracker, raised
 from raftos.member.health.elections import ElectionCounter
-from raftos.member.health.reports import Judgement, Machines, Reading, Verdict
+from raftos.member.health.reports import Machines, Reading, StateComparison, Verdict
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Tiers
 from raftos.state.domains.files import CHUNK_BYTES
@@ -51,8 +51,8 @@ TABLE: list[tuple[dict[str, Any], list[tuple[str, str | None]]]] = [
     ({"tallies": {STATE_BYTES: 1000}}, [("NOSPACE", None)]),
     ({"readings": m3_reports(lost="it differs")}, [("CORRUPT", "n3")]),
     ({"readings": m3_reports(lost="it differs", trouble="it differs")}, [("CORRUPT", "n3")]),
-    ({"judgement": Judgement({"m2": Verdict(64, A)}, {})}, [("CORRUPT", "n2")]),
-    ({"judgement": Judgement({}, {"m2": 64, "m1": 64})}, [("CORRUPT", None)]),
+    ({"comparison": StateComparison({"m2": Verdict(64, A)}, {})}, [("CORRUPT", "n2")]),
+    ({"comparison": StateComparison({}, {"m2": 64, "m1": 64})}, [("CORRUPT", None)]),
     ({"readings": m3_reports(trouble="journal: No space left on device")}, [("DISK_FULL", "n3")]),
     ({"readings": m3_reports(trouble="cannot apply: database or disk is full")}, [("DISK_FULL", "n3")]),
     ({"readings": m3_reports(trouble="cannot apply: disk I/O error")}, [("TROUBLE", "n3")]),
@@ -158,7 +158,7 @@ def test_table_covers_every_alarm() -> None:
 
 
 def test_corrupt_alarm_names_all_suspects() -> None:
-    [alarm] = raised(alarm_inputs(judgement=Judgement({}, {"m2": 64, "m1": 64})))
+    [alarm] = raised(alarm_inputs(comparison=StateComparison({}, {"m2": 64, "m1": 64})))
     assert "n1 and n2" in alarm.message
     assert "no state has a majority" in alarm.message
 

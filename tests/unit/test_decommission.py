@@ -31,7 +31,7 @@ def test_member_can_leave_only_when_no_chunks_are_missing(
     found = removal_blocker(
         "m1", [group], {"m1": StoreReport(), "m2": StoreReport(revision=9), "m4": others}, {}, down=["m3"]
     )
-    assert why in found
+    assert why in (found or "")
     assert bool(found) == bool(why)
 
 

@@ -8,7 +8,7 @@ from raftos.files.groups import majority
 from raftos.member.handlers.membership import MembershipService
 from raftos.member.handlers.repair_permits import request_permit
 from raftos.member.health.maintenance import removal_blocker
-from raftos.member.health.reports import judge
+from raftos.member.health.reports import compare_states
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import RequestRepair
 from raftos.state.domains.files import GroupHolders
@@ -54,7 +54,7 @@ def test_state_hashes_and_replicas(voters):
     for count in range(1, voters + 1):
         expected = count >= MAJORITY[voters]
         reports = dict.fromkeys(names[:count], report({1: A})) | {"learner": report({1: B})}
-        assert ("learner" in judge(reports, names).wrong) == expected
+        assert ("learner" in compare_states(reports, names).wrong) == expected
         stores = dict.fromkeys(names[:count], StoreReport(revision=1))
         assert (not removal_blocker("leaving", [group], stores, {}, down=names[count:])) == expected
 

@@ -27,11 +27,11 @@ from raftos.errors import (
     Unauthorized,
 )
 from raftos.levels import LEVEL
-from raftos.member.health.reports import Verdict, decode_report, encode_report, encode_verdict, judge
+from raftos.member.health.reports import Verdict, compare_states, decode_report, encode_report, encode_verdict
 from raftos.member.member import Member
 from raftos.member.requests.batcher import CallBatcher
 from raftos.member.requests.proposer import Outcome
-from raftos.rpc.base import HOLDER, MEMBER, NOBODY
+from raftos.rpc.base import HOLDER, MEMBER, UNAUTHENTICATED
 from raftos.state.command import (
     Rejected,
     encode_entry,
@@ -351,7 +351,7 @@ def test_members_at_different_indexes_are_compared_at_a_common_one(tmp_path: Pat
         await api.member.submit(MEMBER, [(None, kv.Put("more", b""))], soon())
         reports = {name: member.report() for name, member in api.members.items()}
         assert len({report.applied_index for report in reports.values()}) == 2
-        assert set(judge(reports, ("n1", "n2", "n3")).wrong) == {"n3"}
+        assert set(compare_states(reports, ("n1", "n2", "n3")).wrong) == {"n3"}
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 
@@ -432,9 +432,9 @@ def test_unauthenticated_requests_and_internal_commands_are_rejected(tmp_path: P
         writes = [(None, kv.Put("a", b"")), (None, members.Forget("x")), (None, kv.Put("b", b""))]
         outcomes = await api.member.submit(HOLDER, writes, soon())
         assert [type(outcome) for outcome in outcomes] == [bytes, Denied, bytes]
-        outcomes = await api.member.submit(NOBODY, writes, soon())
+        outcomes = await api.member.submit(UNAUTHENTICATED, writes, soon())
         assert [type(outcome) for outcome in outcomes] == [Unauthorized] * 3
-        [answer] = await api.member.query(NOBODY, [kv.Get("a")], "stale", soon())
+        [answer] = await api.member.query(UNAUTHENTICATED, [kv.Get("a")], "stale", soon())
         assert isinstance(answer, Unauthorized)
 
     run(tmp_path, scenario)

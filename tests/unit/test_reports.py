@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftos.member.health.reports import Verdict, encode_report, judge
+from raftos.member.health.reports import Verdict, compare_states, encode_report
 from tests.unit.health_reports import A, B, C, Stamps, report
 
 VOTERS = ("m1", "m2", "m3")
@@ -33,20 +33,20 @@ def test_states_are_compared_at_every_shared_index(
 ) -> None:
     """The hash of a majority of the voters is correct. m4 is a learner, which is checked too."""
     reports = {f"m{number}": report(stamps) for number, stamps in enumerate(noted, 1)}
-    judged = judge(reports, VOTERS)
+    judged = compare_states(reports, VOTERS)
     assert (judged.wrong, judged.suspects) == (wrong, suspects)
 
 
 def test_learners_do_not_count_towards_the_majority() -> None:
     reports = {"m1": report({64: A}), "m2": report({64: B}), "m4": report({64: A}), "m5": report({64: A})}
-    judged = judge(reports, VOTERS)
+    judged = compare_states(reports, VOTERS)
     assert not judged.wrong
     assert set(judged.suspects) == {"m1", "m2", "m4", "m5"}
 
 
 def test_member_known_to_be_corrupt_is_ignored() -> None:
     reports = {"m1": report({64: A}), "m2": report({64: A}), "m3": report({64: B}, lost="it differs")}
-    judged = judge(reports, VOTERS)
+    judged = compare_states(reports, VOTERS)
     assert (judged.wrong, judged.suspects) == ({}, {})
 
 
@@ -64,7 +64,7 @@ def test_majority_is_of_all_voters_not_of_those_responding(
     hashes: tuple[bytes, ...], wrong: set[str]
 ) -> None:
     reports = {f"m{number}": report({64: state_hash}) for number, state_hash in enumerate(hashes, 1)}
-    judged = judge(reports, ("m1", "m2", "m3", "m4", "m5"))
+    judged = compare_states(reports, ("m1", "m2", "m3", "m4", "m5"))
     assert set(judged.wrong) == wrong
     assert bool(judged.suspects) == (not wrong)
 
@@ -72,10 +72,10 @@ def test_majority_is_of_all_voters_not_of_those_responding(
 def test_member_whose_rows_differ_is_wrong_despite_an_equal_hash() -> None:
     digests = {"m1": A, "m2": A, "m3": B}
     reports = {member: report({64: C}, digests=[(64, digest)]) for member, digest in digests.items()}
-    assert judge(reports, VOTERS).wrong.keys() == {"m3"}
+    assert compare_states(reports, VOTERS).wrong.keys() == {"m3"}
 
 
 def test_half_of_the_voters_is_no_majority() -> None:
-    assert not judge({"m1": report({64: A}), "m2": report({64: B})}, ("m1", "m2")).wrong
+    assert not compare_states({"m1": report({64: A}), "m2": report({64: B})}, ("m1", "m2")).wrong
     halves = {f"m{number}": report({64: each}) for number, each in enumerate((A, A, B, B))}
-    assert not judge(halves, halves.keys()).wrong
+    assert not compare_states(halves, halves.keys()).wrong

@@ -37,7 +37,7 @@ from raftos_cli.common.base import Invocation
 POLL_INTERVAL_S = 0.02
 MAX_CONCURRENT = 64
 """Maximum number of simulated agents that register concurrently."""
-SLOW_HEARTBEAT = replace(SYNC, patience_s=10.0)
+SLOW_HEARTBEAT = replace(SYNC, attempt_timeout_s=10.0)
 """The heartbeat RPC with a longer timeout. No member fails in a benchmark, so a retry would only add load."""
 ACTING = {"acts": "yes"}
 """The label of simulated nodes. Benchmark tasks require the label, so that real members never run them."""

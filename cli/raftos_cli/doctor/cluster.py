@@ -17,7 +17,7 @@ from raftos.client import contexts
 from raftos.client.backup import AsyncBackup
 from raftos.client.cluster_status import fetch_status, has_cut_links, shows_quorum
 from raftos.client.core import Core
-from raftos.client.flows.records import ACTIVE, Record
+from raftos.client.flows.records import ACTIVE, RunRecord
 from raftos.client.kv import AsyncKv
 from raftos.client.machines import AsyncMachines
 from raftos.client.members import AsyncMembers
@@ -259,7 +259,7 @@ async def _flows(core: Core) -> AsyncIterator[Finding]:
     failed_ids = {row.id for row in failures}
     async for item in AsyncKv(core).list(".flows/", stale=True):
         with suppress(msgspec.MsgspecError):  # Users can write anything to these keys.
-            runs.append((item.key.rpartition("/")[0], msgspec.json.decode(item.value, type=Record)))
+            runs.append((item.key.rpartition("/")[0], msgspec.json.decode(item.value, type=RunRecord)))
     runs.sort(key=lambda each: each[1].created_ms)
     for run in {(owner, run.name): run for owner, run in runs}.values():
         own = [rows[step.task] for step in run.steps if step.task in rows]

@@ -30,7 +30,7 @@ from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.kv.values import preview, text_or_base64
 
 if TYPE_CHECKING:
-    from raftos.client.following import Following, News
+    from raftos.client.following import Following, StreamItem
     from raftos.client.kv import BlockingKv, KeyChange
 
 MIN_PIPE_BYTES = 4096
@@ -103,7 +103,7 @@ class _MarkingWatch:
         self._last = last
         self._unknown = UnknownKeys()
 
-    def news(self) -> list[News[KeyChange]]:
+    def news(self) -> list[StreamItem[KeyChange]]:
         """Return the watch's next batch, and record which of its changes complete a revision."""
         from raftos.client.kv.consistent import changes_in
 

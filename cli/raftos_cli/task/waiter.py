@@ -59,7 +59,7 @@ def wait_and_print(run: Invocation, client: Client, id: str, *, may_retry: bool)
 def _report(run: Invocation, task: TaskDetail, reasons: set[str], *, is_array: bool) -> None:
     """Print why a task waits, or that a task of an array has failed."""
     if task.waits_for and not (
-        task.state == "running" and waits.kind_of(task.waits_for) is waits.Wait.CAPACITY
+        task.state == "running" and waits.kind_of(task.waits_for) is waits.WaitKind.CAPACITY
     ):
         # A reason that differs only in its numbers is not repeated, and a log gets no more than one.
         kind = re.sub("[0-9]+", "", task.waits_for) if sys.stderr.isatty() else ""

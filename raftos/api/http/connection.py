@@ -31,7 +31,7 @@ from raftos.api.http.responses import Block, Outlet, RequestTimeout, Response, S
 from raftos.common.fair_queue import FairQueue
 from raftos.config import remote_host
 from raftos.errors import InvalidInput, RaftosError, TooLarge
-from raftos.rpc.base import NOBODY, Identity
+from raftos.rpc.base import UNAUTHENTICATED, Identity
 
 MAX_BODY_BYTES = 4 * 1024 * 1024
 MAX_HEAD_BYTES = 32 * 1024
@@ -74,7 +74,7 @@ class Request(msgspec.Struct):
     body: bytes = b""
     keep_alive: bool = False
     refused: RaftosError | None = None
-    who: Identity = NOBODY
+    who: Identity = UNAUTHENTICATED
     head: bytes = b""
     remote: str = ""
     """The client's address."""

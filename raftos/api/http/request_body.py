@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from raftos.common.body_reader import PATIENCE_S, Inflow
+from raftos.common.body_reader import IDLE_TIMEOUT_S, Inflow
 
 MAX_BUFFERED_BYTES = 256 * 1024
 """Reading of a chunked body pauses while more than this is buffered."""
@@ -63,10 +63,10 @@ class BodyStream:
         self._change.clear()
         self.resume()
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(IDLE_TIMEOUT_S):
                 await self._change.wait()
         except TimeoutError as error:
-            raise ConnectionResetError(f"no data received for {PATIENCE_S:g} s") from error
+            raise ConnectionResetError(f"no data received for {IDLE_TIMEOUT_S:g} s") from error
 
     @property
     def is_read(self) -> bool:

@@ -77,7 +77,7 @@ class ClusterService:
             state="member",
             id=config.member_id,
             name=config.name,
-            peer_address=config.told_peer_address,
+            peer_address=config.effective_peer_address,
             endpoint=self._member.endpoint,
             cluster=config.cluster,
             cluster_id=config.cluster_id,

@@ -16,7 +16,7 @@ from raftos.client.bulk_rpc import call_once, call_with_failover
 from raftos.client.core import Core
 from raftos.client.http.pool import Pool, Request
 from raftos.errors import Denied, NotFound, RaftosError, Unauthorized
-from raftos.rpc.chunks import PATIENCE_S, READ, Contained, ReadStore
+from raftos.rpc.chunks import ATTEMPT_TIMEOUT_S, READ, Contained, ReadStore
 from raftos.state.domains import files, members
 
 PROBE_S = 2.0
@@ -84,7 +84,7 @@ class ChunkReader:
         pool = self._core.open_pool()
         for _ in range(2):
             try:
-                return await _read_one(pool, name, f"?group={group}", 3 * PATIENCE_S)
+                return await _read_one(pool, name, f"?group={group}", 3 * ATTEMPT_TIMEOUT_S)
             except (Denied, Unauthorized):
                 raise
             except RaftosError:
@@ -100,9 +100,9 @@ class ChunkReader:
 async def _read_from(pool: Pool, names: list[bytes]) -> dict[bytes, Content]:
     """Read chunks from one member, and return the intact ones by hash."""
     if len(names) == 1:
-        return await _read_one(pool, names[0], "", PATIENCE_S)
-    exchange = partial(pool.exchange, pool.pick(), patience_s=PATIENCE_S)
-    return _verified(await call_once(exchange, READ, ReadStore(names), PATIENCE_S), names)
+        return await _read_one(pool, names[0], "", ATTEMPT_TIMEOUT_S)
+    exchange = partial(pool.exchange, pool.pick(), idle_timeout_s=ATTEMPT_TIMEOUT_S)
+    return _verified(await call_once(exchange, READ, ReadStore(names), ATTEMPT_TIMEOUT_S), names)
 
 
 async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> dict[bytes, Content]:
@@ -111,7 +111,7 @@ async def _read_one(pool: Pool, name: bytes, query: str, timeout_s: float) -> di
         path = f"/v1/stores/{name.hex()}{query}"
         endpoint = pool.pick()
         watch = pool.watchdog(endpoint, PROBE_S)
-        async with pool.exchange(endpoint, "GET", path, patience_s=timeout_s, watch=watch) as reply:
+        async with pool.exchange(endpoint, "GET", path, idle_timeout_s=timeout_s, watch=watch) as reply:
             content = bytearray(min(reply.size_bytes, CHUNK_BYTES))
             await reply.fill(memoryview(content), timeout_s)
         if name_of(content) == name:

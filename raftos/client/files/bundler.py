@@ -53,7 +53,7 @@ class Chunk(NamedTuple):
     data: memoryview
 
 
-class Short(NamedTuple):
+class BundleItem(NamedTuple):
     """A small file to write, consisting of one chunk. Its path is already validated."""
 
     path: str
@@ -77,7 +77,7 @@ class BundleTransport(Protocol):
 
 
 class _Waiting(NamedTuple):
-    short: Short
+    short: BundleItem
     done: asyncio.Future[tuple[int, int]]
 
 
@@ -94,7 +94,7 @@ class Bundler:
         self._in_flight_bytes = 0
         self._dispatch_scheduled = False
 
-    async def put(self, short: Short, group: int, who: Any = None) -> tuple[int, int]:
+    async def put(self, short: BundleItem, group: int, who: Any = None) -> tuple[int, int]:
         """Write a file, and return its version and the bytes sent. Raises RaftosError."""
         loop = asyncio.get_running_loop()
         waiting = _Waiting(short, loop.create_future())
@@ -178,7 +178,7 @@ class Bundler:
         await self._transport.submit(who, Abandon(upload), Abandoned)
 
     async def _write(
-        self, upload: bytes, group: int, who: Any, files: Sequence[Short]
+        self, upload: bytes, group: int, who: Any, files: Sequence[BundleItem]
     ) -> list[tuple[int, int] | RaftosError]:
         """Write a batch of small files; return each file's (version, bytes sent) or error.
 

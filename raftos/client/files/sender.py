@@ -18,7 +18,7 @@ import msgspec
 
 from raftos.client.bulk_rpc import call_with_failover
 from raftos.client.core import Core, Exchange
-from raftos.client.files.bundler import Bundler, Chunk, Short
+from raftos.client.files.bundler import BundleItem, Bundler, Chunk
 from raftos.client.files.whole_file import WholeBundler, put_whole
 from raftos.client.http.bulk import Block
 from raftos.common.pipeline import PipelineDepth
@@ -142,7 +142,7 @@ class Sender:
         """Upload a file in one request, instead of chunk by chunk. Raises RaftosError."""
         headers = attributes.headers()
         if self._can_bundle_whole and len(content) <= BUNDLED_BYTES:
-            short = Short(path, Chunk(b"", memoryview(bytes(content))), sha256, expect_version, headers)
+            short = BundleItem(path, Chunk(b"", memoryview(bytes(content))), sha256, expect_version, headers)
             try:
                 version, _ = await self._whole_bundler.put(short, group=0)
             except (Denied, NoQuorum, NotEnabled, NotReady) as error:  # Not written, so send it alone.

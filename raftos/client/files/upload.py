@@ -30,7 +30,7 @@ import msgspec
 from blake3 import blake3
 
 from raftos.client.core import Core
-from raftos.client.files.bundler import Chunk, Short
+from raftos.client.files.bundler import BundleItem, Chunk
 from raftos.client.files.change_guard import ChangeGuard, guard_for
 from raftos.client.files.chunker import Chunker
 from raftos.client.files.sender import MIN_WINDOWS, Sender
@@ -247,7 +247,7 @@ async def _upload_bundled(
     if not sender.is_restricted:
         with suppress(Denied):
             group = await sender.group_for(path)
-            short = Short(path, chunk, sha256, expect_version, attributes.headers())
+            short = BundleItem(path, chunk, sha256, expect_version, attributes.headers())
             version, sent_bytes = await sender.bundler.put(short, group)
             return Uploaded(path, version, len(chunk.data), sha256, sent_bytes)
     written = await sender.put_whole(path, chunk.data, sha256, expect_version, attributes)

@@ -14,7 +14,7 @@ import msgspec
 
 from raftos.client.core import Core, Exchange
 from raftos.client.files.attributes import metadata_of
-from raftos.client.files.bundler import Bundler, BundleTransport, Short
+from raftos.client.files.bundler import BundleItem, Bundler, BundleTransport
 from raftos.client.http.bulk import Block
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import PUT_MANY, PutMany, SmallFile
@@ -56,7 +56,7 @@ class WholeBundler(Bundler):
         """Do nothing, because the member releases its own claims."""
 
     async def _write(
-        self, _upload: bytes, _group: int, _who: Any, files: Sequence[Short]
+        self, _upload: bytes, _group: int, _who: Any, files: Sequence[BundleItem]
     ) -> list[tuple[int, int] | RaftosError]:
         items = [SmallFile(f.path, bytes(f.chunk.data), f.sha256, f.expect_version, f.headers) for f in files]
         request = msgspec.msgpack.encode(PutMany(items))

@@ -37,7 +37,7 @@ from raftos.client.flows.records import (
     FlowSummary,
     Manifest,
     PlannedStep,
-    Record,
+    RunRecord,
     StepRecord,
     has_steps,
     step_records,
@@ -137,7 +137,7 @@ class AsyncFlows:
         sha256 = hashlib.sha256(encoded).hexdigest()
         await self._store.upload(folder, {**contents, EMPTY_JOB_SHA256: EMPTY_JOB, sha256: encoded}, progress)
         created_ms = (await self._files.status(f"{folder}/{sha256}")).modified_ms
-        record = Record(manifest.name, sha256, created_ms, step_records(manifest))
+        record = RunRecord(manifest.name, sha256, created_ms, step_records(manifest))
         record.driver = await self._drivers.plan(manifest)
         return await self._complete(record, manifest)
 
@@ -340,10 +340,10 @@ class AsyncFlows:
             raise NotFound(f"you have no flow run {run!r}; `raftos flow ls` lists your runs")
         return await self._reader(_decode(item.key, item.value))
 
-    async def _reader(self, record: Record) -> StatusReader:
+    async def _reader(self, record: RunRecord) -> StatusReader:
         return StatusReader(self._files, self._tasks, await self._store.root(), record)
 
-    async def _save(self, record: Record) -> None:
+    async def _save(self, record: RunRecord) -> None:
         """Store a run's record, and renew its expiry."""
         await self._kv.put_json(await self._key(record.id), record, ttl_s=RECORD_TTL_S)
 
@@ -353,7 +353,7 @@ class AsyncFlows:
             with suppress(Conflict):  # The task has already ended.
                 await self._tasks.cancel(step.task)
 
-    async def _summary(self, record: Record) -> FlowSummary:
+    async def _summary(self, record: RunRecord) -> FlowSummary:
         """Return a run's entry for `list`."""
         run = (record.id, record.name, record.created_ms)
         if record.succeeded:
@@ -386,7 +386,7 @@ class AsyncFlows:
         return reader, manifest, status
 
     async def _check_task(
-        self, task: TaskDetail, record: Record, step: StepRecord, planned: PlannedStep
+        self, task: TaskDetail, record: RunRecord, step: StepRecord, planned: PlannedStep
     ) -> None:
         """Raise Conflict unless a step's task has the expected owner, key and command."""
         expected = (await self._store.user(), record.key_of(step), tuple(planned.arguments["argv"]))
@@ -394,7 +394,7 @@ class AsyncFlows:
             raise _altered(record.id, f"task {task.id} of {task.owner} is not its step {step.name}")
 
     async def _complete(
-        self, record: Record, manifest: Manifest, kept: Mapping[str, Sequence[str | None]] = {}
+        self, record: RunRecord, manifest: Manifest, kept: Mapping[str, Sequence[str | None]] = {}
     ) -> FlowRun:
         """Submit the steps that have no task, except those that still wait for their items.
 
@@ -450,7 +450,7 @@ class AsyncFlows:
 
     async def _submit_step(
         self,
-        record: Record,
+        record: RunRecord,
         step: StepRecord,
         planned: PlannedStep,
         items: Sequence[str],
@@ -500,10 +500,10 @@ class BlockingFlows(Blocking):
     export = blocking(AsyncFlows.export)
 
 
-def _decode(key: str, value: bytes) -> Record:
+def _decode(key: str, value: bytes) -> RunRecord:
     """Decode a run's record. Raises Conflict if it is malformed or belongs to another run."""
     try:
-        record = msgspec.json.decode(value, type=Record)
+        record = msgspec.json.decode(value, type=RunRecord)
     except msgspec.MsgspecError as error:
         raise Conflict(f"the key {key} is not a flow run ({error}); delete it") from error
     if not key.endswith(f"/{record.id}"):

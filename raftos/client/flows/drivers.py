@@ -14,7 +14,7 @@ from contextlib import suppress
 import msgspec
 
 from raftos.client.core import Core
-from raftos.client.flows.records import ACTIVE, DriverSecrets, FlowRun, Manifest, Record
+from raftos.client.flows.records import ACTIVE, DriverSecrets, FlowRun, Manifest, RunRecord
 from raftos.client.jobs.store import JobStore
 from raftos.client.machines import AsyncMachines
 from raftos.client.tasks import AsyncTasks
@@ -61,7 +61,7 @@ class Drivers:
         has_image = any("image" in step.arguments for step in manifest.steps)
         return None if has_image or secrets.names or isolated != [*nodes] else secrets
 
-    async def start(self, record: Record, status: FlowRun) -> None:
+    async def start(self, record: RunRecord, status: FlowRun) -> None:
         """Submit the missing drivers of a run."""
         sources = {step.source for step in record.steps if not step.is_submitted}
         awaited = {s.task for s in status.steps if s.task and s.name in sources and s.state in ACTIVE}
@@ -78,12 +78,12 @@ class Drivers:
         except RaftosError as error:
             warn(f"run {record.id} needs a client to finish, because it has no driver: {error.message}")
 
-    async def active(self, record: Record) -> list[TaskDetail]:
+    async def active(self, record: RunRecord) -> list[TaskDetail]:
         """Return the unfinished drivers of a run."""
         rows = await self._find(ListSubmissions(name=record.driver_name)) if record.driver else []
         return [task for task in rows if task.state in ACTIVE]
 
-    async def stop(self, record: Record) -> None:
+    async def stop(self, record: RunRecord) -> None:
         """Cancel the drivers of a run, and then the steps that they submitted, which `record` may lack."""
         for driver in (drivers := await self.active(record)):
             with suppress(Conflict, TimeoutError):

@@ -1,7 +1,7 @@
 """The stored forms of a flow run, and its status.
 
 The `Manifest` is a staged file. A run's id is the start of its SHA-256, and the key of each task has the
-whole hash. The `Record`, at the key `.flows/USER/ID`, maps steps to tasks; it never determines a command.
+whole hash. The `RunRecord`, at the key `.flows/USER/ID`, maps steps to tasks; it never determines a command.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class StepRecord(msgspec.Struct, omit_defaults=True):
         return bool(self.task or self.reused)
 
 
-class Record(msgspec.Struct, omit_defaults=True):
+class RunRecord(msgspec.Struct, omit_defaults=True):
     name: str
     manifest: Sha256
     created_ms: int
@@ -136,7 +136,7 @@ def step_records(manifest: Manifest) -> list[StepRecord]:
     ]
 
 
-def has_steps(record: Record, manifest: Manifest) -> bool:
+def has_steps(record: RunRecord, manifest: Manifest) -> bool:
     """Whether a record matches its manifest. Reuse, a retry and items from a result resize an array."""
     if record.driver not in (None, DriverSecrets.of(manifest.steps)):
         return False

@@ -8,7 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from raftos.client.files import AsyncFiles
-from raftos.client.flows.records import ACTIVE, UNSUCCESSFUL, FlowRun, FlowStep, Record, StepRecord
+from raftos.client.flows.records import ACTIVE, UNSUCCESSFUL, FlowRun, FlowStep, RunRecord, StepRecord
 from raftos.client.jobs.outputs import has_outputs
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import WINDOW, gather
@@ -20,7 +20,7 @@ SHOWN_FAILURES = 10
 
 
 class StatusReader:
-    def __init__(self, files: AsyncFiles, tasks: AsyncTasks, root: str, record: Record) -> None:
+    def __init__(self, files: AsyncFiles, tasks: AsyncTasks, root: str, record: RunRecord) -> None:
         self._files = files
         self._tasks = tasks
         self._root = root

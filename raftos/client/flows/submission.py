@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftos.client.flows.records import PlannedStep, Record, StepRecord
+from raftos.client.flows.records import PlannedStep, RunRecord, StepRecord
 from raftos.client.jobs.submission import with_group_secret
 from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput
@@ -31,7 +31,7 @@ def items_from(result: object, planned: PlannedStep) -> list[str]:
 
 
 def step_arguments(
-    record: Record, step: StepRecord, planned: PlannedStep, items: Sequence[str], expired: Collection[str]
+    record: RunRecord, step: StepRecord, planned: PlannedStep, items: Sequence[str], expired: Collection[str]
 ) -> dict[str, Any]:
     """Return the arguments of `tasks.submit` for a step, with its key, dependencies and items."""
     earlier = [record.steps[at] for at in step.after]

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from raftos.client.flows.records import UNSUCCESSFUL, FlowRun, Record
+from raftos.client.flows.records import UNSUCCESSFUL, FlowRun, RunRecord
 from raftos.errors import InvalidInput, Unreachable, needs_extra
 from raftos.state.domains.tasks.types import TaskDetail
 
@@ -26,7 +26,7 @@ class Span(NamedTuple):
     attributes: dict[str, str | int]
 
 
-def spans_of(record: Record, run: FlowRun, tasks: Mapping[str, Sequence[TaskDetail]]) -> list[Span]:
+def spans_of(record: RunRecord, run: FlowRun, tasks: Mapping[str, Sequence[TaskDetail]]) -> list[Span]:
     """Return the spans of a run, its steps and their attempts.
 
     `tasks` has the tasks of each step that the cluster still knows.
@@ -96,7 +96,7 @@ def check_export(endpoint: str) -> None:
         raise InvalidInput(f"exporting a trace {needs_extra('otel')}") from error
 
 
-def export(record: Record, spans: Sequence[Span], endpoint: str) -> None:
+def export(record: RunRecord, spans: Sequence[Span], endpoint: str) -> None:
     """Send the spans to an OTLP/HTTP collector. Raises Unreachable."""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.resources import Resource

@@ -108,7 +108,7 @@ class _Batch(msgspec.Struct, frozen=True):
 _decode_batch = msgspec.msgpack.Decoder(_Batch).decode
 
 
-class Call(Attempts, eq=False, kw_only=True):
+class BatchedCall(Attempts, eq=False, kw_only=True):
     """One pending command or query. The `answer` future receives the encoded result or an error."""
 
     item: bytes
@@ -140,7 +140,7 @@ class _Flight:
 
     __slots__ = ("calls", "connection", "in_flight", "size_bytes", "task")
 
-    def __init__(self, calls: list[Call]) -> None:
+    def __init__(self, calls: list[BatchedCall]) -> None:
         self.calls = calls
         self.size_bytes = sum([len(call.item) for call in calls])
         self.in_flight = False
@@ -170,7 +170,7 @@ class Batcher:
         self._timeout_s = timeout_s
         self._attempt_timeout_s = attempt_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._waiting: deque[Call] = deque()
+        self._waiting: deque[BatchedCall] = deque()
         self._flights: set[_Flight] = set()
         # Each kind of call has its own estimate, or quick stale reads would hide how long writes take.
         self._writes = PipelineDepth(FLIGHTS)
@@ -188,7 +188,7 @@ class Batcher:
         """Whether the latest writes have all waited for a disk or the network, as a read among them would."""
         return self._slow_batches >= SLOW_BATCHES
 
-    def command(self, command: Command) -> Call:
+    def command(self, command: Command) -> BatchedCall:
         """Send a command with a fresh request id. Raises TooLarge."""
         clock = self._pool.clock
         call = self._send(_COMMAND_HEAD + clock.mint() + _COMMAND_BODY + _encode(command), self._writes)
@@ -201,7 +201,7 @@ class Batcher:
     def _end_iteration(self) -> None:
         self.has_new_write = False
 
-    def query(self, query: Query, *, stale: bool) -> Call:
+    def query(self, query: Query, *, stale: bool) -> BatchedCall:
         """Send a query. Raises TooLarge."""
         item = b"".join((_QUERY_HEAD, _encode(query), _STALE if stale else _LINEARIZABLE))
         return self._send(item, self._stale_reads if stale else self._reads)
@@ -219,11 +219,11 @@ class Batcher:
         used = [flight.connection for flight in self._flights if flight.connection and not flight.task]
         await asyncio.gather(*tasks, *(connection.close() for connection in used), return_exceptions=True)
 
-    def _send(self, item: bytes, depth: PipelineDepth) -> Call:
+    def _send(self, item: bytes, depth: PipelineDepth) -> BatchedCall:
         """Queue an encoded call, and schedule its batch and its deadline. Raises TooLarge."""
         if len(item) > CALL_BYTES:
             raise TooLarge(f"a request of {len(item)} bytes exceeds the limit of {CALL_BYTES}; split it")
-        call = Call(
+        call = BatchedCall(
             deadline=time.monotonic() + self._timeout_s,
             may_write=depth is self._writes,
             item=item,
@@ -273,9 +273,9 @@ class Batcher:
             if not is_started:
                 flight.task = self._loop.create_task(self._run_flight(flight))
 
-    def _take_batch(self) -> list[Call]:
+    def _take_batch(self) -> list[BatchedCall]:
         """Remove and return the next batch of queued calls, failing those that are too late."""
-        batch: list[Call] = []
+        batch: list[BatchedCall] = []
         size_bytes = 0
         max_items = min(BATCH_ITEMS, self._window // FLIGHTS)
         max_queued_s = min(OLD_ID_S, self._timeout_s / 4)
@@ -377,7 +377,7 @@ class Batcher:
         self._flights.discard(flight)
         self._launch_soon()
 
-    async def _renew_ids(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
+    async def _renew_ids(self, endpoint: Endpoint, batch: Sequence[BatchedCall]) -> bool:
         """Create the missing request ids from cluster time. Returns False if the member did not respond."""
         clock = self._pool.clock
         calls = _need_ids(batch)
@@ -394,7 +394,7 @@ class Batcher:
             call.needs_id = not clock.is_synchronized
         return True
 
-    async def _attempt(self, endpoint: Endpoint, batch: Sequence[Call]) -> bool:
+    async def _attempt(self, endpoint: Endpoint, batch: Sequence[BatchedCall]) -> bool:
         """Send the batch to one member. Returns False if any call got a retryable error."""
         sent_at = time.monotonic()
         try:
@@ -403,7 +403,7 @@ class Batcher:
             return self._handle_response(endpoint, batch, error, sent_at)
         return self._handle_response(endpoint, batch, answer, sent_at)
 
-    def _request(self, batch: Sequence[Call]) -> Request:
+    def _request(self, batch: Sequence[BatchedCall]) -> Request:
         """Build the HTTP request that carries a batch."""
         head = _BATCH_HEAD + len(batch).to_bytes(4, "big")
         body = b"".join((head, *[call.item for call in batch]))
@@ -411,7 +411,7 @@ class Batcher:
             "POST", "/v1/batch?defer=true", body, MSGPACK, is_stale=batch[0].depth is self._stale_reads
         )
 
-    def _timeout_for(self, endpoint: Endpoint, batch: Sequence[Call]) -> float:
+    def _timeout_for(self, endpoint: Endpoint, batch: Sequence[BatchedCall]) -> float:
         """Return the timeout of one attempt, capped by the batch's latest deadline."""
         remaining_s = max([call.deadline for call in batch]) - time.monotonic()
         return max(_MIN_ATTEMPT_S, min(self._attempt_timeout_s(endpoint), remaining_s))
@@ -419,7 +419,7 @@ class Batcher:
     def _handle_response(
         self,
         endpoint: Endpoint,
-        batch: Sequence[Call],
+        batch: Sequence[BatchedCall],
         answer: Answer | RaftosError,
         sent_at: float,
         *,
@@ -451,7 +451,7 @@ class Batcher:
             self._window = max(MIN_WINDOW, used_window // 2)
         return False
 
-    def _record_time(self, batch: Sequence[Call], sent_at: float) -> None:
+    def _record_time(self, batch: Sequence[BatchedCall], sent_at: float) -> None:
         """Record a batch's round trip, for the pipeline depth and for `has_slow_writes`."""
         now = time.monotonic()
         batch[0].depth.record(sent_at, now, len(batch))
@@ -459,7 +459,7 @@ class Batcher:
             is_slow = now - sent_at > SLOW_WRITE_S + CALL_S * len(batch)
             self._slow_batches = self._slow_batches + 1 if is_slow else 0
 
-    def _settle(self, batch: Sequence[Call], outcomes: Sequence[Outcome]) -> RaftosError | None:
+    def _settle(self, batch: Sequence[BatchedCall], outcomes: Sequence[Outcome]) -> RaftosError | None:
         """Deliver each call's outcome, and return one of the retryable errors, if any."""
         retryable_error = None
         for call, outcome in zip(batch, outcomes, strict=True):
@@ -476,7 +476,7 @@ class Batcher:
         self._last_error = copy(retryable_error)  # Without its traceback, which would keep the client alive.
         return retryable_error
 
-    def _handle_error(self, call: Call, error: RaftosError) -> None:
+    def _handle_error(self, call: BatchedCall, error: RaftosError) -> None:
         """Fail the call with `error`, or record the error if the call can be retried."""
         if isinstance(error, Unauthorized) and call.rejection is None:  # It may have expired within a batch.
             error = self._pool.retryable_rejection(error)
@@ -496,13 +496,13 @@ class Batcher:
         else:
             call.fail(error)
 
-    def _extended_deadline(self, call: Call) -> float:
+    def _extended_deadline(self, call: BatchedCall) -> float:
         """Return a call's deadline, moved for the progress of other calls if only load holds this one up."""
         if self._is_deadline or not call.is_held_up:
             return call.deadline
         return max(call.deadline, self._progress_at + self._timeout_s)
 
-    def _fail_if_late(self, call: Call) -> None:
+    def _fail_if_late(self, call: BatchedCall) -> None:
         """Fail a call that is not in flight if another attempt could only make its outcome unknown."""
         call.deadline = self._extended_deadline(call)
         left_s = call.deadline - time.monotonic()
@@ -510,7 +510,7 @@ class Batcher:
         if not call.has_time_left() or (is_risky and left_s < 2 * self._pool.pick().latency_s):
             call.fail(self._timeout_error(call))
 
-    def _timeout_error(self, call: Call, *, in_flight: bool = False) -> RaftosError:
+    def _timeout_error(self, call: BatchedCall, *, in_flight: bool = False) -> RaftosError:
         """Return the error for a call that has run out of time."""
         if call.is_held_up and not in_flight:  # The calls before it show why.
             error = self._last_error or Overloaded(
@@ -545,14 +545,14 @@ class Batcher:
         if later:
             self._set_deadline_timer(min(later))
 
-    def _pending_calls(self) -> Iterator[tuple[Call, bool]]:
+    def _pending_calls(self) -> Iterator[tuple[BatchedCall, bool]]:
         """Yield each pending call, and whether an attempt that carries it is in flight."""
         for flight in self._flights:
             yield from ((call, flight.in_flight) for call in flight.calls if not call.answer.done())
         yield from ((call, False) for call in self._waiting if not call.answer.done())
 
 
-def _need_ids(batch: Sequence[Call]) -> list[Call]:
+def _need_ids(batch: Sequence[BatchedCall]) -> list[BatchedCall]:
     """Return the calls that need a new request id before they are sent."""
     return [call for call in batch if call.needs_id]
 

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from raftos.client.http import watchdog
 from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent, Watch
-from raftos.common.body_reader import PATIENCE_S, Inflow
+from raftos.common.body_reader import IDLE_TIMEOUT_S, Inflow
 
 Block = bytes | bytearray | memoryview | mmap
 PIECE_BYTES = 1024 * 1024
@@ -35,10 +35,10 @@ class Reply:
         self._inflow = inflow
         self._url = url
 
-    async def fill(self, buffer: memoryview, patience_s: float = PATIENCE_S) -> int:
+    async def fill(self, buffer: memoryview, idle_timeout_s: float = IDLE_TIMEOUT_S) -> int:
         """Read until the buffer is full or the body ends, and return the byte count. Raises Broken."""
         try:
-            return await self._inflow.fill(buffer, patience_s)
+            return await self._inflow.fill(buffer, idle_timeout_s)
         except ConnectionResetError as error:
             raise Broken(f"lost the connection to {self._url}: {error}") from error
 
@@ -71,7 +71,7 @@ class BulkConnection(asyncio.Protocol):
         self._drained: asyncio.Future[None] | None = None
         self._lost = asyncio.Event()
 
-    async def exchange(self, head: bytes, body: Block, url: str, patience_s: float) -> Reply:
+    async def exchange(self, head: bytes, body: Block, url: str, idle_timeout_s: float) -> Reply:
         """Send a request and return the reply once its headers arrive. Raises Broken, Silent."""
         self._head = b""
         self._answered = asyncio.get_running_loop().create_future()
@@ -79,26 +79,26 @@ class BulkConnection(asyncio.Protocol):
         self.transport.resume_reading()
         try:
             if isinstance(body, mmap):
-                await self._write_pieces(body, self._answered, patience_s)
+                await self._write_pieces(body, self._answered, idle_timeout_s)
             elif body:
                 self.transport.write(body)
-            await self._wait_while_moving([self._answered], patience_s)
+            await self._wait_while_moving([self._answered], idle_timeout_s)
         finally:
             # Stop waiting for the response headers; this has no effect if they have arrived.
             self._answered.cancel()
         if self._answered.cancelled():
-            raise Silent(f"{url} did not respond within {patience_s:.3g} s")
+            raise Silent(f"{url} did not respond within {idle_timeout_s:.3g} s")
         try:
             return self._reply(self._answered.result(), url)
         except (ConnectionResetError, ValueError) as error:
             raise Broken(f"lost the connection to {url}: {error}") from error
 
-    async def _wait_while_moving(self, futures: list[asyncio.Future[Any]], patience_s: float) -> bool:
-        """Wait for one of the futures. Return False once no byte has moved for `patience_s`."""
+    async def _wait_while_moving(self, futures: list[asyncio.Future[Any]], idle_timeout_s: float) -> bool:
+        """Wait for one of the futures. Return False once no byte has moved for `idle_timeout_s`."""
         position = None
         idle_checks = 0
         while idle_checks < PROGRESS_CHECKS:
-            step_s = patience_s / PROGRESS_CHECKS
+            step_s = idle_timeout_s / PROGRESS_CHECKS
             done, _ = await asyncio.wait(futures, timeout=step_s, return_when=asyncio.FIRST_COMPLETED)
             if done:
                 return True
@@ -108,11 +108,11 @@ class BulkConnection(asyncio.Protocol):
             position = latest
         return False
 
-    async def _write_pieces(self, body: mmap, answered: asyncio.Future[bytes], patience_s: float) -> None:
+    async def _write_pieces(self, body: mmap, answered: asyncio.Future[bytes], idle_timeout_s: float) -> None:
         """Send a mapped file without buffering it. A stall cancels `answered`."""
         for start in range(0, len(body), PIECE_BYTES):
             if self._drained is not None:
-                is_done = await self._wait_while_moving([answered, self._drained], patience_s)
+                is_done = await self._wait_while_moving([answered, self._drained], idle_timeout_s)
                 if not is_done:
                     answered.cancel()
             if answered.done() or not self.is_open:
@@ -184,14 +184,16 @@ class Bulk:
 
     @asynccontextmanager
     async def exchange(
-        self, address: Address, head: bytes, body: Block, patience_s: float, watch: Watch = nullcontext
+        self, address: Address, head: bytes, body: Block, idle_timeout_s: float, watch: Watch = nullcontext
     ) -> AsyncIterator[Reply]:
         """Send a request and yield its reply. Raises Unreachable, Broken, Silent."""
-        connection = self._take(address) or await self._dialling.connect(address, patience_s, BulkConnection)
+        connection = self._take(address) or await self._dialling.connect(
+            address, idle_timeout_s, BulkConnection
+        )
         reply = None
         try:
             with watch(connection.transport):
-                reply = await connection.exchange(head, body, address.url, patience_s)
+                reply = await connection.exchange(head, body, address.url, idle_timeout_s)
                 yield reply
         finally:
             if reply is not None and reply.is_done and connection.is_open:

@@ -37,7 +37,7 @@ from raftos.client.http.task_token import own_task_token
 from raftos.client.http.token_file import TokenFile
 from raftos.client.http.trust import Trust
 from raftos.client.http.watchdog import abort_if_hung
-from raftos.common.body_reader import PATIENCE_S
+from raftos.common.body_reader import IDLE_TIMEOUT_S
 from raftos.errors import (
     Compacted,
     Denied,
@@ -488,14 +488,14 @@ class Pool:
         body: Block = b"",
         *,
         headers: str = "",
-        patience_s: float = PATIENCE_S,
+        idle_timeout_s: float = IDLE_TIMEOUT_S,
         timeout_s: float | None = None,
         watch: Watch = nullcontext,
     ) -> AsyncIterator[Reply]:
         """Make one attempt with a large request or response body, and yield the 200 or 206 reply.
 
         `headers` are complete lines, each ending in CRLF. `body` must not change until the reply arrives. The
-        reply's body is read only by `Reply.fill`. Raises the errors of `send`, also after `patience_s`
+        reply's body is read only by `Reply.fill`. Raises the errors of `send`, also after `idle_timeout_s`
         without progress. For a GET, `timeout_s` limits the member's wait for a quorum.
         """
         if timeout_s is not None and method == "GET":
@@ -507,7 +507,7 @@ class Pool:
             f"{method} {path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"Content-Length: {len(body)}\r\n{headers}\r\n"
         ).encode("ascii")
-        async with self._bulk.exchange(address, head, body, patience_s, watch) as reply:
+        async with self._bulk.exchange(address, head, body, idle_timeout_s, watch) as reply:
             self._note_quorum(
                 endpoint,
                 has_quorum=reply.headers.get("raftos-quorum") != "lost",

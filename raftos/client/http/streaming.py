@@ -53,7 +53,7 @@ class Stream(asyncio.Protocol):
             await self._wait(deadline - time.monotonic())
         return self._parser.get_status_code()
 
-    async def read(self, patience_s: float) -> bytes:
+    async def read(self, idle_timeout_s: float) -> bytes:
         """Return the next piece of the body, or empty bytes at its end. Raises Silent, Broken.
 
         Cancelling loses nothing.
@@ -61,13 +61,13 @@ class Stream(asyncio.Protocol):
         while not (piece := self._take()):
             if self._complete:
                 return b""
-            await self._wait(patience_s)
+            await self._wait(idle_timeout_s)
         return piece
 
-    async def whole(self, patience_s: float) -> Answer:
+    async def whole(self, idle_timeout_s: float) -> Answer:
         """Read the body into an ordinary response; used when an error is returned instead of a stream."""
         body = b""
-        while len(body) < MAX_ERROR_BYTES and (piece := await self.read(patience_s)):
+        while len(body) < MAX_ERROR_BYTES and (piece := await self.read(idle_timeout_s)):
             body += piece
         content_type = self._headers.get(b"content-type", b"").decode("latin-1")
         return Answer(self._parser.get_status_code(), body, content_type, None)
@@ -91,19 +91,19 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
         await self._lost.wait()
 
-    async def _wait(self, patience_s: float) -> None:
+    async def _wait(self, idle_timeout_s: float) -> None:
         """Wait for data or a disconnect. Raises Silent on timeout, Broken if the connection is lost."""
         if self._broken:
             raise Broken(f"lost the connection to {self._url}: {self._broken}")
         # `asyncio.timeout` around an Event would cost as much as decoding the event that arrives.
         self._waiter = self._loop.create_future()
-        timer = self._loop.call_later(patience_s, self._wake, True)
+        timer = self._loop.call_later(idle_timeout_s, self._wake, True)
         try:
             has_timed_out = await self._waiter
         finally:
             timer.cancel()
         if has_timed_out:
-            raise Silent(f"{self._url} sent no data for {patience_s:.3g} s")
+            raise Silent(f"{self._url} sent no data for {idle_timeout_s:.3g} s")
 
     def _wake(self, has_timed_out: bool = False) -> None:
         """Resume the reader that waits for data."""

@@ -97,7 +97,7 @@ class Copy:
     def _start_updates(self, following: AsyncFollowing[KeyChange] | None) -> None:
         """Start the task that keeps the copy current."""
         self.was_forked = False
-        at_fork.tell(self, Copy._forked)
+        at_fork.register(self, Copy._forked)
         self._task = asyncio.get_running_loop().create_task(self._run_updates(following))
         self._core.closes(self)
         if self._on_change is not None:
@@ -347,7 +347,7 @@ class CallbackThread:
     def __init__(self, on_change: OnChange) -> None:
         self._on_change = on_change
         self._forked()
-        at_fork.tell(self, CallbackThread._forked)
+        at_fork.register(self, CallbackThread._forked)
 
     def _forked(self) -> None:
         self._thread = ThreadPoolExecutor(1, "raftos-mirror")

@@ -122,7 +122,7 @@ class AsyncLock:
         self._renewer: asyncio.Task[None] | None = None
         self._over = asyncio.Event()
         self._over.set()
-        at_fork.tell(self, AsyncLock._forked)
+        at_fork.register(self, AsyncLock._forked)
 
     def _forked(self) -> None:
         """In a forked child, mark the lock as lost, because the parent still holds it."""
@@ -262,7 +262,7 @@ class Tenures:
         self.leases = leases
         self._held: dict[asyncio.Task[None], Stop] = {}
         self._withdrawals: set[asyncio.Task[None]] = set()
-        at_fork.tell(self, Tenures._forked)
+        at_fork.register(self, Tenures._forked)
 
     def _forked(self) -> None:
         """In a forked child, drop the parent's background tasks that renew and release locks."""

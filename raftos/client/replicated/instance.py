@@ -44,7 +44,7 @@ class OpenInstance:
         self._has_stale_readers = False
         """Whether the program has used `stale` or `wait`, which rely on the follower from then on."""
         self._reset()
-        at_fork.tell(self, OpenInstance._forked)
+        at_fork.register(self, OpenInstance._forked)
 
     def _reset(self) -> None:
         self._turn = asyncio.Lock()

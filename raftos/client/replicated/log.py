@@ -103,7 +103,14 @@ class Log:
         for index, offset in enumerate(offsets):
             piece = packed[offset : offset + MAX_DATA_BYTES]
             command = replicated.StoreSnapshotPart(
-                self._name, epoch, number, digest, len(state), index, len(offsets), piece
+                name=self._name,
+                epoch=epoch,
+                number=number,
+                digest=digest,
+                state_bytes=len(state),
+                part=index,
+                parts=len(offsets),
+                data=piece,
             )
             instance = await self._core.command(command, ReplicatedInstance)
             if instance.snapshot >= number:

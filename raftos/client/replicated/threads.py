@@ -31,7 +31,7 @@ class DaemonPool:
 
     def __init__(self) -> None:
         self._reset()
-        at_fork.tell(self, DaemonPool._reset)
+        at_fork.register(self, DaemonPool._reset)
 
     def _reset(self) -> None:
         self._idle: list[Inbox] = []

@@ -196,7 +196,7 @@ class Transport:
             self._accepted,
             lambda remote, reason: self._links.log_failure("", remote, reason),
             context=self._accepting_context if self._tls else None,
-            patience_s=self._settings.handshake_s,
+            timeout_s=self._settings.handshake_s,
         )
         self._acceptor.start()
         if not self._identity.about.address and not self._advertises_nothing:

@@ -30,7 +30,7 @@ class Endpoints:
         self._member = member
         self._url = url
         self._started_s = time.monotonic()
-        member.peer_handlers[REQUEST] = self._respond
+        member.add_peer_handler(REQUEST, self._respond)
 
     def announce(self) -> None:
         """Announce this listener's URL to the other members. Call this at least once a minute."""

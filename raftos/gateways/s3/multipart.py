@@ -109,7 +109,7 @@ async def upload_part(call: Call) -> Response:
         body.check(stored)
         return await _commit_part(call, begun, stored, {"etag": body.etag, **body.checksum})
 
-    await call.files.uploads.take_in(
+    await call.files.uploads.store_stream(
         call.path, body.size_bytes, body.fill, end, body.update_hashes, with_sha256=body.needs_sha256
     )
     return Response(200, b"", headers=header_lines({"ETag": f'"{body.etag}"', **body.checksum}))

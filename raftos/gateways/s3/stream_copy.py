@@ -26,7 +26,7 @@ async def copy_range(
 ) -> Value:
     """Stream a byte range of `source` into a new upload for the request's object.
 
-    `end`, `look` and `with_sha256` are passed to `Uploads.take_in`.
+    `end`, `look` and `with_sha256` are passed to `Uploads.store_stream`.
     """
     download = await call.files.downloads.begin(source, start, stop)
     pipe = _Pipe()
@@ -35,7 +35,7 @@ async def copy_range(
     # cleanup.
     reading.add_done_callback(lambda _task: download.close())
     try:
-        result, _ = await call.files.uploads.take_in(
+        result, _ = await call.files.uploads.store_stream(
             call.path, stop - start, pipe.fill, end, look, with_sha256=with_sha256
         )
     finally:

@@ -13,7 +13,7 @@ import time
 
 from raftos.api.http.responses import Response
 from raftos.errors import Conflict, NotFound, RaftosError
-from raftos.files.upload import Stored, is_short
+from raftos.files.upload import Stored, is_small
 from raftos.gateways.s3 import checksums, tags
 from raftos.gateways.s3.bodies import Body
 from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of, header_lines, matches_etag, path_of
@@ -49,7 +49,7 @@ async def store(call: Call) -> dict[str, str]:
     expected = await expected_version(call)
     body = Body(call.request, call.claim, call.signing_key, call.files.store.run)
     try:
-        await (_put_small if is_short(body.size_bytes) else _put_large)(call, body, expected)
+        await (_put_small if is_small(body.size_bytes) else _put_large)(call, body, expected)
     except Conflict as error:
         raise conflict_error(error, with_condition=expected is not None) from None
     return {"ETag": f'"{body.etag}"', **body.checksum, **call.expiration()}
@@ -65,7 +65,7 @@ async def _put_small(call: Call, body: Body, expected: int | None) -> None:
         body.check(Stored(b"", len(content), sha256, 0))
         headers = {**described, "etag": body.etag, **body.checksum}
         expected = expected and await expected_version(call)
-        await uploads.write_short(call.who, call.path, content, sha256, expected, headers)
+        await uploads.write_small(call.who, call.path, content, sha256, expected, headers)
 
 
 async def _put_large(call: Call, body: Body, expected: int | None) -> None:
@@ -80,7 +80,7 @@ async def _put_large(call: Call, body: Body, expected: int | None) -> None:
         )
         return await call.commit(command, files.Written)
 
-    await call.files.uploads.take_in(call.path, body.size_bytes, body.fill, end, body.update_hashes)
+    await call.files.uploads.store_stream(call.path, body.size_bytes, body.fill, end, body.update_hashes)
 
 
 def conflict_error(error: Conflict, *, with_condition: bool) -> S3Error:

@@ -58,7 +58,7 @@ def plan(request: PlanHandover, items: Sequence[Belonging], db: sqlite3.Connecti
     """Plan the transfer of `items`. Raises NotFound for an unknown heir."""
     heir = principals.named(db, f"user:{request.heir}")
     owned = [each for each in items if not each.is_prefix]
-    if owned and (reason := principals.launch_refusal(db, heir)):
+    if owned and (reason := principals.launch_rejection(db, heir)):
         return HandoverPlan([], [f"The {owned[0]} would be unusable: {reason}. Choose another user."])
     if principals.role_of(db, heir) == "admin":
         return HandoverPlan([], [])
@@ -124,7 +124,7 @@ def _active_work(db: sqlite3.Connection, owned: Sequence[Belonging]) -> Iterator
 
 def _refusal(db: sqlite3.Connection, work: _Work, heir: Origin) -> str | None:
     """Return why an heir who is no admin could not run the work, whatever its grants; None if it could."""
-    if reason := principals.image_refusal(db, heir, work.spec.image):
+    if reason := principals.image_rejection(db, heir, work.spec.image):
         return reason
     if rejected := Admission(db, heir, enabled_level(db)).check_work(work.spec, work.priority, work.replicas):
         return rejected.message

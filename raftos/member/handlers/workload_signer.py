@@ -73,7 +73,7 @@ class WorkloadSigner:
         node = find_agent(db, node_name)
         if not (who.may_learn_secret or (who.role == "agent" and node is not None and node.id == who.name)):
             raise Denied(f"only the node that runs the instance {instance} gets its certificate")
-        if reason := principals.role_refusal(db, record.origin):
+        if reason := principals.role_rejection(db, record.origin):
             raise Denied(f"the service {record.name} gets no certificate: {reason}")
         return record.name
 

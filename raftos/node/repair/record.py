@@ -138,7 +138,7 @@ class RepairRecord:
             return missing
         if not self.contents.mount and not any(self.data.glob("journal/*")):
             return "its data directory may be unmounted"
-        if rejoins and not self.config.told_peer_address:
+        if rejoins and not self.config.effective_peer_address:
             return "it advertises no peer address"
         for entry in map(self.data.joinpath, MEMBERSHIP if rejoins else STATE):
             if entry.is_symlink() or mount_of(entry) != mount_of(self.data):

@@ -108,7 +108,7 @@ class Repairer:
         """
         config = self._config
         for each in (await _retry(lambda: core.ask(MEMBERS, ShowMembers()))).items:
-            if each.id == config.member_id and each.peer_address not in {"", config.told_peer_address}:
+            if each.id == config.member_id and each.peer_address not in {"", config.effective_peer_address}:
                 raise StartupError(f"it last ran at {each.peer_address}, so this directory may be a copy")
 
     async def _rejoin(self, repair: Repair, new_id: str, *, is_resumed: bool) -> None:
@@ -123,7 +123,9 @@ class Repairer:
                 with suppress(NotFound):  # The old id is already removed.
                     await _retry(lambda: core.ask(REPAIR, RequestRepair(repair.member_id, rejoins=True)))
             await _retry(lambda: retire(core, repair.member_id, config.name, ran_here=ran_here))
-            join = Join(new_id, config.name, config.told_peer_address, config.told_endpoint, repair.role)
+            join = Join(
+                new_id, config.name, config.effective_peer_address, config.effective_endpoint, repair.role
+            )
             joined = await _retry(lambda: core.ask(JOIN, join))
         retained.keep_damaged(data, retained.MEMBERSHIP, repair.label)
         retained.keep_storage_id(stored, data)
@@ -131,8 +133,10 @@ class Repairer:
         new = msgspec.structs.replace(
             stored, member_id=new_id, voters=retained.peers_of(joined, new_id), joined=True
         )
-        if new.told_endpoint != stored.told_endpoint:  # A founder's came from its entry in `voters`.
-            new = msgspec.structs.replace(new, advertised_endpoint=stored.told_endpoint)
+        if (
+            new.effective_endpoint != stored.effective_endpoint
+        ):  # A founder's came from its entry in `voters`.
+            new = msgspec.structs.replace(new, advertised_endpoint=stored.effective_endpoint)
         save(file, new)
 
     @asynccontextmanager
@@ -141,7 +145,7 @@ class Repairer:
         config = self._config
         authority = ""
         known = dict.fromkeys(repair_endpoints(config, self._record.contents.peers))
-        if not (endpoints := tuple(each for each in known if each and each != config.told_endpoint)):
+        if not (endpoints := tuple(each for each in known if each and each != config.effective_endpoint)):
             raise StartupError("it knows no other member")
         secrets = read_secrets(Path(config.secret_file))
         if config.tls:

@@ -12,7 +12,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from raftos import Client
-from raftos.consensus.links.handshake import Dialling, Identity
+from raftos.consensus.links.handshake import Dialling, PeerIdentity
 from raftos.security import keys, tls
 from raftos.security.certificates import Certificates, load_chain, new_key, public_key_of
 
@@ -152,7 +152,7 @@ def _etcd_accepts(member, token="", **certificate):
 
 def _peer_accepts(site, context, member):
     """A member that accepts the certificate responds to the first message of a link's handshake."""
-    identity = Identity("probe", site.dev.home(member).config().cluster_id, (b"",))
+    identity = PeerIdentity("probe", site.dev.home(member).config().cluster_id, (b"",))
     hello = Dialling(identity, member.id, 1, lambda _: 0).hello
     with socket.create_connection(("127.0.0.1", member.peer_port), TIMEOUT_S) as plain:
         try:

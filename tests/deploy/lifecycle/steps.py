@@ -239,7 +239,7 @@ class Life:
         release = self._release
         saved = release.cluster.folder / "raftos.secret"
         old = saved.read_text()
-        release.change(release.documented("access-control.md", "old=$(kubectl get secret raftos"), broken)
+        release.change(release.documented("secret-rotation.md", "old=$(kubectl get secret raftos"), broken)
         self._save_secret()
         assert old not in saved.read_text()
         release.settle()

@@ -31,12 +31,12 @@ class Varied(Tasks):
         plan = placement.plan
 
         def checked_plan(cache, now_ms, in_flight, budget):
-            in_flight, excused = list(in_flight), {*cache.reserving, *cache.failing(now_ms)}
+            in_flight, excused = list(in_flight), {*cache.placement.reserving, *cache.failing(now_ms)}
             assignments = plan(cache, now_ms, in_flight=in_flight, budget=budget)
             # The tables do not have the assignments in flight yet.
             if assignments and not (in_flight or cache.short or self.runtime.current.is_killed):
                 db = self.runtime.current.host.driver._machine._db
-                outcome = Outcome(db, assignments, now_ms, {}, excused | cache.reservations.keys())
+                outcome = Outcome(db, assignments, now_ms, {}, excused | cache.placement.reservations.keys())
                 broken = [*outcome.misplaced(), *outcome.overtaken(), *outcome.left_idle()]
                 self.runtime.require(not broken, str(broken))
                 self._checked += 1

@@ -118,6 +118,7 @@ class Api:
         self.cluster = MemoryCluster()
         self.machines = {name: age(Machine(directory / name)) for name in names}
         self.members: dict[str, Member] = {}
+        self.restore_problems: dict[str, str | None] = {}
         for name, machine in self.machines.items():
             consensus = self.cluster.join(f"id-{name}", machine)
             self.members[name] = Member(
@@ -127,6 +128,7 @@ class Api:
                 version="1",
                 secrets=secrets,
                 ensure_replicas=self._ensure_replicas,
+                restore_problem=lambda name=name: self.restore_problems.get(name),
             )
         self.member = self.members[names[0]]
         self.machine = self.machines[names[0]]

@@ -89,7 +89,7 @@ def test_metrics_name_the_member_its_links_and_its_lag(tmp_path):
         api.cluster.cut("id-n3")
         await api.post("/v1/kv/put", {"key": "a", "value": "1"})
         await api.member.monitor.receive()
-        api.member.restore_problem = lambda: "the bucket is gone"
+        api.restore_problems["n1"] = "the bucket is gone"
         lines = (await api.get("/metrics")).body.decode().splitlines()
         assert 'raftos_node_alarm{alarm="TROUBLE",node="n1"} 1.0' in lines
         assert 'raftos_link_up{link="n1 and n2",node="n1"} 1.0' in lines
@@ -109,11 +109,11 @@ def logged(log):
 def test_alarm_is_logged_once_as_it_begins_and_ends(tmp_path):
     async def scenario(api):
         log = AlarmLog(api.member)
-        api.member.restore_problem = lambda: "one reason"
+        api.restore_problems["n1"] = "one reason"
         assert logged(log) == [("alarm began", "TROUBLE", "n1")]
-        api.member.restore_problem = lambda: "another reason"
+        api.restore_problems["n1"] = "another reason"
         assert logged(log) == []
-        api.member.restore_problem = lambda: None
+        api.restore_problems["n1"] = None
         assert logged(log) == [("alarm ended", "TROUBLE", "n1")]
 
     run(tmp_path, scenario)

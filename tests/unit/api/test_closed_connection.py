@@ -40,7 +40,7 @@ def test_closing_the_acceptor_leaves_no_protocol_with_a_dead_transport():
                 closing.set_result(asyncio.create_task(acceptor.close()))
 
         listener = bind("127.0.0.1", 0)
-        acceptor = Acceptor(listener, Protocol, lambda *_: None, context=None, patience_s=30)
+        acceptor = Acceptor(listener, Protocol, lambda *_: None, context=None, timeout_s=30)
         acceptor.start()
         reader, writer = await asyncio.open_connection(*listener.getsockname())
         await (await closing)

@@ -101,7 +101,7 @@ def test_invalid_headers_do_not_fail_other_small_uploads(tmp_path: Path) -> None
         def write(name: str, value: str) -> Awaitable[object]:
             content = memoryview(name.encode())
             sha256 = hashlib.sha256(content).hexdigest()
-            return api.files.uploads.write_short(MEMBER, f"/{name}", content, sha256, headers={"a": value})
+            return api.files.uploads.write_small(MEMBER, f"/{name}", content, sha256, headers={"a": value})
 
         await write("first", "fine")  # The following uploads use the same placement group.
         values = ["fine", "two\twords", "fine", "x" * files.MAX_HEADERS_BYTES] * 25

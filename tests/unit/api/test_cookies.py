@@ -104,7 +104,7 @@ def test_login_code_is_single_use_and_expires(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         noted: list[tuple[Any, ...]] = []
-        api.member.writes.on_done = lambda *said: noted.append(said)
+        api.member.writes.on_audit(lambda *said: noted.append(said))
         code = (await api.post("/v1/login/code", {})).json["code"]
         late = (await api.post("/v1/login/code", {})).json["code"]
         own = await page(api, wanted={"code": code, "cookie": True})

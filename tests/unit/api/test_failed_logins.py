@@ -19,7 +19,7 @@ def test_throttled_password_is_not_checked_by_any_api(tmp_path, monkeypatch):
     async def scenario(api, admin):
         await admin.access.put_user("ann", "user", password="a long password")
         audited = []
-        api.member.writes.on_done = lambda *entry: audited.append(entry[:3])
+        api.member.writes.on_audit(lambda *entry: audited.append(entry[:3]))
         for name in ("ann", "a-mistyped-password"):
             responses = await asyncio.gather(
                 *(admin.access.login(name, "wrong") for _ in range(6)), return_exceptions=True

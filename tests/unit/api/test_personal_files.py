@@ -153,7 +153,7 @@ def test_owners_purge_is_audited_and_spares_expired_contents_of_others(tmp_path)
             await api.member.submit_own(command, 1e9)
         async with client_of(api, await personal(admin)) as ann:
             audited = []
-            api.member.writes.on_done = lambda who, _address, name, *_: audited.append((who, name))
+            api.member.writes.on_audit(lambda who, _address, name, *_: audited.append((who, name)))
             assert (await ann.files.purge("/home/ann")).size_bytes == 0
             assert audited == [("ann", "files.purge")]
         assert (await admin.files.purge("/home/ann")).size_bytes == 3

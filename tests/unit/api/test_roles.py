@@ -335,7 +335,7 @@ def test_audit_records_the_address_of_each_command(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         recorded: list[str] = []
-        api.member.writes.on_done = lambda _who, address, *_: recorded.append(address)
+        api.member.writes.on_audit(lambda _who, address, *_: recorded.append(address))
         body = b'{"name": "kv.keys", "most": 5}'
         head = (
             f"POST /v1/quota/set HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nContent-Type: application/json\r\n"

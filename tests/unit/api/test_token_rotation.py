@@ -9,6 +9,7 @@ import pytest
 
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
 from raftos.host.home import Home
+from raftos.member.health.reports import Machines
 from raftos.rpc.agents import HeartbeatResponse
 from raftos.security import keys
 from raftos.state.domains import agents
@@ -193,7 +194,7 @@ async def introduce(api, token):
     async def lead(syncs, _via):
         return [HeartbeatResponse() for _ in syncs]
 
-    api.member.agent_relay.led_by(lead, api.member.agent_relay.machines)
+    api.member.agent_relay.led_by(lead, Machines)
     sync = {"agent": "a", "about": {"name": "worker"}}
     return (await api.post("/v1/agents/sync", sync, authorization=f"Bearer {token}")).status
 

@@ -374,7 +374,7 @@ def test_metrics_name_only_readable_services_and_triggers(tmp_path):
             yield family
 
     async def scenario(api, admin):
-        api.member.agent_relay.metrics = metrics
+        api.member.agent_relay.set_metrics_source(metrics)
         await admin.access.put_user("ann", "user", policies=["personal"])
         text = (await api.get("/metrics", authorization=f"Bearer {await login_token(api, 'ann')}")).body
         assert (text.count(b"ann--web"), text.count(b"bob--web")) == (2, 0)

@@ -159,7 +159,7 @@ def test_advertise_and_port_move_a_member(raftos, tmp_path):
     done = raftos("start", "--advertise", "no host", "--port", str(port), *data)
     assert (done.exit_code, "is ignored" in done.stderr) == (0, True)
     config = load_config(tmp_path)
-    assert (config.told_endpoint, config.api_address) == (f"https://db1:{port}", f":{port}")
+    assert (config.effective_endpoint, config.api_address) == (f"https://db1:{port}", f":{port}")
 
 
 def edit_config(folder: Path, **settings: object) -> Config:
@@ -305,7 +305,7 @@ def test_rejoin_can_be_repeated_after_another_id_had_its_name(raftos, cluster, t
     rejoin = ("start", "--rejoin", "--purge", "--data-dir", str(home.folder), "--prepare")
     remove(old.member_id)
     other = home.begin_rejoin(old, "voter").id if cause == "removed id" else "other"
-    endpoint = "http://127.0.0.1:1" if cause == "taken name" else old.told_endpoint
+    endpoint = "http://127.0.0.1:1" if cause == "taken name" else old.effective_endpoint
     with Client() as client:
         client.members.add(other, "n4", peer_address=old.peer_address, endpoint=endpoint)
     if cause == "taken name":

@@ -88,7 +88,7 @@ def test_timeout_and_refused_connection_raise_different_errors() -> None:
 
     async def scenario(pool: Pool, connections: set[Connection]) -> None:
         with pytest.raises(OutcomeUnknown, match="did not respond"):
-            async with pool.exchange(pool.pick(), "GET", "/silence", patience_s=0.1):
+            async with pool.exchange(pool.pick(), "GET", "/silence", idle_timeout_s=0.1):
                 pass
         nowhere = Pool(["http://127.0.0.1:1"], "", Trust())
         with pytest.raises(Unreachable):

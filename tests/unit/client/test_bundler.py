@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftos.client.files.bundler import Bundler, Chunk, Short
+from raftos.client.files.bundler import BundleItem, Bundler, Chunk
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ def test_bundles_grow_while_the_pipeline_is_nearly_full(round_trip_s, expected):
         bundler, puts = Bundler(Stalled()), []
         bundler._depth.record(0.0, round_trip_s)
         for number, who in enumerate("aaaaaab"):
-            short = Short(f"/{number}", Chunk(bytes(32), memoryview(b"x")), "")
+            short = BundleItem(f"/{number}", Chunk(bytes(32), memoryview(b"x")), "")
             puts.append(asyncio.create_task(bundler.put(short, 0, who)))
             for _ in range(4):
                 await asyncio.sleep(0)

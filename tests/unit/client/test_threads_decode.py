@@ -31,7 +31,7 @@ def ask():
     async def request(_request, decode, **_):
         return decode(b'{"inner": {"number": 1}}')
 
-    verb = SimpleNamespace(name="test", answer=Outer, patience_s=None, method="GET", route="/")
+    verb = SimpleNamespace(name="test", answer=Outer, attempt_timeout_s=None, method="GET", route="/")
     return asyncio.run(Core.ask(SimpleNamespace(request=request), verb, ShowStatus()))
 
 

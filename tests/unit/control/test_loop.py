@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftos.control.loop import ControlLoop
-from raftos.control.view import LastHeard, View, gather
+from raftos.control.view import LastResponses, View, gather
 from raftos.errors import NoQuorum
 from raftos.state.command import Command, Query
 from raftos.state.domains import chat, kv, members
@@ -164,7 +164,7 @@ def test_loop_expires_keys_and_marks_members_on_a_real_state_machine(feeder: Fee
         feeder.ok(members.Register(f"m-{number}", f"n{number}", "", "", "", 2))
     feeder.do(*(kv.Put(f"short/{number}", b"", ttl_ms=100) for number in range(1_500)), kv.Put("kept", b""))
     feeder.now_ms += 100
-    heard = LastHeard()
+    heard = LastResponses()
     heard.note(["m-1"], 0.0)
 
     async def query(query: Query) -> Any:

@@ -7,7 +7,7 @@ from typing import Literal
 import pytest
 
 from raftos.control import expiry, liveness, membership, upgrade
-from raftos.control.view import LastHeard, Liveness, View
+from raftos.control.view import LastResponses, Liveness, View
 from raftos.state.domains import cluster, etcd, kv, members
 
 LEASE_MS = 5_000
@@ -16,7 +16,7 @@ ALIVE = [members.Mark("m-1", state="alive", expect_state="down")]
 
 
 @pytest.mark.parametrize(
-    ("state", "heard_ms_ago", "leading_ms", "commands"),
+    ("state", "responded_ms_ago", "leading_ms", "commands"),
     [
         ("alive", 0, 0, []),
         ("alive", 0, 60_000, []),
@@ -38,12 +38,14 @@ ALIVE = [members.Mark("m-1", state="alive", expect_state="down")]
 )
 def test_liveness_marks_members_down_and_alive(
     state: Literal["joining", "alive", "down"],
-    heard_ms_ago: int | None,
+    responded_ms_ago: int | None,
     leading_ms: int,
     commands: list[members.Mark],
 ) -> None:
     """Marking down needs `down_after_ms` of both silence and leadership; marking alive is immediate."""
-    view = View(leading_ms=leading_ms, down_after_ms=LEASE_MS, members={"m-1": Liveness(state, heard_ms_ago)})
+    view = View(
+        leading_ms=leading_ms, down_after_ms=LEASE_MS, members={"m-1": Liveness(state, responded_ms_ago)}
+    )
     assert liveness.plan(view) == commands
 
 
@@ -92,7 +94,7 @@ def test_expiry_proposes_the_due_commands_in_order() -> None:
 
 
 def test_last_heard_tracks_the_latest_response_until_cleared() -> None:
-    heard = LastHeard()
+    heard = LastResponses()
     heard.note(["m-1", "m-2"], 10.0)
     heard.note(["m-2"], 11.0)
     assert [heard.ms_ago(member, 12.5) for member in ("m-1", "m-2", "m-3")] == [2_500, 1_500, None]

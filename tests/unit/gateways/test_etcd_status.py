@@ -32,7 +32,7 @@ def config_with(**settings):
 )
 def test_advertised_url_is_in_the_certificate(listen, advertised, expected):
     config = config_with(etcd_listen=listen, advertised_etcd_endpoint=advertised)
-    assert config.told_etcd_endpoint == expected
+    assert config.effective_etcd_endpoint == expected
     assert urlsplit(expected).hostname in certificate_names(config)
 
 

@@ -9,7 +9,7 @@ import pytest
 from packaging.specifiers import SpecifierSet
 
 from raftos.client.flows.definition import plan_flow
-from raftos.client.flows.records import DriverSecrets, Record, has_steps, step_records
+from raftos.client.flows.records import DriverSecrets, RunRecord, has_steps, step_records
 from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
@@ -127,7 +127,9 @@ def test_record_cannot_choose_a_drivers_variables():
     write({"flow.toml": 'steps.a = { command = "true", secrets = ["key=KEY"] }'})
     manifest = plan_flow(Path("flow.toml"), "/.jobs/a/staged")[0]
     for variable, is_valid in (("FLOW_SECRET_0", True), ("PYTHONPATH", False)):
-        record = Record("a", "0" * 64, 0, step_records(manifest), driver=DriverSecrets({variable: "key"}, {}))
+        record = RunRecord(
+            "a", "0" * 64, 0, step_records(manifest), driver=DriverSecrets({variable: "key"}, {})
+        )
         assert has_steps(record, manifest) == is_valid
 
 

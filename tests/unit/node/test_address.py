@@ -34,7 +34,7 @@ def test_edited_or_overridden_address_counts_as_given(config, tmp_path, monkeypa
     address.record_origin(file := tmp_path / "member.json", NAT, is_detected=True)
     assert address.is_detected(file, config)
     assert not address.is_detected(file, replace(config, advertised_endpoint="https://db1:4001"))
-    monkeypatch.setenv("RAFTOS_ADVERTISED_ENDPOINT", config.told_endpoint)
+    monkeypatch.setenv("RAFTOS_ADVERTISED_ENDPOINT", config.effective_endpoint)
     assert not address.is_detected(file, config)
 
 

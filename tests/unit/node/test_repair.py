@@ -197,8 +197,8 @@ def test_rejoined_member_listens_as_before_unless_it_has_moved(record, has_moved
         old,
         api_address="0.0.0.0:2",
         peer_address="0.0.0.0:3",
-        advertised_endpoint="http://127.0.0.2:2" if has_moved else old.told_endpoint,
-        advertised_peer_address="127.0.0.2:3" if has_moved else old.told_peer_address,
+        advertised_endpoint="http://127.0.0.2:2" if has_moved else old.effective_endpoint,
+        advertised_peer_address="127.0.0.2:3" if has_moved else old.effective_peer_address,
     )
     drop_config(record.config_file, record.data)
     merged = with_former_settings(new, record.config_file.parent)
@@ -253,7 +253,7 @@ async def test_rejoined_founder_keeps_its_endpoint(record, tmp_path, monkeypatch
         await repairer._rejoin(repair, repair.new_id, is_resumed=False)
     rejoined = load(record.config_file)
     assert rejoined.member_id == repair.new_id
-    assert rejoined.told_endpoint == record.config.voters[0].endpoint
+    assert rejoined.effective_endpoint == record.config.voters[0].endpoint
 
 
 async def test_rejoin_sends_no_heartbeat_if_another_agent_has_the_name(tmp_path, monkeypatch):

@@ -143,7 +143,7 @@ def test_restart_updates_addresses_and_keeps_the_identity(tmp_path: Path) -> Non
     ).update_addresses(before)
     assert (updated.member_id, updated.cluster_id, updated.tasks) == (before.member_id, "c1", False)
     assert (updated.api_address, updated.peer_address) == ("10.0.0.7:5001", "10.0.0.7:5002")
-    assert (updated.told_endpoint, updated.told_peer_address) == ("https://z:5001", "z:5002")
+    assert (updated.effective_endpoint, updated.effective_peer_address) == ("https://z:5001", "z:5002")
 
 
 def test_reset_of_a_removed_member_resumes_after_a_crash(tmp_path: Path) -> None:

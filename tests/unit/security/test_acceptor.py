@@ -33,7 +33,7 @@ class Echo(asyncio.Protocol):
 class Port:
     """A TLS echo server. `refused` collects the reasons for rejected connections."""
 
-    def __init__(self, patience_s: float) -> None:
+    def __init__(self, timeout_s: float) -> None:
         self.refused: list[str] = []
         listener = bind("127.0.0.1", 0)
         self.number: int = listener.getsockname()[1]
@@ -42,7 +42,7 @@ class Port:
             Echo,
             lambda _remote, reason: self.refused.append(reason),
             context=OWN.api,
-            patience_s=patience_s,
+            timeout_s=timeout_s,
             plain=b"use TLS",
         )
 
@@ -63,8 +63,8 @@ class Port:
 
 
 @asynccontextmanager
-async def port(patience_s: float = 5.0) -> AsyncIterator[Port]:
-    opened = Port(patience_s)
+async def port(timeout_s: float = 5.0) -> AsyncIterator[Port]:
+    opened = Port(timeout_s)
     opened.arrivals.start()
     try:
         async with asyncio.timeout(20):
@@ -96,7 +96,7 @@ def test_idle_connections_do_not_lock_out_clients(monkeypatch: pytest.MonkeyPatc
 def test_stalled_handshake_times_out(first: bytes) -> None:
 
     async def scenario() -> None:
-        async with port(patience_s=0.2) as opened:
+        async with port(timeout_s=0.2) as opened:
             reader, writer = await opened.say(first)
             assert await reader.read() == b""
             assert opened.refused == ["the handshake timed out"]
@@ -143,7 +143,7 @@ def test_few_handshakes_start_per_iteration_and_stalled_ones_block_none() -> Non
             started[iteration] += 1
             return Echo()
 
-        async with port(patience_s=60) as opened:
+        async with port(timeout_s=60) as opened:
             opened.arrivals._make = make
             clients = [await opened.say() for _ in range(60)]
             assert await opened.echoes()

@@ -236,8 +236,8 @@ def test_cancelling_does_not_scan_the_cancelled_tasks(feeder):
 
 @pytest.mark.parametrize("limit", [2, 100])
 def test_round_of_cancellations_is_bounded_and_starts_with_the_smallest(feeder, monkeypatch, limit):
-    monkeypatch.setattr(queries, "ENDED_AT_ONCE", 1_500)
-    monkeypatch.setattr(queries, "SETTLED_AT_ONCE", limit)
+    monkeypatch.setattr(queries, "ENDED_PER_ROUND", 1_500)
+    monkeypatch.setattr(queries, "SETTLED_PER_ROUND", limit)
     enabled(feeder.machine)
     arrays = []
     for count in (1_000, 1_000, 1):

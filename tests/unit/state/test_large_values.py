@@ -5,11 +5,11 @@ import random
 import pytest
 
 from raftos.levels import LARGE_VALUES_SINCE
-from raftos.state import level7
 from raftos.state.digest import digest_of
 from raftos.state.domains import kv
 from raftos.state.domains.kv import contents, queries
 from raftos.state.machine import CannotApply
+from raftos.state.migrations import level7
 from raftos.state.tally import CLUSTER_LEVEL
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import refuse_commits

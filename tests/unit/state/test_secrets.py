@@ -5,10 +5,11 @@ from contextlib import closing
 
 import pytest
 
-from raftos.state import format12, tally
+from raftos.state import tally
 from raftos.state.domain import Context
 from raftos.state.domains.secrets import COUNT, AddKey, DropKeys, List, Reencrypt, Remove, Store
 from raftos.state.domains.secrets.domain import DOMAIN, list_secrets, stored, wrapped_keys
+from raftos.state.migrations import level4
 
 WRAPPED = {"fingerprint": b"key"}
 
@@ -16,7 +17,7 @@ WRAPPED = {"fingerprint": b"key"}
 @pytest.fixture
 def db():
     with closing(sqlite3.connect(":memory:")) as opened:
-        opened.executescript(";".join((tally.SCHEMA, *format12.SECRETS)))
+        opened.executescript(";".join((tally.SCHEMA, *level4.SECRETS)))
         yield opened
 
 

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from raftos.client import AsyncClient
 from raftos.client.events import Event
-from raftos.client.following import AsyncFollowing, Bookmark, Interruption, News
+from raftos.client.following import AsyncFollowing, Bookmark, Interruption, StreamItem
 from raftos.errors import (
     Compacted,
     InvalidInput,
@@ -211,7 +211,7 @@ class Session:
         mine = [marker.sequence for marker in readers.items if marker.reader == self.model.user]
         self.model.read_up_to(name, mine[0] if mine else 0)
 
-    def _apply_updates(self, updates: list[News[Event]]) -> None:
+    def _apply_updates(self, updates: list[StreamItem[Event]]) -> None:
         """Apply a batch from the event stream to the model, and schedule a fetch of what is missing."""
         for item in updates:
             if isinstance(item, Event):

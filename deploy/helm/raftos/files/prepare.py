@@ -603,7 +603,8 @@ def revive(name: str) -> None:
     """
     deadline_s = time.monotonic() + OUTAGE_S
     is_replaced = False
-    while not ready_pods(pods := member_pods(name)):
+    pods = member_pods(name)
+    while not ready_pods(pods):
         if time.monotonic() > deadline_s:
             revision = call("GET", f"statefulsets/{name}")["status"]["updateRevision"]
             for pod, found in pods.items():
@@ -615,6 +616,7 @@ def revive(name: str) -> None:
                 reschedule(name)
             return
         time.sleep(RETRY_S)
+        pods = member_pods(name)
 
 
 def reschedule(name: str) -> None:

@@ -70,7 +70,7 @@ def named(db: sqlite3.Connection, name: str) -> Origin:
 def new_owner(db: sqlite3.Connection, given: str) -> tuple[str, Origin] | Rejected:
     """Return the display name and origin of the principal to which an admin gives work."""
     origin = Origin(qualified(given))
-    if launch_refusal(db, origin):
+    if launch_rejection(db, origin):
         return Rejected("not_found", f"{shown(given)} is not a user or token that may run tasks")
     kind, _, name = origin.principal.partition(":")
     if kind == "token":
@@ -145,27 +145,27 @@ def lower_role(one: UserRole, other: UserRole) -> UserRole:
     return min(one, other, key=USER_ROLES.index)
 
 
-def launch_refusal(db: sqlite3.Connection, origin: Origin, image: str | None = None) -> str | None:
+def launch_rejection(db: sqlite3.Connection, origin: Origin, image: str | None = None) -> str | None:
     """Return why the principal cannot launch tasks now, or None if it can.
 
     The text is stored, so it never changes.
     """
-    if reason := role_refusal(db, origin):
+    if reason := role_rejection(db, origin):
         return reason
-    return budget_refusal(db, origin) or image_refusal(db, origin, image)
+    return budget_rejection(db, origin) or image_rejection(db, origin, image)
 
 
-def budget_refusal(db: sqlite3.Connection, origin: Origin) -> str | None:
+def budget_rejection(db: sqlite3.Connection, origin: Origin) -> str | None:
     """Return the reason if the principal's budget is exhausted; otherwise None."""
     if origin.principal != CLUSTER_PRINCIPAL and db.execute(_EXHAUSTED, (origin.principal,)).fetchone():
         return "its owner's budget is exhausted"
     return None
 
 
-def role_refusal(db: sqlite3.Connection, origin: Origin) -> str | None:
+def role_rejection(db: sqlite3.Connection, origin: Origin) -> str | None:
     """Return why the principal's role or status forbids launching tasks, or None.
 
-    This is the part of `launch_refusal` that changes only with users and tokens.
+    This is the part of `launch_rejection` that changes only with users and tokens.
     """
     role = role_of(db, origin)
     if role is None:
@@ -175,7 +175,7 @@ def role_refusal(db: sqlite3.Connection, origin: Origin) -> str | None:
     return "its owner now has the role viewer" if role == "viewer" else None
 
 
-def image_refusal(db: sqlite3.Connection, origin: Origin, image: str | None) -> str | None:
+def image_rejection(db: sqlite3.Connection, origin: Origin, image: str | None) -> str | None:
     """Return why the principal may not run a container image; None if it may, or without an image."""
     if image is not None and needs_isolation(db, origin):
         return "containers run as root, so their owner must be an admin, without a JWT or task credential"

@@ -84,7 +84,7 @@ def _editable_or_new(
     if records.load(db, command.name) is None:
         if context.counts[SERVICES] >= context.most[SERVICES]:
             return Rejected("limit_reached", f"the quota `{SERVICES}` of {context.most[SERVICES]} is reached")
-        if reason := principals.launch_refusal(db, principals.caller_of(command.origin)):
+        if reason := principals.launch_rejection(db, principals.caller_of(command.origin)):
             return Rejected("denied", f"the service cannot run: {reason}")
         rollout = Rollout(0, "complete", context.time_ms)
         return ServiceRecord(
@@ -217,7 +217,7 @@ def apply_put(db: sqlite3.Connection, command: PutService, context: Context) -> 
     record = _editable_or_new(db, command, command.settings, context)
     if isinstance(record, Rejected):
         return record
-    if reason := principals.image_refusal(db, record.origin, command.spec.image):
+    if reason := principals.image_rejection(db, record.origin, command.spec.image):
         return Rejected("denied", f"the service cannot run: {reason}")
     if command.if_revision not in {None, record.revision}:
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `raftos service update`"

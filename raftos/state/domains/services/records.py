@@ -237,7 +237,7 @@ def _drop_versions(
 
 def suspension(db: sqlite3.Connection, record: ServiceRecord, spec: Spec) -> str | None:
     """Return why the owner cannot start instances now, or None if it can."""
-    if reason := principals.launch_refusal(db, record.origin, spec.image):
+    if reason := principals.launch_rejection(db, record.origin, spec.image):
         return reason
     grants = grants_of(db, record.origin.principal)
     if grants.allows("write", "tasks") and grants.allows("write", "service", record.name):

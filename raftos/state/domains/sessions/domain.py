@@ -112,7 +112,7 @@ def apply_extend(db: sqlite3.Connection, command: ExtendSession, context: Contex
         return Rejected("denied", f"only its owner can extend session {command.id}")
     if record.state not in {"pending", "running"}:
         return Rejected("conflict", f"session {command.id} is {record.state}; open a new one")
-    if reason := principals.launch_refusal(db, record.origin):
+    if reason := principals.launch_rejection(db, record.origin):
         return Rejected("denied", f"session {command.id} cannot be extended: {reason}")
     if (duration_ms := record.duration_ms + command.duration_ms) > MAX_DURATION_MS:
         return Rejected("limit_reached", "a session lasts at most 30 days; extend it by less")

@@ -168,7 +168,7 @@ def missing(name: str) -> Rejected:
 
 def check_launch_allowed(db: sqlite3.Connection, origin: Origin | None, spec: Spec) -> Rejected | None:
     """Return a `denied` rejection if the submitter `origin` may not run the task `spec`; else None."""
-    reason = "" if origin is None else principals.launch_refusal(db, origin, spec.image)
+    reason = "" if origin is None else principals.launch_rejection(db, origin, spec.image)
     return Rejected("denied", f"the task cannot run: {reason}") if reason else None
 
 

@@ -132,10 +132,10 @@ def _permission_of(db: sqlite3.Connection, submission: int) -> _Permission:
     assert kept.origin is not None
     origin = kept.origin
     spec = kept.spec
-    reason = principals.launch_refusal(db, origin, spec.image)
+    reason = principals.launch_rejection(db, origin, spec.image)
     if reason and not _ends_with_token(row[0]) and principals.has_expired(db, origin):
         # A token's role never changes, so the checks at submission still hold.
-        return _Permission(principals.budget_refusal(db, origin) or None)
+        return _Permission(principals.budget_rejection(db, origin))
     if reason:
         return _Permission(reason)
     return _Permission(None, spec.where.get(ISOLATED) != "yes" and principals.needs_isolation(db, origin))

@@ -346,8 +346,8 @@ SELECT id, open FROM submissions WHERE ending IN (1, 2) UNION
 SELECT waits_for, 0 FROM {} CROSS JOIN submissions ON id = waits_for WHERE ended_ms IS NOT NULL
 ORDER BY 2, 1 LIMIT ?
 """
-SETTLED_AT_ONCE = 100
-ENDED_AT_ONCE = 10 * MAX_BULK
+SETTLED_PER_ROUND = 100
+ENDED_PER_ROUND = 10 * MAX_BULK
 """Bounds the events of one round, which the scheduler and watchers process on the event loop."""
 
 
@@ -368,9 +368,9 @@ def _settlements(db: sqlite3.Connection) -> Iterator[Settle]:
 
     The smallest come first, so that large cancellations delay nothing else.
     """
-    left = ENDED_AT_ONCE
+    left = ENDED_PER_ROUND
     table = "task_after_ended" if enabled_level(db) >= ENDED_DEPENDENCIES_SINCE else "task_after"
-    for number, open_tasks in db.execute(_TO_SETTLE.format(table), (SETTLED_AT_ONCE,)).fetchall():
+    for number, open_tasks in db.execute(_TO_SETTLE.format(table), (SETTLED_PER_ROUND,)).fetchall():
         if (left := left - min(open_tasks, MAX_BULK)) >= 0:
             yield Settle(number)
 

@@ -19,7 +19,7 @@ _FAILED_DEPENDENCY = ", which it waited for, did not succeed"
 _REASON = "waits for "
 
 
-class Wait(Enum):
+class WaitKind(Enum):
     CAPACITY = auto()
     OWNER_TASKS = auto()
     RETRY = auto()
@@ -29,10 +29,10 @@ class Wait(Enum):
 
 
 _KINDS = {
-    CAPACITY: Wait.CAPACITY,
-    OWNER_TASKS: Wait.OWNER_TASKS,
-    RETRY_BACKOFF: Wait.RETRY,
-    GROUP_STOP: Wait.RETRY,
+    CAPACITY: WaitKind.CAPACITY,
+    OWNER_TASKS: WaitKind.OWNER_TASKS,
+    RETRY_BACKOFF: WaitKind.RETRY,
+    GROUP_STOP: WaitKind.RETRY,
 }
 
 
@@ -46,17 +46,17 @@ def as_reason(waits_for: str) -> str:
     return waits_for and _REASON + waits_for
 
 
-def kind_of(text: str) -> Wait:
+def kind_of(text: str) -> WaitKind:
     """Classify a task's `waits_for`, or the result of `as_reason`. Details follow a semicolon."""
     phrase = text.removeprefix(_REASON).partition(";")[0]
     if phrase[:1].isdecimal() and phrase.endswith(_DEPENDENCIES):
-        return Wait.DEPENDENCIES
-    return _KINDS.get(phrase, Wait.BLOCKED)
+        return WaitKind.DEPENDENCIES
+    return _KINDS.get(phrase, WaitKind.BLOCKED)
 
 
 def is_blocked(text: str | None) -> bool:
     """Whether there is a wait that does not end automatically."""
-    return kind_of(text) is Wait.BLOCKED if text else False
+    return kind_of(text) is WaitKind.BLOCKED if text else False
 
 
 def failed_dependency(submission: int) -> str:

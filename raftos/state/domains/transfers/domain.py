@@ -51,7 +51,7 @@ def apply_start(db: sqlite3.Connection, command: StartTransfer, context: Context
     node = command.node or next((each.node for each in chosen), "")
     if rejected := _refuse_overlap(db, chosen, caller) or _refuse_nodes(db, command, chosen, node, caller):
         return rejected
-    if reason := principals.launch_refusal(db, caller):
+    if reason := principals.launch_rejection(db, caller):
         return Rejected("denied", f"the transfer cannot run: {reason}")
     if command.kind == "export" and (rejected := check_target(db, find(db, command.path), None, 0)):
         return rejected

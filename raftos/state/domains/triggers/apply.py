@@ -82,7 +82,7 @@ def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Trigg
     """Return an unsaved record for a new trigger, unless the quota or the caller's rights forbid it."""
     if context.counts[TRIGGERS] >= context.most[TRIGGERS]:
         return Rejected("limit_reached", f"the quota `{TRIGGERS}` of {context.most[TRIGGERS]} is reached")
-    if reason := principals.launch_refusal(db, principals.caller_of(command.origin)):
+    if reason := principals.launch_rejection(db, principals.caller_of(command.origin)):
         return Rejected("denied", f"the trigger cannot run: {reason}")
     return TriggerRecord(
         command.name, command.owner, principals.caller_of(command.origin), settings_of(command)
@@ -117,7 +117,7 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     record = _new(db, command, context) if is_new else editable(db, command.name, command.origin)
     if isinstance(record, Rejected):
         return record
-    if reason := principals.image_refusal(db, record.origin, command.spec.image):
+    if reason := principals.image_rejection(db, record.origin, command.spec.image):
         return Rejected("denied", f"the trigger cannot run: {reason}")
     admission = Admission(db, record.origin, context.level)
     if rejected := admission.check_work(command.spec, command.priority) or admission.check_queue(

@@ -146,7 +146,7 @@ def blocking_run(db: sqlite3.Connection, record: TriggerRecord) -> int | None:
 
 def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str | None:
     """Return why the owner cannot run the trigger now, or None if it can."""
-    if reason := principals.launch_refusal(db, record.origin, spec_of(db, record.name).image):
+    if reason := principals.launch_rejection(db, record.origin, spec_of(db, record.name).image):
         return reason
     grants = grants_of(db, record.origin.principal)
     if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):
