@@ -17,7 +17,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Sequence
 from functools import cache, partial, reduce
-from itertools import islice
+from itertools import islice, pairwise
 from operator import or_
 from typing import Any
 
@@ -48,6 +48,7 @@ from raftos.member.requests.queries import DEFERRED, Budget
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import OlderClient
 from raftos.state.command import Query
+from raftos.state.domains.replicated import AppendRecord, ReadRecords
 from raftos.state.domains.table import OFFERED, QUERIES
 
 MAX_ITEMS = 2_000
@@ -99,7 +100,9 @@ class BatchRoute:
     async def __call__(self, request: Request) -> Response:
         kind = content_type(request, JSON, MSGPACK)
         items, given_ms = _read(request.body, kind)
-        self._member.rate_limiter.charge(request.who, max(0, len(items) - 1))
+        if request.who.grants.rate is not None:
+            rated_items = len(items) - _count_attached_reads(items)
+            self._member.rate_limiter.charge(request.who, max(0, rated_items - 1))
         default_ms = self._member.config.request_timeout_ms
         wait_ms = timeout_ms(request, default_ms) if given_ms is None else checked_timeout_ms(given_ms)
         until = time.monotonic() - request.queued_s + wait_ms / 1000
@@ -205,6 +208,15 @@ class BatchRoute:
             for each in {each for each in outcomes if not isinstance(each, bytes)}
         }
         return [each if isinstance(each, bytes) else others[each] for each in outcomes]
+
+
+def _count_attached_reads(items: Sequence[Item | RaftosError]) -> int:
+    """Count the reads of records that directly follow an append. The two are one call of a program."""
+    valid_items = [item for item in items if isinstance(item, Item)]
+    return sum(
+        isinstance(first.command, AppendRecord) and isinstance(second.query, ReadRecords)
+        for first, second in pairwise(valid_items)
+    )
 
 
 def _fill(outcomes: list[Outcome], indexes: Iterable[int], results: Sequence[Outcome]) -> None:

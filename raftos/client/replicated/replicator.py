@@ -65,7 +65,7 @@ class Replicator:
         """The log's size when a snapshot could not be stored."""
         self._stores_checksums = False
         """Whether the cluster had that feature level at the last read."""
-        self._appends_alone = 0
+        self._appends_alone = SOLE_WRITER_APPENDS
         self._draw_jitter()
 
     @property
