@@ -712,7 +712,7 @@ class SchedulerCache:
         }
 
     @property
-    def brings_news(self) -> bool:
+    def has_updates(self) -> bool:
         """Whether any node must be notified of changed assignments."""
         return bool(self._updates)
 

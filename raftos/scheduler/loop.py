@@ -229,7 +229,7 @@ class SchedulerTerm:
             self._wakeup.set()
         if self._cache.take_has_ended():
             self._wake_upkeep()
-        if self._cache.brings_news:
+        if self._cache.has_updates:
             self._notify_soon()
 
     def _follow_one(self, batch: events.EventBatch) -> None:
@@ -495,7 +495,7 @@ class SchedulerTerm:
 
     def _on_notified(self, task: asyncio.Task[None]) -> None:
         self._notifying.discard(task)
-        if self._cache.brings_news:
+        if self._cache.has_updates:
             self._notify_soon()
 
     async def _notify(self) -> None:
