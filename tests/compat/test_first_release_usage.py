@@ -53,7 +53,10 @@ def test_lock_changes_are_key_changes(client, key, prefix):
         start = live.revision
         held = client.lock.acquire("a")
         taken = next(live)
-        assert (taken.kind, taken.key, taken.version, taken.revision) == ("put", "lock/a", 1, held.token)
+        assert taken.kind == "put"
+        assert taken.key == "lock/a"
+        assert taken.version == 1
+        assert taken.revision == held.token
         assert taken.value == client.kv.get("lock/a").value
         assert next(client.kv.watch(key, prefix=prefix, values=True, since=start)) == taken
         client.lock.release("a", held.token)
@@ -124,7 +127,9 @@ def test_txn_if(cluster, client):
 def test_risky_delete_warns_in_scripts(cluster, client, key, arguments, warning):
     client.kv.put(key, "1")
     done = cluster.cli("kv", *arguments)
-    assert (done.exit_code, warning in done.stderr, client.kv.get(key, default=None)) == (0, True, None)
+    assert done.exit_code == 0
+    assert warning in done.stderr
+    assert client.kv.get(key, default=None) is None
 
 
 @pytest.mark.nightly
@@ -156,6 +161,8 @@ def test_domain_takes_validators_and_plain_limits():
 def test_helpers_keep_their_first_names():
     arrivals, item = Arrivals(), kv.Written("a", 1, 7)
     arrivals.add([Bookmark(revision=5, member="n1", age_ms=0), item])
-    assert (arrivals.revision, arrivals.take(), arrivals.revision) == (5, item, 7)
+    assert arrivals.revision == 5
+    assert arrivals.take() == item
+    assert arrivals.revision == 7
     with pytest.raises(InvalidInput):
         limits_of(DOMAINS)[kv.Put](kv.Put("", b""))

@@ -56,7 +56,9 @@ def test_migration_survives_a_kill_at_every_statement(tmp_path):
             hashes.add(machine.state_hash)
         if code != -signal.SIGKILL:
             break
-    assert (code, formats, len(hashes)) == (0, {3, 10}, 1)
+    assert code == 0
+    assert formats == {3, 10}
+    assert len(hashes) == 1
 
 
 @pytest.mark.nightly

@@ -125,7 +125,8 @@ def under_load():
         assert min(keys.result(), files.result()) > 0
         for number in range(keys.result()):
             item = client.kv.get(f"key/{number}")
-            assert (item.value, item.version) == (b"%d" % number, 1)
+            assert item.value == b"%d" % number
+            assert item.version == 1
         for number in range(files.result()):
             assert client.files.cat(f"/files/{number}") == content(number)
 

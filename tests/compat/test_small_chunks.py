@@ -25,4 +25,5 @@ def test_released_version_reads_all_files(tmp_path, monkeypatch):
     release = build("69f7414", tmp_path / "release")
     assert int(release.run("python", "-c", COUNT, str(folder), home=tmp_path).stdout) == len(CONTENTS)
     with opened(folder) as disk:
-        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
+        assert everything(disk) == CONTENTS
+        assert disk.damage_count() == 0

@@ -227,7 +227,8 @@ def test_get_stays_inside_the_destination_and_overwrites_nothing(original, tmp_p
     (inside / "deep").symlink_to(outside)
     with pytest.raises(Conflict):
         get("/d", inside, overwrite=True)
-    assert (list(outside.iterdir()), list(inside.iterdir())) == ([], [inside / "deep"])
+    assert list(outside.iterdir()) == []
+    assert list(inside.iterdir()) == [inside / "deep"]
     assert get("/d/a", inside).path == str(inside / "a")
     for path, error in {"/d/a": Conflict, "/d/../a": InvalidInput, "/none": NotFound}.items():
         with pytest.raises(error):

@@ -154,7 +154,8 @@ def run_round(cluster, fs, seeds):
     wait_clean(cluster, victim)
     assert not unreadable(fs, contents)
     found = fs.fsck(deep=True)
-    assert (found.clean, found.verified) == (True, len(contents) * len(cluster.members)), found
+    assert found.clean is True, found
+    assert found.verified == len(contents) * len(cluster.members), found
     fs.rm("/d", recursive=True)
     fs.purge("/")
     wait_until("the chunks are released", lambda: not fs.fsck().chunks)

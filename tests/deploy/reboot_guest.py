@@ -63,7 +63,8 @@ def second():
     )
     attempts = [[(each.state, each.exit_code) for each in client.tasks.show(task).attempts] for task in ids]
     assert attempts == [[("lost", None), ("succeeded", 0)]] * 3, attempts
-    assert (publish.state, publish.result) == ("succeeded", 60), publish
+    assert publish.state == "succeeded", publish
+    assert publish.result == 60, publish
     print(PASSED)
 
 

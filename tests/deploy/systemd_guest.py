@@ -173,7 +173,8 @@ def check_containers(client, _unit):
     fill = "head -c 70M /dev/zero >/dev/shm/file && echo filled"
     assert printed(client, fill, image=IMAGE, memory_mib=100) == ["filled"]
     found = ended(client, submit(client, GREEDY, 32, IMAGE))
-    assert (found.exit_code, found.reason) == (137, OWN_LIMIT), found
+    assert found.exit_code == 137, found
+    assert found.reason == OWN_LIMIT, found
 
 
 def check_memory(client, unit):
@@ -183,11 +184,15 @@ def check_memory(client, unit):
     daemon = show("MainPID", unit)
     found = ended(client, submit(client, GREEDY))
     assert show("MainPID", unit) == daemon
-    assert (found.exit_code, found.reason.startswith(NODE_LIMIT)) == (137, True), found
+    assert found.exit_code == 137, found
+    assert found.reason.startswith(NODE_LIMIT), found
     found = ended(client, submit(client, GREEDY, 64))
-    assert (found.exit_code, found.reason) == (137, OWN_LIMIT), found
+    assert found.exit_code == 137, found
+    assert found.reason == OWN_LIMIT, found
     found = ended(client, submit(client, f"{GREEDY}; exit 0"))
-    assert (found.state, found.exit_code, found.reason) == ("succeeded", 0, None), found
+    assert found.state == "succeeded", found
+    assert found.exit_code == 0, found
+    assert found.reason is None, found
 
     # The kernel kills the largest task, although it is within its limit.
     hold = f"import time; held = b'x' * 280 * 2**20; open('{SHARED}/large', 'w'); time.sleep(900)"
@@ -195,17 +200,21 @@ def check_memory(client, unit):
     wait_for("the large task", (SHARED / "large").exists)
     ended(client, submit(client, GREEDY))
     found = ended(client, large)
-    assert (found.exit_code, found.reason.startswith(NODE_LIMIT)) == (137, True), found
+    assert found.exit_code == 137, found
+    assert found.reason.startswith(NODE_LIMIT), found
     assert found.usage.peak_memory < 320 * MIB, found
 
     found = client.tasks.show(bystander)
-    assert (found.state, found.attempt, show("MainPID", unit)) == ("running", 1, daemon), found
+    assert found.state == "running", found
+    assert found.attempt == 1, found
+    assert show("MainPID", unit) == daemon, found
     client.tasks.cancel(bystander)
 
 
 def check_host(client, unit):
     assert show("TasksMax", unit) == "infinity"
-    assert (show("DevicePolicy", unit), show("DeviceAllow", unit)) == ("auto", "")
+    assert show("DevicePolicy", unit) == "auto"
+    assert show("DeviceAllow", unit) == ""
     assert printed(client, "cat /dev/nvidia3 && echo $CUDA_VISIBLE_DEVICES", gpu=1) == ["GPU-1234"]
     [name] = printed(client, "whoami")
     assert re.fullmatch(r"raftos-\d+", name), name
@@ -244,7 +253,8 @@ def check_agent_restarts(client, _unit):
         assert (group / "cpu.weight").read_text() == weight
         assert (cgroup(show("MainPID")) / "cpu.weight").read_text() == "1000\n"
         found = client.tasks.show(task)
-        assert (found.state, found.attempt) == ("running", 1)
+        assert found.state == "running"
+        assert found.attempt == 1
         exceed_limit(client, later, name)
 
     # Memory that was allocated before the restart still counts.

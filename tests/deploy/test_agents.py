@@ -82,7 +82,8 @@ def test_enrolled_agent_needs_no_join_token(tmp_path: Path, monkeypatch: pytest.
         assert load_agent(folder / "member.json") == before
         assert cluster.cli("token", "revoke", before.token.split("_")[2]).exit_code == 0
         rejected = restart("RAFTOS_TOKEN", token)
-        assert (rejected.exit_code, "expired" in rejected.output) == (6, True), rejected.output
+        assert rejected.exit_code == 6, rejected.output
+        assert "expired" in rejected.output, rejected.output
         new = cluster.cli("token", "create", "--role", "agent").stdout.strip()
         assert restart("RAFTOS_TOKEN", new).exit_code == 0
         assert load_agent(folder / "member.json").token != before.token

@@ -350,7 +350,8 @@ def test_anti_affinity_of_members_exempts_the_jobs():
     pod = named(parsed(text), "StatefulSet", "raftos")["spec"]["template"]
     selector = pod["spec"]["affinity"]["podAntiAffinity"][required][0]["labelSelector"]
     (exempt,) = selector["matchExpressions"]
-    assert (selector["matchLabels"], exempt["operator"]) == (labels, "NotIn")
+    assert selector["matchLabels"] == labels
+    assert exempt["operator"] == "NotIn"
     assert pod["metadata"]["labels"][exempt["key"]] not in exempt["values"]
     for job in jobs(text).values():
         assert job["spec"]["template"]["metadata"]["labels"][exempt["key"]] in exempt["values"]

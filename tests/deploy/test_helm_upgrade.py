@@ -105,7 +105,8 @@ def test_restarts_lose_no_write_task_or_home(cluster: Kubernetes) -> None:
         cluster.run(f"kubectl rollout restart daemonset raftos-agent\n{AGENTS_READY}")
     for task in tasks:
         shown = json.loads(follow(cluster, None, f"raftos task show {task} -o json"))
-        assert (shown["state"], shown["attempt"]) == ("succeeded", 1)
+        assert shown["state"] == "succeeded"
+        assert shown["attempt"] == 1
     check_homes(cluster)
 
 
@@ -134,5 +135,6 @@ def test_reinstall_without_lookup_keeps_the_secret_and_enrolls_the_agents(cluste
         None,
         f"kubectl delete job --all\n{apply}\nkubectl wait --for=condition=Complete job --all --timeout=120s",
     )
-    assert (cluster.run(SECRET), cluster.run(tokens)) == (secret, token)
+    assert cluster.run(SECRET) == secret
+    assert cluster.run(tokens) == token
     assert follow(cluster, None, ON_EACH_NODE.format("echo $RAFTOS_TASK_NODE")).split() == cluster.machines

@@ -47,7 +47,8 @@ def test_pods_bootstrap_and_return_at_new_addresses(pods: StatefulSet) -> None:
     assert pods.voters() == ["raftos-0", "raftos-1", "raftos-2"]
     pods.replace(0, 1, 2)
     pods.write("b", "2")
-    assert (pods.read("a"), pods.read("b")) == ("1", "2")
+    assert pods.read("a") == "1"
+    assert pods.read("b") == "2"
 
 
 @pytest.mark.nightly

@@ -188,7 +188,8 @@ def test_damaged_volumes_are_repaired_under_load(cluster: Kubernetes) -> None:
         shown = json.loads(
             follow(cluster, None, f"raftos task wait {task} >&2\nraftos task show {task} -o json")
         )
-        assert (shown["state"], shown["attempt"]) == ("succeeded", 1)
+        assert shown["state"] == "succeeded"
+        assert shown["attempt"] == 1
     cluster.wait(f"{ALIAS}\nraftos status --check\nraftos fs fsck --deep")
     check_equal(cluster)
 

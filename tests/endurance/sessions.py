@@ -43,7 +43,8 @@ def execs(cluster, count):
             node = random.choice(cluster.members).name
             if number % 2:
                 ran = client.machines.run(node, ["cat"], input=b"x")
-                assert (ran.exit_code, ran.stdout) == (0, b"x"), ran
+                assert ran.exit_code == 0, ran
+                assert ran.stdout == b"x", ran
                 continue
             session = post("/v1/exec", node=node, argv=["sh", "-c", "seq 1000; sleep 600"])
             if number % 10:  # The others are left for the node to time out.

@@ -150,6 +150,7 @@ def test_20000_keys_go_in_one_revision_without_an_election(cluster, how):
         "/v3/watch", [{"create_request": everything | {"start_revision": "@161", "prev_kv": True}}], 2
     )
     events = deleted["result"]["events"]
-    assert (len(events), {each["kv"]["mod_revision"] for each in events}) == (20_000, {161})
+    assert len(events) == 20_000
+    assert {each["kv"]["mod_revision"] for each in events} == {161}
     assert cluster.settle()["term"] == term
     side.close()

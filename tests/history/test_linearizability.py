@@ -120,7 +120,8 @@ def test_violation_is_rejected_and_the_right_call_blamed(operations: Operations,
     assert verdict.blamed is not None
     certain = [each for each in operations if not (isinstance(each, Write) and each.outcome is REFUSED)]
     blamed_item = verdict.blamed.item
-    assert (blamed_item.invoked, blamed_item.returned) == (certain[blamed].invoked, certain[blamed].returned)
+    assert blamed_item.invoked == certain[blamed].invoked
+    assert blamed_item.returned == certain[blamed].returned
 
 
 def test_duplicate_written_values_raise_value_error() -> None:

@@ -67,7 +67,8 @@ def kill_node(victim, member_pid):
                 stored.groupby("key").value.sum().compute().to_dict()
                 == frame.groupby("key").value.sum().to_dict()
             )
-            assert (address in cluster.nthreads(), cluster.gather(scattered)) == (False, list(range(9)))
+            assert address not in cluster.nthreads()
+            assert cluster.gather(scattered) == list(range(9))
 
 
 class Fatal:
@@ -136,7 +137,8 @@ def scatter():
         assert cluster.submit(str, again).result(60) == "None"
         stored = cluster.run(lambda dask_worker: list(dask_worker.data)).values()
         counts = Counter(key for keys in stored for key in keys)
-        assert (counts["readable"], counts["again"]) == (0, 3)
+        assert counts["readable"] == 0
+        assert counts["again"] == 3
 
 
 def in_process(name):

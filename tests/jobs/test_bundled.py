@@ -35,12 +35,14 @@ def points(count):
 
 def test_bell_counts_are_summed_over_tasks(run):
     counts = run("quantum.bell 3 --count 2 --merge sum -- --seed 1")
-    assert (set(counts), sum(counts.values())) == ({"000", "111"}, 2000)
+    assert set(counts) == {"000", "111"}
+    assert sum(counts.values()) == 2000
 
 
 def test_grover_finds_its_item_among_12_qubits(run):
     result = run("quantum.grover 101100111000 -- --seed 1")
-    assert (result["found"], result["shots"]) == ("101100111000", 100)
+    assert result["found"] == "101100111000"
+    assert result["shots"] == 100
     assert result["hits"] >= 99
 
 
@@ -87,7 +89,8 @@ def test_airline_forecast_beats_seasonal_naive_on_a_withheld_year(run):
 def test_ambiguous_dates_are_an_error(cluster, project):
     write_table("day;sales", [(f"01/{month:02}/2024", month) for month in range(1, 13)])
     ran = cluster.cli("run", "analytics.forecast", "data.csv")
-    assert (ran.exit_code, "--dates dmy" in ran.stderr) == (2, True)
+    assert ran.exit_code == 2
+    assert "--dates dmy" in ran.stderr
 
 
 def test_planted_anomalies_are_ranked_first(run):
@@ -108,7 +111,9 @@ def test_planted_anomalies_are_ranked_first(run):
 def test_tasks_share_one_study(cluster, run):
     write_table("a;b;y", [(a, b, a + abs(b)) for a, b in points(400)])
     result = run("analytics.tune data.csv -- --trials 10")
-    assert (result["r2"] > 0.85, result["trials"] >= 10, is_png("trials.png")) == (True, True, True)
+    assert result["r2"] > 0.85
+    assert result["trials"] >= 10
+    assert is_png("trials.png") is True
     with cluster.client() as client:
         logs = [client.kv.get_json(item.key) for item in client.kv.list(".jobs/admin/tune/")]
     assert len({log["user_attr"]["task"] for log in logs if "user_attr" in log}) == 2
@@ -118,7 +123,9 @@ def test_tasks_share_one_study(cluster, run):
 def test_lightgbm_trains_on_dask(run, target, metric, workers):
     write_table("a;b;y;side", [(a, b, a + abs(b), "up" if a > b else "down") for a, b in points(1500)])
     result = run(f"analytics.train data.csv --together {workers} -- --target {target} --trees 30")
-    assert (result[metric] > 0.9, result["workers"], is_png("importance.png")) == (True, workers, True)
+    assert result[metric] > 0.9
+    assert result["workers"] == workers
+    assert is_png("importance.png") is True
 
 
 def test_mostly_zero_column_does_not_outrank_an_anomaly(run):
@@ -128,7 +135,8 @@ def test_mostly_zero_column_does_not_outrank_an_anomaly(run):
     rows[500] = (500, 9, -9, 0)
     write_table(";fare;tip;toll", rows)
     result = run("analytics.anomalies data.csv")
-    assert (result["top"][0]["line"], result["skipped_rows"]) == (502, 10)
+    assert result["top"][0]["line"] == 502
+    assert result["skipped_rows"] == 10
     assert result["columns"] == ["fare", "tip", "toll"]
 
 
@@ -150,7 +158,9 @@ def test_forecast_fills_gaps_and_merges_repeated_times(run, step, season, follow
         [(f"{datetime(2024, 1, 1, tzinfo=UTC) + at * step}", "" if at == 9 else value(at)) for at in times],
     )
     result = run("analytics.forecast data.csv")
-    assert (result["season"], result["merged_rows"], result["filled_steps"]) == (season, 2, 4)
+    assert result["season"] == season
+    assert result["merged_rows"] == 2
+    assert result["filled_steps"] == 4
     assert Path("out/forecast.csv").read_text().splitlines()[1].startswith(following)
     assert column("out/forecast.csv", "forecast") == pytest.approx(
         [*map(value, range(1200, 1200 + season))], abs=0.1

@@ -44,7 +44,8 @@ def call(cluster, python):
 def test_manual_example_prints_only_its_result(call):
     write({"example.py": next(blocks(ROOT / "docs/howto/dask.md", "text")).text})
     done = call("example.py")
-    assert (done.stdout, done.stderr) == ("332833500\n", "")
+    assert done.stdout == "332833500\n"
+    assert done.stderr == ""
 
 
 def test_workers_have_the_callers_versions_and_project_and_need_a_certificate(call):

@@ -31,14 +31,17 @@ def run_example(cluster, script):
 def test_torchrun(cluster):
     [line] = [each for each in run_example(cluster, "torchrun.sh").splitlines() if each.startswith("{")]
     result = json.loads(line)
-    assert (result["ranks"], result["accuracy"] > 0.95, Path("out/model.pt").exists()) == (2, True, True)
+    assert result["ranks"] == 2
+    assert result["accuracy"] > 0.95
+    assert Path("out/model.pt").exists()
 
 
 def test_unknown_dependency_fails_at_the_client(cluster, monkeypatch):
     monkeypatch.setenv("UV_OFFLINE", "1")
     write({"job.py": '# /// script\n# dependencies = ["no-such-library"]\n# ///\n'})
     ran = cluster.cli("run", "job.py", "--count", "5")
-    assert (ran.exit_code, "no-such-library" in ran.stderr) == (2, True)
+    assert ran.exit_code == 2
+    assert "no-such-library" in ran.stderr
 
 
 def test_edited_script_reuses_its_environment_without_uv(run):
@@ -65,7 +68,8 @@ def test_dependencies_are_installed_on_an_isolated_node(tmp_path, task_env, uid_
         made.start()
         made.settle()
         ran = made.cli("run", "job.py")
-    assert (ran.exit_code, ran.stdout.startswith(f"{public}/homes")) == (0, bool(uid_base)), ran.stderr
+    assert ran.exit_code == 0, ran.stderr
+    assert ran.stdout.startswith(f"{public}/homes") == bool(uid_base), ran.stderr
 
 
 @pytest.fixture

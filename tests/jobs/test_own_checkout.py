@@ -29,7 +29,8 @@ def test_unit_tests_run_on_three_nodes_and_ignored_files_stay_here(cluster, proj
     assert ran.exit_code == 0, ran.stderr + ran.stdout
     for name in TESTS:
         report = Path("../out", f"{Path(name).name}.xml").read_text()
-        assert ('errors="0" failures="0"' in report, "<testcase" in report) == (True, True)
+        assert 'errors="0" failures="0"' in report
+        assert "<testcase" in report
     with cluster.client() as client:
         assert len({task.node for task in client.tasks.list(submission=json.loads(ran.stdout)["id"])}) == 3
         staged = {entry.name for entry in client.files.ls("/.jobs/admin/staged")}

@@ -28,15 +28,18 @@ VERSION = "import six; print(six.__version__)"
 def test_package_is_installed_from_each_jobs_own_tree(cluster):
     write({"pyproject.toml": PYPROJECT, "src/app/__init__.py": MAIN.format(1), "job.sh": "app"})
     ran = cluster.cli("run", "--project", ".", "job.sh", "--node", "n1")
-    assert (ran.stdout, Path("uv.lock").exists()) == ("1.15.0 1\n", False), ran.stderr
+    assert ran.stdout == "1.15.0 1\n", ran.stderr
+    assert not Path("uv.lock").exists(), ran.stderr
     subprocess.run(["uv", "lock", "--quiet"], check=True)
     write({"src/app/__init__.py": MAIN.format(2), "src/app/__main__.py": "import app; app.main()"})
     ran = cluster.cli("run", "--project", ".", "-m", "app", "--node", "n1", "--access", "none")
-    assert (ran.stdout, "arning" in ran.stderr) == ("1.15.0 2\n", False), ran.stderr
+    assert ran.stdout == "1.15.0 2\n", ran.stderr
+    assert "arning" not in ran.stderr, ran.stderr
 
     write({"pyproject.toml": PYPROJECT.replace("1.15.0", "1.16.0")})
     ran = cluster.cli("run", "--project", ".", "-m", "app", "--count", "3")
-    assert (ran.exit_code, "needs to be updated" in ran.stderr) == (2, True), ran.stderr
+    assert ran.exit_code == 2, ran.stderr
+    assert "needs to be updated" in ran.stderr, ran.stderr
 
 
 def test_requirements_are_installed_and_follow_their_includes(cluster):
@@ -89,4 +92,6 @@ def test_options_of_uv_run_are_applied(cluster):
 def test_unsatisfiable_python_fails_before_submitting(cluster, files):
     write(files)
     ran = cluster.cli("run", "a.py", "--project", ".")
-    assert (ran.exit_code, "3.99" in ran.stderr, "Submitted" in ran.stderr) == (2, True, False), ran.stderr
+    assert ran.exit_code == 2, ran.stderr
+    assert "3.99" in ran.stderr, ran.stderr
+    assert "Submitted" not in ran.stderr, ran.stderr

@@ -117,9 +117,11 @@ def uploaded(directory, **options):
 
 def test_member_gets_other_files_only_if_it_needs_them(caplog):
     write({**WORKSPACE, "notes": "1", ".env": "2"})
-    assert (uploaded("lib"), caplog.text) == ({"pyproject.toml", "__init__.py", "a.py"}, "")
+    assert uploaded("lib") == {"pyproject.toml", "__init__.py", "a.py"}
+    assert caplog.text == ""
     assert uploaded("lib", selection=Selection("lib")) & {"notes", ".env"} == {"notes"}
-    assert ("notes" in uploaded("apps/web"), "whole workspace" in caplog.text) == (True, True)
+    assert "notes" in uploaded("apps/web")
+    assert "whole workspace" in caplog.text
     Path("lib/README").symlink_to("../notes")
     assert "notes" in uploaded("lib")
 
@@ -131,7 +133,8 @@ def test_include_pattern_does_not_undo_a_members_excludes():
 
 def test_member_of_an_unresolvable_workspace_is_sent_alone(caplog):
     write({**WORKSPACE, "apps/web/pyproject.toml": HEAD.format("web") + 'dependencies = ["six<1", "six>2"]'})
-    assert ("launcher_v3" in labels_of("lib"), "cannot resolve" in caplog.text) == (False, True)
+    assert "launcher_v3" not in labels_of("lib")
+    assert "cannot resolve" in caplog.text
 
 
 def test_member_is_sent_alone_if_it_may_run_on_an_older_node(caplog):
@@ -164,21 +167,24 @@ def test_poetry_project_runs_on_a_node_without_uv(tmp_path_factory, caplog):
 def test_package_that_only_nodes_can_build_is_sent_without_a_version(caplog):
     write({"pyproject.toml": HEAD.format("app") + "[tool.setuptools_scm]\n" + BACKEND.format([], "missing")})
     shell(f"git init -q && {COMMIT}")
-    assert ("uv" in labels_of("."), "no version from git" in caplog.text) == (True, True)
+    assert "uv" in labels_of(".")
+    assert "no version from git" in caplog.text
 
 
 def test_stale_workspace_lock_is_updated_for_the_job(cluster):
     write(WORKSPACE)
     shell("uv lock -q && sed -i s/idna/mdurl/ apps/web/pyproject.toml")
     ran = cluster.cli("run", "--project", "apps/web", "a.py", "--group", "docs")
-    assert (ran.stdout, "is stale" in ran.stderr) == ("lib mdurl web\n", True), ran.stderr
+    assert ran.stdout == "lib mdurl web\n", ran.stderr
+    assert "is stale" in ran.stderr, ran.stderr
     assert "mdurl" not in Path("uv.lock").read_text()
 
 
 def test_member_of_an_oversized_workspace_is_sent_alone(caplog, monkeypatch):
     write(WORKSPACE)
     monkeypatch.setattr(tree, "MAX_FILES", 3)
-    assert ("launcher_v3" in labels_of("lib"), "more than 3 files" in caplog.text) == (False, True)
+    assert "launcher_v3" not in labels_of("lib")
+    assert "more than 3 files" in caplog.text
 
 
 @pytest.mark.parametrize("flag", ["--package", "--extra", "--group"])
@@ -189,9 +195,9 @@ def test_member_of_an_oversized_workspace_is_sent_alone(caplog, monkeypatch):
 def test_unknown_selection_fails_before_submitting(cluster, flag, files):
     write(files)
     ran = cluster.cli("run", "--project", ".", "-m", "a", flag, "nope")
-    assert (ran.exit_code, "Submitted" in ran.stderr, "No such option" in ran.stderr) == (2, False, False), (
-        ran.stderr
-    )
+    assert ran.exit_code == 2, ran.stderr
+    assert "Submitted" not in ran.stderr, ran.stderr
+    assert "No such option" not in ran.stderr, ran.stderr
 
 
 def test_extra_of_setup_py_is_installed(printed):
@@ -252,7 +258,8 @@ def test_poetry_project_uses_its_lock(cluster, printed, monkeypatch, tmp_path):
         write({f"{name}/pyproject.toml": HEAD.format(name) + UV_BUILD, f"{name}/src/{name}/__init__.py": ""})
     shell("uv tool run -q poetry lock && sed -i 's/1.15.0/^1.15/' pyproject.toml")
     ran = cluster.cli("run", "--project", ".", "a.py", "--extra", "fast")
-    assert (ran.exit_code, "poetry lock" in ran.stderr) == (2, True), ran.stderr
+    assert ran.exit_code == 2, ran.stderr
+    assert "poetry lock" in ran.stderr, ran.stderr
     shell("uv tool run -q poetry lock")
     assert printed(". a.py") == "app iniconfig lib plain six\n1.15.0"
     assert printed(". a.py --extra fast --group docs") == "app idna iniconfig lib mdurl plain six\n1.15.0"
@@ -262,7 +269,8 @@ def test_poetry_project_uses_its_lock(cluster, printed, monkeypatch, tmp_path):
 
 def test_poetry_project_without_a_lock_is_locked_for_the_job(printed):
     write({"pyproject.toml": '[tool.poetry]\npackage-mode = false\ndev-dependencies.six = "*"', "a.py": LIST})
-    assert (printed(". a.py"), Path("poetry.lock").exists()) == ("six", False)
+    assert printed(". a.py") == "six"
+    assert not Path("poetry.lock").exists()
 
 
 def write_empty_poetry_lock():
@@ -277,9 +285,11 @@ def test_poetry_project_runs_without_its_python(cluster, python, files):
     write({"pyproject.toml": text, "a.py": "import msgspec", **files})
     write_empty_poetry_lock()
     ran = cluster.cli("run", "--project", ".", "a.py")
-    assert (ran.exit_code, "from the node: cannot install" in ran.stderr) == (0, True), ran.stderr
+    assert ran.exit_code == 0, ran.stderr
+    assert "from the node: cannot install" in ran.stderr, ran.stderr
     ran = cluster.cli("run", "--project", ".", "a.py", "--group", "main")
-    assert (bool(ran.exit_code), "3.99" in ran.stderr) == (True, True), ran.stderr
+    assert ran.exit_code, ran.stderr
+    assert "3.99" in ran.stderr, ran.stderr
 
 
 def test_poetry_constraint_does_not_override_requires_python(cluster):
@@ -287,7 +297,9 @@ def test_poetry_constraint_does_not_override_requires_python(cluster):
     write({"pyproject.toml": text, "a.py": LIST})
     write_empty_poetry_lock()
     ran = cluster.cli("run", "--project", ".", "a.py")
-    assert (ran.exit_code, ran.stdout.strip(), "3.99" in ran.stderr) == (0, "", True), ran.stderr
+    assert ran.exit_code == 0, ran.stderr
+    assert ran.stdout.strip() == "", ran.stderr
+    assert "3.99" in ran.stderr, ran.stderr
 
 
 def test_poetry_is_ignored_if_an_older_node_could_fail_to_install(caplog):
@@ -326,7 +338,8 @@ def test_second_index_does_not_hide_a_locked_version(cluster, tmp_path, monkeypa
             ran = cluster.cli("run", "--project", ".", "a.py")
         finally:
             index.shutdown()
-    assert (ran.stdout, "warning" in ran.stderr) == ("23.2\n", False), ran.stderr
+    assert ran.stdout == "23.2\n", ran.stderr
+    assert "warning" not in ran.stderr, ran.stderr
 
 
 def test_locked_libraries_of_a_mirror_need_no_other_index(cluster, tmp_path, monkeypatch):
@@ -348,14 +361,16 @@ def test_locked_libraries_of_a_mirror_need_no_other_index(cluster, tmp_path, mon
             ran = cluster.cli("run", "--project", ".", "a.py")
         finally:
             mirror.shutdown()
-    assert (ran.exit_code, ran.stdout.replace("_", "-")) == (0, "raftos-test-tool\n"), ran.stderr
+    assert ran.exit_code == 0, ran.stderr
+    assert ran.stdout.replace("_", "-") == "raftos-test-tool\n", ran.stderr
 
 
 def test_poetry_project_imports_what_only_the_node_has_with_a_warning(cluster):
     text = '[tool.poetry]\npackage-mode = false\ndependencies = { python = "^3.11", packaging = "23.2" }'
     write({"pyproject.toml": text, "a.py": "import raftos.client, packaging; print(packaging.__version__)"})
     ran = cluster.cli("run", "--project", ".", "a.py")
-    assert (ran.stdout, "raftos is not in poetry.lock" in ran.stderr) == ("23.2\n", True), ran.stderr
+    assert ran.stdout == "23.2\n", ran.stderr
+    assert "raftos is not in poetry.lock" in ran.stderr, ran.stderr
     assert "ModuleNotFoundError" in cluster.cli("run", "--project", ".", "a.py", "--group", "main").stderr
     write({".python-version": "3.99"})
     ran = cluster.cli("run", "--project", ".", "a.py")
@@ -369,7 +384,8 @@ def test_node_without_poetrys_python_uses_requires_python(cluster, monkeypatch):
     monkeypatch.setattr(Project, "_resolve", lambda *_: ["", *exported])
     for _ in ("installed", "cached"):
         ran = cluster.cli("run", "--project", ".", "a.py")
-        assert (ran.stdout, "six 1.16.0 (locked: 1.15.0)" in ran.stderr) == ("six\n", True), ran.stderr
+        assert ran.stdout == "six\n", ran.stderr
+        assert "six 1.16.0 (locked: 1.15.0)" in ran.stderr, ran.stderr
 
 
 def test_warning_about_another_tools_lock_names_a_way_to_use_it(cluster, printed):

@@ -77,7 +77,8 @@ def test_damaged_cache_is_not_used(job, monkeypatch, link_mode, pattern, left):
     job.run_until_power_cut()
     next(job.home.glob(f"**/uv/archive-v*/*/{pattern}")).write_text(left)
     assert job.run_until_power_cut() == CODE
-    assert (os.environ["UV_LINK_MODE"], os.environ.get("UV_NO_CACHE")) == (link_mode, None)
+    assert os.environ["UV_LINK_MODE"] == link_mode
+    assert os.environ.get("UV_NO_CACHE") is None
 
 
 def test_failure_names_the_remedy(job, monkeypatch):

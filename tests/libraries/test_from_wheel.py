@@ -33,7 +33,8 @@ def test_application(project, tmp_path, file):
     (contexts := tmp_path / "contexts.json").write_text("the user's own")
     variables = {"RAFTOS_HOME": tmp_path, "RAFTOS_ENDPOINTS": "127.0.0.1:1", "RAFTOS_CONTEXT": "production"}
     assert " passed" in shell(f"{OFFLINE} .venv/bin/pytest -q -n 2 {file}", project, **variables)
-    assert (list(tmp_path.iterdir()), contexts.read_text()) == ([contexts], "the user's own")
+    assert list(tmp_path.iterdir()) == [contexts]
+    assert contexts.read_text() == "the user's own"
 
 
 @pytest.mark.parametrize("package", ["raftos", "raftos_cli"])

@@ -62,7 +62,8 @@ def test_sync_keeps_times_and_stored_modes(windows, cluster):
     write({"copy/sub/run": "edited"})
     windows.cli("fs sync copy /tree")
     cluster.cli("fs", "sync", "--down", "/tree", "back")
-    assert (read("back"), Path("back/sub/run").stat().st_mode & 0o777) == ({"sub/run": "edited"}, 0o750)
+    assert read("back") == {"sub/run": "edited"}
+    assert Path("back/sub/run").stat().st_mode & 0o777 == 0o750
 
 
 @pytest.mark.parametrize("command", ["get -r /names", "get /names/*", "sync --down /names"])

@@ -27,7 +27,8 @@ def test_a_killed_process_leaves_its_branches(tmp_path):
     branches.instrument([module], tmp_path / "results")
     command = [sys.executable, "-c", "import sample; sample.crash(9)"]
     done = subprocess.run(command, cwd=tmp_path, check=False, capture_output=True, text=True)
-    assert (done.returncode, done.stdout) == (-signal.SIGKILL, "Its docstring.\n")
+    assert done.returncode == -signal.SIGKILL
+    assert done.stdout == "Its docstring.\n"
     results = branches.read_results([module], tmp_path / "results")
     assert [(branch.function, branch.side, is_reached) for _, branch, is_reached in results] == [
         ("crash", "called", True),

@@ -34,7 +34,8 @@ def test_full_disk_keeps_the_old_file_and_leaves_no_temp_file(tmp_path: Path) ->
     write_file(file, b"before")
     with full_disk(), pytest.raises(OSError, match="too large"):
         write_file(file, b"after")
-    assert (file.read_bytes(), list(tmp_path.iterdir())) == (b"before", [file])
+    assert file.read_bytes() == b"before"
+    assert list(tmp_path.iterdir()) == [file]
 
 
 def test_file_is_private_and_a_symlink_at_the_temp_path_is_not_followed(tmp_path: Path) -> None:
@@ -43,4 +44,5 @@ def test_file_is_private_and_a_symlink_at_the_temp_path_is_not_followed(tmp_path
     (tmp_path / f"file.json{DRAFT}").symlink_to(elsewhere)
     write_file(file, b"content")
     assert file.stat().st_mode & 0o777 == 0o600
-    assert (file.read_bytes(), elsewhere.read_bytes()) == (b"content", b"not ours")
+    assert file.read_bytes() == b"content"
+    assert elsewhere.read_bytes() == b"not ours"

@@ -64,7 +64,9 @@ def test_request_is_rejected_while_there_would_still_be_time_to_serve_it():
         with pytest.raises(Overloaded):
             await queue.request("a", None, 1, deadline).wait()
         assert deadline - time.monotonic() == pytest.approx(2, abs=0.1)
-        assert (len(queue), queue.in_use, queue.rejected) == (0, 1, 1)
+        assert len(queue) == 0
+        assert queue.in_use == 1
+        assert queue.rejected == 1
 
     asyncio.run(main())
 
@@ -96,6 +98,9 @@ def test_cancellations_and_timeouts_neither_leak_nor_exceed_the_capacity(seed):
         outcomes = await asyncio.gather(*(use() for _ in range(200)), return_exceptions=True)
         assert set(map(type, outcomes)) == {type(None), TimeoutError, Overloaded}
         assert max(peaks) <= 16
-        assert (len(queue), queue.in_use, queue._free_bytes, queue._queued) == (0, 0, 50, {})
+        assert len(queue) == 0
+        assert queue.in_use == 0
+        assert queue._free_bytes == 50
+        assert queue._queued == {}
 
     asyncio.run(main())

@@ -163,7 +163,9 @@ def test_register_writes_only_when_something_changed(tmp_path: Path) -> None:
         assert api.machine.revision == 2
         [known] = await api.member.query(MEMBER, [members.Get(id="id-n1")], "linearizable", soon())
         assert isinstance(known, members.Member)
-        assert (known.name, known.version, known.state) == ("n1", "2", "alive")
+        assert known.name == "n1"
+        assert known.version == "2"
+        assert known.state == "alive"
 
     run(tmp_path, scenario)
 
@@ -450,7 +452,8 @@ def test_first_registration_enables_the_latest_level(tmp_path: Path) -> None:
         for _ in range(2):
             await api.member.register()
         assert api.member.not_ready() is None
-        assert (api.machine.level, api.machine.revision) == (LEVEL, 1)
+        assert api.machine.level == LEVEL
+        assert api.machine.revision == 1
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"], young=True)
 

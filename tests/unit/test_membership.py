@@ -59,13 +59,15 @@ def test_join_adds_the_member_and_returns_all_addresses(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         service = await registered(api)
         view = await service.join(N4, ME, soon())
-        assert (view.cluster, view.cluster_id) == ("test", "c")
+        assert view.cluster == "test"
+        assert view.cluster_id == "c"
         assert roles(view) == {"n1": "voter", "n2": "voter", "n3": "voter", "n4": "learner"}
         assert {item.state for item in view.items} == {"alive", "joining"}
         assert {item.peer_address for item in view.items} == {"127.0.0.1:1", "127.0.0.1:4104"}
         peer = api.cluster.configuration.peer("id-n4")
         assert peer is not None
-        assert (peer.address, peer.standing) == ("127.0.0.1:4104", Standing.JOINING)
+        assert peer.address == "127.0.0.1:4104"
+        assert peer.standing == Standing.JOINING
 
     run(tmp_path, scenario, names=THREE)
 
@@ -77,7 +79,8 @@ def test_join_is_idempotent(tmp_path: Path) -> None:
         first = await service.join(N4, ME, soon())
         revision, configuration = api.machine.revision, api.cluster.configuration
         assert await service.join(N4, ME, soon()) == first
-        assert (api.machine.revision, api.cluster.configuration) == (revision, configuration)
+        assert api.machine.revision == revision
+        assert api.cluster.configuration == configuration
 
     run(tmp_path, scenario, names=THREE)
 
@@ -92,7 +95,8 @@ def test_interrupted_join_is_completed_by_a_retry(tmp_path: Path) -> None:
             await service.join(N4, ME, time.monotonic() + 0.1)
         assert roles(await service.show(SHOW, ME, soon()))["n4"] == "none"
         [node] = [node for node in (await api.member.status()).nodes if node.name == "n4"]
-        assert (node.role, node.state) == ("none", "joining")
+        assert node.role == "none"
+        assert node.state == "joining"
         api.cluster.changing = False
         assert roles(await service.join(N4, ME, soon()))["n4"] == "learner"
 
@@ -182,7 +186,8 @@ def test_joined_member_votes_once_it_has_caught_up(tmp_path: Path) -> None:
         assert [each.state_hash for each in machines] == [api.machine.state_hash] * 2
         assert [port.role for port in ports] == ["follower", "learner"]
         [node] = [node for node in (await api.member.status()).nodes if node.name == "n5"]
-        assert (node.role, node.state) == ("learner", "joining")
+        assert node.role == "learner"
+        assert node.state == "joining"
         assert await service.promote(Promote("n5"), ME, soon()) == Changed(
             "id-n5", "n5", "voter", changed=True
         )
@@ -219,7 +224,8 @@ def test_name_left_by_an_interrupted_removal_can_be_reused(tmp_path: Path) -> No
         service = await registered(api)
         await api.consensus.change(configuration.Remove("id-n3"), soon())
         [node] = [node for node in (await api.member.status()).nodes if node.name == "n3"]
-        assert (node.role, node.state) == ("none", "removed")
+        assert node.role == "none"
+        assert node.state == "removed"
         await service.join(Join("id-new", "n3", "127.0.0.1:3", ""), ME, soon())
         assert roles(await service.show(SHOW, ME, soon())) == {
             "n1": "voter",
@@ -344,7 +350,8 @@ def test_unreadable_state_fails_membership_requests(tmp_path: Path, monkeypatch:
         for each in asked:
             with pytest.raises(NotReady, match="try another member"):
                 await each
-        assert (api.machine.revision, api.cluster.configuration) == (revision, configuration)
+        assert api.machine.revision == revision
+        assert api.cluster.configuration == configuration
         assert len((await api.member.status()).nodes) == 3
 
     run(tmp_path, scenario, names=THREE)

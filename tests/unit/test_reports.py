@@ -34,7 +34,8 @@ def test_states_are_compared_at_every_shared_index(
     """The hash of a majority of the voters is correct. m4 is a learner, which is checked too."""
     reports = {f"m{number}": report(stamps) for number, stamps in enumerate(noted, 1)}
     judged = compare_states(reports, VOTERS)
-    assert (judged.wrong, judged.suspects) == (wrong, suspects)
+    assert judged.wrong == wrong
+    assert judged.suspects == suspects
 
 
 def test_learners_do_not_count_towards_the_majority() -> None:
@@ -47,7 +48,8 @@ def test_learners_do_not_count_towards_the_majority() -> None:
 def test_member_known_to_be_corrupt_is_ignored() -> None:
     reports = {"m1": report({64: A}), "m2": report({64: A}), "m3": report({64: B}, lost="it differs")}
     judged = compare_states(reports, VOTERS)
-    assert (judged.wrong, judged.suspects) == ({}, {})
+    assert judged.wrong == {}
+    assert judged.suspects == {}
 
 
 def test_full_report_is_small() -> None:

@@ -56,7 +56,8 @@ def home():
 def test_doctor_names_each_problem_and_its_next_command_explains_it(home):
     code, output = console.run("raftos doctor -o json", home)
     findings = {each["subject"]: each for each in json.loads(output)["items"]}
-    assert (code, "step skipped" in findings) == (1, False)
+    assert code == 1
+    assert "step skipped" not in findings
     assert "raftos fs purge" in findings["DISK_LOW n1"]["remedy"]
     for subject, cause in {
         "service worker": "no database",

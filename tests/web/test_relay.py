@@ -34,5 +34,6 @@ def test_dashboard_works_through_the_relay_without_the_certificate(home: Path) -
             page.get_by_role("heading", name="through").wait_for()
             relay.send_signal(signal.SIGINT)
             _, errors = relay.communicate(timeout=10)
-    assert (relay.returncode, errors.strip()) == (130, "")
+    assert relay.returncode == 130
+    assert errors.strip() == ""
     assert printed("raftos kv get through", home) == "the relay"

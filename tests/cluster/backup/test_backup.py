@@ -119,7 +119,8 @@ def test_backup_is_incremental_and_prune_keeps_shared_packs(client, target):
     assert client.backup.list(target) == [first, second]
     client.backup.prune(target, keep=1)
     verified = client.backup.verify(target)
-    assert (verified.ok, verified.restorable) == (True, [second.id])
+    assert verified.ok is True
+    assert verified.restorable == [second.id]
 
 
 @pytest.mark.parametrize(
@@ -203,7 +204,8 @@ def test_incomplete_backup_is_marked_and_not_counted(cluster, target, tmp_path):
             shutil.rmtree(folder)
         cluster.start()
         done = cluster.cli("backup", "create", str(target), "-o", "json")
-        assert (done.exit_code, json.loads(done.stdout)["missing"]) == (1, ["/lost (version 1)"])
+        assert done.exit_code == 1
+        assert json.loads(done.stdout)["missing"] == ["/lost (version 1)"]
         assert client.backup.prune(target, keep=1).removed == []
         assert client.backup.export_state(target, tmp_path / "state") == complete
         with pytest.raises(RaftosError, match=f"lacks {client.files.status('/lost').chunks} of"):
@@ -276,7 +278,8 @@ def test_killed_backup_and_restore_resume(cluster, target, tmp_path, monkeypatch
         client.files.put("/big", content)
         kill_when(lambda: len(list((target / "packs").iterdir())) > 3, "backup", "create", target)
         verified = client.backup.verify(target)
-        assert (verified.ok, verified.restorable) == (True, [first.id])
+        assert verified.ok is True
+        assert verified.restorable == [first.id]
         assert client.backup.create(target).added_bytes < len(content) - 16 * MIB
     home, restore = tmp_path / "new", ("backup", "restore", target, "--detach")
     with other_home(cluster, home, monkeypatch) as run:

@@ -126,7 +126,8 @@ def test_empty_seeds_restore_in_one_step_through_kills_and_only_once(tmp_path):
             hosts.start(0, *restore)
         wait_until("the restore is finished", lambda: not marker.exists(), 120)
         with hosts.client(1) as client:
-            assert (client.files.cat("/file"), client.kv.get("key").value) == (content, b"saved")
+            assert client.files.cat("/file") == content
+            assert client.kv.get("key").value == b"saved"
             assert {each.name: each.most for each in client.quota.list()}["tasks.scheduling"] == 1
             client.kv.put("key", "newer")
         hosts.kill(0, 1, 2)

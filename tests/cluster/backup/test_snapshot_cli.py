@@ -31,7 +31,8 @@ def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing
     assert saved["size_bytes"] == backup.stat().st_size
     growing.ok("kv", "put", "later", "1")
     report = growing.json("snapshot", "inspect", backup)
-    assert (report["ok"], report["index"]) == (True, saved["index"])
+    assert report["ok"] is True
+    assert report["index"] == saved["index"]
     assert report["revision"] >= revision
     other = tmp_path / "other"
     try:
@@ -49,10 +50,12 @@ def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing
         }
         assert len(stamps) == len(dict(stamps)), "members at the same index have the same hash"
         rejected = growing.run("snapshot", "restore", backup, home=other)
-        assert (rejected.returncode, "already running" in rejected.stderr) == (4, True)
+        assert rejected.returncode == 4
+        assert "already running" in rejected.stderr
         growing.ok("dev", "stop", home=other)
         rejected = growing.run("snapshot", "restore", backup, home=other)
-        assert (rejected.returncode, "not empty" in rejected.stderr) == (2, True)
+        assert rejected.returncode == 2
+        assert "not empty" in rejected.stderr
     finally:
         growing.run("dev", "stop", "--purge", home=other)
     assert growing.ok("kv", "get", "later") == "1\n"
@@ -78,9 +81,11 @@ def test_cluster_is_recovered_from_one_member(growing: Growing) -> None:
     first, *others = growing.cluster.members
     growing.cluster.kill(*others)
     rejected = growing.run("dev", "recover", "1")
-    assert (rejected.returncode, "--yes" in rejected.stderr) == (2, True)
+    assert rejected.returncode == 2
+    assert "--yes" in rejected.stderr
     wrong = growing.run("dev", "recover", "1", "--yes", "prod")
-    assert (wrong.returncode, "nothing was changed" in wrong.stderr) == (2, True)
+    assert wrong.returncode == 2
+    assert "nothing was changed" in wrong.stderr
     growing.ok("dev", "recover", "1", "--yes", "dev")
     assert growing.ok("kv", "get", "a") == "1\n"
     growing.ok("kv", "put", "b", "2")

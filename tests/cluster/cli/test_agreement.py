@@ -51,9 +51,11 @@ def test_every_wait_exits_5_at_its_deadline_and_cancels_nothing(node, project, t
         (("node", "drain", "n1", "--wait"), ()),
     ):  # fmt: skip
         done = node.cli(*command, *LIMIT, *rest)
-        assert (done.exit_code, "stopped waiting" in done.stderr) == (5, True), (command, done.stderr)
+        assert done.exit_code == 5, (command, done.stderr)
+        assert "stopped waiting" in done.stderr, (command, done.stderr)
     assert node.cli("node", "undrain", "n1").exit_code == 0
-    assert (state(node, queued), state(node, running)) == ("pending", "running")
+    assert state(node, queued) == "pending"
+    assert state(node, running) == "running"
     failed = node.cli("task", "submit", "--wait", *NEVER, *LIMIT, "-o", "json", "--", "true")
     assert json.loads(failed.stdout) == {"output": []}
     assert json.loads(failed.stderr.splitlines()[-1])["error"]["code"] == "unavailable"
@@ -82,7 +84,8 @@ def test_text_that_is_no_id_and_no_name_exits_2_as_released(node):
         ("run", "--attach", "nothing"),
     ):
         assert node.cli(*command).exit_code == 2, command
-    assert (node.cli("task", "show", "999999").exit_code, node.cli("logs", "nothing").exit_code) == (3, 3)
+    assert node.cli("task", "show", "999999").exit_code == 3
+    assert node.cli("logs", "nothing").exit_code == 3
 
 
 def test_changing_commands_never_guess(node):
@@ -93,7 +96,8 @@ def test_changing_commands_never_guess(node):
         ("submit", "--after", "twin", "--", "true"),
     ):
         done = node.cli("task", *command)
-        assert (done.exit_code, f"{second} {first}" in done.stderr) == (2, True), done.output
+        assert done.exit_code == 2, done.output
+        assert f"{second} {first}" in done.stderr, done.output
     assert {state(node, each) for each in (first, second, other)} == {"pending"}
     assert node.cli("task", "cancel", second).exit_code == 0
     several = node.cli("task", "cancel", second, "twin", "other", "-o", "json")
@@ -103,7 +107,8 @@ def test_changing_commands_never_guess(node):
     assert node.cli("task", "retry", "other").stdout == f"{other}: 1 to run again\n"
     assert state(node, submit(node, "next", "--after", "other")) == "pending"
     numbered = submit(node, "999999", *NEVER)
-    assert (node.cli("task", "cancel", "999999").exit_code, state(node, numbered)) == (3, "pending")
+    assert node.cli("task", "cancel", "999999").exit_code == 3
+    assert state(node, numbered) == "pending"
 
 
 def test_since_takes_a_time(node, monkeypatch):
@@ -125,10 +130,12 @@ def test_since_takes_a_time(node, monkeypatch):
     for since, count in ((moment, 1), ("1h", 2), ("0", 2)):
         for command in (("events", "--prefix", "since/"), ("chat", "history", "room", "-o", "name")):
             done = node.cli(*command, "--since", since)
-            assert (len(done.stdout.splitlines()), done.stderr) == (count, ""), command
+            assert len(done.stdout.splitlines()) == count, command
+            assert done.stderr == "", command
         for command in (("kv", "watch", "since/", "--prefix"), ("chat", "follow", "room")):
             lines = []
             with monkeypatch.context() as patch:
                 patch.setattr("raftos_cli.common.output.Output.line", stop_at_new)
-                assert (node.cli(*command, "--since", since).exit_code, len(lines)) == (130, count), command
+                assert node.cli(*command, "--since", since).exit_code == 130, command
+                assert len(lines) == count, command
     assert node.cli("chat", "history", "room", "--since", "1", "-o", "name").stdout == "2\n"

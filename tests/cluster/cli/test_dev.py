@@ -300,7 +300,8 @@ def test_binary_values_round_trip(shared: Terminal) -> None:
 def test_expect_version_guards_put_and_del(shared: Terminal) -> None:
     """A version conflict exits with 4, and a missing key with 3."""
     written = shared.json("kv", "put", "race", "first", "--expect-version", "0")
-    assert (written["key"], written["version"]) == ("race", 1)
+    assert written["key"] == "race"
+    assert written["version"] == 1
     shared.fails(4, "kv", "put", "race", "second", "--expect-version", "0")
     entry = shared.json("kv", "get", "race")
     assert entry == {"key": "race", "value": "first", "version": 1, "revision": written["revision"]}

@@ -69,7 +69,8 @@ def test_status_and_node_commands_list_all_members(run: Run, shared: Cluster) ->
     assert [node["id"] for node in listed] == [node["id"] for node in status["nodes"]]
     for member in shared.members:
         shown = as_json(run("node", "show", member.name, "-o", "json"))
-        assert (shown["id"], shown["endpoint"]) == (member.id, member.endpoint)
+        assert shown["id"] == member.id
+        assert shown["endpoint"] == member.endpoint
 
 
 def test_leader_is_shown_and_transferred(run: Run, shared: Cluster) -> None:

@@ -83,7 +83,8 @@ def test_watch_redraws_in_place_and_restores_the_terminal(cluster: Cluster) -> N
         terminal.type(CTRL_C)
         assert terminal.end() == INTERRUPTED
     before, entered, drawn = terminal.raw.partition(b"\x1b[?1049h")
-    assert (before, entered) == (b"", b"\x1b[?1049h")
+    assert before == b""
+    assert entered == b"\x1b[?1049h"
     left = drawn.partition(b"\x1b[?1049l")[2]
     assert left.count(b"unreachable") == 3
     assert b"\x1b[?25h" in drawn

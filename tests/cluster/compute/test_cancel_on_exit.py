@@ -45,7 +45,8 @@ def test_ctrl_c_in_make_leaves_no_task_and_no_partial_target(node):
         wait_until("all wait or run", lambda: len(unfinished(client)) == 4 and any(Path().glob("*.out*")), 60)
         os.killpg(make.pid, signal.SIGINT)
         make.wait(60)
-        assert (unfinished(client), list(Path().glob("*.out"))) == ([], [])
+        assert unfinished(client) == []
+        assert list(Path().glob("*.out")) == []
 
 
 @pytest.mark.parametrize("line", ["run job.sh {}", "task submit --wait {} -- sleep 99"])
@@ -60,7 +61,8 @@ def test_signal_cancels_the_work_or_names_it(node, line, number, option):
         [task] = unfinished(client)
         command.send_signal(number)
         command.send_signal(number)  # As `timeout` does.
-        assert (command.wait(60), f" {task}" in command.stderr.read()) == (-number, True)
+        assert command.wait(60) == -number
+        assert f" {task}" in command.stderr.read()
         assert unfinished(client) == ([] if option else [task])
         if not option:
             client.tasks.cancel(task)
@@ -70,7 +72,8 @@ def test_signal_cancels_the_work_or_names_it(node, line, number, option):
 def test_sbatch_lines_are_named_and_not_interpreted(node):
     write({"job.sh": "\ufeff#!/bin/sh\r\n#SBATCH --mem=900T -c4 # -t\r\n##SBATCH --gpus=1\r\necho ran\r\n"})
     done = node.cli("run", "job.sh")
-    assert (done.exit_code, done.stdout) == (0, "ran\n")
+    assert done.exit_code == 0
+    assert done.stdout == "ran\n"
     assert "#SBATCH lines are ignored; use --cpu for -c, --memory for --mem\n" in done.stderr
 
 

@@ -28,7 +28,9 @@ def test_checkpoint_is_stored_on_failure_but_not_after_a_kill(node, access):
     write({"job.sh": script})
     ran = node.cli("run", "job.sh", "--retries", "2", "--access", access, "-o", "json")
     done = json.loads(ran.stdout)
-    assert (ran.exit_code, done["result"], done["where"]["launcher_v2"]) == (0, 1, "yes"), ran.stdout
+    assert ran.exit_code == 0, ran.stdout
+    assert done["result"] == 1, ran.stdout
+    assert done["where"]["launcher_v2"] == "yes", ran.stdout
     with node.client() as client:
         folder = f"{client.jobs.folder(done['id'])}/{done['id']}/1/checkpoint"
         assert client.files.status(folder).keep_ms == 0
@@ -42,7 +44,8 @@ def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):
     """
     write({"job.sh": script})
     ran = node.cli("run", "job.sh", "--retries", "1", "--time-limit", "15s", "-o", "json")
-    assert (ran.exit_code, json.loads(ran.stdout)["result"]) == (0, 7)
+    assert ran.exit_code == 0
+    assert json.loads(ran.stdout)["result"] == 7
 
 
 INTERVAL = "RAFTOS_CHECKPOINT_INTERVAL_S"
@@ -127,7 +130,8 @@ def test_stop_stores_what_any_process_saved_but_no_cut_write(node, line, target,
         shown = json.loads(node.cli("task", "show", job, "-o", "json").stdout).get("checkpoint")
         client.tasks.retry(job)
         assert client.tasks.wait(job).result == resumed
-        assert (shown["attempt"], shown["lost_attempts"]) == (resumed, [2] if resumed == 1 else [])
+        assert shown["attempt"] == resumed
+        assert shown["lost_attempts"] == ([2] if resumed == 1 else [])
         assert client.jobs.checkpoint(job).spare_attempt is None
 
 

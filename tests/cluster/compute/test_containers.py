@@ -177,7 +177,8 @@ def test_container_is_frozen_during_an_outage(node):
         time.sleep(10)
         node.resume(node.members[0])
         done = client.tasks.wait(task)
-        assert (done.state, done.attempt) == ("succeeded", 1)
+        assert done.state == "succeeded"
+        assert done.attempt == 1
 
 
 class Registry(http.server.SimpleHTTPRequestHandler):

@@ -73,7 +73,8 @@ def test_flow_finishes_after_its_client_is_killed(ann):
     assert started.startswith("Started run")
     ann.kv.put("ann/gate", "open")
     done = outcome(ann, ann.flows.list()[0].id)
-    assert (done.state, done.steps[-1].result) == ("succeeded", [4, 5])
+    assert done.state == "succeeded"
+    assert done.steps[-1].result == [4, 5]
 
 
 def test_following_client_submits_the_steps_under_its_own_uid(ann):
@@ -120,7 +121,8 @@ def test_run_without_a_driver_says_how_to_continue_and_can_be_cancelled(team, an
     write({"waiting.toml": SPLIT})
     with client_of_token(team[0], team[0].cli("token", "jwt").stdout.strip()) as client:
         run = outcome(client, client.flows.submit("waiting.toml").id)
-        assert (run.state, f"flow resume {run.id}" in run.steps[1].reason) == ("incomplete", True)
+        assert run.state == "incomplete"
+        assert f"flow resume {run.id}" in run.steps[1].reason
         assert client.flows.cancel(run.id).steps[1].state == "cancelled"
         assert client.flows.wait(run.id).state == client.flows.list()[0].state == "failed"
         assert "flow waiting" not in findings(team)
@@ -206,4 +208,5 @@ def test_run_has_no_driver_if_that_would_change_its_rights(team, ann, monkeypatc
     assert needs_client("plain.toml")
     monkeypatch.delenv("RAFTOS_TOKEN")
     monkeypatch.delenv("RAFTOS_ENDPOINTS")
-    assert (needs_client("flow.toml"), needs_client("plain.toml")) == (True, False)
+    assert needs_client("flow.toml") is True
+    assert needs_client("plain.toml") is False

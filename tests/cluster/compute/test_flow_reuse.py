@@ -60,7 +60,8 @@ def test_retry_runs_only_the_failed_item(node, flow):
     assert f"{failed['id']} flow failed" in " ".join(node.cli("flow", "ls").stdout.split())
     write({"gate": "9"})
     done, started = flow("retry", failed["id"])
-    assert (done["steps"][1]["result"], started) == ([1, 9, 3], ["in/b.txt"])
+    assert done["steps"][1]["result"] == [1, 9, 3]
+    assert started == ["in/b.txt"]
     assert f"{failed['id']} flow succeeded" in " ".join(node.cli("flow", "ls").stdout.split())
     assert node.cli("flow", "logs", done["id"]).stdout == "did in/a.txt\ndid in/b.txt\ndid in/c.txt\n"
     assert node.cli("flow", "logs", done["id"], "typo").exit_code == 3
@@ -71,12 +72,14 @@ def test_reuse_runs_only_what_changed_or_failed(node, flow):
     run, _ = flow("run", "flow.toml")
     write({"in/b.txt": "5", "in/0.txt": "0"})
     run, started = flow("run", "flow.toml", "--reuse", run["id"])
-    assert (run["steps"][1]["result"], started) == ([0, 1, 5, 3], ["in/0.txt", "in/b.txt"])
+    assert run["steps"][1]["result"] == [0, 1, 5, 3]
+    assert started == ["in/0.txt", "in/b.txt"]
 
     before = node.cli("task", "ls", "-o", "name").stdout
     write({"flow.toml": Path("flow.toml").read_text() + "retries = 2"})
     run, _ = flow("run", "flow.toml", "--reuse", run["id"], "--output-dir", "out")
-    assert (run["state"], run["steps"][1]["result"]) == ("succeeded", [0, 1, 5, 3])
+    assert run["state"] == "succeeded"
+    assert run["steps"][1]["result"] == [0, 1, 5, 3]
     assert (node.cli("task", "ls", "-o", "name").stdout, read("out")) == (
         before,
         {"total/parts.json": "[0, 1, 5, 3]"},
@@ -87,10 +90,12 @@ def test_reuse_runs_only_what_changed_or_failed(node, flow):
 
     Path("in/a.txt").unlink()
     run, started = flow("run", "flow.toml", "--reuse", run["id"])
-    assert (run["steps"][1]["result"], started) == ([0, 5, 3], [])
+    assert run["steps"][1]["result"] == [0, 5, 3]
+    assert started == []
     write({"total.sh": "wc -c < steps/parts.json > $RAFTOS_RESULT"})
     run, started = flow("run", "flow.toml", "--reuse", run["id"])
-    assert (run["steps"][1]["result"], started) == (9, [])
+    assert run["steps"][1]["result"] == 9
+    assert started == []
     assert node.cli("flow", "run", "flow.toml", "--reuse", "typo").exit_code == 3
 
 
@@ -127,7 +132,8 @@ def test_retry_runs_only_the_failed_item_after_the_tasks_have_expired(node, flow
     assert flow("retry", failed["id"])[1] == ["in/b.txt"]
     write({"gate": "9"})
     done, started = flow("retry", failed["id"])
-    assert (done["steps"][1]["result"], started) == ([1, 9, 3], ["in/b.txt"])
+    assert done["steps"][1]["result"] == [1, 9, 3]
+    assert started == ["in/b.txt"]
 
 
 def test_step_that_exits_0_at_its_time_limit_is_not_reused_after_it_has_expired(node, flow):
@@ -136,14 +142,16 @@ def test_step_that_exits_0_at_its_time_limit_is_not_reused_after_it_has_expired(
     failed, _ = flow("run", "flow.toml")
     expire_first_step(node, failed)
     again, _ = flow("run", "flow.toml", "--reuse", failed["id"])
-    assert (failed["state"], again["state"]) == ("failed", "failed")
+    assert failed["state"] == "failed"
+    assert again["state"] == "failed"
 
 
 @pytest.mark.parametrize(("items", "results"), [([7, '"a; b"'], [7, "a; b"]), ([], [])])
 def test_items_come_from_a_result(node, flow, items, results):
     write({"flow.toml": SPLIT, "list": json.dumps(items)})
     run, _ = flow("run", "flow.toml")
-    assert (run["state"], run["steps"][2]["result"]) == ("succeeded", results)
+    assert run["state"] == "succeeded"
+    assert run["steps"][2]["result"] == results
     again, _ = flow("run", "flow.toml", "--reuse", run["id"], "--detach")
     assert [(step["task"], step["state"]) for step in again["steps"]] == [(None, "succeeded")] * 3
 
@@ -153,7 +161,8 @@ def test_result_that_is_not_a_list_is_an_error(node, flow):
     ran = node.cli("flow", "run", "flow.toml", "--detach")
     assert "flow resume" in ran.stderr
     ran = node.cli("flow", "resume", ran.stdout.strip())
-    assert (ran.exit_code, "result of split" in ran.stderr) == (2, True)
+    assert ran.exit_code == 2
+    assert "result of split" in ran.stderr
 
 
 def test_steps_run_in_the_project_and_an_edit_of_the_flow_keeps_them(flow):

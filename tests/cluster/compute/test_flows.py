@@ -50,7 +50,9 @@ def test_retry_keeps_successful_steps_and_passes_their_results_on(node, failed):
     assert node.cli("flow", "resume", failed.id).exit_code == 1
     ran = node.cli("flow", "retry", failed.id, "--output-dir", "out", "-o", "json")
     parts, _, report = json.loads(ran.stdout)["steps"]
-    assert (ran.exit_code, parts["task"], report["result"]) == (0, failed.steps[0].task, [2, 3])
+    assert ran.exit_code == 0
+    assert parts["task"] == failed.steps[0].task
+    assert report["result"] == [2, 3]
     assert read("out") == OUTPUTS
     assert node.cli("flow", "retry", failed.id).exit_code == 4
     assert node.cli("flow", "ls", "-o", "name").stdout.split()[0] == failed.id
@@ -68,7 +70,8 @@ def test_resume_completes_an_interrupted_submission(node, client):
     del record["steps"][0]["task"]  # As if the client had been killed before it saved the record.
     client.kv.put_json(f".flows/admin/{run}", record)
     assert node.cli("flow", "resume", run, "--output-dir", "out").exit_code == 0
-    assert (read("out"), len(list(client.tasks.list()))) == (OUTPUTS, before + 4)
+    assert read("out") == OUTPUTS
+    assert len(list(client.tasks.list())) == before + 4
 
 
 def test_results_outlast_their_tasks(client, failed):
@@ -126,9 +129,12 @@ def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client,
     command = ["raftos", "flow", "run", "f/flow.toml", "--detach"]
     client.triggers.add("flow", command, cron="@yearly", inputs=["f"], env={"PATH": "/usr/bin:/bin"})
     task = client.tasks.wait(client.triggers.fire("flow").id)
-    assert (task.exit_code, client.flows.list()) == (4, before)
+    assert task.exit_code == 4
+    assert client.flows.list() == before
     refused = node.cli("trigger", "add", "other", "--cron", "@yearly", "--flow", "f/flow.toml")
-    assert (refused.exit_code, "isolated" in refused.stderr, len(client.triggers.list())) == (4, True, 1)
+    assert refused.exit_code == 4
+    assert "isolated" in refused.stderr
+    assert len(client.triggers.list()) == 1
 
     write({"f/total.sh": "cp steps/parts.json $RAFTOS_RESULT"})
     command = ["raftos", "flow", "run", "f/flow.toml"]

@@ -31,7 +31,8 @@ def each(cluster, items, *arguments):
 def test_each_task_gets_its_own_input_and_outputs_are_fetched(node):
     write({"job.sh": f"echo in/*\n{UPPER}".replace("\n", "\r\n"), "in/a": "x", "in/b $é": "", "in/z": "z"})
     ran = each(node, ["in/a", "./in/b $é"], "--input", "in", "--output-dir", "out", "--", "{}")
-    assert (ran.exit_code, ran.stdout) == (0, "in/a in/z\nin/b $é in/z\n"), ran.stderr
+    assert ran.exit_code == 0, ran.stderr
+    assert ran.stdout == "in/a in/z\nin/b $é in/z\n", ran.stderr
     assert read("out") == {"a": "X", "b $é": ""}
 
 
@@ -51,7 +52,8 @@ def test_bad_input_submits_nothing(node, arguments, named):
     write({"job.sh": ""})
     before = node.cli("task", "ls", "-o", "name").stdout
     ran = node.cli("run", *arguments.split())
-    assert (ran.exit_code, named in ran.stderr) == (2, True), ran.stderr
+    assert ran.exit_code == 2, ran.stderr
+    assert named in ran.stderr, ran.stderr
     assert node.cli("task", "ls", "-o", "name").stdout == before
 
 
@@ -77,7 +79,8 @@ def test_absolute_items_and_placeholders(node, tmp_path):
 def test_failed_item_is_named_and_other_outputs_are_fetched(node):
     write({"job.sh": 'touch $RAFTOS_OUTPUT/$1; [ $1 = good ] || { echo "no luck" >&2; exit 3; }'})
     ran = each(node, ["good", "bad"], "--output-dir", "out", "--", "{}")
-    assert (ran.exit_code, read("out")) == (1, {"good": ""})
+    assert ran.exit_code == 1
+    assert read("out") == {"good": ""}
     assert "(bad): failed: no luck" in ran.stderr
 
 
@@ -95,7 +98,8 @@ def test_only_the_accepted_attempt_is_fetched_after_detach(node):
 def test_equal_output_names_are_an_error_and_both_are_kept(node):
     write({"job.sh": "echo $1 > $RAFTOS_OUTPUT/same"})
     ran = each(node, "ab", "--output-dir", "out", "--", "{}")
-    assert (ran.exit_code, sorted(read("out").values())) == (125, ["a\n", "b\n"])
+    assert ran.exit_code == 125
+    assert sorted(read("out").values()) == ["a\n", "b\n"]
 
 
 @nightly
@@ -104,7 +108,9 @@ def test_output_that_cannot_be_stored_fails_the_task(node, script):
     write({"job.sh": script})
     with node.client() as client:
         done = client.jobs.run("job.sh")
-    assert (done.exit_code, "odd" in done.reason, "failed for" in done.reason) == (125, True, False)
+    assert done.exit_code == 125
+    assert "odd" in done.reason
+    assert "failed for" not in done.reason
 
 
 @nightly
@@ -123,7 +129,8 @@ def test_output_that_cannot_be_stored_fails_the_task(node, script):
 def test_fan_out(node, items, options, code, printed):
     write({"job.sh": "case $1 in x) exit 1;; s) sleep 999;; *) echo $1 > $RAFTOS_RESULT;; esac"})
     ran = each(node, items, *options.split(), "--", "{}")
-    assert (ran.exit_code, ran.stdout) == (code, printed), ran.stderr
+    assert ran.exit_code == code, ran.stderr
+    assert ran.stdout == printed, ran.stderr
     with node.client() as client:
         wait_until("the rest is cancelled", lambda: not list(client.tasks.list(state="running")))
 
@@ -135,7 +142,8 @@ def test_changed_staged_script_is_not_run_and_is_replaced(node):
         spec = client.jobs.stage("job.sh")
         client.files.put(f"/.jobs/admin/staged/{hashlib.sha256(b'echo mine').hexdigest()}", b"echo other")
         done = client.tasks.wait(client.tasks.submit(spec.argv, access="user").id)
-    assert (done.exit_code, "job.sh was changed" in done.reason) == (125, True)
+    assert done.exit_code == 125
+    assert "job.sh was changed" in done.reason
     assert node.cli("run", "job.sh").stdout == "mine\n"
 
 
@@ -166,7 +174,8 @@ def test_user_runs_jobs_and_flows_on_an_isolated_node(tmp_path, monkeypatch, tls
         token = made.cli("token", "create", "--role", "user", "--name", "ann", *policy).stdout.strip()
         monkeypatch.setenv("RAFTOS_TOKEN", token)
         ran = made.cli("run", "job.sh", "a", "--input", "a", "--output-dir", "out")
-        assert (ran.exit_code, read("out")) == (0, {"a": "X"}), ran.stderr
+        assert ran.exit_code == 0, ran.stderr
+        assert read("out") == {"a": "X"}, ran.stderr
         assert made.cli("fs", "ls", "/.jobs/ann/runs").exit_code == 0
         [flow] = blocks(ROOT / "docs/howto/flows.md", "toml")
         write({"flow.toml": flow.text, "texts/a.txt": "a " * 99_999, "texts/b.txt": ""})
@@ -174,7 +183,8 @@ def test_user_runs_jobs_and_flows_on_an_isolated_node(tmp_path, monkeypatch, tls
         resumed = made.cli("flow", "resume", run, "--output-dir", "flow")
         assert read("flow") == {"report/words.json": "[99999, 0]"}, resumed.stderr
     uid, index = ran.stdout.split()
-    assert (int(uid) >= max(uid_base, 1), index) == (True, "i")
+    assert int(uid) >= max(uid_base, 1)
+    assert index == "i"
 
 
 @nightly
@@ -197,7 +207,8 @@ def test_outputs_keep_modes_and_survive_those_that_cannot_be_stored(node):
     script = "echo > model.pkl; cd $RAFTOS_OUTPUT; mkdir -p ck a/empty; echo 1 > ck/w; chmod +x ck/w; "
     write({"job.sh": script + "ln -s ck latest; touch \"$(printf 'c\\rr')\" model.bin"})
     ran = node.cli("run", "job.sh", "--output-dir", "out", "--access", "none")
-    assert (ran.exit_code, read("out")) == (125, {"ck/w": "1\n", "model.bin": ""}), ran.stderr
+    assert ran.exit_code == 125, ran.stderr
+    assert read("out") == {"ck/w": "1\n", "model.bin": ""}, ran.stderr
     assert [os.access(f"out/{name}", os.X_OK) for name in ("ck/w", "model.bin")] == [True, False]
     assert Path("out/a/empty").is_dir()
     assert all(text in ran.stderr for text in ("'latest'", "'c\\rr'", "'model.pkl'", "$RAFTOS_OUTPUT"))
@@ -237,5 +248,6 @@ def test_trigger_and_service_run_in_a_project(node):
     assert node.cli("task", "logs", task.id).stdout == "from the project\n"
     wait_until("it runs", lambda: "from the project" in node.cli("service", "logs", "s").stdout, 60)
     ran = node.cli(*["service", "update", "s", "-m", "pkg", "--", "998"])
-    assert (ran.exit_code, "--project" in ran.stderr) == (2, True)
+    assert ran.exit_code == 2
+    assert "--project" in ran.stderr
     assert node.cli("service", "rm", "s").exit_code == 0

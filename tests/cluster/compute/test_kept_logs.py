@@ -56,10 +56,12 @@ def test_output_outlives_a_removed_agent(cluster, spot, tmp_path):
         assert ran.exit_code == 0, ran.stderr
         return ran.stdout
 
-    assert (logs("logs", small), cluster.cli("logs", small).stderr) == ("1\n2\n3\n4\n5\n", "oops\n")
+    assert logs("logs", small) == "1\n2\n3\n4\n5\n"
+    assert cluster.cli("logs", small).stderr == "oops\n"
     assert logs("task", "logs", small, "-f") == "1\n2\n3\n4\n5\n"
     assert logs("logs", silent) == ""
-    assert (logs("logs", retried), logs("logs", retried, "--previous")) == ("try 2\n", "try 1\n")
+    assert logs("logs", retried) == "try 2\n"
+    assert logs("logs", retried, "--previous") == "try 1\n"
     assert logs("logs", array).split() == ["0", *map(str, range(2, 70))]
     assert logs("run", "--attach", job) == "from the job\n"
     assert spot.client.files.cat(f"/.jobs/admin/runs/{job}/{job}/1/stdout") == b"from the job\n"
@@ -71,7 +73,8 @@ def test_output_outlives_a_removed_agent(cluster, spot, tmp_path):
             b"\n".join(expected) + binary[-1:] if lines else b""
         )
     missing = cluster.cli("logs", plain)
-    assert (missing.exit_code, "--keep-logs" in missing.stderr) == (3, True)
+    assert missing.exit_code == 3
+    assert "--keep-logs" in missing.stderr
 
 
 def test_output_of_a_running_task_outlives_a_killed_agent(cluster, spot):
@@ -82,11 +85,12 @@ def test_output_of_a_running_task_outlives_a_killed_agent(cluster, spot):
     assert spot.client.tasks.wait(task).state == "failed"
     for arguments in (("logs", task), ("logs", task, "-f")):
         ran = cluster.cli(*arguments)
-        assert (ran.exit_code, ran.stdout, "may be incomplete" in ran.stderr) == (1, "one\ntwo\n", True), (
-            ran.stderr
-        )
+        assert ran.exit_code == 1, ran.stderr
+        assert ran.stdout == "one\ntwo\n", ran.stderr
+        assert "may be incomplete" in ran.stderr, ran.stderr
     missing = cluster.cli("logs", plain)
-    assert (missing.exit_code, "--keep-logs" in missing.stderr) == (5, True)
+    assert missing.exit_code == 5
+    assert "--keep-logs" in missing.stderr
 
 
 def test_copy_of_a_task_that_is_not_lost_yet_is_incomplete_and_not_missing(cluster, spot):
@@ -95,7 +99,8 @@ def test_copy_of_a_task_that_is_not_lost_yet_is_incomplete_and_not_missing(clust
     spot.remove()
     ran = cluster.cli("logs", task)
     spot.client.tasks.cancel(task)
-    assert (ran.stdout, "may be incomplete" in ran.stderr) == ("one\n", True), ran.stderr
+    assert ran.stdout == "one\n", ran.stderr
+    assert "may be incomplete" in ran.stderr, ran.stderr
     assert ran.exit_code in {1, 5}  # 1 once it counts as lost.
 
 
@@ -156,7 +161,8 @@ def test_full_quota_fails_no_task_and_the_gap_is_reported(cluster, spot, tmp_pat
         assert b"not stored" in output(carl, job, tail=1)
     spot.remove()
     ran = cluster.cli("logs", job)
-    assert (ran.exit_code, "is incomplete" in ran.stderr) == (1, True)
+    assert ran.exit_code == 1
+    assert "is incomplete" in ran.stderr
     assert 0 < len(ran.stdout) < 1_000_000
 
 
@@ -177,7 +183,8 @@ def test_stored_output_gives_way_to_outputs_and_checkpoints(cluster, spot, tmp_p
         stored_bytes = sum(each.size_bytes for each in spot.stored(task, user))
         (tmp_path / "big.sh").write_text("head -c 4100000 /dev/urandom > $RAFTOS_OUTPUT/big")
         big = client.jobs.submit(tmp_path / "big.sh", where={"node": spot.name}).id
-        assert (client.tasks.wait(big).exit_code, bool(spot.stored(task, user))) == (125, True)
+        assert client.tasks.wait(big).exit_code == 125
+        assert spot.stored(task, user)
         job = client.jobs.submit(tmp_path / "job.sh", retries=1, where={"node": spot.name}).id
         assert client.tasks.wait(job).state == "succeeded", output(client, job)
         assert len(list(client.files.ls(f"{root}/runs/{job}/{job}/2/output"))) == files
@@ -192,7 +199,8 @@ def test_lost_quorum_fails_no_task_and_the_copy_is_completed_later(cluster, spot
     log = spot.folder / "original.log"
     wait_until("an upload fails", lambda: "cannot store task output" in log.read_text(), 60)
     cluster.start(*cluster.members[1:])
-    assert (spot.client.tasks.wait(task).state, spot.client.tasks.show(task).attempt) == ("succeeded", 1)
+    assert spot.client.tasks.wait(task).state == "succeeded"
+    assert spot.client.tasks.show(task).attempt == 1
     wait_until(
         "the copy is complete", lambda: any(each.name.endswith("last") for each in spot.stored(task)), 60
     )
@@ -209,7 +217,8 @@ def test_released_agent_runs_jobs_and_tasks_with_the_default(cluster, tmp_path):
         spot.client.tasks.set_defaults(keep_logs=False)
         job = spot.client.jobs.submit(tmp_path / "job.sh", keep_logs=True, where={"node": spot.name}).id
         for each in (task, job):
-            assert (spot.client.tasks.wait(each).state, output(spot.client, each)) == ("succeeded", b"old\n")
+            assert spot.client.tasks.wait(each).state == "succeeded"
+            assert output(spot.client, each) == b"old\n"
         spot.remove()
         assert f"/.jobs/admin/runs/{job}/{job}/1/stdout" in cluster.cli("logs", job).stderr
 
@@ -218,7 +227,8 @@ def test_job_can_store_only_the_encrypted_copy(cluster, spot, tmp_path):
     (tmp_path / "job.sh").write_text("echo confidential")
     run = ("run", str(tmp_path / "job.sh"), "--node", spot.name, "--keep-logs", "--env")
     mistyped = cluster.cli(*run, "RAFTOS_PLAIN_LOGS=flase")
-    assert (mistyped.exit_code, mistyped.stdout) == (125, "")
+    assert mistyped.exit_code == 125
+    assert mistyped.stdout == ""
     job = json.loads(cluster.cli(*run, "RAFTOS_PLAIN_LOGS=false", "-d", "-o", "json").stdout)["id"]
     assert spot.client.tasks.wait(job).state == "succeeded"
     spot.remove()

@@ -27,7 +27,8 @@ def test_finished_job_stores_its_output_after_a_long_outage(cluster):
         time.sleep(RETRY_S + 5)
         cluster.start()
         done = client.tasks.wait(job)
-        assert (done.state, done.attempt) == ("succeeded", 1), done
+        assert done.state == "succeeded", done
+        assert done.attempt == 1, done
         client.jobs.fetch(job, "out")
     assert read("out") == {"model": "done\n"}
 

@@ -50,7 +50,8 @@ def test_training_resumes_and_its_output_outlives_the_agent(cluster, tmp_path, i
         shown = tasks.show(urgent)
         print("the urgent job waited for", shown.since_ms - shown.created_ms, "ms")
         done = tasks.wait(training)
-        assert (done.state, tasks.wait(urgent).state) == ("succeeded", "succeeded")
+        assert done.state == "succeeded"
+        assert tasks.wait(urgent).state == "succeeded"
         assert [each.reason for each in done.attempts] == [f"preempted by task {urgent}", None]
         assert f"preempted by task {urgent}" in cluster.cli("task", "show", training).stdout
         spot.remove()

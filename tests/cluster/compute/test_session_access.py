@@ -173,7 +173,8 @@ def test_exec_has_the_sessions_limits_and_variables_and_ends_with_it(owner, sess
     done = local(
         RAFTOS, "session", "exec", session, "--", "sh", "-c", "cat; echo e >&2; exit 3", code=3, stdin=DATA
     )
-    assert (done.stdout, done.stderr) == (DATA, b"e\n")
+    assert done.stdout == DATA
+    assert done.stderr == b"e\n"
     local(RAFTOS, "session", "exec", session, "--", "no-such-program", code=127)
     local(RAFTOS, "session", "exec", "999999", "--", "true", code=125)
     with pytest.raises(InvalidInput):

@@ -20,23 +20,27 @@ WAIT = ("task", "submit", "--wait")
 def test_long_array_prints_every_line(shared):
     lines = "".join(f"it's {number}\n" for number in range(1001))
     ran = shared.cli(*WAIT, "--each", "-", "--", "sh", "-c", "echo {}", stdin=lines.encode())
-    assert (ran.exit_code, ran.stdout) == (0, lines)
+    assert ran.exit_code == 0
+    assert ran.stdout == lines
 
 
 @pytest.mark.parametrize("array", [(), ("--count", "2")])
 def test_only_accepted_attempts_are_printed(shared, array):
     script = "echo $RAFTOS_TASK_ATTEMPT; [ $RAFTOS_TASK_ATTEMPT -gt 1 ] || { sleep 1.5; false; }"
     ran = shared.cli(*WAIT, *array, "--retries", "1", "--", "sh", "-c", script)
-    assert (ran.exit_code, ran.stdout) == (0, "2\n2\n" if array else "2\n")
+    assert ran.exit_code == 0
+    assert ran.stdout == ("2\n2\n" if array else "2\n")
 
 
 def test_large_output_is_whole_or_an_error(shared):
     ran = shared.cli(*WAIT, "--count", "2", "--", "head", "-c", "5000000", "/dev/zero")
-    assert (ran.exit_code, len(ran.stdout)) == (0, 10_000_000)
+    assert ran.exit_code == 0
+    assert len(ran.stdout) == 10_000_000
     command = ("--", "head", "-c", "30000000", "/dev/zero")
     for count, array in ((1, ()), (2, ("--count", "2"))):
         ran = shared.cli(*WAIT, *array, *command)
-        assert (ran.exit_code, len(ran.stdout)) == (0, count * 30_000_000)
+        assert ran.exit_code == 0
+        assert len(ran.stdout) == count * 30_000_000
     limited = (*WAIT, "--key", "large", "--output-limit", "16MiB", *command)
     shared.cli(*limited)
     assert shared.cli(*limited).exit_code == 125
@@ -50,13 +54,15 @@ def test_lost_end_of_output_is_an_error(shared, loss):
     ran = shared.cli(*line)
     pieces = json.loads(ran.stdout)["output"]
     kept_bytes = sum(len(base64.b64decode(each["data"])) for each in pieces[:-1])
-    assert (ran.exit_code, kept_bytes + pieces[-1]["missing_bytes"]) == (125, 1_500_000)
+    assert ran.exit_code == 125
+    assert kept_bytes + pieces[-1]["missing_bytes"] == 1_500_000
 
 
 @pytest.mark.parametrize("array", [(), ("--count", "2")])
 def test_dropped_result_fails_the_wait_but_not_the_task(shared, array):
     ran = shared.cli(*WAIT, *array, "-o", "json", "--", "sh", "-c", "echo done >$RAFTOS_RESULT")
-    assert (ran.exit_code, json.loads(ran.stdout)["state"]) == (125, "succeeded")
+    assert ran.exit_code == 125
+    assert json.loads(ran.stdout)["state"] == "succeeded"
     assert "not JSON" in ran.stderr
 
 
@@ -65,7 +71,8 @@ def test_output_on_a_dead_node_is_an_error(cluster):
     assert cluster.cli(*line).stdout == "x\n" * 6
     cluster.kill(cluster.members[1])
     ran = cluster.cli(*line)
-    assert (ran.exit_code, ran.stderr.count(cluster.members[1].name)) == (125, 6)
+    assert ran.exit_code == 125
+    assert ran.stderr.count(cluster.members[1].name) == 6
 
 
 def test_failures_name_item_and_cause(shared):
@@ -73,7 +80,8 @@ def test_failures_name_item_and_cause(shared):
     ran = shared.cli(*WAIT, "-o", "json", "--each", "-", "--", "sh", "-c", script, stdin=b"one\ntwo")
     task = json.loads(ran.stdout)
     printed = [base64.b64decode(each["data"]) for each in task["output"] if each["stream"] == "stdout"]
-    assert (ran.exit_code, printed) == (1, [b"one\n", b"two\n"])
+    assert ran.exit_code == 1
+    assert printed == [b"one\n", b"two\n"]
     assert shared.cli("task", "logs", task["id"]).stdout == "one\ntwo\n"
     for text in (
         ran.stderr,

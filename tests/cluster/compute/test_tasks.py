@@ -24,13 +24,17 @@ def test_remote_command_behaves_like_a_local_one(shared: Cluster) -> None:
     for member in shared.members:
         for words in (["task", "submit", "--wait"], ["exec", member.name]):
             ran = shared.cli("--endpoint", member.endpoint, *words, "--", *SCRIPT)
-            assert (ran.exit_code, ran.stdout, ran.stderr) == (3, "hi\n", "no\n")
+            assert ran.exit_code == 3
+            assert ran.stdout == "hi\n"
+            assert ran.stderr == "no\n"
     assert shared.cli("exec", "n1", "--", "wc", "-c", stdin=b"12345").stdout.strip() == "5"
     slower_first = "sleep 0.$((4 - {})); echo {}"
     ran = shared.cli(
         "task", "submit", "--wait", "--each", "-", "--", "sh", "-c", slower_first, stdin=b"1\n2\n3"
     )
-    assert (ran.exit_code, ran.stdout, ran.stderr) == (0, "1\n2\n3\n", "3 succeeded\n")
+    assert ran.exit_code == 0
+    assert ran.stdout == "1\n2\n3\n"
+    assert ran.stderr == "3 succeeded\n"
 
 
 def test_large_array_is_one_submission_and_map_keeps_order(shared: Cluster) -> None:
@@ -78,7 +82,8 @@ def test_task_survives_a_daemon_restart(idle: Cluster, tmp_path: Path) -> None:
         assert is_alive(int(pid.read_bytes()))
         (tmp_path / "go").touch()
         ended = client.tasks.wait(task)
-        assert (ended.state, ended.attempt) == ("succeeded", 1)
+        assert ended.state == "succeeded"
+        assert ended.attempt == 1
 
 
 @pytest.mark.nightly
@@ -110,7 +115,9 @@ def test_agent_runs_tasks_and_exec_through_any_member(cluster: Cluster) -> None:
     [agent] = [node for node in growing.json("dev", "add", "--agent")["nodes"] if node["endpoint"] is None]
     assert growing.roles()[agent["name"]] == "agent"
     ran = cluster.cli("task", "submit", "--node", agent["name"], "--wait", "--", *SCRIPT)
-    assert (ran.exit_code, ran.stdout, ran.stderr) == (3, "hi\n", "no\n")
+    assert ran.exit_code == 3
+    assert ran.stdout == "hi\n"
+    assert ran.stderr == "no\n"
     for member in cluster.members:
         result = cluster.cli(
             "--endpoint", member.endpoint, "exec", agent["name"], "--", "wc", "-c", stdin=b"12"
@@ -149,7 +156,8 @@ def test_logs_of_a_dead_node_name_that_node(cluster):
         with pytest.raises(NodeDown, match=f"node {dead.name}"):
             list(client.tasks.logs(task))
         shown = cluster.cli("task", "logs", task)
-        assert (shown.exit_code, f"node {dead.name}" in shown.stderr) == (5, True)
+        assert shown.exit_code == 5
+        assert f"node {dead.name}" in shown.stderr
         cluster.start(dead)
         assert [piece.data for piece in client.tasks.logs(task)] == [b"x\n"]
 

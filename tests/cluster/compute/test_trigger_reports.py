@@ -65,11 +65,10 @@ def test_failure_of_a_project_notifies_its_owner_until_the_next_success(people):
         "ann is notified", lambda: '"trigger":"ann--app"' in ann.run("raftos trigger logs ann--page").stdout
     )
     assert "TRIGGER_FAILED" in admin.run("raftos status").stderr
-    assert ("failing" in ann.ok("raftos trigger ls"), "3" in show(ann, "ann--app")["last"]["reason"]) == (
-        True,
-        True,
-    )
-    assert (show(bob, "bob--page")["fired"], bob.run("raftos trigger logs ann--app").returncode) == (0, 6)
+    assert "failing" in ann.ok("raftos trigger ls")
+    assert "3" in show(ann, "ann--app")["last"]["reason"]
+    assert show(bob, "bob--page")["fired"] == 0
+    assert bob.run("raftos trigger logs ann--app").returncode == 6
     (ann.folder / "app/lib.py").write_text("CODE = 0")
     ann.ok(add)
     fire(ann, "ann--app", "succeeded")
@@ -105,7 +104,8 @@ def test_flow_runs_with_secrets_and_reports_its_steps(people):
         fire(ann, "ann--flow", state)
         return json.loads(ann.ok("raftos flow ls -o json"))["items"][0]["id"]
 
-    assert (ann.run(add).returncode, ann.run(f"{add} -- true").returncode) == (2, 2)
+    assert ann.run(add).returncode == 2
+    assert ann.run(f"{add} -- true").returncode == 2
     first = run('echo "$1 ${#KEY} $RAFTOS_TRIGGER_CAUSE"', "succeeded")
     assert "2 5 manual" in ann.ok(f"raftos flow logs {first} work")
     revision = show(ann, "ann--flow")["revision"]

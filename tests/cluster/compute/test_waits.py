@@ -58,7 +58,8 @@ def test_waits_outlast_a_lost_quorum(cluster, tmp_path):
         (tmp_path / "finish").touch()
         for process, expected in commands.items():
             output, errors = process.communicate(timeout=60)
-            assert (process.returncode, expected in output) == (0, True), (process.args, errors)
+            assert process.returncode == 0, (process.args, errors)
+            assert expected in output, (process.args, errors)
             assert "waiting for the cluster" in errors, process.args
         assert [each.state for call in calls for each in call.result(60)] == ["succeeded"] * 3
 
@@ -149,7 +150,8 @@ def test_id_of_an_expired_task_cancels_no_task_of_that_name(node):
         unused = str(client.kv.put("takes-a-revision", b"").revision)
         task = client.tasks.submit(["sleep", "60"], name=unused).id
     done = node.cli("task", "cancel", unused)
-    assert (done.exit_code, f"task/{unused}" in done.stderr) == (3, True)
+    assert done.exit_code == 3
+    assert f"task/{unused}" in done.stderr
     assert node.cli("task", "show", unused, "-o", "name").stdout.strip() == task
     assert node.cli("task", "cancel", f"task/{unused}").exit_code == 0
 
@@ -158,10 +160,13 @@ def test_name_with_several_matches_hides_no_failure(node):
     with node.client() as client:
         failed, newest = (client.tasks.submit([each], name="shard").id for each in ("false", "true"))
     done = node.cli("task", "wait", "shard")
-    assert (done.exit_code, done.stdout.split(":")[0]) == (0, newest)
+    assert done.exit_code == 0
+    assert done.stdout.split(":")[0] == newest
     assert f"also matches {failed}" in done.stderr
     done = node.cli("task", "wait", "shard", newest, "--all", "-o", "name")
-    assert (done.exit_code, done.stdout.split(), done.stderr) == (1, [failed, newest], "")
+    assert done.exit_code == 1
+    assert done.stdout.split() == [failed, newest]
+    assert done.stderr == ""
 
 
 def test_names_of_flows_and_names_that_are_numbers(node, tmp_path):
@@ -175,7 +180,8 @@ def test_names_of_flows_and_names_that_are_numbers(node, tmp_path):
     )
     older, newer = (node.cli("flow", "run", str(flow), "--detach").stdout.strip() for _ in range(2))
     shown = node.cli("flow", "show", "etl", "-o", "name")
-    assert (shown.stdout.strip(), older in shown.stderr) == (newer, True)
+    assert shown.stdout.strip() == newer
+    assert older in shown.stderr
     assert [node.cli("flow", "cancel", each).exit_code for each in ("etl", newer, "other")] == [2, 0, 3]
     assert node.cli("flow", "cancel", "etl", "-o", "name").stdout.strip() == older
 

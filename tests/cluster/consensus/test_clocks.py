@@ -211,7 +211,8 @@ def test_write_from_client_with_wrong_clock_is_applied_once(
     environment = os.environ | shim.environment | {"RAFTOS_HOME": str(cluster.directory / "home")}
     command = [sys.executable, "-c", MAIN, "kv", "put", "a", "1", "-o", "json", "--context", CONTEXT]
     done = subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     assert shim.count("clock_reads") > 0
     with cluster.client() as client:
         assert client.kv.get("a").version == 1

@@ -109,7 +109,8 @@ def test_copy_does_not_rejoin_in_place_of_its_original(hosts, tmp_path):
         copies.start(2)
         rejection(copies, 2)
         done = hosts.run("start", "--rejoin", "--prepare", "--data-dir", copies.directory(2))
-        assert (done.returncode, f"is running at {hosts.url(2)}" in done.stderr) == (4, True)
+        assert done.returncode == 4
+        assert f"is running at {hosts.url(2)}" in done.stderr
         hosts.kill(2)
         shutil.rmtree(copies.directory(2) / "data" / "journal")
         copies.start(2)

@@ -94,5 +94,6 @@ def test_first_write_fails_over_from_a_hung_member(cluster: Cluster) -> None:
     cluster.settle()
     with cluster.client(hung) as client:
         item = client.kv.get("k")
-        assert (item.value, item.version) == (b"second", 2)
+        assert item.value == b"second"
+        assert item.version == 2
         assert client.secrets.get("s") == b"value"

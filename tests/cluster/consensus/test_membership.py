@@ -66,7 +66,8 @@ def test_the_leader_is_removed_under_load(growing: Growing) -> None:
     assert rejected.returncode == 4
     assert "dev rejoin" in rejected.stderr
     again = growing.run("node", "remove", leader.name, "--yes")
-    assert (again.returncode, "already" in again.stderr) == (0, True)
+    assert again.returncode == 0
+    assert "already" in again.stderr
     growing.cluster.forgive(EXPELLED)
 
 
@@ -163,7 +164,8 @@ def test_cluster_restarts_on_different_ports(growing: Growing) -> None:
     first = str(free_port())
     growing.ok("dev", "start", "--detach", "--port", first, "--data-dir", growing.cluster.dev.directory)
     after = growing.member("n4")
-    assert (after.id, after.api_port) == (before.id, int(first) + 3)
+    assert after.id == before.id
+    assert after.api_port == int(first) + 3
     assert growing.ok("kv", "get", "a") == "1\n"
     assert len(growing.roles()) == 4
     growing.cluster.settle()

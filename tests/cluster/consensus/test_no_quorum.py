@@ -53,7 +53,8 @@ def test_the_command_line_exits_with_5(left: tuple[Cluster, Member]) -> None:
     cluster, survivor = left
     for command in (["kv", "put", "a", "1"], ["kv", "get", "kept"], ["kv", "ls"], ["kv", "del", "kept"]):
         failed = cluster.cli(*command, "--timeout", str(TIMEOUT_S), "-o", "json")
-        assert (failed.exit_code, failed.stdout) == (5, ""), failed.output
+        assert failed.exit_code == 5, failed.output
+        assert failed.stdout == "", failed.output
         assert json.loads(failed.stderr)["error"]["code"] in {"no_quorum", "outcome_unknown"}
     assert cluster.cli("leader", "transfer", "--timeout", str(TIMEOUT_S)).exit_code == 5
     failed = cluster.cli("kv", "get", "kept", "--endpoint", survivor.endpoint, "--timeout", str(TIMEOUT_S))
@@ -69,7 +70,8 @@ def test_stale_reads_still_work(left: tuple[Cluster, Member]) -> None:
     ages = []
     for _ in range(2):
         answer = cluster.request(survivor, "/v1/kv/get?key=kept&consistency=stale")
-        assert (answer.status, answer.json["value"]) == (200, "1")
+        assert answer.status == 200
+        assert answer.json["value"] == "1"
         ages.append(int(answer.headers["raftos-age-ms"]))
         time.sleep(0.01)  # The next one has to be older.
     assert 0 < ages[0] < ages[1]
@@ -80,7 +82,8 @@ def test_api_errors_for_reads_and_writes(left: tuple[Cluster, Member]) -> None:
     cluster, survivor = left
     short: dict[str, str | None] = {"Raftos-Timeout-Ms": "700"}
     read = cluster.request(survivor, "/v1/kv/get?key=kept", headers=short)
-    assert (read.status, read.error_code()) == (503, "no_quorum")
+    assert read.status == 503
+    assert read.error_code() == "no_quorum"
     write = cluster.request(survivor, "/v1/kv/put", b'{"key": "a", "value": "1"}', short)
     assert (write.status, write.error_code()) in {(503, "no_quorum"), (504, "outcome_unknown")}
     assert read.json["error"]["retryable"]
@@ -98,7 +101,8 @@ def test_status_shows_unreachable_members_and_no_leader(left: tuple[Cluster, Mem
     assert len(json_of(cluster, "node", "ls")["nodes"]) == 3
     assert cluster.cli("leader", "show", "--timeout", str(TIMEOUT_S)).exit_code == 5
     answer = cluster.request(survivor, "/readyz")
-    assert (answer.status, answer.error_code()) == (503, "not_ready")
+    assert answer.status == 503
+    assert answer.error_code() == "not_ready"
     assert cluster.request(survivor, "/livez").status == 200
 
 

@@ -44,10 +44,8 @@ def test_id_is_accepted_after_a_full_stop_and_applied_once(tmp_path, outage_s):
         stop_all(cluster, -5 * HOUR_S, 5 * HOUR_S, 9 * HOUR_S)
         assert increment(cluster, third, request_id).json == response.json
         rejected = increment(cluster, third, new_request_id(time.time_ns() // 1_000_000))
-        assert (rejected.error_code(), "Raftos-Time" in rejected.json["error"]["message"]) == (
-            "expired",
-            True,
-        )
+        assert rejected.error_code() == "expired"
+        assert "Raftos-Time" in rejected.json["error"]["message"]
         with cluster.client() as client:
             assert client.kv.get("visits").value == b"1"
             client.quota.set("requests.spent", 0)

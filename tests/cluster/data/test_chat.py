@@ -139,11 +139,13 @@ def test_follower_on_another_member_receives_edits_and_redactions(shared: Cluste
             assert messages.member == listener.name
             speaking.chat.edit("changes", sent.sequence, "hello", sender="ann")
             edited = next(messages)
-            assert (edited.text, edited.edited_at is not None) == ("hello", True)
+            assert edited.text == "hello"
+            assert edited.edited_at is not None
             speaking.chat.redact("changes", sent.sequence, sender="ann")
             redacted = next(messages)
             assert isinstance(redacted, Message)
-            assert (redacted.text, redacted.redacted) == ("", True)
+            assert redacted.text == ""
+            assert redacted.redacted is True
 
 
 def test_cli_output_and_exit_codes(shared: Cluster) -> None:
@@ -170,9 +172,11 @@ def test_cli_output_and_exit_codes(shared: Cluster) -> None:
     assert "(redacted)" in cli("chat", "history", "shapes", "--last", "1").stdout
 
     found = json.loads(cli("chat", "search", "hel*", "--room", "shapes", "-o", "json").stdout)
-    assert ([each["sequence"] for each in found["items"]], found["more"]) == ([1], False)
+    assert [each["sequence"] for each in found["items"]] == [1]
+    assert found["more"] is False
     rejected = cli("chat", "search", '"open')
-    assert (rejected.exit_code, "quotation mark" in rejected.stderr) == (2, True)
+    assert rejected.exit_code == 2
+    assert "quotation mark" in rejected.stderr
 
     assert cli("chat", "read", "shapes", "--as", "ann").stdout == "shapes: ann has read up to #2\n"
     assert cli("chat", "read", "shapes", "--as", "eve", "--up-to", "0").stdout.endswith(
@@ -202,7 +206,10 @@ def test_api_responses_and_errors(shared: Cluster) -> None:
     assert post("create", room="api")["room"] == "api"
     assert post("post", room="api", sender="ann", text="hello")["sequence"] == 1
     page = shared.request(member, "/v1/chat/history?room=api&last=1").json
-    assert (page["room"], page["more"], page["first"], page["last"]) == ("api", False, 1, 1)
+    assert page["room"] == "api"
+    assert page["more"] is False
+    assert page["first"] == 1
+    assert page["last"] == 1
     assert page["items"][0].keys() == {"sequence", "sender", "text", "sent_at", "login"}
     found = shared.request(member, "/v1/chat/search?text=hello&room=api").json
     assert [each["room"] for each in found["items"]] == ["api"]

@@ -36,7 +36,8 @@ def test_readers_are_told_of_expired_messages(node, caplog):
 
         shown = node.cli("chat", "history", "short", "--since", "3")
         assert "missed #4 to #15" in shown.stderr
-        assert (shown.exit_code, len(shown.stdout.splitlines())) == (0, 5)
+        assert shown.exit_code == 0
+        assert len(shown.stdout.splitlines()) == 5
         assert not node.cli("chat", "history", "short").stderr
         assert not node.cli("chat", "history", "short", "--since", "15").stderr
         assert not node.cli("chat", "history", "short", "--since", "3", "--last", "2").stderr

@@ -168,7 +168,8 @@ def test_events_without_follow_prints_filtered_history(shared: Cluster) -> None:
     newest = shared.cli("events", "--since", "-1", "-o", "json").stdout.splitlines()
     assert [json.loads(line)["revision"] for line in newest] == [revision + 1]
     rejected = shared.cli("events", "--since", "999999")
-    assert (rejected.exit_code, rejected.stdout) == (2, "")
+    assert rejected.exit_code == 2
+    assert rejected.stdout == ""
     assert "in the future" in rejected.stderr
 
 

@@ -131,7 +131,8 @@ def test_files_follow_a_key_through_deletion_expiry_reboot_and_compaction(cluste
         assert all(each in VALUES for each in contents[1:]), [each and len(each) for each in contents]
         assert contents[1:] == sorted(contents[1:])
     oldest = cluster.cli("events", "--since", "0", "--prefix", KEY)
-    assert (oldest.exit_code, len(oldest.stdout.splitlines())) == (0, 1), oldest.output
+    assert oldest.exit_code == 0, oldest.output
+    assert len(oldest.stdout.splitlines()) == 1, oldest.output
 
 
 @pytest.mark.parametrize("idle", [1], indirect=True)

@@ -73,7 +73,8 @@ def test_command_line_from_accounts_to_verification(single, tmp_path):
 )
 def test_bad_input_names_its_cause(single, line, stdin, cause):
     done = single.cli("ledger", *line.split(), stdin=stdin)
-    assert (done.exit_code, cause in done.output) == (2, True), done.output
+    assert done.exit_code == 2, done.output
+    assert cause in done.output, done.output
 
 
 def test_forged_and_replayed_signatures_are_refused(single):
@@ -106,7 +107,9 @@ def test_ended_holds_are_reported_and_open_ones_listed(single):
         assert "has ended" not in single.cli(*brief).output
         wait_until("it expires", lambda: client.ledger.balance("payer").held == 3)
     again = single.cli(*brief)
-    assert (again.exit_code, "already" in again.stdout, "has ended" in again.stderr) == (0, True, True)
+    assert again.exit_code == 0
+    assert "already" in again.stdout
+    assert "has ended" in again.stderr
     assert single.cli("ledger", "history", "payer", "--held", "-o", "name").stdout == "a\n"
 
 
@@ -144,7 +147,8 @@ def test_escrow_with_wrong_names_strands_nothing(single):
         client.ledger.call("overdue", "withdraw")
         assert client.ledger.balance("overdue").balance == 0
     denied = single.cli("ledger", "transfer", "running", "mint", "4")
-    assert (denied.exit_code, "--context" in denied.output) == (6, False)
+    assert denied.exit_code == 6
+    assert "--context" not in denied.output
 
 
 @pytest.mark.nightly
@@ -202,7 +206,8 @@ def test_usage_as_csv_has_no_formulas(single):
     with client_of_token(single, new_token(single, "=1+1", "admin")) as client:
         client.tasks.wait(client.tasks.submit(["sleep", "0.1"]).id)
     [row] = csv.DictReader(single.cli("usage", "--since", "2d", "-o", "csv").stdout.splitlines())
-    assert (row["name"], row["attempts"]) == ("'=1+1", "1")
+    assert row["name"] == "'=1+1"
+    assert row["attempts"] == "1"
     assert float(row["reserved_core_hours"]) > 0
     assert "n1" in single.cli("usage", "--by", "node").stdout
 

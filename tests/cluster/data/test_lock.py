@@ -117,7 +117,8 @@ def test_lock_stays_exclusive_across_a_leader_crash(cluster: Cluster, tmp_path: 
         cluster.start(victim)
         for worker in workers:
             _, err = worker.communicate(timeout=END_S)
-            assert (worker.returncode, err) == (0, "")
+            assert worker.returncode == 0
+            assert err == ""
     tokens = [int(line) for line in journal.read_text().splitlines()]
     assert int(counter.read_text()) == len(tokens) == PROCESSES * ROUNDS
     assert tokens == sorted(set(tokens))
@@ -135,7 +136,8 @@ def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
             assert held.token > token
             sleeper.send_signal(signal.SIGCONT)
             out, err = sleeper.communicate("go on\n", timeout=END_S)
-            assert (out, err) == ("refused, lost\n", "")
+            assert out == "refused, lost\n"
+            assert err == ""
             assert client.kv.get("protected").value == b"while it was held"
             assert client.lock.show("sleeper").token == held.token
 
@@ -161,16 +163,19 @@ def test_lock_outlives_its_ttl_only_if_renewed(shared: Cluster) -> None:
 def test_cli_acquires_renews_shows_and_releases_by_token(shared: Cluster) -> None:
     taken = shared.cli("lock", "acquire", "deploy", "--ttl", "20", "--owner", "ci", "-o", "json")
     lease = json.loads(taken.stdout)
-    assert (lease["name"], lease["owner"]) == ("deploy", "ci")
+    assert lease["name"] == "deploy"
+    assert lease["owner"] == "ci"
     assert 15 < lease["expires_in_s"] <= 20
     token = str(lease["token"])
     rejected = shared.cli("lock", "acquire", "deploy", "--wait", "0")
-    assert (rejected.exit_code, rejected.stdout) == (4, "")
+    assert rejected.exit_code == 4
+    assert rejected.stdout == ""
     assert f"held by 'ci' with token {token}" in rejected.stderr
     renewed = shared.cli("lock", "renew", "deploy", "--token", token, "--ttl", "500", "-o", "json")
     assert json.loads(renewed.stdout)["expires_in_s"] > 400
     shown = json.loads(shared.cli("lock", "show", "deploy", "-o", "json").stdout)
-    assert (shown["token"], shown["owner"]) == (lease["token"], "ci")
+    assert shown["token"] == lease["token"]
+    assert shown["owner"] == "ci"
     assert shown["expires_in_s"] > 400
     listed = json.loads(shared.cli("lock", "show", "-o", "json").stdout)["items"]
     assert "deploy" in [each["name"] for each in listed]
@@ -211,7 +216,8 @@ def test_invalid_input_gives_an_error_message(
     shared: Cluster, arguments: list[str], exit_code: int, sentence: str
 ) -> None:
     rejected = shared.cli("lock", *arguments)
-    assert (rejected.exit_code, rejected.stdout) == (exit_code, "")
+    assert rejected.exit_code == exit_code
+    assert rejected.stdout == ""
     assert sentence in rejected.stderr
 
 
@@ -248,7 +254,8 @@ def test_the_exit_code_is_that_of_the_command(
 ) -> None:
     """A command that cannot be run gives 126 or 127. The lock is released in every case."""
     done = raftos(shared, "lock", "acquire", "job", "--", *words)
-    assert (done.returncode, done.stdout) == (exit_code, "")
+    assert done.returncode == exit_code
+    assert done.stdout == ""
     assert sentence in done.stderr
     assert "Traceback" not in done.stderr
     assert is_free(shared, "job")

@@ -98,7 +98,8 @@ def test_follower_with_full_disk_stops_syncing_then_catches_up(idle: Cluster, ti
         synced = idle.node(tight)["synced_index"]
         writers.progress(WRITES)
         assert idle.node(tight)["synced_index"] == synced, "it claims durability without a disk"
-        assert (idle.leader(), idle.status(leader)["term"]) == (leader, term)
+        assert idle.leader() == leader
+        assert idle.status(leader)["term"] == term
         free_disk(idle, tight)
         writers.progress(WRITES)
     writers.check()
@@ -114,7 +115,8 @@ def test_leader_with_full_disk_steps_down(idle: Cluster, tight: Member) -> None:
         wait_until("another member leads", lambda: idle.leader() is not tight)
         leader, term = idle.leader(), idle.status(idle.members[1])["term"]
         writers.progress(10 * WRITES)
-        assert (idle.leader(), idle.status(leader)["term"]) == (leader, term)
+        assert idle.leader() == leader
+        assert idle.status(leader)["term"] == term
         free_disk(idle, tight)
         writers.progress(WRITES)
     writers.check()

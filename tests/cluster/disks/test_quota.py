@@ -22,7 +22,8 @@ def put(cluster: Cluster, key: str, value: bytes = b"x") -> Result:
 def assert_full(cluster: Cluster) -> None:
     """Assert that writes fail with `no_space`, while reads and status still work."""
     rejected = put(cluster, "more")
-    assert (rejected.exit_code, rejected.stdout) == (1, "")
+    assert rejected.exit_code == 1
+    assert rejected.stdout == ""
     assert json.loads(rejected.stderr)["error"]["code"] == "no_space"
     assert cluster.cli("kv", "txn", "--put", "more=1").exit_code == 1
     assert cluster.cli("kv", "get", "b", "--raw").stdout_bytes == HALF
@@ -69,4 +70,5 @@ def test_invalid_quotas_are_rejected_and_zero_is_enforced(cluster: Cluster) -> N
     assert cluster.cli("quota", "set", "state.bytes", "1KiB").exit_code == 2
     assert cluster.cli("quota", "set", "kv.keys", "0").exit_code == 0
     rejected = put(cluster, "a")
-    assert (rejected.exit_code, json.loads(rejected.stderr)["error"]["code"]) == (1, "limit_reached")
+    assert rejected.exit_code == 1
+    assert json.loads(rejected.stderr)["error"]["code"] == "limit_reached"

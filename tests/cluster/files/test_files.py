@@ -83,7 +83,8 @@ def test_moved_files_gain_copies_and_nothing_is_dropped_while_a_member_is_down(c
         assert cluster.cli("fs", "fsck", "--drop-lost").exit_code == 5
         cluster.start(holder)
         wait_clean(cluster, other)
-        assert (fs.cat("/one/single"), fs.cat("/big")) == (b"single", big)
+        assert fs.cat("/one/single") == b"single"
+        assert fs.cat("/big") == big
 
 
 @pytest.mark.nightly
@@ -216,4 +217,6 @@ def test_deep_check_is_not_clean_while_a_replica_is_down(cluster: Cluster) -> No
     wait_until("it is down", lambda: report(cluster, first).get("down"))
     with cluster.client(first, timeout_s=30) as client:
         found = client.files.fsck(deep=True)
-    assert (found.clean, found.verified, found.down) == (False, 2, (last.name,))
+    assert found.clean is False
+    assert found.verified == 2
+    assert found.down == (last.name,)

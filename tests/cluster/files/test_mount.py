@@ -76,7 +76,8 @@ def test_standard_tools_work(cluster, files, tmp_path):
         subprocess.run(["cmp", source / "big ü+%.bin", directory / "sdk"], check=True)
         script = "echo a > s; echo b >> s; chmod 755 s; sed -i s/a/c/ s; ln -s s link; touch new"
         subprocess.run(["sh", "-ec", script], cwd=directory, check=True)
-        assert (files.cat(f"{ROOT}/s"), (directory / "s").stat().st_mode & 0o777) == (b"c\nb\n", 0o755)
+        assert files.cat(f"{ROOT}/s") == b"c\nb\n"
+        assert (directory / "s").stat().st_mode & 0o777 == 0o755
         assert [each.size_bytes for each in files.log(f"{ROOT}/new")] == [0]
         with zipfile.ZipFile(directory / "zip", "w") as archive:
             archive.write(directory / "link", "member")
@@ -158,7 +159,8 @@ def test_append_beside_a_reader_of_an_older_version(mount, files):
         files.put(f"{ROOT}/log", b"one two ")
         with (mount / "log").open("ab") as log:
             log.write(b"three")
-        assert (reader.read(), files.cat(f"{ROOT}/log")) == (b"one ", b"one two three")
+        assert reader.read() == b"one "
+        assert files.cat(f"{ROOT}/log") == b"one two three"
 
 
 def test_deleted_or_replaced_file_stays_readable(mount):
@@ -183,7 +185,8 @@ def test_later_writer_fails_and_its_contents_are_kept(cluster, mount, files, tmp
         wait_until("the copy is listed", lambda: any(mount.glob("file.conflict-*")))
         [copy] = mount.glob("file.conflict-*")
         assert copy.name in other.log.read_text()
-        assert (copy.read_text(), (tmp_path / "other/file").read_text()) == ("base late", "early")
+        assert copy.read_text() == "base late"
+        assert (tmp_path / "other/file").read_text() == "early"
         (mount / "lock").touch(exist_ok=False)
         with fails_with(errno.EEXIST):
             (tmp_path / "other/lock").touch(exist_ok=False)
@@ -199,7 +202,8 @@ def test_writer_does_not_replace_another_file_with_its_version_number(mount, fil
         with fails_with(errno.ESTALE) if level < INODES_SINCE else nullcontext():
             log.close()
     [kept] = mount.glob("rotated.conflict-*") if level < INODES_SINCE else [mount / "rotated.1"]
-    assert (files.cat(path), kept.read_bytes()) == (b"theirs", b"old mine")
+    assert files.cat(path) == b"theirs"
+    assert kept.read_bytes() == b"old mine"
 
 
 def test_open_file_is_written_after_it_replaced_another(mount, files):
@@ -218,9 +222,11 @@ def test_rename_flags_never_replace_a_file(mount, files):
 
     files.put(f"{ROOT}/a", b"a")
     files.put(f"{ROOT}/b", b"b")
-    assert (rename("b", RENAME_EXCHANGE), rename("b", RENAME_NOREPLACE)) == (errno.EINVAL, errno.EEXIST)
+    assert rename("b", RENAME_EXCHANGE) == errno.EINVAL
+    assert rename("b", RENAME_NOREPLACE) == errno.EEXIST
     assert rename("c", RENAME_NOREPLACE) == 0
-    assert (files.cat(f"{ROOT}/b"), files.cat(f"{ROOT}/c")) == (b"b", b"a")
+    assert files.cat(f"{ROOT}/b") == b"b"
+    assert files.cat(f"{ROOT}/c") == b"a"
 
 
 def test_edit_sends_only_changed_chunks(cluster, mount, files):
@@ -287,11 +293,9 @@ def test_restricted_user_works_in_a_home(cluster, tmp_path):
         subprocess.run(["sh", "-ec", script], cwd=home, check=True)
     with mounted(cluster, "/home", home, RAFTOS_TOKEN=token):
         status = (home / "ann/e/a").stat()
-        assert (status.st_size, status.st_mode & 0o777, (home / "ann/l").readlink()) == (
-            200_002,
-            0o700,
-            Path("d/a"),
-        )
+        assert status.st_size == 200_002
+        assert status.st_mode & 0o777 == 0o700
+        assert (home / "ann/l").readlink() == Path("d/a")
         with fails_with(errno.EACCES):
             (home / "other").write_text("denied")
 

@@ -60,7 +60,8 @@ def test_s3fs_writes_reads_appends_moves_and_deletes(keys: Member) -> None:
     with pytest.raises(OSError, match="exists"):
         space.pipe_file("lake/a/1", b"other", mode="create")
     space.mv("lake/a/1", "lake/b/1")
-    assert (space.exists("lake/a/1"), space.cat("lake/b/1")) == (False, b"1")
+    assert not space.exists("lake/a/1")
+    assert space.cat("lake/b/1") == b"1"
     space.rm("lake", recursive=True)
     assert not space.exists("lake")
 

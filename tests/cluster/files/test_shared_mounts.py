@@ -89,7 +89,8 @@ def test_open_version_stays_readable(admin, root, a, b, change):
     admin.files.put(f"{root}/d/f", content := random.Random(change).randbytes(500_000))
     with (a / "d/f").open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
         shell(change, b)
-        assert (mapped[:] == content, os.fstat(file.fileno()).st_size) == (True, len(content))
+        assert mapped[:] == content
+        assert os.fstat(file.fileno()).st_size == len(content)
 
 
 def test_descriptor_of_a_deleted_file_works(a):
@@ -98,7 +99,10 @@ def test_descriptor_of_a_deleted_file_works(a):
         os.fchmod(file.fileno(), 0o400)
         os.utime(file.fileno(), (1, 1))
         status = os.fstat(file.fileno())
-        assert (status.st_nlink, status.st_mode & 0o777, status.st_mtime, status.st_size) == (0, 0o400, 1, 4)
+        assert status.st_nlink == 0
+        assert status.st_mode & 0o777 == 0o400
+        assert status.st_mtime == 1
+        assert status.st_size == 4
     assert not any(a.iterdir())
 
 
@@ -168,7 +172,8 @@ def test_descriptors_from_before_and_after_a_rename_share_their_writes(a, b):
         with (b / "g").open("r+b", buffering=0) as after, mmap.mmap(after.fileno(), 0) as mapped:
             mapped[2:] = b"3"
             before.write(b"2")
-            assert (mapped[:], before.read()) == (b"123", b"3")
+            assert mapped[:] == b"123"
+            assert before.read() == b"3"
     assert shell("cat *", b) == "123"
 
 
@@ -248,7 +253,8 @@ def test_pid_file_that_both_create_and_one_deletes(a, b):
         (a / "pid").unlink()
         fcntl.flock(first, fcntl.LOCK_UN)
         fcntl.flock(second, fcntl.LOCK_EX)
-        assert (os.fstat(second.fileno()).st_nlink, (b / "pid").exists()) == (0, False)
+        assert os.fstat(second.fileno()).st_nlink == 0
+        assert not (b / "pid").exists()
         with fails_with(errno.EAGAIN):
             fcntl.flock(first, fcntl.LOCK_EX | fcntl.LOCK_NB)
     assert not any(a.iterdir())

@@ -58,14 +58,16 @@ def alone(tmp_path_factory):
 def test_advised_stale_read_works(alone, project, command):
     cluster, words = alone[0], [*command.split()[1:], *ARGUMENTS.get(command, ())]
     failed = cluster.cli(*words, *SHORT)
-    assert (failed.exit_code, f"`{command} --stale`" in failed.stderr) == (5, True), failed.output
+    assert failed.exit_code == 5, failed.output
+    assert f"`{command} --stale`" in failed.stderr, failed.output
     assert cluster.cli(*words, "--stale").exit_code == 0
 
 
 @pytest.mark.parametrize("command", ["trigger ls", "fs stat /docs", "service ls", "fs mkdir /x"])
 def test_other_commands_do_not_advise_it(alone, command):
     failed = alone[0].cli(*command.split(), *SHORT)
-    assert (failed.exit_code, "stale" in failed.stderr) == (5, False)
+    assert failed.exit_code == 5
+    assert "stale" not in failed.stderr
 
 
 def test_commands_read_and_say_the_age(alone, project, tmp_path):
@@ -79,7 +81,8 @@ def test_commands_read_and_say_the_age(alone, project, tmp_path):
         ("get -r /docs /docs/sub copy", "3 files, 18 MiB\n"),
     ):
         done = alone[0].cli("fs", *words.split(), "--stale")
-        assert (done.exit_code, done.stdout.replace("18.0", "18")) == (0, printed), done.output
+        assert done.exit_code == 0, done.output
+        assert done.stdout.replace("18.0", "18") == printed, done.output
         assert re.fullmatch(r"Stale read: \d+\.\d s old.\n", done.stderr)
     assert (tmp_path / "project/copy/docs/sub/large").read_bytes() == LARGE
     assert "old" in json.loads(alone[0].cli("fs", "ls", "--stale", "-o", "json").stderr)["warning"]
@@ -89,7 +92,8 @@ def test_http_read_has_an_age_and_no_write_is_stale(alone):
     cluster, survivor, _ = alone
     path = "/v1/files/content/docs/a.txt?consistency=stale"
     answer = cluster.request(survivor, path)
-    assert (answer.status, answer.body) == (200, b"a")
+    assert answer.status == 200
+    assert answer.body == b"a"
     assert int(answer.headers["raftos-age-ms"]) > 0
     assert cluster.request(survivor, path + "r").status == 400
 
@@ -102,13 +106,15 @@ def test_permissions_apply(alone, monkeypatch):
     monkeypatch.setenv("RAFTOS_TOKEN", token)
     assert cluster.cli("fs", "ls", "/docs/sub", "--stale").exit_code == 0
     denied = cluster.cli("fs", "cat", "/docs/a.txt", "--stale")
-    assert (denied.exit_code, denied.stdout) == (6, "")
+    assert denied.exit_code == 6
+    assert denied.stdout == ""
 
 
 def test_missing_chunk_is_a_clear_error(alone, project, tmp_path):
     for number in range(24):
         if (failed := alone[0].cli("fs", "get", f"/single/{number}", "--stale")).exit_code:
             break
-    assert (failed.exit_code, "no reachable member has chunk" in failed.stderr) == (5, True), failed.output
+    assert failed.exit_code == 5, failed.output
+    assert "no reachable member has chunk" in failed.stderr, failed.output
     assert "--stale" not in failed.stderr
     assert len(list((tmp_path / "project").iterdir())) == number

@@ -106,7 +106,8 @@ def test_etcd_streams_a_range_and_rejects_what_it_cannot_stream(member):
     for limit, count in ((0, 11), (4, 4), (9, 9), (11, 11)):
         found = call("range", **everything, limit=limit)
         assert [each["key"] for each in found["kvs"]] == keys[:count]
-        assert (found["count"], found.get("more", False)) == ("11", count < 11)
+        assert found["count"] == "11"
+        assert found.get("more", False) == (count < 11)
         found = call("range", **everything, limit=limit, sort_target="MOD", sort_order="DESCEND")
         assert [each["key"] for each in found["kvs"]] == keys[::-1][:count]
         assert {each["value"] for each in found["kvs"]} == {text(VALUE)}

@@ -147,7 +147,8 @@ def test_invalid_put_is_rejected(shared: Cluster, member: Member, wrong: bytes) 
 )
 def test_other_invalid_commands_are_400(shared: Cluster, member: Member, path: str, wrong: bytes) -> None:
     answer = shared.request(member, path, wrong)
-    assert (answer.status, answer.error_code()) == (400, "invalid"), answer.body
+    assert answer.status == 400, answer.body
+    assert answer.error_code() == "invalid", answer.body
 
 
 @pytest.mark.parametrize(
@@ -184,9 +185,11 @@ def test_invalid_query_is_rejected(shared: Cluster, member: Member, query: str) 
 @pytest.mark.parametrize("key", ["limits/missing", "limits/witness/", "LIMITS/WITNESS"])
 def test_missing_key_is_404(shared: Cluster, member: Member, key: str) -> None:
     answer = shared.request(member, f"/v1/kv/get?key={key}")
-    assert (answer.status, answer.error_code()) == (404, "not_found")
+    assert answer.status == 404
+    assert answer.error_code() == "not_found"
     answer = shared.request(member, "/v1/kv/delete", body(key=key))
-    assert (answer.status, answer.error_code()) == (404, "not_found")
+    assert answer.status == 404
+    assert answer.error_code() == "not_found"
 
 
 def test_failed_precondition_is_409(shared: Cluster, member: Member) -> None:
@@ -219,7 +222,8 @@ def test_oversized_value_is_rejected(shared: Cluster, member: Member, as_json: b
     command = {"type": "kv.put", "key": "limits/never", "value": value if as_json else value.encode()}
     if as_json:
         answer = shared.request(member, "/v1/kv/put", put(value=value))
-        assert (answer.status, answer.error_code()) == (413, "too_large")
+        assert answer.status == 413
+        assert answer.error_code() == "too_large"
         answer = shared.request(member, "/v1/batch", body(items=[{"command": command}]))
         [result] = answer.json["results"]
     else:
@@ -234,10 +238,12 @@ def test_oversized_value_is_rejected(shared: Cluster, member: Member, as_json: b
 def test_oversized_body_is_413(shared: Cluster, member: Member, path: str) -> None:
     """The body is sent once with a Content-Length and once chunked."""
     answer = shared.request(member, path, b" " * (MAX_BODY_BYTES + 1))
-    assert (answer.status, answer.error_code()) == (413, "too_large")
+    assert answer.status == 413
+    assert answer.error_code() == "too_large"
     assert answer.headers["connection"] == "close"
     answer = chunked(shared, member, path, MAX_BODY_BYTES + 1)
-    assert (answer.status, answer.error_code()) == (413, "too_large")
+    assert answer.status == 413
+    assert answer.error_code() == "too_large"
 
 
 def chunked(cluster: Cluster, member: Member, path: str, size_bytes: int) -> Response:
@@ -254,7 +260,8 @@ def test_batch_with_too_many_items_is_413(shared: Cluster, member: Member) -> No
         {"command": {"type": "kv.put", "key": f"limits/{number}", "value": ""}} for number in range(2001)
     ]
     answer = shared.request(member, "/v1/batch", body(items=items))
-    assert (answer.status, answer.error_code()) == (413, "too_large")
+    assert answer.status == 413
+    assert answer.error_code() == "too_large"
 
 
 def test_invalid_batch_items_fail_individually(shared: Cluster, member: Member) -> None:
@@ -283,7 +290,8 @@ def test_invalid_batch_items_fail_individually(shared: Cluster, member: Member) 
 def test_form_content_type_is_415(shared: Cluster, member: Member, path: str, kind: str | None) -> None:
     """A page on another site can send these content types without a CORS preflight."""
     answer = shared.request(member, path, PUT, {"Content-Type": kind})
-    assert (answer.status, answer.error_code()) == (415, "invalid")
+    assert answer.status == 415
+    assert answer.error_code() == "invalid"
 
 
 @pytest.mark.parametrize(
@@ -296,7 +304,8 @@ def test_missing_or_wrong_credential_is_401(
     sent = None if credential is None else credential.format(shared.dev.context().token)
     is_post = path == "/v1/kv/put"
     answer = shared.request(member, path, PUT if is_post else None, {"Authorization": sent})
-    assert (answer.status, answer.error_code()) == (401, "unauthorized")
+    assert answer.status == 401
+    assert answer.error_code() == "unauthorized"
     assert shared.dev.context().token.encode() not in answer.body
 
 
@@ -316,7 +325,8 @@ def test_foreign_host_is_403(shared: Cluster, member: Member, path: str, host: s
         pytest.skip("with TLS, a rebound name fails the certificate check")
     named = foreign(host)(member)
     answer = shared.request(member, path, PUT if path == "/v1/kv/put" else None, {"Host": named})
-    assert (answer.status, answer.error_code()) == (403, "denied")
+    assert answer.status == 403
+    assert answer.error_code() == "denied"
 
 
 @pytest.mark.parametrize(
@@ -327,7 +337,8 @@ def test_foreign_origin_is_403(shared: Cluster, member: Member, path: str, origi
     """The credential is valid, and the member's own origin is accepted."""
     named = foreign(origin)(member)
     answer = shared.request(member, path, PUT if path == "/v1/kv/put" else None, {"Origin": named})
-    assert (answer.status, answer.error_code()) == (403, "denied")
+    assert answer.status == 403
+    assert answer.error_code() == "denied"
     own = member.endpoint
     assert shared.request(member, "/v1/status", headers={"Origin": own}).status == 200
 
@@ -335,7 +346,8 @@ def test_foreign_origin_is_403(shared: Cluster, member: Member, path: str, origi
 @pytest.mark.parametrize("timeout", ["0", "-1", "60001", "soon", "1.5", "", "9" * 30])
 def test_invalid_timeout_header_is_400(shared: Cluster, member: Member, timeout: str) -> None:
     answer = shared.request(member, "/v1/kv/put", PUT, {"Raftos-Timeout-Ms": timeout})
-    assert (answer.status, answer.error_code()) == (400, "invalid")
+    assert answer.status == 400
+    assert answer.error_code() == "invalid"
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ def test_policy_commands_restrict_a_token(cluster):
     principal = f"token:{made['id']}"
     assert principal in cluster.cli("policy", "ls").stdout
     refused = cluster.cli("policy", "check", principal, "write", "files:/shared/a")
-    assert (refused.exit_code, "write files:/shared/a" in refused.stderr) == (6, True)
+    assert refused.exit_code == 6
+    assert "write files:/shared/a" in refused.stderr
     with client_of_token(cluster, made["token"]) as client, client.lock("team/a"), pytest.raises(Denied):
         client.kv.put("other", "1")

@@ -75,7 +75,8 @@ def test_task_gets_the_value_and_nothing_stores_it(single, tmp_path):
     finally:
         single.resume(single.members[0])
     for content in (state, disk):
-        assert (b"plain-7d41c0b2e9" in content, VALUE.encode() in content) == (True, False)
+        assert b"plain-7d41c0b2e9" in content
+        assert VALUE.encode() not in content
 
 
 @pytest.mark.parametrize(

@@ -115,7 +115,8 @@ def test_etcd(team, verb, credential):
             return response.status
 
     assert is_listening(team.etcd_port)
-    assert (status(team.bob), status(team.ann)) == (403, 200)
+    assert status(team.bob) == 403
+    assert status(team.ann) == 200
 
 
 @pytest.mark.parametrize(

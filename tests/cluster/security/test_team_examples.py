@@ -139,7 +139,8 @@ def test_temporary_files_are_private(team):
     (ann.folder / "temporary.sh").write_text(script)
     job = team.clients[ann].jobs.submit(ann.folder / "temporary.sh").id
     file = Path(first_line(team.clients[ann], job))
-    assert (file.parent.stat().st_mode & 0o777, len(str(file.parent)) < 60) == (0o700, True)
+    assert file.parent.stat().st_mode & 0o777 == 0o700
+    assert len(str(file.parent)) < 60
     assert "denied" in team.bob.run(f"raftos task submit --wait -- cat {file}").stderr
     ann.ok(f"raftos task cancel {job}")
     wait_until("the directory is removed", lambda: not file.parent.exists(), 60)

@@ -90,7 +90,9 @@ def test_history_names_a_changed_variable_without_its_value(node):
     ok(node, "service update log --env LOG=hunter2 --memory 200MiB")
     with node.client() as client:
         new, old = client.services.history("log").items
-    assert (new.version, new.previous, old.previous) == (2, 1, None)
+    assert new.version == 2
+    assert new.previous == 1
+    assert old.previous is None
     assert [(each.field, each.old, each.new) for each in new.changes] == [
         ("env.LOG", "(hidden)", "(hidden)"),
         ("needs.memory", None, 200 << 20),

@@ -143,7 +143,8 @@ def test_kept_connection_reaches_the_new_instance_after_a_long_stream(rig, reloa
     shop.release.set()
     stream.read()
     seen = json.load(get(connection, "/api"))
-    assert (seen["port"], seen["x-forwarded-for"]) == (new.server_port, "127.0.0.7")
+    assert seen["port"] == new.server_port
+    assert seen["x-forwarded-for"] == "127.0.0.7"
 
 
 def test_kept_connection_is_served_while_the_gateway_stops(tmp_path):
@@ -273,7 +274,8 @@ def test_only_trusted_proxies_name_the_client(rig):
         ("127.0.0.9", "192.0.2.1, unknown", "127.0.0.9"),
     ]:
         seen = json.load(get(rig.connect(source=source), X_Forwarded_For=chain, **claims))
-        assert (seen["x-forwarded-for"], seen["x-real-ip"]) == (client, client)
+        assert seen["x-forwarded-for"] == client
+        assert seen["x-real-ip"] == client
         expected = ("http", "web.test") if source == "127.0.0.1" else ("https", "public.test")
         assert (seen["x-forwarded-proto"], seen["x-forwarded-host"]) == expected
     proxy = rig.connect(source="127.0.0.9")
@@ -295,15 +297,20 @@ def test_redirect_spares_acme_challenges_and_the_log_has_one_line_per_request(mo
     rig.apply(service(rig.backend()), is_https=True, redirect_from=("127.0.0.1", plain), has_access_log=True)
     response = get(rig.connect(plain), '/a"\\%0a?token=1', Host=f"web.test:{plain}")
     location = f'https://web.test:{rig.port}/a"\\%0a?token=1'
-    assert (response.status, response.headers["Location"]) == (308, location)
+    assert response.status == 308
+    assert response.headers["Location"] == location
     seen = json.load(get(rig.connect(plain), "/.well-known/acme-challenge/x", X_Forwarded_Proto="https"))
     assert seen["x-forwarded-proto"] == "http"
     get(rig.connect(plain), "/" + '"' * 3000, Host='"}\t\x85' * 200).read()
     wait_until("all are logged", lambda: log.read_text().count("\n") >= 3)
     lines = log.read_text().splitlines()
     first, second, _ = sorted(map(json.loads, lines), key=lambda each: len(each["path"]))
-    assert (first["path"], first["client"], first["method"]) == ('/a"\\%0a', "127.0.0.1", "GET")
-    assert (second["status"], second["backend"], second["time"][-1]) == (200, "service_web", "Z")
+    assert first["path"] == '/a"\\%0a'
+    assert first["client"] == "127.0.0.1"
+    assert first["method"] == "GET"
+    assert second["status"] == 200
+    assert second["backend"] == "service_web"
+    assert second["time"][-1] == "Z"
 
 
 def test_reload_deletes_only_the_gateways_old_sockets(rig):
@@ -311,4 +318,5 @@ def test_reload_deletes_only_the_gateways_old_sockets(rig):
     old = (rig.folder / STATS_LINK).resolve(strict=True)
     (other := rig.folder / "sockets/app.sock").touch()
     rig.apply(service(rig.backend(), name="other"))
-    assert (old.exists(), other.exists()) == (False, True)
+    assert not old.exists()
+    assert other.exists()

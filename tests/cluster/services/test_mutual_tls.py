@@ -101,7 +101,9 @@ def test_key_on_an_agent_belongs_to_the_instance_alone(cluster, tmp_path):
         ).instances
         folder = tls_folder(owner)
         key = (folder / "key.pem").stat()
-        assert (folder.stat().st_uid, key.st_uid > 0, key.st_mode & 0o777) == (0, True, 0o400)
+        assert folder.stat().st_uid == 0
+        assert key.st_uid > 0
+        assert key.st_mode & 0o777 == 0o400
         other = Core(
             Target((cluster.members[0].endpoint,), new_token(cluster, "other", "agent")),
             timeout_s=30,

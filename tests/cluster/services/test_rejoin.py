@@ -82,15 +82,16 @@ def test_rejoin_that_cannot_stop_the_old_processes_changes_nothing(idle, monkeyp
         with monkeypatch.context() as patch:
             patch.setattr(os, "kill", deny)
             done = rejoin(idle)
-        assert (done.exit_code, f"{pid} (sleep)" in done.stderr, is_alive(pid)) == (4, True, True), (
-            done.output
-        )
+        assert done.exit_code == 4, done.output
+        assert f"{pid} (sleep)" in done.stderr, done.output
+        assert is_alive(pid) is True, done.output
 
         (guard := home.supervisor()).terminate()
         psutil.wait_procs([guard], 30)
         with (home.data / "agent/lock").open() as lock:  # As a supervisor in another pid namespace does.
             fcntl.flock(lock, fcntl.LOCK_EX)
             done = rejoin(idle)
-        assert (done.exit_code, lock.name in done.stderr) == (4, True), done.output
+        assert done.exit_code == 4, done.output
+        assert lock.name in done.stderr, done.output
         assert (sorted(home.folder.iterdir()), home.config()) == before
         assert {each.id: each.role for each in client.members.show().items}[before[1].member_id] == "voter"

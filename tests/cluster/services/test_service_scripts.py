@@ -22,7 +22,8 @@ def test_script_update_keeps_arguments_and_requires_inputs(node):
     with node.client() as client:
         client.services.run("web", ["--auth"], script="app.sh", inputs=["static"], keep_logs=True, replicas=0)
         write({"app.sh": "true"})
-        assert (update("--script", "app.sh"), update("--", "true")) == (2, 2)
+        assert update("--script", "app.sh") == 2
+        assert update("--", "true") == 2
         assert update("--script", "app.sh", "--input", "static") == 0
         assert current() == (["sh", "./app.sh", "--auth"], {"app.sh", "static/page"}, True)
         assert update("--script", "app.sh", "--input", "", "--", "-v") == 0
@@ -41,4 +42,5 @@ def test_replacing_a_volume_draws_a_warning(node):
     assert "detaches the volume data" in node.cli("apply", "-f", "typo.toml", "--dry-run").stderr
     assert "detaches the volume data" in node.cli("service", "update", "notes", "--volume", "dta").stderr
     both = node.cli("service", "update", "notes", "--volume", "dta", "--volume", "logs")
-    assert (both.exit_code, "Warning" in both.stderr) == (0, False)
+    assert both.exit_code == 0
+    assert "Warning" not in both.stderr

@@ -157,7 +157,8 @@ def test_shop_survives_updates_and_restarts(cluster, tmp_path, public, monkeypat
             shop.run("raftos service restart postgres --wait")
         stored = set(map(int, shop.sql("SELECT id FROM orders_order").split()))
         assert stored >= {*accepted, *more}
-        assert (shop.redis("get kept"), shop.sql("SELECT one FROM scratch")) == ("yes", "1")
+        assert shop.redis("get kept") == "yes"
+        assert shop.sql("SELECT one FROM scratch") == "1"
         log = shop.run("raftos service logs --previous postgres 2>&1")
         assert log.count("database system was shut down at") == 3
         assert "recovery" not in log

@@ -99,7 +99,9 @@ def test_postgres_moves_under_load_and_returns_from_a_backup(team):
         assert team.run("ann", "volume export postgres /home/bob/db.tar", check=False).returncode == 6
         assert "inconsistent" not in team.run("ann", "volume export postgres /home/ann/db.tar --stop").stderr
         failed = team.run("ann", "volume import postgres /home/ann/none --replace", check=False)
-        assert (failed.returncode, "/home/ann/none" in failed.stderr, count_rows(ann)) == (4, True, rows)
+        assert failed.returncode == 4
+        assert "/home/ann/none" in failed.stderr
+        assert count_rows(ann) == rows
     team.run("a", "backup create backup")
     secret = team.home("a").config().secret_file
     team.close()
@@ -166,6 +168,8 @@ def test_warnings_of_all_steps_reach_the_user(team):
     os.mknod(data / "db.sock", stat.S_IFSOCK)
     (data / "tool").touch(0o4755)
     exported = team.run("ann", "volume export data /home/ann/db.tar").stderr
-    assert ("inconsistent" in exported, exported.count("db.sock")) == (True, 1), exported
+    assert "inconsistent" in exported, exported
+    assert exported.count("db.sock") == 1, exported
     moved = team.run("ann", "volume move data b --wait").stderr
-    assert ("setuid" in moved, moved.count("db.sock")) == (True, 1), moved
+    assert "setuid" in moved, moved
+    assert moved.count("db.sock") == 1, moved

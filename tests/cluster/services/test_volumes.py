@@ -65,7 +65,9 @@ def test_volume_keeps_its_data_through_a_change_of_owner_and_is_never_replaced_b
         owner.services.run("db", COUNT, volumes=["my-data"], drain_s=0)
         path, starts = report(owner)
         uid = path.stat().st_uid
-        assert (starts, path.parent.stat().st_mode & 0o777, path.parent.stat().st_gid) == (1, 0o710, uid)
+        assert starts == 1
+        assert path.parent.stat().st_mode & 0o777 == 0o710
+        assert path.parent.stat().st_gid == uid
         admin.services.chown("db", f"token:{second.split('_')[2]}")
         assert report(admin) == (path, 2)
         assert (path / "starts").stat().st_uid != uid
@@ -85,12 +87,14 @@ def test_volume_keeps_its_data_through_a_change_of_owner_and_is_never_replaced_b
         assert report(admin) == (path, 3)
 
         logs = cluster.cli("service", "logs", "--previous", "db")
-        assert (logs.exit_code, [line[-1] for line in logs.stdout.splitlines()]) == (0, ["1", "2", "3"])
+        assert logs.exit_code == 0
+        assert [line[-1] for line in logs.stdout.splitlines()] == ["1", "2", "3"]
         assert cluster.cli("service", "logs", "--previous", "--since", "2099-01-01", "db").stdout == ""
         assert cluster.cli("service", "rm", "db").exit_code == 0
         assert "my-data" in cluster.cli("volume", "ls").stdout
         assert "Deleted" in cluster.cli("volume", "rm", "my-data", "--yes").stderr
-        assert (admin.volumes.list(), path.parent.exists()) == ([], False)
+        assert admin.volumes.list() == []
+        assert not path.parent.exists()
 
 
 def test_job_without_access_gets_its_files_and_no_usable_token(cluster):
@@ -101,7 +105,8 @@ def test_job_without_access_gets_its_files_and_no_usable_token(cluster):
         client.files.put("/private", b"x")
         options = ("--access", "none", "--secret-file", "key=keys/key.bin", "--input", "input")
         ran = cluster.cli("run", "probe.py", *options, "--output-dir", "out")
-        assert (ran.exit_code, ran.stdout) == (0, "given b'\\x00\\xff' 0o100400\n"), ran.output
+        assert ran.exit_code == 0, ran.output
+        assert ran.stdout == "given b'\\x00\\xff' 0o100400\n", ran.output
         assert Path("out/found").read_text() == "[false, 403, 403, 403, 403, 403, 403, 403]"
 
         client.services.run("web", ["true"], access="none", secret_files=["key=key"], replicas=0)

@@ -75,7 +75,9 @@ def test_whole_cluster_restarts_and_leaves_nothing():
             cluster.restart(member)
         assert client.kv.get("k").value == b"v"
         cluster.pause("n1")
-    assert (dict(os.environ), Path(home).exists(), processes_in(home)) == (before, False, [])
+    assert dict(os.environ) == before
+    assert not Path(home).exists()
+    assert processes_in(home) == []
 
 
 def test_members_stop_when_the_test_process_is_killed():

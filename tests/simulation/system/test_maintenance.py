@@ -242,7 +242,8 @@ def test_routine_recheck_changes_nothing_until_it_finds_a_loss(monkeypatch):
                 patch.setattr(Store, "has", has_slowly)
                 for _ in range(35):
                     status = await client.status()
-                    assert (status.blockers, status.alarms) == ([], [])
+                    assert status.blockers == []
+                    assert status.alarms == []
                     await asyncio.sleep(1)
                 assert checks
             loser = cluster.followers()[0]

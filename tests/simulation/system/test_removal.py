@@ -59,7 +59,8 @@ def test_lost_current_file_blocks_the_removal_and_the_hints_lead_out():
             assert len(await client.files.drop_lost()) == 1
             await asyncio.sleep(5)
             status = await client.status()
-            assert (status.blockers, status.alarms) == ([], [])
+            assert status.blockers == []
+            assert status.alarms == []
             assert (await client.files.fsck()).chunks == 0
 
     simulate(scenario, members=4)

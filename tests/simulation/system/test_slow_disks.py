@@ -38,7 +38,8 @@ def test_equally_slow_disks_keep_the_leader_and_the_tasks(sync_s):
             assert await slow_disk_alarms(client) == ["n1", "n2", "n3"]
         assert len(cluster.agents[0].supervisor._events) == 1, "the ends are confirmed"
         assert list(cluster.commands()) == cluster.started[:1]
-        assert (term(cluster), len(cluster.started)) == (first_term, 3)
+        assert term(cluster) == first_term
+        assert len(cluster.started) == 3
 
     simulate(scenario, agents=1)
 
@@ -75,7 +76,8 @@ def test_end_is_proposed_once_and_confirmed_only_after_its_commit():
         heartbeat, renewals = heartbeat_of(host, ends=(Ended(task, 1, 0),)), 0
         async with cluster.client() as client:
             while not (response := await client._core.ask(SYNC, heartbeat)).noted:
-                assert (response.lease_ms, leader.status().last_index) == (4_000, index + 1)
+                assert response.lease_ms == 4_000
+                assert leader.status().last_index == index + 1
                 renewals += 1
         assert renewals > 1
         assert leader.status().applied_index > index

@@ -33,7 +33,8 @@ async def test_task_gets_its_environment_and_its_end_is_reported(tmp_path: Path)
         )
         cluster.submit("8", "sh", "-c", script, env={"A": "bad"}, ports=("http",))
         end = await cluster.end("8")
-        assert (end.exit_code, end.reason) == (3, "bad")
+        assert end.exit_code == 3
+        assert end.reason == "bad"
         assert end.usage.wall_ms > 0
     assert not (tmp_path / "work").exists()
 
@@ -96,7 +97,8 @@ async def test_restarted_agent_adopts_running_attempts(tmp_path: Path) -> None:
     assert is_alive(pid_in(tmp_path))
     async with agent(tmp_path, cluster):
         end = await cluster.end("1")
-        assert (end.attempt, end.exit_code) == (1, 4)
+        assert end.attempt == 1
+        assert end.exit_code == 4
 
 
 async def test_restarted_agent_with_instances_registers_with_its_address(tmp_path: Path) -> None:

@@ -48,7 +48,8 @@ def test_late_grant_waits_for_the_next_lease_renewal() -> None:
     )
     assert executor.done == []
     held, starts, _ = attempts.report()
-    assert (held, starts) == ((Attempt("1", 1),), ())
+    assert held == (Attempt("1", 1),)
+    assert starts == ()
     attempts.apply_response(Heartbeat(agent="a", held=held), 13.9, HeartbeatResponse(lease_ms=4_000), 14)
     assert executor.done == [("start", "1-1", (), 17.9)]
 
@@ -78,7 +79,8 @@ def test_queued_task_is_returned_after_a_second() -> None:
         Heartbeat(agent="a", held=attempts.report()[0]), 11, HeartbeatResponse(lease_ms=4_000), 11
     )
     held, starts, ends = attempts.report()
-    assert (held, starts) == ((Attempt("1", 1), Attempt("3", 1)), ())
+    assert held == (Attempt("1", 1), Attempt("3", 1))
+    assert starts == ()
     assert ends == (Ended("2", 1, 0), Ended("4", 1, started=False))
 
 

@@ -30,7 +30,8 @@ def test_cause_follows_the_cgroups_counters(tmp_path, oom, kills, cause):
 @pytest.mark.parametrize(("code", "reason"), [(0, ""), (137, NODE_OOM), (1, f"{NODE_OOM}; last line")])
 def test_task_keeps_its_exit_code_when_the_node_runs_out_of_memory(code, reason):
     ended = ended_of(Ended("7-1", End("exited", code, "last line", node_oom=True)))
-    assert (ended.exit_code, ended.reason) == (code, reason)
+    assert ended.exit_code == code
+    assert ended.reason == reason
 
 
 @pytest.mark.skipif("memory" not in writable_groups(), reason="needs a writable cgroup v1")
@@ -41,7 +42,9 @@ async def test_cgroup_v1_kill_for_a_parents_limit_is_not_blamed_on_the_task(tmp_
         await harness.pid(run)
         limit_parent(tmp_path, run)
         end = await harness.end(run)
-    assert (end.reason, end.exit_code, end.node_oom) == ("exited", 137, True)
+    assert end.reason == "exited"
+    assert end.exit_code == 137
+    assert end.node_oom is True
     assert end.peak_bytes < 100 * MIB
 
 

@@ -18,7 +18,8 @@ def test_failure_has_all_of_a_long_error_output():
     script = "head -c 200000 /dev/zero >&2; head -c 200000 /dev/zero; exit 3"
     with pytest.raises(subprocess.CalledProcessError) as raised:
         uvloop.run(programs.run(["sh", "-c", script], 60))
-    assert (raised.value.returncode, len(raised.value.stderr)) == (3, 200_000)
+    assert raised.value.returncode == 3
+    assert len(raised.value.stderr) == 200_000
 
 
 @pytest.mark.parametrize("redirection", ["", "exec >&- 2>&-;"])

@@ -118,6 +118,7 @@ async def test_teardown_spares_the_parent_of_a_supervisor_that_is_still_starting
     try:
         await until(lambda: pid_in(tmp_path))
         stop_tasks(tmp_path / "data")
-        assert (is_alive(pid_in(tmp_path)), is_alive(parent.pid)) == (False, True)
+        assert is_alive(pid_in(tmp_path)) is False
+        assert is_alive(parent.pid) is True
     finally:
         await parent.communicate(b"\n")

@@ -47,7 +47,9 @@ def test_lease_that_ends_during_the_disk_writes_prevents_the_launch(idle, monkey
         monkeypatch.setattr(f"raftos.agent.supervisor.{module}.boot_s", lambda: 200 if entries else 100)
     supervisor._handle(None, start_message(104))
     end = entries["1-1"]["end"]
-    assert (end["reason"], end["message"], end["is_broken"]) == ("not_started", "", True)
+    assert end["reason"] == "not_started"
+    assert end["message"] == ""
+    assert end["is_broken"] is True
     assert not any(due for due, _ in published)
 
 

@@ -49,7 +49,8 @@ async def test_orphan_that_ignores_the_signal_is_killed_after_the_grace_period(t
     async with supervised(tmp_path) as harness:
         run = harness.start("sh", "-c", "(trap '' TERM; exec sleep 60) & wait", time_limit_s=0.2, grace_s=0.4)
         end = await harness.end(run)
-        assert (end.reason, end.ran_s >= 0.6) == ("time_limit", True)
+        assert end.reason == "time_limit"
+        assert end.ran_s >= 0.6
 
 
 def test_cancelled_attempt_keeps_its_lease_through_its_stop_timeout():
@@ -93,4 +94,5 @@ async def test_launcher_outlives_the_stop_timeout_only_until(tmp_path, store_s, 
         if end == "a forced stop":
             harness.client.stop(run, 0)
         ended = await harness.end(run)
-        assert (ended.reason, ended.exit_code) == ("stopped", 137)
+        assert ended.reason == "stopped"
+        assert ended.exit_code == 137

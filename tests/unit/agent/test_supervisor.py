@@ -32,8 +32,12 @@ async def test_end_reports_exit_code_output_and_result(tmp_path: Path) -> None:
     async with supervised(tmp_path) as harness:
         run = harness.start("sh", "-c", 'echo hi; echo no >&2; echo "[1]" >$RAFTOS_RESULT; exit 3')
         end = await harness.end(run)
-        assert (end.reason, end.exit_code, end.message, end.result) == ("exited", 3, "no", [1])
-        assert (harness.printed(run), harness.printed(run, STDERR)) == (b"hi\n", b"no\n")
+        assert end.reason == "exited"
+        assert end.exit_code == 3
+        assert end.message == "no"
+        assert end.result == [1]
+        assert harness.printed(run) == b"hi\n"
+        assert harness.printed(run, STDERR) == b"no\n"
         assert not (tmp_path / "work" / run / "anything").exists()
 
 
@@ -45,7 +49,9 @@ async def test_undecodable_result_is_dropped(tmp_path: Path, result: str) -> Non
         other = await harness.pid(harness.start("sleep", "60"))
         run = harness.start("sh", "-c", f"printf %s '{result}' >$RAFTOS_RESULT")
         end = await harness.end(run)
-        assert (end.reason, end.exit_code, end.result) == ("exited", 0, None)
+        assert end.reason == "exited"
+        assert end.exit_code == 0
+        assert end.result is None
         assert end.result_error.startswith("it is not JSON")
         assert is_alive(other)
 
@@ -156,7 +162,8 @@ async def test_command_is_killed_when_its_lease_expires(tmp_path: Path, kind: st
         await harness.pid(extended)
         harness.client.extend_leases({extended: boot_s() + 60})
         end = await harness.end(stubborn)
-        assert (end.reason, end.exit_code) == ("lease", 137)
+        assert end.reason == "lease"
+        assert end.exit_code == 137
         assert harness.printed(stubborn) == b"told\n"
         assert is_alive(await harness.pid(extended))
 
@@ -187,7 +194,8 @@ async def test_order_with_expired_lease_is_not_started(tmp_path: Path) -> None:
     """The task may be running elsewhere by now, for example if this host was suspended."""
     async with supervised(tmp_path) as harness:
         end = await harness.end(harness.start("touch", str(tmp_path / "began"), lease_s=-1.0))
-        assert (end.is_broken, end.message) == (True, "")
+        assert end.is_broken is True
+        assert end.message == ""
         assert not (tmp_path / "began").exists()
 
 
@@ -215,7 +223,8 @@ async def test_no_process_outlives_a_killed_or_stopped_supervisor(
         stray, pid = await harness.printed_pid(run), await harness.pid(run)
         os.kill(await harness.supervisor_pid(), number)
         end = await harness.end(run)
-        assert (end.reason, end.exit_code) == ("lost", None)
+        assert end.reason == "lost"
+        assert end.exit_code is None
         assert not is_alive(pid)
         assert not is_alive(stray)
 
@@ -263,7 +272,8 @@ async def test_command_is_killed_above_its_memory_limit(tmp_path: Path) -> None:
             "python3", "-c", "import time; a = b'x' * 10**8; time.sleep(60)", memory_bytes=50_000_000
         )
         end = await harness.end(run)
-        assert (end.reason, end.exit_code) == ("memory_limit", 137)
+        assert end.reason == "memory_limit"
+        assert end.exit_code == 137
         assert end.peak_bytes >= 50_000_000
 
 
@@ -345,7 +355,8 @@ async def test_running_out_of_descriptors_is_a_node_fault(tmp_path):
         running = await harness.pid(harness.start("sleep", "60"))
         resource.prlimit(await harness.supervisor_pid(), resource.RLIMIT_NOFILE, (66, 66))
         end = await harness.end(harness.start("true", folder="/"))
-        assert (end.is_broken, end.exit_code) == (True, None)
+        assert end.is_broken is True
+        assert end.exit_code is None
         assert is_alive(running)
 
 
@@ -367,7 +378,8 @@ async def test_start_failures_name_their_cause(tmp_path):
                 harness.start("job.sh", environment={"PATH": f"/bin:{tmp_path}"}),
             ):
                 end = await harness.end(run)
-                assert (end.exit_code, cause in end.message) == (code, True), end.message
+                assert end.exit_code == code, end.message
+                assert cause in end.message, end.message
         assert "not found on this node" in (await harness.end(harness.start("./job.sh"))).message
 
 
@@ -377,10 +389,12 @@ async def test_dropped_result_keeps_the_exit_code_and_has_a_reason(tmp_path):
         for script, cause in cases.items():
             run = harness.start("sh", "-c", f"{script}$RAFTOS_RESULT")
             end = await harness.end(run)
-            assert (end.exit_code, cause in end.result_error) == (0, True), end
+            assert end.exit_code == 0, end
+            assert cause in end.result_error, end
             assert cause.encode() in harness.printed(run, STDERR)
         end = await harness.end(harness.start("sh", "-c", "echo [ >$RAFTOS_RESULT; echo crashed >&2; exit 3"))
-        assert (end.exit_code, end.message) == (3, "crashed")
+        assert end.exit_code == 3
+        assert end.message == "crashed"
 
 
 async def test_a_command_has_a_higher_oom_score_than_its_supervisor(tmp_path: Path) -> None:

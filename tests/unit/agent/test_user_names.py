@@ -43,5 +43,6 @@ async def test_ssh_and_git_find_the_user():
 
 async def test_own_preload_is_kept_and_an_empty_one_disables_the_name():
     preload, name = await run("echo $LD_PRELOAD; whoami", LD_PRELOAD="libm.so.6")
-    assert (preload.split(), name) == (["libm.so.6", user_names.library()], "raftos-8")
+    assert preload.split() == ["libm.so.6", user_names.library()]
+    assert name == "raftos-8"
     assert await run("whoami; echo $USER", LD_PRELOAD="") == ["raftos-8"]

@@ -16,7 +16,8 @@ from tests.unit.agent.supervisor_harness import supervised
 async def test_only_the_command_loses_weight(tmp_path):
     async with supervised(tmp_path) as harness:
         command = psutil.Process(await harness.pid(harness.start("sleep", "600")))
-        assert (command.ionice(), command.nice()) == ((psutil.IOPRIO_CLASS_BE, 7), os.nice(0))
+        assert command.ionice() == (psutil.IOPRIO_CLASS_BE, 7)
+        assert command.nice() == os.nice(0)
         if os.geteuid() == 0 and read("/proc/self/autogroup"):
             assert read(f"/proc/{command.pid}/autogroup").endswith("nice 5\n")
         for pid in await harness.processes():

@@ -52,8 +52,11 @@ def large_put(api):
 
 def assert_overloaded(response):
     error = response.json["error"]
-    assert (response.status, response.headers["retry-after"]) == (503, "1")
-    assert (error["code"], error["retryable"], error["overloaded"]) == ("not_ready", True, True)
+    assert response.status == 503
+    assert response.headers["retry-after"] == "1"
+    assert error["code"] == "not_ready"
+    assert error["retryable"] is True
+    assert error["overloaded"] is True
 
 
 @pytest.mark.parametrize(
@@ -321,7 +324,8 @@ def test_addresses_take_turns_and_a_waiting_login_meets_the_new_password(tmp_pat
             await asyncio.sleep(0.1)
             await api.member.submit_own(access.PutUser("ann", password=new_hash, role="user"), until)
         *flood, other = map(type, await logins)
-        assert (set(flood), other) == ({Unauthorized, TooManyGuesses}, Unauthorized)
+        assert set(flood) == {Unauthorized, TooManyGuesses}
+        assert other == Unauthorized
         assert ("b", new_hash) in checked[:2]
 
     run(tmp_path, scenario)

@@ -42,16 +42,20 @@ def test_corrupt_member_reports_it_and_serves_no_requests(tmp_path: Path) -> Non
         await api.post("/v1/kv/put", {"key": "a", "value": "1"})
         api.member.distrust("the test says so")
         ready = await api.get("/readyz")
-        assert (ready.status, ready.code) == (503, "not_ready")
+        assert ready.status == 503
+        assert ready.code == "not_ready"
         assert "raftos dev rejoin" in ready.message
         for target in ("/v1/kv/get?key=a", "/v1/kv/get?key=a&consistency=stale"):
             refused = await api.get(target)
-            assert (refused.status, refused.code) == (503, "not_ready")
+            assert refused.status == 503
+            assert refused.code == "not_ready"
         refused = await api.post("/v1/kv/put", {"key": "a", "value": "2"})
-        assert (refused.status, refused.code) == (503, "not_ready")
+        assert refused.status == 503
+        assert refused.code == "not_ready"
         assert (await gauges(api))["CORRUPT"] == 1.0
         [alarm] = (await api.get("/v1/status")).json["alarms"]
-        assert (alarm["alarm"], alarm["node"]) == ("CORRUPT", "n1")
+        assert alarm["alarm"] == "CORRUPT"
+        assert alarm["node"] == "n1"
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
 

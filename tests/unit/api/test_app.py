@@ -24,7 +24,8 @@ def test_put_can_be_read_back_with_cluster_time(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         put = await api.post("/v1/kv/put", {"key": "a b/ü", "value": "one"})
-        assert (put.status, put.json) == (200, {"key": "a b/ü", "version": 1, "revision": 1})
+        assert put.status == 200
+        assert put.json == {"key": "a b/ü", "version": 1, "revision": 1}
         got = await api.get("/v1/kv/get?key=a+b/%C3%BC")
         assert got.json == {"key": "a b/ü", "value": "one", "version": 1, "revision": 1}
         assert abs(int(got.headers["raftos-time"]) - time.time() * 1000) < 10_000
@@ -59,10 +60,12 @@ def test_repeated_request_id_returns_the_first_result(tmp_path: Path) -> None:
         first = await api.post("/v1/kv/put", body)
         assert (await api.post("/v1/kv/put", body)).json == first.json
         other = await api.post("/v1/kv/put", {**body, "value": "2"})
-        assert (other.status, other.code) == (409, "conflict")
+        assert other.status == 409
+        assert other.code == "conflict"
         old = format_request_id(new_request_id(1))
         expired = await api.post("/v1/kv/put", {**body, "request_id": old})
-        assert (expired.status, expired.code) == (409, "expired")
+        assert expired.status == 409
+        assert expired.code == "expired"
 
     run(tmp_path, scenario)
 
@@ -73,11 +76,13 @@ def test_write_succeeds_at_a_member_with_stale_cluster_time(tmp_path: Path) -> N
     async def scenario(api: Api) -> None:
         api.consensus.behind_ms = 11 * 60_000
         put = await api.post("/v1/kv/put", {"key": "a", "value": "1"})
-        assert (put.status, put.json["version"]) == (200, 1)
+        assert put.status == 200
+        assert put.json["version"] == 1
         api.consensus.behind_ms = 11 * 60_000
         own = format_request_id(new_request_id(api.consensus.cluster_time_ms()))
         refused = await api.post("/v1/kv/put", {"key": "a", "value": "1", "request_id": own})
-        assert (refused.status, refused.code) == (409, "expired")
+        assert refused.status == 409
+        assert refused.code == "expired"
 
     run(tmp_path, scenario)
 
@@ -122,7 +127,8 @@ def test_bad_input_is_rejected_by_name_and_changes_nothing(tmp_path: Path) -> No
         for method, target, body, status, code, named in BAD_REQUESTS:
             raw = body if isinstance(body, bytes) else json.dumps(body).encode()
             response = await api.request(method, target, raw)
-            assert (response.status, response.code) == (status, code), (target, response.body)
+            assert response.status == status, (target, response.body)
+            assert response.code == code, (target, response.body)
             assert named in response.message, (target, response.message)
         assert api.machine.revision == before
 
@@ -144,7 +150,8 @@ def test_form_content_types_are_rejected(tmp_path: Path, content_type: str | Non
     async def scenario(api: Api) -> None:
         for target in ("/v1/kv/put", "/v1/batch", "/v1/leader/transfer"):
             response = await api.post(target, {"key": "a", "value": "b"}, **{"content-type": content_type})
-            assert (response.status, response.code) == (415, "invalid")
+            assert response.status == 415
+            assert response.code == "invalid"
 
     run(tmp_path, scenario)
 
@@ -161,7 +168,8 @@ def test_only_open_routes_work_without_a_credential(tmp_path: Path) -> None:
                 without = {"/authority.pem": 404, "/v1/login": 405, "/v1/login/enter": 405}
                 assert response.status == without.get(target, 200)
             else:
-                assert (response.status, response.code) == (401, "unauthorized")
+                assert response.status == 401
+                assert response.code == "unauthorized"
                 assert "www-authenticate" in response.headers
         assert (await api.get("/openapi.json", host="evil.example")).code == "denied"
         assert (await api.get("/v1/status", origin="http://evil.example")).code == "denied"
@@ -175,7 +183,8 @@ def test_out_of_range_timeout_is_invalid(tmp_path: Path, timeout_ms: str) -> Non
 
     async def scenario(api: Api) -> None:
         response = await api.get("/v1/kv/get?key=a", **{"raftos-timeout-ms": timeout_ms})
-        assert (response.status, response.code) == (400, "invalid")
+        assert response.status == 400
+        assert response.code == "invalid"
 
     run(tmp_path, scenario)
 
@@ -188,17 +197,21 @@ def test_consensus_failures_have_error_codes_and_stale_reads_work(tmp_path: Path
         await api.post("/v1/kv/put", put)
         api.cluster.outcome_unknown = True
         unknown = await api.post("/v1/kv/put", put)
-        assert (unknown.status, unknown.code) == (504, "outcome_unknown")
+        assert unknown.status == 504
+        assert unknown.code == "outcome_unknown"
         assert "request_id" in unknown.message
         api.cluster.outcome_unknown = False
         api.consensus.trouble = "the disk is full"
         full = await api.post("/v1/kv/put", put)
-        assert (full.status, full.code, full.message) == (503, "not_ready", "the disk is full")
+        assert full.status == 503
+        assert full.code == "not_ready"
+        assert full.message == "the disk is full"
         api.consensus.trouble = None
         api.cluster.cut("id-n2")
         api.cluster.cut("id-n3")
         for response in (await api.post("/v1/kv/put", put), await api.get("/v1/kv/get?key=a")):
-            assert (response.status, response.code) == (503, "no_quorum")
+            assert response.status == 503
+            assert response.code == "no_quorum"
             assert response.json["error"]["retryable"] is True
         stale = await api.get("/v1/kv/get?key=a&consistency=stale")
         assert stale.json["value"] == "1"
@@ -213,7 +226,8 @@ def test_request_timeout_bounds_the_wait_for_a_commit(tmp_path: Path) -> None:
         api.cluster.delay_s = 60
         started = time.monotonic()
         response = await api.post("/v1/kv/put", {"key": "a", "value": "1"}, **{"raftos-timeout-ms": "50"})
-        assert (response.status, response.code) == (503, "no_quorum")
+        assert response.status == 503
+        assert response.code == "no_quorum"
         assert time.monotonic() - started < 5
 
     run(tmp_path, scenario)
@@ -228,7 +242,8 @@ def test_readiness_requires_a_quorum_and_no_trouble(tmp_path: Path) -> None:
         api.consensus.trouble = None
         api.cluster.cut("id-n1")
         response = await api.get("/readyz")
-        assert (response.status, response.code) == (503, "not_ready")
+        assert response.status == 503
+        assert response.code == "not_ready"
         assert (await api.get("/livez")).status == 200
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
@@ -282,7 +297,8 @@ def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> Non
         ]
         assert [(each["kind"], each["node"]) for each in status["blockers"]] == [("member", "n3")]
         assert [alarm["alarm"] for alarm in status["alarms"]] == ["NO_SPARE"]
-        assert (status["cluster"], status["leader"]) == ("test", "n1")
+        assert status["cluster"] == "test"
+        assert status["leader"] == "n1"
         rows = [
             (node["name"], node["role"], node["state"], node["applied_index"]) for node in status["nodes"]
         ]
@@ -355,7 +371,8 @@ def test_bug_in_a_write_returns_a_fault(tmp_path: Path, monkeypatch: pytest.Monk
 
         monkeypatch.setattr(api.member, "submit", broken)
         response = await api.post("/v1/kv/put", {"key": "a", "value": "1"})
-        assert (response.status, response.code) == (500, "fault")
+        assert response.status == 500
+        assert response.code == "fault"
         assert "inside" not in response.message
         assert (await api.get("/livez")).status == 200
 
@@ -371,7 +388,8 @@ def test_bug_in_a_query_returns_a_fault(tmp_path: Path, monkeypatch: pytest.Monk
 
         monkeypatch.setattr(api.member.reads._loop_reader, "query", broken)
         fault = await asyncio.wait_for(api.get("/v1/kv/get?key=a"), 5)
-        assert (fault.status, fault.code) == (500, "fault")
+        assert fault.status == 500
+        assert fault.code == "fault"
         assert "inside" not in fault.message
         assert fault.headers.get("connection") != "close"
 
@@ -408,7 +426,8 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         await api.member.register()
         for tag in internal:
             refused = await api.post(path_of(tag), {"id": "id-n1"})
-            assert (refused.status, refused.code) == (404, "not_found")
+            assert refused.status == 404
+            assert refused.code == "not_found"
             alone = (await api.batch([{"command": {"type": tag, "id": "id-n1"}}]))[0]
             assert alone["error"]["code"] == "invalid"
         forget = {"command": {"type": "members.forget", "id": "id-n1"}}

@@ -74,7 +74,8 @@ def test_batch_renews_generated_ids_after_stale_cluster_time(tmp_path: Path) -> 
         api.consensus.behind_ms = 11 * 60_000
         own = new_request_id(api.consensus.cluster_time_ms())
         first, second, third = await api.batch([put("a"), put("b") | {"request_id": own}, put("c")])
-        assert (first["ok"]["version"], third["ok"]["version"]) == (1, 1)
+        assert first["ok"]["version"] == 1
+        assert third["ok"]["version"] == 1
         assert second["error"]["code"] == "expired"
         assert api.consensus.proposals == 2
 
@@ -137,7 +138,8 @@ def test_malformed_batch_is_rejected_as_a_whole(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         for body in (b"", b"\xc1", msgspec.msgpack.encode([1]), msgspec.msgpack.encode({"items": [1]})):
             response = await api.request("POST", "/v1/batch", body, {"content-type": "application/msgpack"})
-            assert (response.status, response.code) == (400, "invalid"), body
+            assert response.status == 400, body
+            assert response.code == "invalid", body
 
     run(tmp_path, scenario)
 

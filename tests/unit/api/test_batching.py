@@ -145,11 +145,9 @@ def test_small_files_are_downloaded_in_batches_with_their_own_errors(tmp_path):
                 items, progress=lambda done, _: progress.append(done)
             )
             assert await requests_served(api) - before < 10
-        assert (type(denied), type(missing), progress[-1]) == (
-            Denied,
-            NotFound,
-            sum(map(len, contents.values())),
-        )
+        assert type(denied) is Denied
+        assert type(missing) is NotFound
+        assert progress[-1] == sum(map(len, contents.values()))
         assert {each.path: (tmp_path / f"got{each.path}").read_bytes() for each in rest} == contents
 
     run(tmp_path, scenario)

@@ -17,7 +17,8 @@ def test_announced_beacons_are_listed_by_topic(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
         announced = await api.post("/v1/beacons", ADA)
-        assert (announced.status, announced.json) == (200, {"topic": "chat/general", "name": "ada"})
+        assert announced.status == 200
+        assert announced.json == {"topic": "chat/general", "name": "ada"}
         await api.post("/v1/beacons", {**ADA, "name": "Ümit", "state": ""})
         await api.post("/v1/beacons", {**ADA, "topic": "elsewhere"})
         items = (await api.get("/v1/beacons?topic=chat/general")).json["items"]
@@ -57,7 +58,9 @@ def test_beacons_replicate_to_all_members(tmp_path: Path) -> None:
         await api.member.beacons.beat()
         for name in ("n2", "n3"):
             [listed] = api.members[name].beacons.listed("chat/general")
-            assert (listed.name, listed.state, listed.member) == ("ada", "typing", "id-n1")
+            assert listed.name == "ada"
+            assert listed.state == "typing"
+            assert listed.member == "id-n1"
         assert b"raftos_beacons 1.0" in (await api.get("/metrics")).body
 
     run(tmp_path, scenario, names=["n1", "n2", "n3"])
@@ -86,7 +89,8 @@ def test_invalid_announcement_is_rejected(
 
     async def scenario(api: Api) -> None:
         refused = await api.post("/v1/beacons", {**ADA, **change})
-        assert (refused.status, refused.code) == (status, "invalid" if status == 400 else "too_large")
+        assert refused.status == status
+        assert refused.code == ("invalid" if status == 400 else "too_large")
         assert word in refused.message
 
     run(tmp_path, scenario)
@@ -116,7 +120,8 @@ def test_too_many_names_in_a_topic_are_rejected(tmp_path: Path) -> None:
         for number in range(1_000):
             api.member.beacons.announce("chat/general", f"n{number}", "", 60_000)
         refused = await api.post("/v1/beacons", ADA)
-        assert (refused.status, refused.code) == (429, "limit_reached")
+        assert refused.status == 429
+        assert refused.code == "limit_reached"
         assert len((await api.get("/v1/beacons?topic=chat/general")).json["items"]) == 1_000
 
     run(tmp_path, scenario)

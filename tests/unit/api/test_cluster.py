@@ -55,7 +55,8 @@ def test_invalid_membership_request_is_rejected(
 
     async def scenario(api: Api) -> None:
         answer = await api.post(f"/v1/cluster/{path}", body)
-        assert (answer.status, answer.code) == (status, code)
+        assert answer.status == status
+        assert answer.code == code
 
     run(tmp_path, scenario, names=NAMES)
 
@@ -65,7 +66,8 @@ def test_change_returns_busy_if_another_outlasts_its_deadline(tmp_path: Path) ->
     async def scenario(api: Api) -> None:
         api.cluster.changing = True
         answer = await api.post("/v1/cluster/join", N4, **{"raftos-timeout-ms": "200"})
-        assert (answer.status, answer.code) == (409, "busy")
+        assert answer.status == 409
+        assert answer.code == "busy"
 
     run(tmp_path, scenario, names=NAMES)
 
@@ -88,7 +90,8 @@ def test_snapshot_has_a_known_length_and_is_released(tmp_path: Path) -> None:
         assert answer.headers["content-type"] == "application/octet-stream"
         assert answer.headers["raftos-snapshot-index"] == str(api.machine.applied_index)
         assert len(answer.body) > 2_000_000
-        assert (api.consensus.barriers, api.consensus.held_snapshots) == (1, 0)
+        assert api.consensus.barriers == 1
+        assert api.consensus.held_snapshots == 0
         assert (await api.get("/v1/snapshot?consistency=stale")).body == answer.body
         assert api.consensus.barriers == 1
         assert (await api.get("/v1/snapshot?format=xml")).code == "invalid"

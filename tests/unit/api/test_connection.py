@@ -100,7 +100,8 @@ def test_connection_close_and_http_1_0_close_the_connection(request_head: bytes)
     async def scenario(peer: Peer) -> None:
         peer.send(request_head)
         response = await peer.response()
-        assert (response.status, response.headers["connection"]) == (200, "close")
+        assert response.status == 200
+        assert response.headers["connection"] == "close"
         assert await peer.closed()
 
     serve_echo(scenario)
@@ -131,7 +132,9 @@ def test_malformed_or_oversized_request_gets_a_json_error(sent: bytes, status: i
     async def scenario(peer: Peer) -> None:
         peer.send(sent)
         response = await peer.response()
-        assert (response.status, response.headers["connection"], response.code) == (status, "close", code)
+        assert response.status == status
+        assert response.headers["connection"] == "close"
+        assert response.code == code
         peer.writer.close()
 
     serve_echo(scenario)
@@ -201,7 +204,8 @@ def test_finish_completes_the_current_request() -> None:
         [connection] = connections
         finishing = asyncio.ensure_future(connection.finish())
         response = await peer.response()
-        assert (response.headers["connection"], response.body) == ("close", b"done")
+        assert response.headers["connection"] == "close"
+        assert response.body == b"done"
         await finishing
         assert await peer.closed()
         server.close()
@@ -232,7 +236,8 @@ def test_finish_completes_a_fast_path_request() -> None:
         [connection] = connections
         finishing = asyncio.ensure_future(connection.finish())
         response = await peer.response()
-        assert (response.headers["connection"], response.body) == ("close", b"done")
+        assert response.headers["connection"] == "close"
+        assert response.body == b"done"
         await finishing
         assert await peer.closed()
         server.close()

@@ -44,7 +44,8 @@ def test_file_can_be_downloaded_whole_and_by_range(tmp_path: Path) -> None:
             "-7": LONG[-7:],
         }.items():
             answer = await api.get(f"{URL}/a%20b/%C3%BC.html", range=f"bytes={span}")
-            assert (answer.status, answer.body) == (206, part), span
+            assert answer.status == 206, span
+            assert answer.body == part, span
         assert (await api.get(f"{URL}/a%20b/%C3%BC.html", range=f"bytes={len(LONG)}-")).status == 416
         assert (await api.get(f"{URL}/a%20b/%C3%BC.html?version=2")).body == SHORT
 

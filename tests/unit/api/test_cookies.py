@@ -109,12 +109,14 @@ def test_login_code_is_single_use_and_expires(tmp_path: Path) -> None:
         late = (await api.post("/v1/login/code", {})).json["code"]
         own = await page(api, wanted={"code": code, "cookie": True})
         me = await api.request("GET", "/v1/whoami", headers=own)
-        assert (me.json["name"], me.json["role"]) == ("admin", "admin")
+        assert me.json["name"] == "admin"
+        assert me.json["role"] == "admin"
         assert (await api.request("POST", "/v1/logout", b"{}", own)).status == 200
         api.consensus.behind_ms = -61_000
         for used in (code, late, f"x{code}", "nonsense"):
             refused = await api.post("/v1/login/enter", {"code": used}, authorization=None)
-            assert (refused.status, "already used" in refused.message) == (401, True), used
+            assert refused.status == 401, used
+            assert "already used" in refused.message, used
         assert noted == [("admin", "127.0.0.1", "login", "", None)]
 
     run(tmp_path, scenario)

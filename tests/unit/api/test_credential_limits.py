@@ -135,7 +135,8 @@ def test_task_token_is_bound_to_its_attempt_and_principal():
     who = first.identify(token)
     assert first.refresh(who).attempt == TASK.attempt
     assert first.identify(first.task_token(*TASK.attempt, "user:bob")) is None
-    assert (second.identify(token), second.refresh(who)) == (None, None)
+    assert second.identify(token) is None
+    assert second.refresh(who) is None
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,8 @@ def test_single_member_records_its_load_history(tmp_path: Path) -> None:
         assert lane["role"] == [LEADS, LEADS]
         assert known["times"][0] < known["times"][1]
         later = (await api.get(f"/v1/history?since_ms={known['times'][1]}")).json
-        assert (later["times"], later["nodes"]) == ([], {})
+        assert later["times"] == []
+        assert later["nodes"] == {}
 
     run(tmp_path, scenario)
 

@@ -26,7 +26,8 @@ def test_throttled_password_is_not_checked_by_any_api(tmp_path, monkeypatch):
             )
             assert Counter(each.http_status for each in responses) == {401: 2, 429: 4}
         right = await api.post("/v1/login", {"user": "ann", "password": "a long password"})
-        assert (right.status, "retry-after" in right.headers) == (429, True)
+        assert right.status == 429
+        assert "retry-after" in right.headers
         async with Etcd(api) as etcd:
             fields = {"name": "ann", "password": "a long password"}
             assert (await etcd.request("", "auth/authenticate", fields)).status == 429

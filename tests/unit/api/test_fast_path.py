@@ -54,7 +54,9 @@ def test_cached_headers_skip_authentication_until_cleared(tmp_path: Path) -> Non
         assert (await exchange(peer, put(api, ""))).code == "invalid"
         api.consensus.trouble = "the disk is full"
         full = await exchange(peer, put(api, "c"))
-        assert (full.status, full.code, full.message) == (503, "not_ready", "the disk is full")
+        assert full.status == 503
+        assert full.code == "not_ready"
+        assert full.message == "the disk is full"
         # An invalid body takes the normal path.
         assert (await exchange(peer, put(api, "c", colour="red"))).code == "unauthorized"
         api.app.repeated.clear()
@@ -124,7 +126,8 @@ def test_bug_returns_a_fault_and_keeps_the_connection(
         with monkeypatch.context() as patched:
             patched.setattr(api.member, "submit", broken)
             answer = await exchange(peer, put(api, "a"))
-            assert (answer.status, answer.code) == (500, "fault")
+            assert answer.status == 500
+            assert answer.code == "fault"
         assert (await exchange(peer, put(api, "a"))).status == 200
 
     serve(tmp_path, scenario)

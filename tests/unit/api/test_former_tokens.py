@@ -41,11 +41,9 @@ def test_launcher_outlasts_an_expiry_but_not_a_revocation(tmp_path, monkeypatch,
         assert not await works(api, credentials.task_token(*attempt))
         after = credentials.identify(launcher)
         assert after.grants.write == (f"files:/.jobs/ci/runs/{name}/{name}/",)
-        assert (after.role, after.grants.read, after.launcher_permissions) == (
-            "user",
-            (*after.grants.write, "files:/.jobs/ci/staged/"),
-            LAUNCHER,
-        )
+        assert after.role == "user"
+        assert after.grants.read == (*after.grants.write, "files:/.jobs/ci/staged/")
+        assert after.launcher_permissions == LAUNCHER
 
         await admin.access.revoke_token(made.id)
         assert credentials.identify(launcher) is None

@@ -69,7 +69,8 @@ def test_small_file_is_claimed_with_its_commit(tmp_path, monkeypatch, meanwhile)
         result = await admin._core.ask(WRITE, request)
         assert proposed == ([SaveInode, Claim, SaveInode] if meanwhile else [SaveInode])
         assert await admin._core.ask(WRITE, request) == result
-        assert (await admin.files.cat(OWN), len(await admin.files.log(OWN))) == (b"text", 1)
+        assert await admin.files.cat(OWN) == b"text"
+        assert len(await admin.files.log(OWN)) == 1
         api.member.machine.check()
 
     run(tmp_path, scenario)

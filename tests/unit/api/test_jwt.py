@@ -118,6 +118,8 @@ def test_jwt_verifies_with_the_published_key(tmp_path: Path) -> None:
         assert msgspec.json.decode(raw(head)) == {"alg": "EdDSA", "typ": "JWT", "kid": key["kid"]}
         Ed25519PublicKey.from_public_bytes(raw(key["x"])).verify(raw(signature), f"{head}.{body}".encode())
         claims = msgspec.json.decode(raw(body))
-        assert (claims["aud"], claims["sub"], claims["exp"] - claims["iat"]) == ("test", "admin", 60)
+        assert claims["aud"] == "test"
+        assert claims["sub"] == "admin"
+        assert claims["exp"] - claims["iat"] == 60
 
     run(tmp_path, scenario)

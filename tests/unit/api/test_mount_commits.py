@@ -39,7 +39,8 @@ def test_append_is_not_stored_twice(tmp_path, monkeypatch, errors):
                 await file.commit()
             with suppress(OSError):
                 await file.commit()
-        assert ((await admin.files.status("/log")).size_bytes, bool(file.conflict)) == (2, NoSpace in errors)
+        assert (await admin.files.status("/log")).size_bytes == 2
+        assert bool(file.conflict) == (NoSpace in errors)
 
     with closing(BufferDirectory(tmp_path / "buffers")) as buffers:
         run(tmp_path, scenario)

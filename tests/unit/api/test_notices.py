@@ -48,7 +48,8 @@ def test_owner_of_services_and_triggers_is_announced_to_those_who_may_read_them(
         [message] = await warned(api, "TOKEN_EXPIRING")
         assert all(word in message for word in (deploy.id, "service web", "trigger daily", "token rotate"))
         [message] = await warned(api, "TOKEN_EXPIRING", web)
-        assert ("service web" in message, "daily" in message) == (True, False)
+        assert "service web" in message
+        assert "daily" not in message
         assert await warned(api, "TOKEN_EXPIRING", other) == await warned(api, "TOKEN_EXPIRING", agent) == []
         await agreed(api, access.PutUser("ann", "user"))
         for kind, name in (("services", "web"), ("triggers", "daily")):
@@ -94,7 +95,8 @@ def test_only_a_long_lived_token_in_use_is_announced(
         advance(days=1)
         await agreed(api, access.Expire((made.id,)))
         rejected = await api.get("/v1/status", authorization=f"Bearer {made}")
-        assert (rejected.status, rejected.message.startswith("send a token of this cluster")) == (401, True)
+        assert rejected.status == 401
+        assert rejected.message.startswith("send a token of this cluster")
         assert all(words in rejected.message for words in ("expired", "log in again"))
 
     run(tmp_path, scenario)

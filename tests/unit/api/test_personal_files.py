@@ -30,7 +30,8 @@ def test_sync_batches_small_files(tmp_path):
             assert (await ann.files.sync(tree, "/home/ann/tree")).sent == len(contents)
             assert await requests_served(api) - before <= 0.3 * len(contents)
             again = await ann.files.sync(tree, "/home/ann/tree")
-            assert (again.sent, again.updated) == (0, 0)
+            assert again.sent == 0
+            assert again.updated == 0
             for name in ("0", "1", "edge"):
                 assert (await api.get(f"/v1/files/content/home/ann/tree/{name}")).body == contents[name]
             assert [each.author for each in await ann.files.log("/home/ann/tree/1")] == ["ann"]
@@ -198,6 +199,7 @@ def test_objects_that_s3_deleted_or_replaced_return_with_their_metadata(tmp_path
         await admin.files.restore_at("/home", deleted.deleted_ms)
         for name in "ab":
             response = await s3("GET", f"/home/ann/{name}")
-            assert (response.body, response.headers["x-amz-meta-colour"]) == (b"first", "red")
+            assert response.body == b"first"
+            assert response.headers["x-amz-meta-colour"] == "red"
 
     run(tmp_path, scenario)

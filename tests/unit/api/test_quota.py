@@ -23,7 +23,8 @@ def test_full_state_rejects_only_growing_writes(tmp_path: Path) -> None:
     async def scenario(api: Api) -> None:
         await fill(api)
         refused = await api.post("/v1/kv/put", {"key": "a", "value": ""})
-        assert (refused.status, refused.code) == (507, "no_space")
+        assert refused.status == 507
+        assert refused.code == "no_space"
         assert "delete something" in refused.message
         put = {"command": {"type": "kv.put", "key": "a", "value": b""}}
         delete = {"command": {"type": "kv.delete", "key": "k0"}}

@@ -98,7 +98,8 @@ def test_rejected_request_gets_an_error_instead_of_100_continue(serve: Any) -> N
         assert (await peer.response()).body == b"abc"
         peer.send(HEAD % (b"secret", 10**12, b"Expect: 100-continue\r\n"))
         refused = await peer.response()
-        assert (refused.status, refused.headers["connection"]) == (403, "close")
+        assert refused.status == 403
+        assert refused.headers["connection"] == "close"
         assert await peer.closed()
 
     serve(scenario, answer)

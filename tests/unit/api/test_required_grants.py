@@ -322,7 +322,10 @@ def test_every_request_with_a_rule_has_a_case(db):
 def test_paths_above_a_grant_reveal_no_totals_or_files(db):
     who = user("files:/top/a files:/top/b/file/below")
     above, inside = (send(db, who, files.Stat(path)) for path in ("/top", "/top/a"))
-    assert (above.files, above.size_bytes, inside.files, inside.size_bytes) == (0, 0, 1, files.CHUNK_BYTES)
+    assert above.files == 0
+    assert above.size_bytes == 0
+    assert inside.files == 1
+    assert inside.size_bytes == files.CHUNK_BYTES
     assert not passes(send, db, who, files.Stat("/top/b/file"))
     assert not send(db, who, files.List("/top/b")).items
     assert [each.name for each in send(db, who, files.Walk("/top")).items] == ["a/file"]

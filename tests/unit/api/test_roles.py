@@ -151,7 +151,8 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
         refused = [await api.post("/v1/login", each, authorization=None) for each in wrong]
         assert {(each.status, each.message) for each in refused} == {(401, refused[0].message)}
         answer = await api.post("/v1/login", {"user": "ann", "password": "correct"}, authorization=None)
-        assert (answer.json["name"], answer.json["role"]) == ("ann", "operator")
+        assert answer.json["name"] == "ann"
+        assert answer.json["role"] == "operator"
         header = f"Bearer {answer.json['token']}"
         me = (await api.get("/v1/whoami", authorization=header)).json
         assert me == {
@@ -219,7 +220,8 @@ def test_invitation_can_be_revoked(tmp_path: Path) -> None:
         assert (await api.post("/v1/access/revoke_token", {"id": token.id})).status == 200
         assert await status_of(api, header, "/v1/cluster/join", {}) == 401
         [listed] = (await api.get("/v1/access/tokens")).json["items"]
-        assert (listed["id"], listed["uses_left"]) == (token.id, 0)
+        assert listed["id"] == token.id
+        assert listed["uses_left"] == 0
 
     run(tmp_path, scenario)
 
@@ -255,7 +257,8 @@ def test_exec_as_the_daemon_user_requires_admin(tmp_path: Path, forged: dict[str
         async with api:
             request = {"node": "n1", "argv": ["true"], **forged}
             refused = await api.post("/v1/exec", request, authorization=await token_of(api, "operator"))
-            assert (refused.status, "daemon's own user" in refused.message) == (403, True)
+            assert refused.status == 403
+            assert "daemon's own user" in refused.message
 
     asyncio.run(scenario())
 
@@ -293,7 +296,8 @@ def test_live_agent_id_cannot_be_taken_over(tmp_path: Path) -> None:
         await agreed(api, agents.Register(1, "m1", "worker"))
         for shown in ({}, {"token": joining.removeprefix("Bearer ")}):
             refused = await enrolled(**shown)
-            assert (refused.status, "worker has this id" in refused.message) == (409, True)
+            assert refused.status == 409
+            assert "worker has this id" in refused.message
         assert (await enrolled(token=own)).status == 200
         await agreed(api, agents.Mark(1, "worker", "down"))
         assert (await enrolled()).status == 200

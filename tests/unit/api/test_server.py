@@ -25,7 +25,9 @@ def test_connections_per_address_are_limited(tmp_path: Path, monkeypatch: pytest
                 peer.send(get)
             assert [(await peer.response()).status for peer in peers] == [200] * 5
             refused = await late.response()
-            assert (refused.status, refused.code, await late.closed()) == (429, "limit_reached", True)
+            assert refused.status == 429
+            assert refused.code == "limit_reached"
+            assert await late.closed() is True
             for peer in (*peers, late):
                 peer.writer.close()
             while len(api.connections) > 1:  # noqa: ASYNC110 - there is no event to wait for

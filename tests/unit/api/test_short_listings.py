@@ -30,7 +30,8 @@ async def test_short_listings_see_unsaved_writes_and_save_nothing(tmp_path):
         await client.chat.send("room", "hello")
         await client.files.mkdir("/folder")
         page, item = await asyncio.gather(client.kv.page("k/", limit=100), client.kv.get("k/149"))
-        assert (len(page.items), item.value) == (100, bytes(10))
+        assert len(page.items) == 100
+        assert item.value == bytes(10)
         assert [each.text async for each in client.chat.history("room", last=10)] == ["hello"]
         assert [each.name async for each in client.files.ls("/")] == ["folder"]
         assert not is_saved()

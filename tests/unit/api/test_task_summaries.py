@@ -16,7 +16,8 @@ def test_search_continues_at_its_cursor(tmp_path, monkeypatch):
         first = (await api.get(path)).json
         assert first["items"] == []
         second = (await api.get(f"{path}&cursor={first['cursor']}")).json
-        assert ([row["states"] for row in second["items"]], second["cursor"]) == ([{"pending": 3}], None)
+        assert [row["states"] for row in second["items"]] == [{"pending": 3}]
+        assert second["cursor"] is None
         assert (await api.get(f"{path}&cursor=x")).status == 400
         await api.post("/v1/tasks/cancel", {"id": second["items"][0]["id"] + ".1"})
         states = (await api.get("/v1/tasks/summary")).json["states"]
@@ -29,7 +30,9 @@ def test_environment_values_are_neither_shown_nor_searched(tmp_path):
     async def scenario(api):
         array = (await api.post("/v1/tasks/submit", {"spec": SPEC, "items": ["a", "b"]})).json["id"]
         found = await api.get(f"/v1/tasks/definition?id={array}.2")
-        assert (found.json["env"], found.json["items"], found.json["count"]) == (["TOKEN"], ["b"], 1)
+        assert found.json["env"] == ["TOKEN"]
+        assert found.json["items"] == ["b"]
+        assert found.json["count"] == 1
         assert b"hunter2" not in found.body
         assert (await api.get("/v1/tasks/submissions?search=hunter2")).json["items"] == []
         assert (await api.get(f"/v1/tasks/definition?id={array}.3")).status == 404

@@ -62,7 +62,8 @@ def test_old_secrets_end_with_the_overlap(tmp_path, monkeypatch, overlap):
         assert await new() == {True}
         async with client_of(api, third.token) as client:
             await client.access.logout()
-        assert (await new(), api.machine.tallies[TOKENS]) == ({False}, 0)
+        assert await new() == {False}
+        assert api.machine.tallies[TOKENS] == 0
 
     run(tmp_path, scenario)
 
@@ -124,7 +125,9 @@ def test_rotation_needs_the_rights_of_creation(tmp_path):
             rotated = await ann.access.rotate_token(own.id, overlap_s=0, personal=True)
             await admin.access.put_user("ann", "admin")
             who = api.member.credentials.identify(rotated.token)
-            assert (who.principal, who.role, who.is_personal) == ("user:ann", "user", True)
+            assert who.principal == "user:ann"
+            assert who.role == "user"
+            assert who.is_personal is True
         await admin.access.remove_user("ann")
         assert not await works(api, rotated.token)
         api.machine.check()

@@ -88,7 +88,9 @@ async def test_level_waits_for_the_operator_while_any_member_holds_it(tmp_path):
         force_setattr(api.members["n2"].config, "hold_level", True)
         assert not await is_planned()
         status = await client.members.level()
-        assert (status.enabled, status.newest, status.held_by) == (5, LEVEL, ["n2"])
+        assert status.enabled == 5
+        assert status.newest == LEVEL
+        assert status.held_by == ["n2"]
         assert [(await client.members.enable_level()).enabled for _ in range(2)] == [LEVEL, LEVEL]
 
 
@@ -105,7 +107,8 @@ async def test_older_client_neither_sees_nor_drops_newer_options(tmp_path):
         assert [change.field for each in changed for change in each.changes] == ["argv", "argv"]
         service, trigger = (await new.services.show("db")).current, await new.triggers.show("job")
         assert {(each.spec.argv, each.spec.stop_signal) for each in (service, trigger)} == {(("b",), "INT")}
-        assert (service.volumes, service.before) == ({"data": ""}, "migrate")
+        assert service.volumes == {"data": ""}
+        assert service.before == "migrate"
         await new.triggers.apply("job", ["b"], cron="@daily")
         assert (await new.triggers.show("job")).spec.stop_signal is None
         await new.services.run("closed", ["a"], access="none")
@@ -143,4 +146,5 @@ async def test_level_counts_the_files_and_messages_to_index(tmp_path):
         assert "2 file versions" in text
         assert "3 chat messages" in text
         enabled = await client.members.enable_level()
-        assert (enabled.indexed_files, enabled.indexed_messages) == (0, 0)
+        assert enabled.indexed_files == 0
+        assert enabled.indexed_messages == 0

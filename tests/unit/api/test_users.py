@@ -349,7 +349,9 @@ def test_stored_policy_replaces_the_built_in_one(tmp_path):
         await admin.access.set_policy("personal", read=["kv:shared/"])
         async with user(api, admin, "ann") as client:
             own = await client.access.grants()
-        assert (own.policies, own.read, own.write) == (["personal"], ["kv:shared/"], [])
+        assert own.policies == ["personal"]
+        assert own.read == ["kv:shared/"]
+        assert own.write == []
 
     run(tmp_path, scenario)
 
@@ -377,7 +379,8 @@ def test_metrics_name_only_readable_services_and_triggers(tmp_path):
         api.member.agent_relay.set_metrics_source(metrics)
         await admin.access.put_user("ann", "user", policies=["personal"])
         text = (await api.get("/metrics", authorization=f"Bearer {await login_token(api, 'ann')}")).body
-        assert (text.count(b"ann--web"), text.count(b"bob--web")) == (2, 0)
+        assert text.count(b"ann--web") == 2
+        assert text.count(b"bob--web") == 0
         assert (await api.get("/metrics")).body.count(b"--web") == 4
 
     run(tmp_path, scenario)

@@ -31,7 +31,9 @@ def test_watch_without_since_starts_at_the_current_revision(tmp_path: Path) -> N
         await put(api, "before")
         async with Watcher(api) as watcher:
             first = await watcher.next()
-            assert (first.kind, first.id, first.data["member"]) == ("bookmark", 1, "n1")
+            assert first.kind == "bookmark"
+            assert first.id == 1
+            assert first.data["member"] == "n1"
             await put(api, "a", "b")
             assert [(one.id, one.data["key"]) for one in [await watcher.next(), await watcher.next()]] == [
                 (2, "a"),
@@ -106,7 +108,8 @@ def test_each_watcher_gets_its_own_filter_and_encoding(tmp_path: Path) -> None:
                 text += stream.decompress(await packed.chunk())
             assert [b"a1" in text, b"b1" in text, b"a2" in text] == [True] * 3
             mark = await none.next()
-            assert (mark.kind, mark.id) == ("bookmark", 4)
+            assert mark.kind == "bookmark"
+            assert mark.id == 4
 
     run(tmp_path, scenario)
 
@@ -162,7 +165,8 @@ def test_invalid_parameters_are_rejected_before_streaming(
     async def scenario(api: Api) -> None:
         await put(api, "a")
         answer = await api.get(f"/v1/events?{parameters}")
-        assert (answer.status, answer.code) == (400, "invalid")
+        assert answer.status == 400
+        assert answer.code == "invalid"
         assert sentence in answer.message
 
     run(tmp_path, scenario)
@@ -180,7 +184,8 @@ def test_compaction_during_catch_up_ends_the_stream(tmp_path: Path, monkeypatch:
         monkeypatch.setattr(watch.Streams, "_catch_up", catch_up_late)
         async with Watcher(api, "since=0") as watcher:
             first = await watcher.next()
-            assert (first.kind, first.data.get("error", {}).get("code")) == ("end", "compacted")
+            assert first.kind == "end"
+            assert first.data.get("error", {}).get("code") == "compacted"
 
     run(tmp_path, scenario)
 
@@ -194,7 +199,9 @@ def test_compacted_revision_error_names_the_oldest_available(
         await put(api, *(f"k{number}" for number in range(events.SWEEP_INDEXES)))
         answer = await api.get("/v1/events?since=3")
         error = answer.json["error"]
-        assert (answer.status, error["code"], error["oldest_revision"]) == (410, "compacted", 54)
+        assert answer.status == 410
+        assert error["code"] == "compacted"
+        assert error["oldest_revision"] == 54
         async with Watcher(api, "since=54") as watcher:
             missed = await watcher.until("bookmark")
             assert subjects(missed) == [f"k{number}" for number in range(54, 64)]
@@ -253,7 +260,8 @@ def test_watchers_per_credential_are_limited(tmp_path: Path) -> None:
         async with Watcher(api) as one:
             async with Watcher(api):
                 answer = await api.get("/v1/events")
-                assert (answer.status, answer.code) == (429, "limit_reached")
+                assert answer.status == 429
+                assert answer.code == "limit_reached"
             # The member notices the disconnect asynchronously
             while len(api.app.streams) == 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.005)

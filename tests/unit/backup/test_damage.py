@@ -62,7 +62,8 @@ def test_damage_is_reported_and_repaired(client, target, first, tmp_path, monkey
     second = client.backup.create(target)
     assert not client.backup.status().damaged
     verified = client.backup.verify(target)
-    assert (verified.problems, verified.restorable) == ([], [first.id, second.id])
+    assert verified.problems == []
+    assert verified.restorable == [first.id, second.id]
     assert not list(target.glob("damage*"))
 
 

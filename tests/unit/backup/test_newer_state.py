@@ -59,7 +59,9 @@ def test_only_a_restore_needs_to_know_the_format(client, monkeypatch, tmp_path):
     renames += "UPDATE machine SET format = format + 1"
     rewrite_snapshots(monkeypatch, renames)
     first, second = (client.backup.create(target := tmp_path / "backup") for _ in range(2))
-    assert (first.complete, first.files, first.secrets) == (True, 2, 1)
+    assert first.complete is True
+    assert first.files == 2
+    assert first.secrets == 1
     assert client.backup.prune(target, keep=1).kept == [second.id]
     assert client.backup.verify(target).problems == []
     with pytest.raises(InvalidInput, match="newer"):

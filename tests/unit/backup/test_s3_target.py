@@ -83,7 +83,8 @@ def test_rejected_checksum_is_omitted(server, status):
     target.write("a", b"1")
     server.checksums.clear()
     target.write("b", b"2")
-    assert (server.objects, server.checksums) == ({"/bucket/a": b"1", "/bucket/b": b"2"}, [None])
+    assert server.objects == {"/bucket/a": b"1", "/bucket/b": b"2"}
+    assert server.checksums == [None]
 
 
 def test_checksum_stays_once_the_store_has_accepted_one(server):

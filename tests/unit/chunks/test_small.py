@@ -64,7 +64,8 @@ def test_damaged_header_or_schema_loses_no_chunk(tmp_path, kind, is_released):
         assert (folder / file.name).read_bytes() == damaged
         disk.small.discard_damaged([folder])
     with opened(tmp_path) as disk:
-        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
+        assert everything(disk) == CONTENTS
+        assert disk.damage_count() == 0
 
 
 def test_chunks_in_the_log_survive_the_loss_of_the_database(tmp_path):
@@ -82,7 +83,8 @@ def test_salvage_without_room_writes_nothing_and_serves_in_place(tmp_path):
     before = used_bytes(tmp_path)
     with opened(tmp_path) as disk:
         assert not disk.small.maintain(before // 2)
-        assert (everything(disk), used_bytes(tmp_path)) == (CONTENTS, before)
+        assert everything(disk) == CONTENTS
+        assert used_bytes(tmp_path) == before
         disk.remove(list(CONTENTS)[20:])
         assert disk.small.maintain(before // 2)
         assert everything(disk).keys() == set(list(CONTENTS)[:20])
@@ -115,7 +117,8 @@ def test_restart_after_a_salvage_needs_no_room_to_finish(tmp_path):
                 pass
             disk.small.discard_damaged([] if free_bytes else disk.small.damaged_files)
     with opened(tmp_path) as disk:
-        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
+        assert everything(disk) == CONTENTS
+        assert disk.damage_count() == 0
 
 
 @pytest.mark.slow
@@ -136,7 +139,8 @@ def test_kill_during_a_salvage_loses_nothing(tmp_path, commits):
         assert everything(disk) == CONTENTS
         maintain(disk)
         disk.small.discard_damaged(disk.small.damaged_files)
-        assert (everything(disk), disk.damage_count()) == (CONTENTS, 0)
+        assert everything(disk) == CONTENTS
+        assert disk.damage_count() == 0
 
 
 def hide_from_index(file):

@@ -37,10 +37,13 @@ def test_chunk_is_found_in_either_tier(disk, tmp_path, content):
     for move, tier in ((disk.demote, "cold"), (disk.warm, "hot"), (disk.demote, "cold")):
         assert move(name, ALWAYS) == len(content)
         assert disk.read(name, BUFFERS.take()) == content
-        assert (disk.has([name]), disk.names(name[0]), tiers_of(tmp_path, name)) == ({name}, [name], [tier])
+        assert disk.has([name]) == {name}
+        assert disk.names(name[0]) == [name]
+        assert tiers_of(tmp_path, name) == [tier]
         assert bool(disk.cold.size_bytes) == (tier == "cold")
     disk.remove([name])
-    assert (tiers_of(tmp_path, name), disk.cold.size_bytes) == ([], 0)
+    assert tiers_of(tmp_path, name) == []
+    assert disk.cold.size_bytes == 0
 
 
 def test_read_after_the_scan_prevents_demotion(disk, tmp_path):
@@ -120,7 +123,8 @@ def test_nothing_is_written_beneath_an_unmounted_disk(disk, tmp_path):
         assert not any((tmp_path / "cold").iterdir())
         (tmp_path / "away").replace(tmp_path / "cold")
         restarted.cold.refresh()
-        assert (restarted.cold.problem, restarted.has([NAME])) == ("", {NAME})
+        assert restarted.cold.problem == ""
+        assert restarted.has([NAME]) == {NAME}
 
 
 def test_damaged_cold_copy_is_set_aside_until_replaced(disk, tmp_path):
@@ -128,7 +132,8 @@ def test_damaged_cold_copy_is_set_aside_until_replaced(disk, tmp_path):
     next(tmp_path.rglob(NAME.hex())).write_bytes(CONTENT[::-1])
     with pytest.raises(Damaged):
         disk.warm(NAME)
-    assert (disk.damaged(), disk.has([NAME])) == ({NAME}, set())
+    assert disk.damaged() == {NAME}
+    assert disk.has([NAME]) == set()
     keep(disk)
     assert (disk.damaged(), tiers_of(tmp_path)) == (set(), ["hot"])
 
@@ -275,5 +280,6 @@ def test_directory_with_another_encryption_key_is_left_in_place(disk, tmp_path):
     disk.demote(NAME, ALWAYS)
     (tmp_path / "new").mkdir()
     successor = ColdTier(tmp_path / "new", str(tmp_path / "cold"), OWNER, protect)
-    assert (successor.is_online, successor.has(NAME)) == (True, False)
+    assert successor.is_online is True
+    assert successor.has(NAME) is False
     assert disk.read(NAME, BUFFERS.take()) == CONTENT

@@ -29,7 +29,8 @@ def test_token_grants_its_role_until_revoked(
     assert contexts.load().contexts["test"].endpoints == tuple(cluster)
     assert raftos("kv", "ls").exit_code == 0
     denied = raftos("kv", "put", "a", "1")
-    assert (denied.exit_code, "requires the role user" in denied.stderr) == (6, True)
+    assert denied.exit_code == 6
+    assert "requires the role user" in denied.stderr
     monkeypatch.setenv("RAFTOS_HOME", str(home))
     listed = json.loads(raftos("token", "ls", "-o", "json").stdout)["items"]
     assert listed[0].pop("creator") == "cluster"
@@ -61,9 +62,12 @@ def test_password_login_creates_a_context_and_logout_removes_it(raftos: Raftos, 
     """The password must not appear in the output."""
     assert raftos("user", "put", "ann", "--role", "operator", stdin=b"correct horse\n").exit_code == 0
     wrong = raftos("login", cluster[0], "--user", "ann", "--as", "mine", stdin=b"wrong\n")
-    assert (wrong.exit_code, contexts.load().current) == (6, "test")
+    assert wrong.exit_code == 6
+    assert contexts.load().current == "test"
     done = raftos("login", cluster[0], "--user", "ann", "--as", "mine", stdin=b"correct horse\n")
-    assert (done.exit_code, "operator" in done.stderr, "horse" in done.output) == (0, True, False)
+    assert done.exit_code == 0
+    assert "operator" in done.stderr
+    assert "horse" not in done.output
     assert raftos("whoami").stdout.startswith("ann  operator  test, until ")
     assert raftos("logout").exit_code == 0
     assert "mine" not in contexts.load().contexts
@@ -77,7 +81,8 @@ def test_password_login_creates_a_context_and_logout_removes_it(raftos: Raftos, 
 def test_join_and_login_require_a_valid_token(raftos: Raftos, words: tuple[str, ...]) -> None:
     for command in ("join", "login"):
         refused = raftos(command, "127.0.0.1", *words)
-        assert (refused.exit_code, refused.stdout) == (6, "")
+        assert refused.exit_code == 6
+        assert refused.stdout == ""
 
 
 @pytest.mark.slow

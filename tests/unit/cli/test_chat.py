@@ -111,7 +111,8 @@ def test_time_is_parsed_as_local_unless_it_has_an_offset(written: str, time_ms: 
 )
 def test_invalid_arguments_are_usage_errors(raftos: Raftos, dead_context: str, arguments: list[str]) -> None:
     refused = raftos("chat", *arguments)
-    assert (refused.exit_code, refused.stdout) == (2, "")
+    assert refused.exit_code == 2
+    assert refused.stdout == ""
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe", b"", b"\x1b[31m", b"x" * 65_537])
@@ -119,7 +120,8 @@ def test_text_from_stdin_is_validated_before_sending(
     raftos: Raftos, dead_context: str, content: bytes
 ) -> None:
     refused = raftos("chat", "send", "r", "-", stdin=content)
-    assert (refused.exit_code, refused.stdout) == (2, "")
+    assert refused.exit_code == 2
+    assert refused.stdout == ""
 
 
 @pytest.mark.parametrize(
@@ -130,7 +132,8 @@ def test_unreachable_cluster_exits_5_with_empty_stdout(
     raftos: Raftos, dead_context: str, arguments: list[str]
 ) -> None:
     ended = raftos("chat", *arguments, "--timeout", "0.3", "-o", "json")
-    assert (ended.exit_code, ended.stdout) == (5, "")
+    assert ended.exit_code == 5
+    assert ended.stdout == ""
 
 
 @pytest.mark.parametrize(

@@ -470,7 +470,8 @@ def test_chat_exits_with_an_error_if_the_cluster_is_unreachable(dead_context: st
 
 def test_chat_requires_textual_and_a_terminal(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
     refused = raftos("chat", "tui")
-    assert (refused.exit_code, refused.stdout) == (2, "")
+    assert refused.exit_code == 2
+    assert refused.stdout == ""
     assert "raftos chat follow" in refused.stderr
     find_spec = importlib.util.find_spec
     monkeypatch.setattr(

@@ -93,7 +93,8 @@ def test_events_create_and_archive_rooms_and_ignore_unknown_ones() -> None:
     assert not model.rooms
     for event in (happened("created"), happened("posted", sequence=1, sender="bob"), happened("archived")):
         model.apply_event(event)
-    assert (model.rooms[ROOM].unread, model.rooms[ROOM].archived) == (1, True)
+    assert model.rooms[ROOM].unread == 1
+    assert model.rooms[ROOM].archived is True
 
 
 @pytest.mark.parametrize(
@@ -112,11 +113,13 @@ def test_initial_room_prefers_unread_and_unarchived(
 
 def test_room_navigation_wraps_around() -> None:
     model = Model("ada")
-    assert (model.neighbour(1), model.first_choice()) == (None, None)
+    assert model.neighbour(1) is None
+    assert model.first_choice() is None
     model.list_rooms([RoomInfo(name, 1, 0, archived=False) for name in "abc"])
     assert model.neighbour(1) == "a"
     model.show("c", [], 1, 0)
-    assert (model.neighbour(1), model.neighbour(-1)) == ("a", "b")
+    assert model.neighbour(1) == "a"
+    assert model.neighbour(-1) == "b"
 
 
 # The window.
@@ -162,7 +165,8 @@ def test_paging_far_back_evicts_new_messages_and_stops_following(monkeypatch: py
     model = model_with_room(1, 20, low=11)
     model.prepend(make_messages(6, 10))
     assert model.window is not None
-    assert (sequences(model), model.window.follows) == (list(range(6, 16)), False)
+    assert sequences(model) == list(range(6, 16))
+    assert model.window.follows is False
     model.apply_event(happened("posted", sequence=21, sender="bob"))
     assert not model.misses_newer
     assert model.has_newer
@@ -174,7 +178,8 @@ def test_paging_far_back_evicts_new_messages_and_stops_following(monkeypatch: py
 def test_retention_trims_the_start_of_the_window() -> None:
     model = model_with_room(1, 10)
     model.apply_event(happened("trimmed", first=8))
-    assert (sequences(model), model.has_older) == ([8, 9, 10], False)
+    assert sequences(model) == [8, 9, 10]
+    assert model.has_older is False
     model.apply_event(happened("trimmed", first=11))
     assert sequences(model) == []
     model.apply_event(happened("posted", sequence=11, sender="bob"))
@@ -219,7 +224,8 @@ def test_acknowledged_message_stays_outgoing_until_it_is_in_the_window() -> None
     outgoing = model.write("hello")
     assert model.next_to_send() is outgoing
     model.mark_sent(outgoing, 11)
-    assert (model.outgoing_here(), model.misses_newer) == ([outgoing], True)
+    assert model.outgoing_here() == [outgoing]
+    assert model.misses_newer is True
     model.append([said(11, "hello", sender="ada")], 11)
     assert model.outgoing_here() == []
 
@@ -227,7 +233,8 @@ def test_acknowledged_message_stays_outgoing_until_it_is_in_the_window() -> None
 def test_messages_are_sent_in_order_and_failed_ones_are_skipped() -> None:
     model = model_with_room(1, 10)
     first, second = model.write("one"), model.write("two", reply_to=3)
-    assert (first.key, second.key) == (-1, -2)
+    assert first.key == -1
+    assert second.key == -2
     first.state = "failed"
     assert model.next_to_send() is second
     assert model.outgoing_of(-1) is first

@@ -29,7 +29,8 @@ def test_create_ls_show_and_rm(raftos, cluster, noun, name, arguments):
     assert raftos(noun, "create", name, *arguments).exit_code == 4
     assert name in raftos(noun, "list", "-o", "name").stdout.split()
     shown = raftos(noun, "show", name)
-    assert (shown.exit_code, "hunter2" in shown.stdout) == (0, False)
+    assert shown.exit_code == 0
+    assert "hunter2" not in shown.stdout
     options = ["--yes"] if noun == "chat" else []
     assert raftos(noun, "rm", name, *options).exit_code == 0
     assert raftos(noun, "show", name).exit_code == 3
@@ -88,7 +89,8 @@ def findings(raftos, *arguments):
 
 def test_doctor_works_without_a_cluster_and_writes_nothing(raftos, home):
     found = findings(raftos)
-    assert (found["Python"]["level"], found["cluster"]["level"]) == ("ok", "problem")
+    assert found["Python"]["level"] == "ok"
+    assert found["cluster"]["level"] == "problem"
     assert not home.exists()
 
 

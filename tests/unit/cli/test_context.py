@@ -30,7 +30,8 @@ def test_add_discovers_the_cluster_name_and_endpoints(
 def test_add_neither_overwrites_nor_switches_contexts(raftos: Raftos, cluster: list[str]) -> None:
     given = ("--endpoint", cluster[0], "--token-file", "-")
     taken = raftos("context", "add", "test", *given, stdin=TOKEN)
-    assert (taken.exit_code, "context rm test" in taken.stderr) == (4, True)
+    assert taken.exit_code == 4
+    assert "context rm test" in taken.stderr
     assert (
         raftos("context", "add", "b", "--endpoint", cluster[0], "--token-file", "-", stdin=TOKEN).exit_code
         == 0

@@ -27,7 +27,8 @@ def test_purge_needs_a_path_and_warns_if_it_erases_nothing(raftos, client):
 def test_sync_from_a_missing_directory_deletes_nothing(raftos, client, tmp_path):
     client.files.put("/data/f", b"kept")
     done = raftos("fs", "sync", "--delete", str(tmp_path / "missing"), "/data")
-    assert (done.exit_code, "add --down" in done.stderr) == (2, True)
+    assert done.exit_code == 2
+    assert "add --down" in done.stderr
     assert client.files.cat("/data/f") == b"kept"
 
 
@@ -77,7 +78,9 @@ def test_export_replaces_a_file_only_on_request_and_never_a_link(raftos, client,
     client.kv.put("exported", "value")
     (file := tmp_path / "keys.jsonl").write_text("own")
     (link := tmp_path / "link").symlink_to(file)
-    assert (export(file), export(link, "--overwrite")) == (4, 2)
-    assert (file.read_text(), link.is_symlink()) == ("own", True)
+    assert export(file) == 4
+    assert export(link, "--overwrite") == 2
+    assert file.read_text() == "own"
+    assert link.is_symlink()
     assert export(file, "--overwrite") == export(file) == 0
     assert "exported" in file.read_text()

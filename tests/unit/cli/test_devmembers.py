@@ -67,7 +67,8 @@ def test_partially_restored_cluster_is_not_started(raftos: Raftos, home: Path, t
     half = DevCluster.create(directory, 3, restoring=True)
     half.assign_ports(None)
     refused = raftos("dev", "start", "--detach")
-    assert (refused.exit_code, "snapshot restore" in refused.stderr) == (4, True)
+    assert refused.exit_code == 4
+    assert "snapshot restore" in refused.stderr
     assert raftos("snapshot", "restore", str(tmp_path / "missing")).exit_code == 2
     assert not directory.exists()
     DevCluster.create(directory, 3, restoring=True)
@@ -144,7 +145,8 @@ def test_recover_rejects_a_wrong_name_before_taking_the_lock(
 ) -> None:
     with locked(home):
         done = raftos("dev", "recover", "1", "--yes", "wrong")
-        assert (done.exit_code, "'wrong' is not the name" in done.stderr) == (2, True)
+        assert done.exit_code == 2
+        assert "'wrong' is not the name" in done.stderr
         with Terminal([*RAFTOS, "dev", "recover", "1"], {"RAFTOS_HOME": str(home)}) as terminal:
             terminal.wait_for_end("to continue:")
             terminal.type("dew\n")
@@ -214,7 +216,8 @@ def test_restore_rejects_non_empty_directories_and_conflicting_options(
     elsewhere = raftos(
         "snapshot", "restore", "missing", "--data-dir", str(tmp_path / "photos"), "--context", "other"
     )
-    assert (elsewhere.exit_code, "--purge" in elsewhere.stderr) == (2, False)
+    assert elsewhere.exit_code == 2
+    assert "--purge" not in elsewhere.stderr
     assert raftos("snapshot", "restore", "x", "--config", "y", "--detach").exit_code == 2
 
 
@@ -227,7 +230,8 @@ def test_new_cluster_does_not_overwrite_an_existing_context(
     elsewhere = ["--data-dir", str(tmp_path / "new"), "--detach"]
     for more, whose in ([], str(stopped.directory)), (["--context", "prod"], "context rm prod"):
         refused = raftos(*command, *elsewhere, *more)
-        assert (refused.exit_code, whose in refused.stderr) == (4, True), refused.stderr
+        assert refused.exit_code == 4, refused.stderr
+        assert whose in refused.stderr, refused.stderr
     assert contexts.load() == before
     assert not (tmp_path / "new").exists()
 

@@ -37,9 +37,11 @@ def test_bad_line_is_named_but_not_quoted(tmp_path, line):
 def test_unexpanded_reference_draws_a_warning(raftos, tmp_path):
     (tmp_path / "env").write_text("A='${HOME}'\nB=${HOME}/b\n")
     printed = raftos("task", "submit", "--env-file", str(tmp_path / "env"), "--", "true").stderr
-    assert ("line 1" in printed, "line 2" in printed) == (False, True)
+    assert "line 1" not in printed
+    assert "line 2" in printed
 
 
 def test_missing_file_is_bad_input(raftos, tmp_path):
     done = raftos("task", "submit", "--env-file", str(tmp_path / "missing"), "--", "true")
-    assert (done.exit_code, "missing" in done.stderr) == (2, True)
+    assert done.exit_code == 2
+    assert "missing" in done.stderr

@@ -23,7 +23,8 @@ COMMANDS = [["events"], ["events", "-f"], ["kv", "watch", "a"]]
 @pytest.mark.parametrize("since", ["x", "", "1.5", "--5", "\u0661", "9" * 17])
 def test_invalid_revision_is_a_usage_error(raftos: Raftos, command: list[str], since: str) -> None:
     refused = raftos(*command, "--since", since)
-    assert (refused.exit_code, refused.stdout) == (2, "")
+    assert refused.exit_code == 2
+    assert refused.stdout == ""
     assert "is not a revision; write a whole number, -20" in refused.stderr
 
 
@@ -32,7 +33,8 @@ def test_timeout_applies_until_the_first_connection(
     raftos: Raftos, dead_context: str, command: list[str]
 ) -> None:
     ended = raftos(*command, "--timeout", "0.3", "-o", "json")
-    assert (ended.exit_code, ended.stdout) == (5, "")
+    assert ended.exit_code == 5
+    assert ended.stdout == ""
     assert json.loads(ended.stderr)["error"]["code"] == "unreachable"
 
 
@@ -90,10 +92,14 @@ def test_initial_watch_delivers_the_differences_after_a_compaction(raftos, clust
     assert lines[3:] == [("put", "k/changed", "2"), ("delete", "k/gone", None), ("put", "k/last", "3")]
     assert raftos("kv", "watch", "k/", "--initial", "--since", "1").exit_code == 2
     compacted = raftos("kv", "watch", "k/same", "--since", "0")
-    assert (compacted.exit_code, "--initial" in compacted.stderr) == (1, True)
+    assert compacted.exit_code == 1
+    assert "--initial" in compacted.stderr
     everything, recent = (raftos("events", "--since", since) for since in ("0", "1h"))
-    assert (everything.exit_code, everything.stderr, "k/last" in everything.stdout) == (0, "", True)
-    assert (recent.stdout, "may be missing" in recent.stderr) == (everything.stdout, True)
+    assert everything.exit_code == 0
+    assert everything.stderr == ""
+    assert "k/last" in everything.stdout
+    assert recent.stdout == everything.stdout
+    assert "may be missing" in recent.stderr
 
 
 @pytest.mark.slow

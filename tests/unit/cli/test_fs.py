@@ -50,11 +50,13 @@ def test_put_and_get_resolve_destinations_like_cp(raftos: Raftos, folder: Path) 
 def test_two_files_with_the_same_destination_are_rejected(raftos: Raftos, folder: Path) -> None:
     (folder / "site" / "a.md").write_text("another")
     put = raftos("fs", "put", "a.md", "site/a.md", "/docs/")
-    assert (put.exit_code, "a.md" in put.stderr) == (2, True)
+    assert put.exit_code == 2
+    assert "a.md" in put.stderr
     assert raftos("fs", "put", "a.md", "/x/a.md").exit_code == 0
     assert raftos("fs", "put", "b.md", "/y/a.md").exit_code == 0
     get = raftos("fs", "get", "/x/a.md", "/y/a.md", "both/")
-    assert (get.exit_code, "a.md" in get.stderr) == (2, True)
+    assert get.exit_code == 2
+    assert "a.md" in get.stderr
 
 
 def test_pipes_versions_json_output_and_exit_codes(raftos: Raftos, folder: Path) -> None:
@@ -70,7 +72,8 @@ def test_pipes_versions_json_output_and_exit_codes(raftos: Raftos, folder: Path)
     assert [(each["version"], each["deleted"]) for each in log] == [(3, True), (2, False), (1, False)]
     assert raftos("fs", "restore", "/n/a").exit_code == 0
     known = json.loads(raftos("fs", "stat", "/n/a", "-o", "json").stdout)
-    assert (known["version"], known["copies"]) == (4, 3)
+    assert known["version"] == 4
+    assert known["copies"] == 3
     assert len(known["replicas"]) >= 2, "a majority has it, and the third fetches it"
 
 
@@ -92,7 +95,8 @@ def test_retained_quota_is_shown_and_enforced(raftos: Raftos, folder: Path) -> N
     assert raftos("fs", "set", "/kept", "--retained-quota", "1KB").exit_code == 0
     assert raftos("fs", "rm", "/kept/big").exit_code == 0
     usage = json.loads(raftos("fs", "du", "/kept", "-o", "json").stdout)
-    assert (usage["retained_quota_bytes"], usage["charged_bytes"]) == (1_000, 1_001)
+    assert usage["retained_quota_bytes"] == 1_000
+    assert usage["charged_bytes"] == 1_001
     assert "fs purge" in raftos("fs", "put", "big", "/kept/").stderr
     assert raftos("fs", "set", "/kept", "--inherit").exit_code == 0
     assert raftos("fs", "put", "big", "/kept/").exit_code == 0
@@ -142,7 +146,8 @@ def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
 
 def test_set_warns_of_an_empty_path(raftos, folder):
     done = raftos("fs", "set", "", "--keep", "1s")
-    assert (done.exit_code, "an empty path means /" in done.stderr) == (0, True)
+    assert done.exit_code == 0
+    assert "an empty path means /" in done.stderr
 
 
 def test_sync_warns_before_deleting_under_an_empty_destination(raftos, folder):
@@ -172,7 +177,8 @@ def test_modes_times_and_empty_directories_survive_but_not_setuid(raftos, folder
     (site / "zero").chmod(0o640)
     for arguments in (("site", "/www"), ("--down", "/www", "back")):
         done = json.loads(raftos("fs", "sync", *arguments, "-o", "json").stdout)
-        assert (done["sent"], done["updated"]) == (0, 1)
+        assert done["sent"] == 0
+        assert done["updated"] == 1
         assert json.loads(raftos("fs", "sync", "-n", *arguments, "-o", "json").stdout)["changes"] == []
     assert attributes(folder / "back") == attributes(site)
 
@@ -196,7 +202,9 @@ def test_sync_down_replaces_other_kinds_but_never_follows_links(raftos, folder):
     (folder / "back/index.html/x").mkdir(parents=True)
     (folder / "back/img").symlink_to(folder)
     done = raftos("fs", "sync", "--down", "--delete", "/www", "back")
-    assert (done.exit_code, "/www/img" in done.stderr, (folder / "logo").exists()) == (1, True, False)
+    assert done.exit_code == 1
+    assert "/www/img" in done.stderr
+    assert not (folder / "logo").exists()
     assert (folder / "back/index.html").read_text() == "site/index.html"
 
 
@@ -232,7 +240,8 @@ def test_cp_and_mv_warn_about_names_that_look_local(raftos: Raftos, folder: Path
     ):
         raftos("fs", "put", "a.md", "/docs/a.md")
         done = raftos("fs", verb, source, target)
-        assert (done.exit_code, raftos("fs", "cat", target).stdout) == (0, "a.md")
+        assert done.exit_code == 0
+        assert raftos("fs", "cat", target).stdout == "a.md"
         assert done.stderr.startswith(f"Warning: {local!r} means /") if local else not done.stderr
 
 
@@ -250,10 +259,12 @@ def test_paths_that_a_move_made_too_long_are_reported_and_the_rest_is_copied(
         (["get", "-r", "/top"], ["get", "-r", "/top", "/other"], ["sync", "--down", "/top"])
     ):
         done = raftos("fs", *words, f"copy{number}")
-        assert (done.exit_code, done.stderr.count("to a shorter path")) == (1, 2), done.stderr
+        assert done.exit_code == 1, done.stderr
+        assert done.stderr.count("to a shorter path") == 2, done.stderr
         assert len(list(folder.glob(f"copy{number}/**/{moved}/zz"))) == 1
     listed = raftos("fs", "tree", "/top")
-    assert (listed.exit_code, listed.stdout.split()[-1]) == (2, "zz")
+    assert listed.exit_code == 2
+    assert listed.stdout.split()[-1] == "zz"
     assert raftos("fs", "sync", "site", "/top", "--delete").exit_code == 1
 
 
@@ -268,7 +279,8 @@ def test_wrong_sync_is_listed_restored_and_the_restore_undone(raftos: Raftos, fo
     changes = "mkdir /www/img\ncreate /www/img/logo\nreplace /www/index.html\n"
     assert raftos("fs", "restore", "/www", "--at", at, "--dry-run").stdout == changes
     restored = raftos("fs", "restore", "/www", "--at", at)
-    assert (restored.exit_code, restored.stdout) == (0, changes)
+    assert restored.exit_code == 0
+    assert restored.stdout == changes
     assert raftos("fs", "cat", "/www/index.html").stdout == "site/index.html"
     raftos("fs", "restore", "/www", "--at", restored.stderr.split()[-1])
     assert raftos("fs", "cat", "/www/index.html").stdout == "wrong"

@@ -50,7 +50,8 @@ def test_links_survive_a_round_trip(raftos, restricted):
     with Client(contexts.resolve().endpoints, token=token) as client:
         assert client.files.sync("tree", "/tree", links=True).skipped == ()
         again = client.files.sync("tree", "/tree", links=True)
-        assert (again.sent, again.updated) == (0, 0)
+        assert again.sent == 0
+        assert again.updated == 0
         client.files.sync("back", "/tree", links=True, down=True)
         assert client.files.cat("/tree/outside") == b"/etc/hostname"
     assert links_in("back") == LINKS
@@ -59,7 +60,8 @@ def test_links_survive_a_round_trip(raftos, restricted):
     assert raftos("fs", "get", "-r", "--links", "/copy", "copy").exit_code == 0
     assert links_in("copy") == LINKS
     assert raftos("fs", "get", "-r", "/copy", "plain").exit_code == 0
-    assert (links_in("plain"), Path("plain/folder").read_text()) == ({}, "sub/")
+    assert links_in("plain") == {}
+    assert Path("plain/folder").read_text() == "sub/"
 
 
 @pytest.mark.parametrize(
@@ -79,7 +81,8 @@ def test_download_never_writes_through_a_link(raftos, download):
     sync(raftos, "tree", "/tree")
     assert raftos("fs", *download, "--links").exit_code == 0
     assert (read("back/tree"), links_in("back/tree")) == (read("tree"), {})
-    assert (read("private"), Path("private").stat().st_mode & 0o777) == ({"a": "kept", "b": "kept"}, 0o500)
+    assert read("private") == {"a": "kept", "b": "kept"}
+    assert Path("private").stat().st_mode & 0o777 == 0o500
 
 
 def test_link_replaces_a_file_with_the_same_bytes(raftos):
@@ -97,7 +100,8 @@ def test_following_a_link_out_of_the_tree_draws_a_warning(raftos):
     Path("tree/outside").symlink_to("../key")
     Path("tree/inside").symlink_to("a")
     warning = raftos("fs", "sync", "tree", "/tree").stderr
-    assert ("tree/outside" in warning, "tree/inside" in warning) == (True, False)
+    assert "tree/outside" in warning
+    assert "tree/inside" not in warning
 
 
 @pytest.fixture
@@ -136,7 +140,8 @@ def test_unstorable_name_costs_only_itself(raftos, name, options):
     Path("tree/a").unlink()
     write({f"tree/{name}": ""})
     done = sync(raftos, "--delete", *options, "tree", "/tree", code=1)
-    assert (done["deleted"], len(done["skipped"])) == (1, 1)
+    assert done["deleted"] == 1
+    assert len(done["skipped"]) == 1
 
 
 def test_vanished_file_is_a_warning(raftos):
@@ -154,7 +159,9 @@ def test_vanished_file_is_a_warning(raftos):
         write({"tree/sub/b": "changed"})
         patch.setattr(os, "scandir", delete_listed)
         done = client.files.sync("tree", "/tree", delete=True)
-    assert (done.vanished, done.sent, done.deleted) == (("tree/sub/b",), 2, 1)
+    assert done.vanished == ("tree/sub/b",)
+    assert done.sent == 2
+    assert done.deleted == 1
 
 
 def test_update_keeps_newer_files(raftos):
@@ -184,11 +191,13 @@ def test_unchanged_tree_is_not_read_again(raftos, monkeypatch):
     hashed.clear()
     monkeypatch.setattr(hash_cache, "RECENT_NS", 0)
     sync(raftos, "tree", "/tree")
-    assert (sync(raftos, "tree", "/tree")["same"], hashed) == (2, [])
+    assert sync(raftos, "tree", "/tree")["same"] == 2
+    assert hashed == []
     before = Path("tree/a").stat()
     write({"tree/a": "z"})
     os.utime("tree/a", ns=(before.st_atime_ns, before.st_mtime_ns))
-    assert (sync(raftos, "tree", "/tree")["sent"], hashed) == (1, ["a"])
+    assert sync(raftos, "tree", "/tree")["sent"] == 1
+    assert hashed == ["a"]
 
 
 @pytest.mark.parametrize("source", [("/tree", "back"), ("/tree/*", "back/tree")])
@@ -200,6 +209,7 @@ def test_get_names_or_refuses_links_that_lead_outside(raftos, source, refuses):
         Path("back/tree", name).symlink_to(target)
     options = ["--confine"] if refuses else []
     done = raftos("fs", "get", "-r", *source, *options)
-    assert (done.exit_code, done.stderr.count("outside the destination")) == (int(refuses), 2)
+    assert done.exit_code == int(refuses)
+    assert done.stderr.count("outside the destination") == 2
     assert [Path("outside", name).read_text() for name in "ab"] == (["mine"] * 2 if refuses else ["a", "b"])
     assert Path("back/tree/real/c").read_text() == "c"

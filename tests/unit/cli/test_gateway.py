@@ -24,7 +24,8 @@ def test_invalid_name_or_route_is_rejected(fields):
 
 @pytest.mark.parametrize("fields", [{"address": "::1%a b"}, {"address": "unix@a"}, {"tls": True}])
 def test_instance_without_an_ip_address_or_a_client_certificate_is_left_out(fields):
-    assert (":81" in rendered(), ":81" in rendered(**fields)) == (True, False)
+    assert ":81" in rendered()
+    assert ":81" not in rendered(**fields)
 
 
 @pytest.mark.parametrize(
@@ -38,4 +39,5 @@ def test_instance_without_an_ip_address_or_a_client_certificate_is_left_out(fiel
 )
 def test_invalid_option_is_named(raftos, options, cause):
     result = raftos("gateway", "run", *options.split())
-    assert (result.exit_code, cause in result.output) == (2, True)
+    assert result.exit_code == 2
+    assert cause in result.output

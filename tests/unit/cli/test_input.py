@@ -120,4 +120,5 @@ def test_each_line_becomes_a_message(raftos, cluster):
 )
 def test_habits_from_other_tools_get_advice(raftos, home, line, advice):
     done = raftos(*line.split(), stdin=b'[\n\t{\n\t\t"key": "a"')
-    assert (done.exit_code, advice in done.stderr) == (2, True), done.stderr
+    assert done.exit_code == 2, done.stderr
+    assert advice in done.stderr, done.stderr

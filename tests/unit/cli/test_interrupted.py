@@ -41,4 +41,6 @@ def test_interrupt_during_imports_exits_130_silently(program: str, module: str) 
         capture_output=True,
         text=True,
     )
-    assert (done.returncode, done.stdout, done.stderr) == (130, "", "")
+    assert done.returncode == 130
+    assert done.stdout == ""
+    assert done.stderr == ""

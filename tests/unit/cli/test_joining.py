@@ -45,14 +45,19 @@ def test_join_writes_the_configuration_and_a_private_secret(
     assert done.exit_code == 0, done.stderr
     config = load_config(folder)
     assert json.loads(done.stdout)["id"] == config.member_id
-    assert (config.name, config.joined, config.cluster, config.cluster_id) == ("n4", True, "test", "c1")
+    assert config.name == "n4"
+    assert config.joined is True
+    assert config.cluster == "test"
+    assert config.cluster_id == "c1"
     assert [voter.endpoint for voter in config.voters] == cluster
     assert Path(config.secret_file).read_text().strip() == SECRET.hex()
     assert Path(config.secret_file).stat().st_mode & 0o777 == 0o600
     assert not (folder / "joining.json").exists()
     with Client() as client:
         [mine] = [each for each in client.members.show().items if each.name == "n4"]
-    assert (mine.id, mine.peer_address, mine.state) == (config.member_id, config.peer_address, "joining")
+    assert mine.id == config.member_id
+    assert mine.peer_address == config.peer_address
+    assert mine.state == "joining"
     listed = json.loads(raftos("node", "ls", "-o", "json").stdout)["nodes"]
     assert [(node["name"], node["role"], node["state"]) for node in listed][-1] == (
         "n4",
@@ -147,7 +152,8 @@ def test_start_renews_only_the_admin_token_after_secret_rotation(raftos: Raftos,
         home.secret_file.write_text(secret)
         assert raftos("start", *data).exit_code == 0
         known = contexts.load().contexts
-        assert (known["own"] != before, known["ann"]) == (renewed, ann)
+        assert (known["own"] != before) == renewed
+        assert known["ann"] == ann
     assert known["own"] == home.admin_context()
 
 
@@ -157,9 +163,11 @@ def test_advertise_and_port_move_a_member(raftos, tmp_path):
     assert raftos("init", "--advertise", "127.0.0.1", "--port", str(free_port()), *data).exit_code == 0
     assert raftos("start", "--advertise", "db1", *data).exit_code == 0
     done = raftos("start", "--advertise", "no host", "--port", str(port), *data)
-    assert (done.exit_code, "is ignored" in done.stderr) == (0, True)
+    assert done.exit_code == 0
+    assert "is ignored" in done.stderr
     config = load_config(tmp_path)
-    assert (config.effective_endpoint, config.api_address) == (f"https://db1:{port}", f":{port}")
+    assert config.effective_endpoint == f"https://db1:{port}"
+    assert config.api_address == f":{port}"
 
 
 def edit_config(folder: Path, **settings: object) -> Config:
@@ -182,7 +190,8 @@ def test_unchanged_port_is_accepted_while_the_daemon_runs(
     with daemon_of(folder), socket.create_server(("127.0.0.1", int(new_port))):
         assert raftos(*start, "--port", new_port).exit_code == 0
     after = (folder / "member.json").stat()
-    assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
+    assert after.st_ino == before.st_ino
+    assert after.st_ctime_ns == before.st_ctime_ns
     assert load_config(folder).api_address == f"127.0.0.1:{new_port}"
 
 
@@ -215,7 +224,8 @@ def test_port_change_updates_a_founding_members_voter_entry(
     new_port = free_port()
     assert raftos("start", "--data-dir", str(folder), "--prepare", "--port", str(new_port)).exit_code == 0
     [voter] = load_config(folder).voters
-    assert (voter.endpoint, voter.peer_address) == (f"http://127.0.0.1:{new_port}", before.peer_address)
+    assert voter.endpoint == f"http://127.0.0.1:{new_port}"
+    assert voter.peer_address == before.peer_address
 
 
 def test_port_change_fails_if_the_port_is_taken_or_the_daemon_runs(
@@ -227,10 +237,12 @@ def test_port_change_fails_if_the_port_is_taken_or_the_daemon_runs(
     with socket.create_server(("127.0.0.1", 0)) as taken:
         number = str(taken.getsockname()[1])
         done = raftos(*start, number)
-        assert (done.exit_code, f"port {number} is in use" in done.stderr) == (1, True)
+        assert done.exit_code == 1
+        assert f"port {number} is in use" in done.stderr
     with daemon_of(folder):
         done = raftos(*start, str(free_port()))
-        assert (done.exit_code, "stop it" in done.stderr) == (Conflict.exit_code, True)
+        assert done.exit_code == Conflict.exit_code
+        assert "stop it" in done.stderr
     assert load_config(folder) == before
 
 
@@ -340,12 +352,14 @@ def test_moved_directory_is_detected_and_reported_once(
     folder.rename(renamed)
     start = ("start", "--data-dir", str(renamed), "--prepare")
     done = raftos(*start)
-    assert (done.exit_code, f"moved here from {folder}" in done.stderr) == (0, True)
+    assert done.exit_code == 0
+    assert f"moved here from {folder}" in done.stderr
     assert load_config(renamed) == msgspec.structs.replace(
         before, data_dir=str(renamed / "data"), secret_file=str(renamed / "secret")
     )
     done = raftos(*start)
-    assert (done.exit_code, "moved" in done.stderr) == (0, False)
+    assert done.exit_code == 0
+    assert "moved" not in done.stderr
 
 
 def test_moved_directory_without_its_secret_is_rejected(
@@ -356,7 +370,9 @@ def test_moved_directory_without_its_secret_is_rejected(
     folder.rename(renamed)
     (renamed / "secret").unlink()
     done = raftos("start", "--data-dir", str(renamed), "--prepare")
-    assert (done.exit_code, "moved" in done.stderr, before.secret_file in done.stderr) == (2, True, True)
+    assert done.exit_code == 2
+    assert "moved" in done.stderr
+    assert before.secret_file in done.stderr
     assert load_config(renamed) == before
 
 
@@ -365,7 +381,8 @@ def test_copy_of_a_member_directory_is_rejected(raftos: Raftos, cluster: list[st
     before = prepare_member(raftos, cluster, folder)
     shutil.copytree(folder, copy)
     done = raftos("start", "--data-dir", str(copy), "--prepare")
-    assert (done.exit_code, f"--data-dir {folder}" in done.stderr) == (Conflict.exit_code, True)
+    assert done.exit_code == Conflict.exit_code
+    assert f"--data-dir {folder}" in done.stderr
     assert load_config(copy) == before
     assert raftos("start", "--data-dir", str(folder), "--prepare").exit_code == 0
 
@@ -383,7 +400,8 @@ def test_external_data_and_secret_paths_are_kept(raftos: Raftos, cluster: list[s
     assert raftos(*start).exit_code == 0
     (folder / "data").mkdir()
     done = raftos(*start)
-    assert (done.exit_code, str(disk / "data") in done.stderr) == (2, True)
+    assert done.exit_code == 2
+    assert str(disk / "data") in done.stderr
     assert load_config(folder) == before
 
 
@@ -476,7 +494,8 @@ def test_rejected_join_deletes_its_plan(raftos: Raftos, cluster: list[str], tmp_
     folder = tmp_path / "mine"
     start = ("start", "--data-dir", str(folder), "--prepare", "--join", cluster[0])
     taken = raftos(*start, "--name", "n1")
-    assert (taken.exit_code, "n1" in taken.stderr) == (Conflict.exit_code, True)
+    assert taken.exit_code == Conflict.exit_code
+    assert "n1" in taken.stderr
     assert Home(folder).plan() is None
     assert raftos(*start, "--name", "n4").exit_code == 0
     assert load_config(folder).name == "n4"
@@ -488,7 +507,8 @@ def test_start_rejects_a_name_that_differs_from_the_plan(
     home = Home(tmp_path / "mine")
     home.begin("n4", "voter")
     done = raftos("start", "--join", cluster[0], "--data-dir", str(home.folder), "--name", "n5", "--prepare")
-    assert (done.exit_code, "n4" in done.stderr) == (2, True)
+    assert done.exit_code == 2
+    assert "n4" in done.stderr
     assert len(memory_cluster.configuration.peers) == 3
 
 
@@ -531,7 +551,8 @@ def test_join_can_be_retried_under_another_name(
     join = ("join", "--token", str(administrator(SECRET, PLAIN)), "--data-dir", str(tmp_path), "--prepare")
     assert raftos(*join, "http://127.0.0.1:9", "--name", "n1", "--timeout", "0.2s").exit_code == 5
     taken = raftos(*join, cluster[0], "--name", "n2")
-    assert (taken.exit_code, "'n2' belongs to another member" in taken.stderr) == (4, True)
+    assert taken.exit_code == 4
+    assert "'n2' belongs to another member" in taken.stderr
     assert "--name NAME" in taken.stderr
     assert raftos(*join, "http://127.0.0.1:9", "--name", "n2", "--timeout", "0.2s").exit_code == 5
     assert raftos(*join, cluster[0], "--name", "n9").exit_code == 0
@@ -549,7 +570,8 @@ def test_unresolvable_host_fails_before_a_plan_is_written(
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
     token = str(administrator(SECRET, "a" * 26))
     refused = raftos("join", "db9", "--token", token, "--data-dir", str(tmp_path / "mine"))
-    assert (refused.exit_code, "db9: Name or service" in refused.stderr) == (5, True)
+    assert refused.exit_code == 5
+    assert "db9: Name or service" in refused.stderr
     assert not list((tmp_path / "mine").iterdir())
 
 

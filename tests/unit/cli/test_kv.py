@@ -35,7 +35,8 @@ def test_import_and_export_round_trip_and_write_only_changes(
     raftos: Raftos, folder: Path, tmp_path: Path
 ) -> None:
     imported = raftos("kv", "import", str(folder), "--prefix", "c/")
-    assert (imported.exit_code, imported.stdout) == (0, "c/app.yaml: written\nc/db/host: written\n")
+    assert imported.exit_code == 0
+    assert imported.stdout == "c/app.yaml: written\nc/db/host: written\n"
     (folder / "db" / "host").write_text("pg2")
     assert raftos("kv", "import", str(folder), "--prefix", "c/").stdout == "c/db/host: written\n"
     assert raftos("kv", "export", str(tmp_path / "back"), "--prefix", "c/").exit_code == 0
@@ -74,7 +75,8 @@ def test_export_rejects_keys_that_are_not_valid_paths(raftos: Raftos, tmp_path: 
     for each in ("a/b", key):
         assert raftos("kv", "put", each, "1").exit_code == 0
     refused = raftos("kv", "export", str(tmp_path / "out" / "deep"))
-    assert (refused.exit_code, "nothing was exported" in refused.stderr) == (2, True)
+    assert refused.exit_code == 2
+    assert "nothing was exported" in refused.stderr
     assert not (tmp_path / "out").exists()
 
 
@@ -117,7 +119,8 @@ def test_edit_conflict_keeps_the_new_value_and_saves_the_draft(
     editor(monkeypatch, f'echo mine > "$1"; {other}')
     refused = raftos("kv", "edit", "motd")
     [kept] = tmp_path.glob("raftos-*")
-    assert (refused.exit_code, str(kept) in refused.stderr) == (4, True), refused.stderr
+    assert refused.exit_code == 4, refused.stderr
+    assert str(kept) in refused.stderr, refused.stderr
     assert kept.read_text() == "mine\n"
     assert raftos("kv", "get", "motd").stdout == "theirs\n"
 
@@ -143,7 +146,8 @@ def test_watch_runs_a_command_per_change_despite_failures(tmp_path: Path) -> Non
 def test_delete_needs_either_a_key_or_all(raftos: Raftos, arguments: list[str]) -> None:
     raftos("kv", "put", "a", "1")
     refused = raftos("kv", "del", *arguments)
-    assert (refused.exit_code, "--all" in refused.stderr) == (2, True)
+    assert refused.exit_code == 2
+    assert "--all" in refused.stderr
     assert raftos("kv", "ls", "--keys-only").stdout == "a\n"
     assert raftos("kv", "del", "--all").stdout == "1 deleted\n"
 

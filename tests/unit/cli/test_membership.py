@@ -68,14 +68,16 @@ def test_remove_requires_confirmation(
     raftos: Raftos, memory_cluster: MemoryCluster, answer: bytes, exit_code: int, said: str
 ) -> None:
     done = raftos("node", "remove", "n3", stdin=answer)
-    assert (done.exit_code, said in done.stderr) == (exit_code, True), done.stderr
+    assert done.exit_code == exit_code, done.stderr
+    assert said in done.stderr, done.stderr
     assert ("n3" in memory_cluster.configuration.voters) is (exit_code != 0)
 
 
 def test_prompt_never_prints_a_piped_password(raftos: Raftos, memory_cluster: MemoryCluster) -> None:
     """In `echo PASSWORD | raftos login HOST --user NAME`, the first prompt reads the password."""
     done = raftos("node", "remove", "n3", stdin=b"hunter2\n")
-    assert (done.exit_code, "hunter2" in done.stderr) == (2, False), done.stderr
+    assert done.exit_code == 2, done.stderr
+    assert "hunter2" not in done.stderr, done.stderr
 
 
 def test_remove_rejects_quorum_loss_and_unknown_members(
@@ -104,7 +106,8 @@ def test_snapshot_save_reports_the_file_size_and_index(raftos: Raftos, tmp_path:
     done = raftos("snapshot", "save", str(file), "--no-verify", "-o", "json")
     assert done.exit_code == 0, done.stderr
     value = json.loads(done.stdout)
-    assert (value["file"], value["size_bytes"]) == (str(file), file.stat().st_size)
+    assert value["file"] == str(file)
+    assert value["size_bytes"] == file.stat().st_size
     assert f"index {value['index']}" in raftos("snapshot", "save", str(file), "--no-verify").stderr
 
 

@@ -25,8 +25,11 @@ def test_name_addresses_and_ports_default_from_the_seeds(monkeypatch: pytest.Mon
     monkeypatch.setattr("socket.gethostname", lambda: "db1")
     start = start_of()
     assert start.seeds == ("db1.x:4001", "db2.x:5001")
-    assert (start.advertise, start.name, start.listen) == ("db1.x:4001", "db1", ":4001")
-    assert (start.endpoint, start.peer_address) == ("https://db1.x:4001", "db1.x:4002")
+    assert start.advertise == "db1.x:4001"
+    assert start.name == "db1"
+    assert start.listen == ":4001"
+    assert start.endpoint == "https://db1.x:4001"
+    assert start.peer_address == "db1.x:4002"
     assert start_of(advertise="::1", listen="[::]:7001").advertise == "[::1]:7001"
 
 
@@ -48,6 +51,7 @@ def test_secret_file_variable_gives_admin_access_unless_a_token_is_set(
     assert found.endpoints == ("https://127.0.0.1:4001", "https://a:4001", "https://b:5001")
     token = keys.read(found.token)
     assert token is not None
-    assert (token.id, token.pin) == (keys.ADMINISTRATOR, keys.pin_of(found.authority))
+    assert token.id == keys.ADMINISTRATOR
+    assert token.pin == keys.pin_of(found.authority)
     monkeypatch.setenv("RAFTOS_TOKEN", "given")
     assert contexts.resolve().token == "given"

@@ -301,11 +301,14 @@ def test_comments_and_home_leave_values_alone(line, words, monkeypatch):
 @pytest.mark.parametrize("line", ["kv ls > keys", "fs cat /a >b", "fs rm /a && fs ls", "version | wc -l"])
 def test_pipes_and_redirection_are_rejected(raftos, home, line):
     done = raftos("shell", stdin=line.encode())
-    assert (done.exit_code, done.stdout, "has no pipes" in done.stderr) == (2, "", True)
+    assert done.exit_code == 2
+    assert done.stdout == ""
+    assert "has no pipes" in done.stderr
 
 
 def test_cd_changes_the_directory_of_later_commands(raftos, cluster, tmp_path, monkeypatch):
     monkeypatch.chdir("/")
     (tmp_path / "value").write_text("here")
     done = raftos("shell", stdin=f"cd {tmp_path}\ncd missing\nkv put a --file value\nkv get a".encode())
-    assert (done.exit_code, done.stdout.splitlines()[-1]) == (2, "here")
+    assert done.exit_code == 2
+    assert done.stdout.splitlines()[-1] == "here"

@@ -58,5 +58,6 @@ def test_write_error_names_the_file(cluster: list[str], tmp_path: Path) -> None:
     )
     command = [sys.executable, "-B", "-c", program, "snapshot", "save", "--no-verify", str(file)]
     done = subprocess.run(command, check=False, capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (1, f"Error: File too large: {file}.raftos.part\n")
+    assert done.returncode == 1
+    assert done.stderr == f"Error: File too large: {file}.raftos.part\n"
     assert not list(tmp_path.glob("backup*"))

@@ -39,7 +39,9 @@ def test_attempts(capsys, hold, outputs, printed, is_complete):
                 attempts.feed(GAPS.get(word) or Piece(0, "stdout", word.encode()))
         attempts.feed(task("succeeded", len(outputs)))
     out, err = capsys.readouterr()
-    assert (out, printer.is_complete, "Error" not in err) == (printed, is_complete, is_complete)
+    assert out == printed
+    assert printer.is_complete == is_complete
+    assert ("Error" not in err) == is_complete
 
 
 def test_preemptible_task_streams_every_attempt_that_resumes(capsys):

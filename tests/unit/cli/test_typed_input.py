@@ -70,7 +70,9 @@ def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
         return json.loads(ran.stdout)["source"], ran.stderr
 
     stored, warnings = source("--cron", "*/60 0 * * SAT-SUN", "--zone", "europe/berlin")
-    assert (stored["cron"], stored["zone"], warnings) == ("*/60 0 * * SAT-7", "Europe/Berlin", "")
+    assert stored["cron"] == "*/60 0 * * SAT-7"
+    assert stored["zone"] == "Europe/Berlin"
+    assert warnings == ""
     assert "at most 60" in json.loads(source("--cron", "*/90 * * * *")[1])["warning"]
     assert source("--event", "files.written", "--prefix", "inbox/")[0]["prefix"] == "/inbox/"
     stored, warnings = source("--event", "kv,files", "--prefix", "inbox/")
@@ -93,7 +95,8 @@ def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
 )
 def test_probable_mistake_works_with_one_warning(raftos, cluster, line, stdin, warning):
     ran = raftos(*line.split("|"), stdin=stdin)
-    assert (ran.exit_code, ran.stderr.count("Warning:")) == (0, bool(warning))
+    assert ran.exit_code == 0
+    assert ran.stderr.count("Warning:") == bool(warning)
     assert (warning or "") in ran.stderr
 
 
@@ -114,7 +117,8 @@ def test_closed_stream_is_bad_input(raftos, cluster, redirection, cause):
     raftos("chat", "create", "r")
     command = ["sh", "-c", f'"$@" {redirection}', "sh", *ENTRY_POINT, "chat", "rm", "r"]
     ran = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    assert (ran.returncode, cause in ran.stderr) == (2, True), ran.stderr
+    assert ran.returncode == 2, ran.stderr
+    assert cause in ran.stderr, ran.stderr
 
 
 @pytest.mark.parametrize("verb", ["set", "rm", "history", "edit", "redact"])
@@ -125,7 +129,8 @@ def test_only_changing_a_message_suggests_another_sender(verb):
 def test_import_warns_about_version_control(raftos, cluster, tmp_path):
     write({str(tmp_path / "src" / name): "x" for name in ("app", ".git/config", "sub/.git/HEAD")})
     skipped = raftos("kv", "import", str(tmp_path / "src"), "--exclude", ".git")
-    assert (skipped.stdout, "Warning" in skipped.stderr) == ("app: written\n", False)
+    assert skipped.stdout == "app: written\n"
+    assert "Warning" not in skipped.stderr
     whole = raftos("kv", "import", str(tmp_path / "src"))
     assert whole.stdout == ".git/config: written\nsub/.git/HEAD: written\n"
     assert "--exclude .git" in whole.stderr
@@ -149,7 +154,8 @@ def test_bytes_that_are_not_utf8_are_bad_input(raftos, file_cluster):
         "trigger add t --cron @daily -- echo {}",
     ):
         ran = raftos(*line.format(LATIN_1).split())
-        assert (ran.exit_code, "not valid UTF-8" in ran.stderr) == (2, True), (line, ran.stderr)
+        assert ran.exit_code == 2, (line, ran.stderr)
+        assert "not valid UTF-8" in ran.stderr, (line, ran.stderr)
 
 
 def test_file_name_that_is_not_utf8_is_printed_as_it_is(raftos, cluster, tmp_path):

@@ -44,7 +44,8 @@ def wrong(path: tuple[str, ...]) -> list[list[str]]:
 def test_bad_usage_exits_2_with_the_usage_line(raftos: Raftos, path: tuple[str, ...]) -> None:
     for arguments in wrong(path):
         refused = raftos(*path, *arguments)
-        assert (refused.exit_code, refused.stdout) == (2, ""), arguments
+        assert refused.exit_code == 2, arguments
+        assert refused.stdout == "", arguments
         assert f"Usage: raftos {' '.join(path)}" in refused.stderr
         assert "Traceback" not in refused.stderr
 

@@ -10,10 +10,12 @@ from tests.unit.cli.conftest import Raftos
 
 def test_stopped_cluster_fails_fast_unless_a_timeout_is_given(raftos: Raftos, dead_context: str) -> None:
     refused = raftos("kv", "get", "a")
-    assert (refused.exit_code, f"listening at {dead_context}" in refused.stderr) == (5, True)
+    assert refused.exit_code == 5
+    assert f"listening at {dead_context}" in refused.stderr
     assert "retrying" not in refused.stderr
     waited = raftos("kv", "get", "a", "--timeout", "1500ms")
-    assert (waited.exit_code, "No member is running yet; retrying for" in waited.stderr) == (5, True)
+    assert waited.exit_code == 5
+    assert "No member is running yet; retrying for" in waited.stderr
 
 
 @pytest.mark.parametrize("verb", [["put", "a", "1"], ["get", "a"]], ids=" ".join)

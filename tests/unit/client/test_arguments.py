@@ -44,7 +44,8 @@ def test_spellings_of_the_cli_are_accepted(client, caplog):
     assert shown[1].argv == ("/bin/sleep", "1")
     client.files.mkdir(Path("/data"))
     folder = client.files.set(Path("/data"), keep_s="1d", quota_bytes="1MB")
-    assert (folder.keep_ms, folder.quota_bytes) == (86_400_000, 10**6)
+    assert folder.keep_ms == 86_400_000
+    assert folder.quota_bytes == 10**6
     assert items_of(client, range(2)) == ["0", "1"]
     assert items_of(client, (Path("/", each.name) for each in client.files.ls())) == ["/data"]
     assert not caplog.messages
@@ -57,7 +58,8 @@ def test_mistakes_that_a_release_accepted_warn(client, caplog):
     client.kv.put_json("k", [math.nan])
     with client.files.open("/a", "w") as file:
         file.write(b"1")
-    assert (client.kv.get_json("k"), client.files.cat("/a")) == ([None], b"1")
+    assert client.kv.get_json("k") == [None]
+    assert client.files.cat("/a") == b"1"
     for word, message in zip(("`items`", "cpu=2", "NaN", "`mode`"), caplog.messages, strict=True):
         assert word in message
 
@@ -106,7 +108,8 @@ def test_client_works_in_a_process_pool(client):
 
 def test_copy_keeps_attributes(client):
     client.colour = "red"
-    assert (copy.copy(client).colour, copy.copy(client).kv.increment("n")) == ("red", 1)
+    assert copy.copy(client).colour == "red"
+    assert copy.copy(client).kv.increment("n") == 1
     assert client.kv.increment("n") == 2
 
 

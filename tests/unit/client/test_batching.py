@@ -51,7 +51,8 @@ async def test_reads_and_writes_share_requests() -> None:
     async with members() as (member,), AsyncClient([member.endpoint]) as client:
         await client.kv.put("a", "1")
         put, item = await asyncio.gather(client.kv.put("b", "2"), client.kv.get("a"))
-        assert (put.key, item.value) == ("b", b"1")
+        assert put.key == "b"
+        assert item.value == b"1"
         assert member.batches == [1, 2]
 
 

@@ -20,7 +20,9 @@ async def test_announced_beacons_are_listed() -> None:
         await client.beacons.announce("chat/a&b c=ü", "bob")
         ada, bob = await client.beacons.list("chat/a&b c=ü")
         assert ada == Beacon("chat/a&b c=ü", "ada", "typing", "n1", ada.age_ms, 5_000)
-        assert (bob.name, bob.state, bob.ttl_ms) == ("bob", "", 10_000)
+        assert bob.name == "bob"
+        assert bob.state == ""
+        assert bob.ttl_ms == 10_000
         assert await client.beacons.list("nothing") == []
 
 

@@ -75,8 +75,13 @@ async def test_history_shows_posts_replies_edits_and_redactions() -> None:
             await client.chat.redact("r", 2)
         await client.chat.redact("r", 2, sender="bob")
         first, second = [message async for message in client.chat.history("r")]
-        assert (first.sender, first.text, first.edited_at is None) == ("ann", "hello all", False)
-        assert (second.sender, second.text, second.reply_to, second.redacted) == ("bob", "", 1, True)
+        assert first.sender == "ann"
+        assert first.text == "hello all"
+        assert first.edited_at is not None
+        assert second.sender == "bob"
+        assert second.text == ""
+        assert second.reply_to == 1
+        assert second.redacted is True
 
 
 async def test_sender_falls_back_to_login_name(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,7 +106,9 @@ async def test_rooms_are_listed_across_pages_with_their_settings() -> None:
             await client.chat.send("r", "too late")
         rooms = await client.chat.rooms()
         assert [room.room for room in rooms] == ["r", *(f"room {number:04}" for number in range(1_005))]
-        assert (rooms[0].archived, rooms[0].keep_messages, rooms[0].keep_ms) == (True, 10, 60_000)
+        assert rooms[0].archived is True
+        assert rooms[0].keep_messages == 10
+        assert rooms[0].keep_ms == 60_000
 
 
 async def test_empty_user_name_is_rejected() -> None:
@@ -117,7 +124,9 @@ async def test_empty_user_name_is_rejected() -> None:
             with pytest.raises(InvalidInput, match="is empty"):
                 await verb
         [message] = [message async for message in client.chat.history("r")]
-        assert (message.text, message.redacted, message.edited_at) == ("hello", False, None)
+        assert message.text == "hello"
+        assert message.redacted is False
+        assert message.edited_at is None
 
 
 @pytest.mark.parametrize("keep_s", [0, -1, 1e12, float("nan"), float("inf")])
@@ -158,7 +167,8 @@ async def test_stale_reads_work_without_quorum(memory_cluster: MemoryCluster) ->
         assert [room.room for room in await stale.rooms(stale=True)] == ["r"]
         history = [message.text async for message in stale.history("r", stale=True)]
         newest = [message.text async for message in stale.history("r", last=1, stale=True)]
-        assert (history, newest) == (["one apple", "two pears"], ["two pears"])
+        assert history == ["one apple", "two pears"]
+        assert newest == ["two pears"]
         found = await stale.search("pears", stale=True)
         assert [message.sequence for message in found.items] == [2]
 
@@ -167,7 +177,8 @@ async def test_search_and_read_markers() -> None:
     async with client_of_room() as client:
         await post_in_order(client, ["one apple", "two pears", "three Äpples, one pear"])
         page = await client.chat.search('APPLE* -"two pears"', room="r")
-        assert ([message.sequence for message in page.items], page.more) == ([3, 1], False)
+        assert [message.sequence for message in page.items] == [3, 1]
+        assert page.more is False
         assert [message.sequence for message in (await client.chat.search("one", limit=1)).items] == [3]
         with pytest.raises(InvalidInput):
             await client.chat.search('"open')
@@ -188,7 +199,8 @@ async def test_follow_delivers_history_then_new_messages() -> None:
             for number in range(1_501, 1_511):
                 await client.chat.send("r", str(number))
                 assert await take(messages, 1) == [(number, str(number))]
-            assert (messages.connected, messages.member in {"n1", "n2", "n3"}) == (True, True)
+            assert messages.connected is True
+            assert messages.member in {"n1", "n2", "n3"}
             assert messages.age_ms is not None
 
 

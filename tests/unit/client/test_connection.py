@@ -59,8 +59,10 @@ async def test_fragmented_responses_are_reassembled(piece_bytes: int) -> None:
     async with serving(script) as (connections, address):
         for body in (b"{}", b"abcde", b"{}"):
             answer = await connections.exchange(address, REQUEST, 1)
-            assert (answer.status, answer.body) == (200, body)
-        assert (answer.content_type, answer.time_ms) == ("application/json", 123)
+            assert answer.status == 200
+            assert answer.body == body
+        assert answer.content_type == "application/json"
+        assert answer.time_ms == 123
         assert script.accepted == 1
 
 

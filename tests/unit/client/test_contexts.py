@@ -198,7 +198,8 @@ def test_client_saves_member_endpoints_in_its_context(cluster: list[str]) -> Non
     with Client() as client:
         client.status()
     after = contexts.contexts_file().stat()
-    assert (after.st_ino, after.st_ctime_ns) == (written.st_ino, written.st_ctime_ns)
+    assert after.st_ino == written.st_ino
+    assert after.st_ctime_ns == written.st_ctime_ns
 
 
 def test_context_drops_only_endpoints_of_removed_members() -> None:

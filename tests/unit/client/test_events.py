@@ -55,12 +55,14 @@ async def test_retained_and_live_events_arrive_in_order() -> None:
         await log.append(1, 3, 0, 1)
         async with client.events(since=0) as stream:
             first = await anext(stream)
-            assert (first.type, first.revision) == ("kv.written", 1)
+            assert first.type == "kv.written"
+            assert first.revision == 1
             assert first.fields == {"key": "key/1/0", "version": 1}
             assert await take(stream, 4) == log.keys(after=1)
             await log.append(2, 0, 1)
             assert await take(stream, 3) == log.keys(after=4)
-            assert (stream.position, stream.connected) == (7, True)
+            assert stream.position == 7
+            assert stream.connected is True
             assert stream.member in {"n1", "n2", "n3"}
             assert stream.age_ms is not None
             assert 7 <= stream.age_ms < 10_000
@@ -233,8 +235,11 @@ async def test_news_returns_events_bookmarks_and_interruptions() -> None:
         async with asyncio.timeout(WAIT_S):
             while not isinstance(interruption := (await stream.news())[0], Interruption):
                 pass
-            assert (interruption.member, interruption.error.code) == ("n1", "outcome_unknown")
-            assert (stream.member, stream.connected, stream.age_ms) == (None, False, None)
+            assert interruption.member == "n1"
+            assert interruption.error.code == "outcome_unknown"
+            assert stream.member is None
+            assert stream.connected is False
+            assert stream.age_ms is None
             assert isinstance((await stream.news())[0], Bookmark)
         assert request_count(listed) == 5
         await stream.aclose()

@@ -83,7 +83,8 @@ async def test_the_client_stays_with_the_member_that_served_it() -> None:
         for number in range(10):
             await client.kv.put(f"{number}", "1")
             await asyncio.sleep(0.01)
-        assert (len(listed[0].batches), len(listed[1].batches)) == (1, 10)
+        assert len(listed[0].batches) == 1
+        assert len(listed[1].batches) == 10
 
 
 async def test_write_is_retried_with_backoff_during_an_election() -> None:
@@ -169,7 +170,8 @@ async def test_non_retryable_errors_are_not_retried() -> None:
         listed[0].faults = [Unauthorized("the secret is wrong")]
         with pytest.raises(Unauthorized):
             await client.kv.put("a", "1")
-        assert (len(listed[0].batches), len(listed[1].batches)) == (3, 0)
+        assert len(listed[0].batches) == 3
+        assert len(listed[1].batches) == 0
 
 
 async def test_only_retryable_batch_items_are_resent() -> None:

@@ -136,7 +136,8 @@ def test_text_is_discarded_after_an_error_or_without_close(files, caplog):
             file.writelines(["half", None])
         files.open("/a", mode).write("unclosed")
     gc.collect()
-    assert (files.version("/a"), caplog.text.count("never closed")) == (1, 2)
+    assert files.version("/a") == 1
+    assert caplog.text.count("never closed") == 2
 
 
 def test_file_with_a_failed_write_is_not_committed(files):

@@ -25,7 +25,8 @@ def test_writer_reads_back_what_it_wrote(file_cluster):
             file.seek(0)
             start = bytearray(2)
             assert file.readinto(start) == 2
-            assert (start, file.readall()) == (b"a\n", b"b\nc\n")
+            assert start == b"a\n"
+            assert file.readall() == b"b\nc\n"
         with client.files.open("/f", "r+") as text:
             assert text.seekable()
             assert next(text) == "a\n"

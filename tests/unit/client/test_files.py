@@ -36,7 +36,9 @@ LONG = Random(1).randbytes(3 * CHUNK_BYTES + 5)
 def test_only_changed_chunks_are_sent() -> None:
     with Client() as client:
         first = client.files.put("/a", LONG)
-        assert (first.version, first.size_bytes, first.sent_bytes) == (1, len(LONG), len(LONG))
+        assert first.version == 1
+        assert first.size_bytes == len(LONG)
+        assert first.sent_bytes == len(LONG)
         assert first.sha256 == sha256(LONG).hexdigest()
         changed = bytearray(LONG)
         changed[CHUNK_BYTES + 7] ^= 1
@@ -238,7 +240,8 @@ def test_put_many_and_get_many_report_errors_per_file(tmp_path: Path) -> None:
         outcomes = client.files.put_many([*items, ("/f/x", b"beneath it"), ("/gone", tmp_path / "gone")])
         gone, beneath = outcomes.pop(), outcomes.pop()
         assert isinstance(beneath, Conflict)
-        assert ("/f/x" in str(beneath), str(tmp_path / "gone") in str(gone)) == (True, True)
+        assert "/f/x" in str(beneath)
+        assert str(tmp_path / "gone") in str(gone)
         assert not any(isinstance(outcome, RaftosError) for outcome in outcomes)
         assert client.files.du("/d").files == 301
         here = [(path, tmp_path / path[1:]) for path, _ in items]
@@ -266,7 +269,10 @@ def test_sync_compares_contents(tmp_path: Path) -> None:
         (folder / "empty").mkdir()
         (folder / "tab\t").write_text("no such name there")
         done = client.files.sync(folder, "/f", delete=True)
-        assert (done.sent, done.same, done.deleted, done.sent_bytes) == (1, 2, 1, 1)
+        assert done.sent == 1
+        assert done.same == 2
+        assert done.deleted == 1
+        assert done.sent_bytes == 1
         assert [each.path for each in done.skipped] == [str(folder / "tab\t")]
         assert [found.path for found in client.files.tree("/f")] == [
             "/f/a", "/f/b", "/f/empty", "/f/x", "/f/x/c",
@@ -344,7 +350,9 @@ def test_download_preserves_symlink_mode_and_owner(tmp_path: Path) -> None:
     with Client() as client:
         client.files.put("/key", b"new")
         client.files.get("/key", link)
-    assert (key.read_bytes(), key.stat().st_mode & 0o777, link.is_symlink()) == (b"new", 0o600, True)
+    assert key.read_bytes() == b"new"
+    assert key.stat().st_mode & 0o777 == 0o600
+    assert link.is_symlink()
     assert key.stat().st_uid == owner
 
 

@@ -24,7 +24,8 @@ def test_open_file_reads_ranges_of_one_version(fs):
         assert pickle.loads(pickle.dumps(file)).read(2) == b"on"  # noqa: S301
         with fs.open("raftos://d/a", "a") as appended:
             appended.write("three")
-        assert (file.read(1), list(file)) == (b"o", [b"ne\n", b"two\n"])
+        assert file.read(1) == b"o"
+        assert list(file) == [b"ne\n", b"two\n"]
     assert fs.cat_file("/d/a", 4, -2) == b"two\nthr"
 
 
@@ -65,7 +66,9 @@ def test_links_to_files_are_followed(fs, tmp_path):
     fs.files.sync(tree, "/links", links=True)
     with fs.open("/links/two", "a") as file:
         file.write("3")
-    assert (fs.cat("/links/two"), fs.size("/links/two"), fs.size("/d/a")) == (b"one\ntwo\n3", 9, 9)
+    assert fs.cat("/links/two") == b"one\ntwo\n3"
+    assert fs.size("/links/two") == 9
+    assert fs.size("/d/a") == 9
     for name in ("loop", "local", "none"):
         with pytest.raises(OSError, match=name):
             fs.cat(f"/links/{name}")

@@ -59,8 +59,13 @@ async def test_held_lock_is_a_key_that_names_its_holder() -> None:
         async with client.lock("a", owner="me") as held:
             item = await client.kv.get(KEY)
             value = json.loads(item.value)
-            assert (held.name, held.owner, held.token, held.lost) == ("a", "me", item.revision, False)
-            assert (value["owner"], value["host"], value["pid"]) == ("me", socket.gethostname(), os.getpid())
+            assert held.name == "a"
+            assert held.owner == "me"
+            assert held.token == item.revision
+            assert held.lost is False
+            assert value["owner"] == "me"
+            assert value["host"] == socket.gethostname()
+            assert value["pid"] == os.getpid()
             assert item.expires_ms is not None
         assert await is_free(client)
         assert not held.lost
@@ -190,7 +195,8 @@ async def test_a_held_lock_is_renewed_and_keeps_its_token() -> None:
         await asyncio.sleep(1.5)
         later = await client.kv.get(KEY)
         assert not held.lost
-        assert (later.version, later.revision) == (1, held.token)
+        assert later.version == 1
+        assert later.revision == held.token
         assert first.expires_ms is not None
         assert later.expires_ms is not None
         assert later.expires_ms >= first.expires_ms + 900
@@ -306,7 +312,8 @@ async def test_acquire_with_lost_response_adopts_its_lock(memory_cluster: Memory
         memory_cluster.outcome_unknown = False
         held = await asyncio.wait_for(waiting, 5)
         item = await client.kv.get(KEY)
-        assert (item.version, item.revision) == (1, held.token)
+        assert item.version == 1
+        assert item.revision == held.token
         await held.release()
 
 
@@ -415,14 +422,19 @@ async def test_acquire_fails_fast_on_an_unreachable_cluster() -> None:
 async def test_manual_lease_is_renewed_and_released_by_token() -> None:
     async with AsyncClient() as client:
         taken = await client.lock.acquire("a", ttl_s=5, owner="script")
-        assert (taken.name, taken.owner, taken.host, taken.pid) == ("a", "script", socket.gethostname(), None)
+        assert taken.name == "a"
+        assert taken.owner == "script"
+        assert taken.host == socket.gethostname()
+        assert taken.pid is None
         assert taken.expires_in_s is not None
         assert 4 < taken.expires_in_s <= 5
         renewed = await client.lock.renew("a", taken.token, ttl_s=60)
-        assert (renewed.name, renewed.token) == ("a", taken.token)
+        assert renewed.name == "a"
+        assert renewed.token == taken.token
         assert 58 < renewed.expires_in_s <= 60
         shown = await client.lock.show("a")
-        assert (shown.token, shown.owner) == (taken.token, "script")
+        assert shown.token == taken.token
+        assert shown.owner == "script"
         assert shown.expires_in_s is not None
         assert 55 < shown.expires_in_s <= 61
         await client.lock.release("a", taken.token)

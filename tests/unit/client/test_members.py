@@ -52,7 +52,8 @@ async def test_snapshot_replaces_its_file_atomically(tmp_path: Path) -> None:
         saved = await client.snapshot.save(file, progress=lambda *progress: seen.append(progress))
     assert file.stat().st_size == saved.size_bytes > 300_000
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
-    assert (seen[0], seen[-1]) == ((0, saved.size_bytes), (saved.size_bytes, saved.size_bytes))
+    assert seen[0] == (0, saved.size_bytes)
+    assert seen[-1] == (saved.size_bytes, saved.size_bytes)
     assert not file.with_name("backup.raftos.part").exists()
 
 

@@ -38,7 +38,9 @@ async def test_mirror_tracks_its_prefix_and_reports_changes() -> None:
             await until(lambda: mirror["c/0000"] == b"\xff")
             await client.kv.txn(writes=[TxnPut("c/0000", b"2"), TxnPut("c/new", b""), TxnDelete("c/0001")])
             await until(lambda: "c/new" in mirror)
-            assert (mirror["c/0000"], mirror.get("c/0001"), len(mirror)) == (b"2", None, 1_500)
+            assert mirror["c/0000"] == b"2"
+            assert mirror.get("c/0001") is None
+            assert len(mirror) == 1_500
             assert mirror == {item.key: item.value async for item in client.kv.list("c/")}
             assert mirror.age_ms < 1_000
         await client.kv.put("c/0000", b"later")
@@ -116,7 +118,8 @@ def test_blocking_client_has_mirrors() -> None:
         mirror = client.kv.mirror("c/", on_change=copy)
         client.kv.put("c/a", "1")
         assert copied.wait(WAIT_S)
-        assert (dict(mirror), client.kv.get("copy/c/a").value) == ({"c/a": b"1"}, b"1")
+        assert dict(mirror) == {"c/a": b"1"}
+        assert client.kv.get("copy/c/a").value == b"1"
         source = client.kv.mirror("c/").source
         assert source._task is not None
         while not source._task.done():
@@ -154,7 +157,9 @@ wait_for(b"3")
 
 def test_mirror_resumes_in_a_forked_child() -> None:
     ended = run(FORKING)
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
+    assert ended.returncode == 0
+    assert ended.stdout == ""
+    assert ended.stderr == ""
 
 
 USED_AFTER_FORK = """
@@ -181,7 +186,8 @@ for use in ("client.status()", "config.age_ms", "config.revision"):
 @pytest.mark.slow
 def test_any_use_resumes_the_mirrors_of_a_forked_child() -> None:
     ended = run(USED_AFTER_FORK)
-    assert (ended.returncode, ended.stderr) == (0, "")
+    assert ended.returncode == 0
+    assert ended.stderr == ""
 
 
 def test_blocking_mirror_without_a_variable_calls_back_until_the_client_closes() -> None:

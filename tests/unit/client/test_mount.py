@@ -23,7 +23,8 @@ def commit(tmp_path):
         known = {each.name for each in layout}
         layout[:], digest = cut(file.fileno(), len(content), layout)
         parts = [content[each.at : each.at + each.size_bytes] for each in layout]
-        assert (b"".join(parts) == content, digest) == (True, sha256(content).hexdigest())
+        assert b"".join(parts) == content
+        assert digest == sha256(content).hexdigest()
         assert [blake3(each).digest() for each in parts if each] == [each.name for each in layout]
         return sum(each.size_bytes for each in layout if each.name not in known)
 

@@ -53,7 +53,8 @@ async def outcome_of(write, script, *, is_ready, size=1, is_connected=False):
 async def test_lost_response_is_retried_with_its_id(write, is_ready):
     for lost in LOST:
         written, applied = await outcome_of(write, [lost], is_ready=is_ready)
-        assert (written.version, applied) == (1, 1), lost
+        assert written.version == 1, lost
+        assert applied == 1, lost
 
 
 @pytest.mark.slow
@@ -65,7 +66,8 @@ async def test_write_is_applied_once_under_every_pair(write, is_ready, size, is_
         written, applied = await outcome_of(
             write, script, is_ready=is_ready, size=size, is_connected=is_connected
         )
-        assert (written.version, applied) == (1, 1), script
+        assert written.version == 1, script
+        assert applied == 1, script
 
 
 @each_write
@@ -74,7 +76,8 @@ async def test_write_is_applied_once_under_every_pair(write, is_ready, size, is_
 async def test_rejected_retry_leaves_the_outcome_unknown(write, is_ready, final):
     for between in ([], NOT_READY[:1]):
         error, applied = await outcome_of(write, [(RESET, True), *between, final], is_ready=is_ready)
-        assert (type(error), applied) == (OutcomeUnknown, 1), between
+        assert type(error) is OutcomeUnknown, between
+        assert applied == 1, between
 
 
 @each_write
@@ -82,17 +85,21 @@ async def test_rejected_retry_leaves_the_outcome_unknown(write, is_ready, final)
 async def test_write_that_was_never_applied_gets_a_new_id_or_a_certain_error(write, is_ready):
     expired, no_space = FINAL
     written, applied = await outcome_of(write, [NOT_READY[0], expired, (RESET, True)], is_ready=is_ready)
-    assert (written.version, applied) == (1, 1)
+    assert written.version == 1
+    assert applied == 1
     error, applied = await outcome_of(write, [NOT_READY[0], no_space], is_ready=is_ready)
-    assert (type(error), applied) == (NoSpace, 0)
+    assert type(error) is NoSpace
+    assert applied == 0
 
 
 @each_readiness
 async def test_undecodable_response_never_applies_a_write_again(is_ready):
     written, applied = await outcome_of(WRITES["batched"], [(GARBAGE, True), NOT_READY[0]], is_ready=is_ready)
-    assert (written.version, applied) == (1, 1)
+    assert written.version == 1
+    assert applied == 1
     error, applied = await outcome_of(WRITES["rpc"], [(GARBAGE, True)], is_ready=is_ready)
-    assert (isinstance(error, OutcomeUnknown), applied) == (True, 1)
+    assert isinstance(error, OutcomeUnknown)
+    assert applied == 1
 
 
 async def test_batch_that_times_out_is_retried_in_smaller_ones():

@@ -70,7 +70,8 @@ def test_locked_part_file_is_left_alone(file: Path) -> None:
             held.flush()
             with pytest.raises(Conflict, match="another save"):
                 client.snapshot.save(file)
-            assert (part_of(file).read_bytes(), file.read_text()) == (b"half", "the one before")
+            assert part_of(file).read_bytes() == b"half"
+            assert file.read_text() == "the one before"
         assert client.snapshot.save(file).size_bytes == file.stat().st_size
     assert not part_of(file).exists()
 
@@ -83,7 +84,8 @@ def test_replaced_part_file_is_not_renamed_or_deleted(file: Path) -> None:
 
     with Client() as client, pytest.raises(Conflict, match="removed or replaced meanwhile"):
         client.snapshot.save(file, check=replaced)
-    assert (part_of(file).read_text(), file.read_text()) == ("somebody else's", "the one before")
+    assert part_of(file).read_text() == "somebody else's"
+    assert file.read_text() == "the one before"
 
 
 def test_concurrent_writers_never_share_a_part_file(file: Path) -> None:

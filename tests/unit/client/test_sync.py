@@ -80,7 +80,9 @@ def test_lock_is_renewed_while_the_block_sleeps(cluster: list[str]) -> None:
         with client.lock("a", ttl_s=1, owner="me") as held:
             time.sleep(1.5)
             assert not held.lost
-            assert (held.name, held.owner, held.token) == ("a", "me", client.lock.show("a").token)
+            assert held.name == "a"
+            assert held.owner == "me"
+            assert held.token == client.lock.show("a").token
             with pytest.raises(Conflict, match="'me'"), client.lock("a", wait_s=0):
                 pass
         assert client.lock.list() == []
@@ -172,7 +174,9 @@ def test_garbage_collected_client_stops_its_thread() -> None:
 
 def test_the_interpreter_exits_cleanly_with_a_client_open(cluster: list[str]) -> None:
     ended = run("from raftos import Client; client = Client(); print(client.kv.put('a', '1').version)")
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "1\n", "")
+    assert ended.returncode == 0
+    assert ended.stdout == "1\n"
+    assert ended.stderr == ""
 
 
 FORKING = """
@@ -210,7 +214,9 @@ held.release()
 def test_client_reconnects_in_a_forked_child(cluster: list[str]) -> None:
     """Held locks and open streams stay with the parent."""
     ended = run(FORKING)
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
+    assert ended.returncode == 0
+    assert ended.stdout == ""
+    assert ended.stderr == ""
 
 
 def test_the_daemon_does_not_load_the_client() -> None:
@@ -220,7 +226,8 @@ def test_the_daemon_does_not_load_the_client() -> None:
         "raftos.Client\n"
         "assert 'raftos.client.sync' in sys.modules and 'aiohttp' not in sys.modules\n"
     )
-    assert (ended.returncode, ended.stderr) == (0, "")
+    assert ended.returncode == 0
+    assert ended.stderr == ""
 
 
 @pytest.mark.slow

@@ -99,7 +99,9 @@ def test_download_keeps_a_folder_that_is_missing_for_a_moment(tmp_path, local, m
         during_stored_listing(monkeypatch, fs, ("/d/sub", cursor), *moves)
         done = await fs.sync(local, "/d", down=True, delete=True)
         assert files_in(local) == NAMES - {"extra"}
-        assert (done.sent, done.deleted, done.vanished) == (0, 1, ("/d/sub",))
+        assert done.sent == 0
+        assert done.deleted == 1
+        assert done.vanished == ("/d/sub",)
 
     run(tmp_path, scenario)
 
@@ -124,7 +126,8 @@ def test_upload_leaves_a_directory_that_vanishes_to_the_next_sync(tmp_path, loca
         after_local_listing(monkeypatch, local, lambda: shutil.rmtree(local / "sub"))
         done = await fs.sync(local, "/d", delete=True)
         assert await stored(fs) == NAMES - {"extra"}
-        assert (done.skipped, done.vanished) == ((), (str(local / "sub"),))
+        assert done.skipped == ()
+        assert done.vanished == (str(local / "sub"),)
         await fs.sync(local, "/d", delete=True)
         assert await stored(fs) == {"top"}
 

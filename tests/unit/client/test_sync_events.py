@@ -38,7 +38,8 @@ def test_events_are_a_plain_iterator() -> None:
         written = [client.kv.put(f"k{number}", "1").revision for number in range(3)]
         assert [next(events).revision for _ in range(3)] == written
         assert [next(changes).key for _ in range(3)] == ["k0", "k1", "k2"]
-        assert (events.position, events.connected) == (written[-1], True)
+        assert events.position == written[-1]
+        assert events.connected is True
         assert events.member in {"n1", "n2", "n3"}
         assert events.age_ms is not None
 

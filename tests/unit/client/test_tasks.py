@@ -59,7 +59,8 @@ async def test_map_reserves_resources_and_yields_in_the_order_of_its_items() -> 
         for task_id in sorted((each.id for each in queued), reverse=True):
             await client.tasks.cancel(task_id)
         first, second = await mapping
-        assert (first.item, second.item) == ("a", "b")
+        assert first.item == "a"
+        assert second.item == "b"
         assert first.needs == {"cpu": 2000, "memory": 2**30}
         [[last]] = await collected(client.tasks.attend(first.id))
         assert last.state == "cancelled"

@@ -47,7 +47,8 @@ def test_sync_keeps_the_local_copy_of_a_file_that_vanishes(tmp_path, monkeypatch
         await client.files.put("/d/f", b"stored")
         before_transfer(client.files, monkeypatch, lambda: client.files.rm("/d/f"))
         done = await client.files.sync(file.parent, "/d", down=True, delete=True)
-        assert (done.sent, done.vanished) == (0, ("/d/f",))
+        assert done.sent == 0
+        assert done.vanished == ("/d/f",)
 
     run(tmp_path, scenario)
     assert file.read_text() == "local"

@@ -19,7 +19,8 @@ async def test_get_returns_the_last_put() -> None:
     async with AsyncClient() as client:
         first = await client.kv.put("a", "grüße")
         second = await client.kv.put("a", b"\x00\xff")
-        assert (first.version, second.version) == (1, 2)
+        assert first.version == 1
+        assert second.version == 2
         assert second.revision > first.revision
         assert await client.kv.get("a") == Item("a", 2, second.revision, b"\x00\xff")
 
@@ -98,7 +99,9 @@ async def test_list_spans_pages_and_respects_limit() -> None:
         keys = [item.key async for item in client.kv.list("k/", keys_only=True)]
         assert keys == [f"k/{number:04}" for number in range(1_500)]
         some = [item async for item in client.kv.list("k/", limit=1_201, stale=True)]
-        assert (len(some), some[-1].key, some[-1].value) == (1_201, "k/1200", b"v")
+        assert len(some) == 1_201
+        assert some[-1].key == "k/1200"
+        assert some[-1].value == b"v"
         assert [item async for item in client.kv.list("k/", limit=0)] == []
 
 

@@ -98,7 +98,8 @@ async def test_download_resumes_when_its_member_hangs(connect):
 async def test_slow_download_continues(connect, first, is_other_live):
     async with connect(slow := Host(**first), other := Host(is_live=is_other_live)) as client:
         assert await client.files.cat("/f") == CONTENT
-    assert (slow.offsets, other.offsets) == ([0], [])
+    assert slow.offsets == [0]
+    assert other.offsets == []
 
 
 async def test_slow_upload_continues(connect):
@@ -108,7 +109,8 @@ async def test_slow_upload_continues(connect):
 
     async with connect(slow := Host(step_s=0.03), other := Host()) as client:
         assert await client._core.transfer(attempt) == 200
-    assert (slow.offsets, other.offsets) == ([0], [])
+    assert slow.offsets == [0]
+    assert other.offsets == []
 
 
 async def test_whole_file_is_not_sent_again(connect):

@@ -64,7 +64,9 @@ def test_export_includes_a_transaction_between_its_pages_whole(raftos, tmp_path,
     monkeypatch.setattr(AsyncKv, "page", page_then_write)
     assert raftos("kv", "export", str(tmp_path / "out"), "--format", "jsonl").exit_code == 0
     first, *others, last = map(json.loads, (tmp_path / "out").read_text().splitlines())
-    assert (first["value"], last["value"], len(others)) == ("after", "after", 998)
+    assert first["value"] == "after"
+    assert last["value"] == "after"
+    assert len(others) == 998
     assert first.keys() > last.keys()  # Its time to live.
 
 

@@ -80,7 +80,8 @@ async def test_disk_counts_as_slow_from_three_slow_seconds_until_they_are_old():
         times.end()
         assert times.slow_ms() == pytest.approx(slow_ms, abs=5)
     await asyncio.sleep(sync_times.WINDOW_S)
-    assert (times.slow_ms(), times.count) == (0, 43)
+    assert times.slow_ms() == 0
+    assert times.count == 43
 
 
 def test_large_write_is_not_awaited(owner: Owner) -> None:

@@ -509,7 +509,8 @@ async def test_added_requests_share_the_entry_and_have_no_result(tmp_path):
     async with leading(tmp_path, Extending) as (driver, machine):
         before = machine.revision
         assert len(await driver.propose(puts(driver, 1), time.monotonic() + 30)) == 1
-        assert (indexes, machine.revision) == ([machine.applied_index], before + 3)
+        assert indexes == [machine.applied_index]
+        assert machine.revision == before + 3
 
 
 async def test_idle_follower_ticks_only_for_its_deadlines(tmp_path):

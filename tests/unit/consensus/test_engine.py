@@ -85,7 +85,9 @@ def test_an_observed_term_is_adopted_without_a_vote() -> None:
     wire.elect("a")
     engine = engine_of(wire, "a")
     engine.observe_term(wire.now, 7)
-    assert (engine.term, engine.is_leader, engine.leader) == (7, False, None)
+    assert engine.term == 7
+    assert engine.is_leader is False
+    assert engine.leader is None
     assert wire.members["a"].journal.vote is None
 
 

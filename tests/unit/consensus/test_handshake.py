@@ -54,7 +54,8 @@ def test_both_sides_agree_on_one_generation() -> None:
     dialling, accepting = pair()
     exchange(dialling, accepting)
     assert dialling.generation == accepting.generation == 5
-    assert (dialling.peer, accepting.peer) == ("b", "a")
+    assert dialling.peer == "b"
+    assert accepting.peer == "a"
 
 
 @pytest.mark.parametrize(
@@ -236,7 +237,8 @@ def test_hostile_encodings_are_refused(hostile: bytes) -> None:
 def test_each_side_learns_the_peers_advertised_details() -> None:
     dialling, accepting = pair()
     exchange(dialling, accepting)
-    assert (dialling.about, accepting.about) == (B.about, A.about)
+    assert dialling.about == B.about
+    assert accepting.about == A.about
 
 
 def test_advertised_details_are_used_only_after_authentication() -> None:
@@ -244,7 +246,8 @@ def test_advertised_details_are_used_only_after_authentication() -> None:
     proof = dialling.receive(accepting.receive(dialling.hello))
     assert dialling.about == accepting.about == About()
     welcome = accepting.receive(proof)
-    assert (dialling.about, accepting.about) == (About(), A.about)
+    assert dialling.about == About()
+    assert accepting.about == A.about
     dialling.receive(welcome)
     assert dialling.about == B.about
 

@@ -46,8 +46,12 @@ def files(tmp_path: Path) -> Iterator[FileStorage]:
 class TestLog:
     def test_new_journal_is_empty_and_writes_nothing(self, storage: ForgetfulStorage) -> None:
         journal = open_journal(storage)
-        assert (journal.first_index, journal.last_index, journal.last_term) == (1, 0, 0)
-        assert (journal.term, journal.vote, journal.synced_index) == (0, None, 0)
+        assert journal.first_index == 1
+        assert journal.last_index == 0
+        assert journal.last_term == 0
+        assert journal.term == 0
+        assert journal.vote is None
+        assert journal.synced_index == 0
         assert journal.take() is None
         assert storage.image() == {}
 
@@ -64,7 +68,10 @@ class TestLog:
             storage = storage.power_cut(random.Random(cut))
         storage.cut_after = None
         again = open_journal(storage.power_cut(random.Random(0)))
-        assert (again.is_new, again.last_index, again.term, again.vote) == (False, 0, 0, None)
+        assert again.is_new is False
+        assert again.last_index == 0
+        assert again.term == 0
+        assert again.vote is None
         again.begin()
         assert again.take() is None
 
@@ -73,7 +80,9 @@ class TestLog:
         journal.append(b"a", 1, 1)
         journal.append(b"b", 2, 2)
         assert journal.entries(1) == [Entry(b"a", 1, 1), Entry(b"b", 2, 2)]
-        assert (journal.last_index, journal.last_term, journal.synced_index) == (2, 2, 0)
+        assert journal.last_index == 2
+        assert journal.last_term == 2
+        assert journal.synced_index == 0
         assert [journal.term_at(index) for index in (0, 1, 2, 3)] == [0, 1, 2, None]
 
     def test_an_entry_that_leaves_a_gap_is_refused(self, storage: ForgetfulStorage) -> None:
@@ -120,10 +129,15 @@ class TestDurability:
         assert write is not None
         journal.append(b"b", 2, 3)
         journal.writer.write(write)
-        assert (journal.synced_index, journal.synced_term, journal.synced_position) == (0, 0, 0)
+        assert journal.synced_index == 0
+        assert journal.synced_term == 0
+        assert journal.synced_position == 0
         journal.finish(write)
-        assert (journal.synced_index, journal.synced_term, journal.synced_vote) == (1, 3, "member-2")
-        assert (journal.synced_position, journal.position) == (2, 3)
+        assert journal.synced_index == 1
+        assert journal.synced_term == 3
+        assert journal.synced_vote == "member-2"
+        assert journal.synced_position == 2
+        assert journal.position == 3
 
     def test_at_most_one_write_is_outstanding(self, storage: ForgetfulStorage) -> None:
         """Later changes are buffered until the outstanding write, and no other, is finished."""
@@ -144,8 +158,12 @@ class TestDurability:
         journal.append(b"a", 1, 7)
         flush(journal)
         again = open_journal(storage)
-        assert (again.term, again.vote, again.entries(1)) == (7, "member-3", [Entry(b"a", 1, 7)])
-        assert (again.synced_index, again.synced_term, again.synced_vote) == (1, 7, "member-3")
+        assert again.term == 7
+        assert again.vote == "member-3"
+        assert again.entries(1) == [Entry(b"a", 1, 7)]
+        assert again.synced_index == 1
+        assert again.synced_term == 7
+        assert again.synced_vote == "member-3"
 
     def test_unchanged_hard_state_is_not_written(self, storage: ForgetfulStorage) -> None:
         """Repeating a vote costs no sync."""
@@ -221,7 +239,8 @@ class TestSegments:
         assert len(storage.files) > 5
         again = open_journal(storage, segment_bytes=300)
         assert again.entries(1) == journal.entries(1)
-        assert (again.term, again.vote) == (4, "member-2")
+        assert again.term == 4
+        assert again.vote == "member-2"
         fill(again, 5, term=5)
         assert open_journal(storage).last_index == 25
 
@@ -479,4 +498,5 @@ def test_synced_hard_state_excludes_changes_after_take() -> None:
     journal.set_hard_state(2, "b")
     journal.writer.write(write)
     journal.finish(write)
-    assert (journal.synced_term, journal.synced_vote) == (1, "a")
+    assert journal.synced_term == 1
+    assert journal.synced_vote == "a"

@@ -210,7 +210,8 @@ class JournalAgainstList(RuleBasedStateMachine):
     @invariant()
     def synced_entries_are_a_common_prefix(self) -> None:
         journal, now, synced = self.journal, self.views[-1], self.views[self.journal.synced_position]
-        assert (journal.synced_term, journal.synced_vote) == (synced.term, synced.vote)
+        assert journal.synced_term == synced.term
+        assert journal.synced_vote == synced.vote
         if synced[:2] == now[:2]:
             count = journal.synced_index - now.base
             assert count >= 0

@@ -30,10 +30,13 @@ def test_entries_before_a_missing_block_are_retained(storage, segment_bytes, hol
     with pytest.raises(CorruptJournal, match="--truncate-journal"):
         open_journal(storage)
     tail = damaged_tail(storage, IDENTITY, committed_index=4)
-    assert (tail.file, tail.last_index) == (name, last_index)
+    assert tail.file == name
+    assert tail.last_index == last_index
     discard(storage, tail)
     journal = open_journal(storage)
-    assert (journal.last_index, journal.term, journal.vote) == (last_index, 3, "other")
+    assert journal.last_index == last_index
+    assert journal.term == 3
+    assert journal.vote == "other"
 
 
 @pytest.mark.parametrize(

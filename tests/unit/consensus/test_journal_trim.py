@@ -55,9 +55,12 @@ class TestTrim:
         remove(journal)
         for each in (journal, open_journal(storage)):
             assert [each.term_at(index) for index in (5, 6, 7, 10)] == [None, 6, 7, None]
-            assert (each.first_index, each.previous_term, each.last_index) == (7, 6, 9)
+            assert each.first_index == 7
+            assert each.previous_term == 6
+            assert each.last_index == 9
             assert [entry.index for entry in each.entries(1)] == [7, 8, 9]
-            assert (each.term, each.vote) == (9, "member-2")
+            assert each.term == 9
+            assert each.vote == "member-2"
             with pytest.raises(IndexError):
                 each.entry(6)
             with pytest.raises(ValueError, match="already trimmed"):
@@ -102,7 +105,8 @@ class TestTrim:
         assert journal.trim(3) == 4
         remove(journal)
         assert open_journal(storage).entries(1) == []
-        assert (open_journal(storage).last_index, open_journal(storage).last_term) == (3, 1)
+        assert open_journal(storage).last_index == 3
+        assert open_journal(storage).last_term == 1
 
     def test_a_truncation_below_the_first_segment_left_is_replayed(self, storage: ForgetfulStorage) -> None:
         """Checked after each deletion, since a crash can stop compaction at any segment."""
@@ -119,7 +123,8 @@ class TestTrim:
             if name:
                 journal.writer.remove([name])
             again = open_journal(storage)
-            assert (again.last_index, again.mark) == (15, Mark(5, MARKED + b"kept"))
+            assert again.last_index == 15
+            assert again.mark == Mark(5, MARKED + b"kept")
             assert again.first_index <= 14
             assert again.entries(14) == journal.entries(14)
             assert again.term_at(again.first_index - 1) in {0, 1, 2}
@@ -233,11 +238,17 @@ class TestInstall:
         journal.install(index, 4, MARKED + b"them")
         flush(journal)
         for each in (journal, open_journal(storage)):
-            assert (each.first_index, each.last_index, each.synced_index) == (index + 1, index, index)
-            assert (each.previous_term, each.last_term, each.term_at(index)) == (4, 4, 4)
+            assert each.first_index == index + 1
+            assert each.last_index == index
+            assert each.synced_index == index
+            assert each.previous_term == 4
+            assert each.last_term == 4
+            assert each.term_at(index) == 4
             assert (each.mark, each.mark_at(index)) == (Mark(index, MARKED + b"them"),) * 2
-            assert (each.entries(1), each.term_at(index - 1)) == ([], None)
-            assert (each.term, each.vote) == (5, "member-3")
+            assert each.entries(1) == []
+            assert each.term_at(index - 1) is None
+            assert each.term == 5
+            assert each.vote == "member-3"
 
     def test_a_log_that_has_the_entry_is_kept(self, storage: ForgetfulStorage) -> None:
         """The log matches the snapshot, so nothing is written."""
@@ -294,7 +305,9 @@ class TestInstall:
         journal.truncate_from(21)
         flush(journal)
         for each in (journal, open_journal(storage)):
-            assert (each.first_index, each.last_index, each.last_term) == (21, 20, 3)
+            assert each.first_index == 21
+            assert each.last_index == 20
+            assert each.last_term == 3
             assert each.mark == Mark(20, MARKED)
         with pytest.raises(ValueError, match="already trimmed"):
             journal.truncate_from(20)
@@ -330,7 +343,9 @@ class TestInstall:
                 content = before.get(name, b"")[: write.offset] + write.data[:size] + bytes(zeros)
                 again = open_journal(from_image(before | {name: content}))
                 if size < len(write.data) - 4:  # A torn end marker alone is repaired.
-                    assert (again.first_index, again.entries(1), again.mark) == (1, old, None)
+                    assert again.first_index == 1
+                    assert again.entries(1) == old
+                    assert again.mark is None
                 else:
                     assert (again.first_index, again.entries(1)) == (index + 1, [])
                     assert again.mark == Mark(index, MARKED + b"them")

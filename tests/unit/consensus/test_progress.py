@@ -81,7 +81,8 @@ def test_new_term_restarts_probing_and_resets_the_match_index() -> None:
     assert flow.follower(1, "b").matched == 10
     anew = flow.follower(2, "b")
     send(anew, 10, 5)
-    assert (anew.matched, anew.full) == (1, True)
+    assert anew.matched == 1
+    assert anew.full is True
 
 
 def test_followers_do_not_share_a_window() -> None:

@@ -342,10 +342,12 @@ def test_status_reports_role_leader_indexes_and_quorum() -> None:
     wire.propose("a", "x")
     wire.pass_time(0.2)
     leader, follower = wire["a"].status(), wire["b"].status()
-    assert (leader.role, follower.role) == (Role.LEADER, Role.FOLLOWER)
+    assert leader.role == Role.LEADER
+    assert follower.role == Role.FOLLOWER
     assert leader.leader_id == follower.leader_id == "a"
     assert leader.commit_index == follower.applied_index == leader.synced_index
-    assert (follower.connected, follower.has_quorum) == (("a", "c"), True)
+    assert follower.connected == ("a", "c")
+    assert follower.has_quorum is True
     wire.isolate("b")
     wire.pass_time(1)
     assert not wire["b"].status().has_quorum

@@ -147,7 +147,8 @@ def test_follower_with_a_full_window_gets_heartbeats_at_its_match_index() -> Non
     heartbeats = sent_to_b(wire)
     assert 2 <= len(heartbeats) <= 4
     for heartbeat in heartbeats:
-        assert (heartbeat.prev_index, heartbeat.entries) == (matched, [])
+        assert heartbeat.prev_index == matched
+        assert heartbeat.entries == []
         assert heartbeat.commit_index <= matched
 
 
@@ -280,7 +281,8 @@ def test_only_followers_without_clients_batch_their_applies():
         wire.tick("a", after_s=COMMIT_NOTICE_DELAY_S / 10)
         commit(wire)
     leader, idle, busy = (wire.members[name].applied_index for name in "abc")
-    assert (idle, busy) == (leader - 3, leader - 1)
+    assert idle == leader - 3
+    assert busy == leader - 1
     wire.isolate("a")
     wire.tick("b", after_s=COMMIT_NOTICE_DELAY_S)
     assert wire.members["b"].applied_index == busy

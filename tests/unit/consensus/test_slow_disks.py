@@ -71,7 +71,8 @@ def test_vote_request_is_repeated_on_a_new_link_once_the_vote_is_durable():
     assert not wire.waiting(VoteRequest)
     wire.repair_disk("a")
     wire.deliver()
-    assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
+    assert wire.leaders() == ["a"]
+    assert wire["a"].core.term == 1
 
 
 def election_with_a_lost_vote():
@@ -89,7 +90,8 @@ def test_vote_is_granted_again_on_a_new_link():
     wire = election_with_a_lost_vote()
     wire.link("a", "b")
     wire.deliver()
-    assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
+    assert wire.leaders() == ["a"]
+    assert wire["a"].core.term == 1
 
 
 @pytest.mark.parametrize("change", [{"term": 0}, {"last_index": 0, "last_term": 0}])
@@ -114,7 +116,8 @@ def test_repeated_vote_waits_for_the_disk():
     assert wire.leaders() == []
     wire.repair_disk("b")
     wire.deliver()
-    assert (wire.leaders(), wire["a"].core.term) == (["a"], 1)
+    assert wire.leaders() == ["a"]
+    assert wire["a"].core.term == 1
 
 
 @contextmanager
@@ -149,7 +152,8 @@ def test_slow_cluster_elects_a_leader_and_keeps_it(tmp_path, seed, members, sync
             term, committed = core.term, core.commit_index
             Client(world, f"c{number}", pace_s=0.3, reads=0).go()
             world.run(6)
-            assert (core.is_leader, core.term) == (True, term)
+            assert core.is_leader is True
+            assert core.term == term
             assert core.commit_index > committed
             world.lives.crash(core.member_id)
 
@@ -163,7 +167,8 @@ def test_slow_leader_is_replaced_once(tmp_path, seed, members, sync_s):
         world.disks.slow[old.member_id] = sync_s
         Client(world, "c", pace_s=0.2).go()
         world.run(8)
-        assert (old.is_leader, elect(world, 1).term) == (False, term + 1)
+        assert old.is_leader is False
+        assert elect(world, 1).term == term + 1
 
 
 def test_slow_leader_is_replaced_despite_jitter_on_the_followers(tmp_path):

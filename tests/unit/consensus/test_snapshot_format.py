@@ -74,7 +74,9 @@ def test_snapshot_round_trips(tmp_path: Path) -> None:
     assert raw_of(file) == RAW
     summary = verify(Dribble(file))
     assert isinstance(summary, Summary)
-    assert (summary.header, summary.chunks, summary.raw_bytes) == (header_of(len(RAW)), 1, len(RAW))
+    assert summary.header == header_of(len(RAW))
+    assert summary.chunks == 1
+    assert summary.raw_bytes == len(RAW)
     assert summary.size_bytes == len(file)
     assert b"".join(pieces_of(tmp_path / "file")) == file
 

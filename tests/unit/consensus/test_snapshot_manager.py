@@ -268,7 +268,8 @@ def test_snapshot_of_an_incompatible_version_is_not_installed(
         incoming = parts.snapshots.incoming(file.name, file.stat().st_size)
         incoming.write(0, file.read_bytes())
         manager._on_downloaded(incoming.complete())
-        assert (parts.machine.applied_index, parts.journal.last_index) == (0, 1)
+        assert parts.machine.applied_index == 0
+        assert parts.journal.last_index == 1
         assert not (parts.machine.folder / "incoming.sqlite3").exists()
         assert manager.snapshot_transfer._fetch is None
 
@@ -291,7 +292,8 @@ def test_old_log_is_deleted_once_the_install_is_durable(tmp_path: Path) -> None:
         assert len(world.removed) >= 3
         parts.journal.writer.remove(world.removed)
     with data_folders.opened(tmp_path / "a") as parts:
-        assert (parts.journal.first_index, parts.machine.applied_index) == (52, 51)
+        assert parts.journal.first_index == 52
+        assert parts.machine.applied_index == 51
 
 
 def test_extracted_state_is_deleted_if_no_longer_needed(tmp_path: Path) -> None:
@@ -325,7 +327,8 @@ def test_failed_extraction_is_reported_and_retried(tmp_path: Path, monkeypatch: 
         assert parts.snapshots.newest == stored
         monkeypatch.undo()
         manager._on_downloaded(stored)
-        assert (manager.trouble, parts.machine.applied_index) == (None, 31)
+        assert manager.trouble is None
+        assert parts.machine.applied_index == 31
 
 
 def test_snapshot_damaged_after_download_is_discarded(
@@ -417,7 +420,8 @@ def test_log_is_not_compacted_before_the_state_is_durable(
         with monkeypatch.context() as patched:
             patched.setattr(parts.machine, "sync", lambda: 1)
             manager._create()
-            assert (parts.journal.first_index, world.removed) == (1, [])
+            assert parts.journal.first_index == 1
+            assert world.removed == []
         manager._compact()
         assert parts.journal.first_index > 1
 
@@ -459,7 +463,9 @@ def test_snapshot_records_term_and_configuration_at_its_index(tmp_path: Path) ->
         manager._create()
         newest = parts.snapshots.newest
         assert newest is not None
-        assert (newest.header.index, newest.header.term, newest.header.configuration) == (6, 1, b"")
+        assert newest.header.index == 6
+        assert newest.header.term == 1
+        assert newest.header.configuration == b""
 
 
 def test_installed_snapshot_is_offered_to_others(tmp_path: Path) -> None:

@@ -423,7 +423,8 @@ def test_failed_file_sync_stores_no_snapshot(way: str) -> None:
     storage.sync_errno = errno.EIO
     with pytest.raises(SnapshotFailed, match="sync failed"):
         WAYS[way](store)
-    assert (store.newest, storage.names()) == (None, [])
+    assert store.newest is None
+    assert storage.names() == []
 
 
 class UnsyncedFolder(ForgetfulStorage):
@@ -440,7 +441,8 @@ def test_failed_directory_sync_stores_no_snapshot(way: str) -> None:
     store = open_store(storage)
     with pytest.raises(SnapshotFailed, match="folder not synced"):
         WAYS[way](store)
-    assert (store.newest, storage.names()) == (None, [])
+    assert store.newest is None
+    assert storage.names() == []
 
 
 def test_failed_directory_sync_during_replacement_leaves_a_complete_snapshot() -> None:

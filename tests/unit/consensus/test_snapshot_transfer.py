@@ -280,10 +280,12 @@ def test_leader_discards_its_damaged_snapshot(pair: Pair) -> None:
     pair.leader.flip_bit(pair.stored.name, pair.stored.size_bytes // 2)
     pair.offer()
     assert pair.carry() > 1
-    assert (pair.follower.arrived, pair.leader.lost) == ([], 0)
+    assert pair.follower.arrived == []
+    assert pair.leader.lost == 0
     pair.offer()
     pair.carry()
-    assert (pair.follower.arrived, pair.leader.lost) == ([], 1)
+    assert pair.follower.arrived == []
+    assert pair.leader.lost == 1
     assert pair.leader.store.newest is None
     pair.stored = pair.leader.store.write(header(), [RAW])
     pair.offer()
@@ -297,7 +299,8 @@ def test_valid_snapshot_can_be_downloaded_repeatedly(pair: Pair) -> None:
         pair.carry()
         pair.follower.courier.installed()
         pair.follower.store.discard(pair.stored.name)
-    assert (len(pair.follower.arrived), pair.leader.lost) == (3, 0)
+    assert len(pair.follower.arrived) == 3
+    assert pair.leader.lost == 0
 
 
 def test_failed_install_is_retried_later_without_a_new_download(pair: Pair) -> None:
@@ -332,11 +335,13 @@ def test_pinned_damaged_snapshot_is_discarded_after_release(pair: Pair) -> None:
         for _ in range(2):
             pair.offer()
             pair.carry()
-        assert (pair.leader.lost, pair.leader.store.newest) == (0, pair.stored)
+        assert pair.leader.lost == 0
+        assert pair.leader.store.newest == pair.stored
     for _ in range(2):
         pair.offer()
         pair.carry()
-    assert (pair.leader.lost, pair.leader.store.newest) == (1, None)
+    assert pair.leader.lost == 1
+    assert pair.leader.store.newest is None
 
 
 def unreadable(name: str, offset: int, size: int) -> bytes:
@@ -349,14 +354,16 @@ def test_transient_read_error_does_not_discard_the_snapshot(pair: Pair) -> None:
         pair.offer()
         pair.leader.storage.read = unreadable  # type: ignore[method-assign]
         pair.carry()
-        assert (pair.follower.arrived, pair.leader.lost) == ([], 0)
+        assert pair.follower.arrived == []
+        assert pair.leader.lost == 0
         pair.leader.storage.read = read  # type: ignore[method-assign]
         pair.offer()
         pair.ask()
         pair.follower.courier.installed()
     pair.offer()
     pair.carry()
-    assert (len(pair.follower.arrived), pair.leader.lost) == (1, 0)
+    assert len(pair.follower.arrived) == 1
+    assert pair.leader.lost == 0
 
 
 def test_repeated_read_errors_discard_the_snapshot(pair: Pair) -> None:
@@ -364,7 +371,8 @@ def test_repeated_read_errors_discard_the_snapshot(pair: Pair) -> None:
     for _ in range(2):
         pair.offer()
         pair.carry()
-    assert (pair.leader.lost, pair.leader.store.newest) == (1, None)
+    assert pair.leader.lost == 1
+    assert pair.leader.store.newest is None
 
 
 def test_reading_a_deleted_snapshot_does_not_discard_another(pair: Pair) -> None:
@@ -376,7 +384,8 @@ def test_reading_a_deleted_snapshot_does_not_discard_another(pair: Pair) -> None
     pair.leader.store.keep(1)
     pair.leader.is_busy = False
     pair.leader._work(lambda: None, lambda _: None)
-    assert (pair.leader.lost, pair.leader.store.newest) == (0, newer)
+    assert pair.leader.lost == 0
+    assert pair.leader.store.newest == newer
 
 
 def test_full_disk_aborts_the_download_until_the_next_offer(pair: Pair) -> None:

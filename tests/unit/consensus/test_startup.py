@@ -124,7 +124,8 @@ def test_downloaded_snapshot_is_installed_at_startup(tmp_path: Path) -> None:
     for _ in range(2):
         with opened(tmp_path / "a") as parts:
             assert parts.machine.applied_index == 31
-            assert (parts.journal.first_index, parts.journal.last_index) == (32, 31)
+            assert parts.journal.first_index == 32
+            assert parts.journal.last_index == 31
             assert parts.journal.term_at(31) == 1
             assert parts.journal.vote == "a"
             assert parts.journal.mark is not None
@@ -151,7 +152,8 @@ def test_conflicting_entries_are_replaced_by_the_snapshot(tmp_path: Path) -> Non
         parts.journal.writer.write(write)
     shutil.copytree(giver(tmp_path / "b", term=2), tmp_path / "a" / "snapshots", dirs_exist_ok=True)
     with opened(tmp_path / "a") as parts:
-        assert (parts.journal.first_index, parts.journal.last_index) == (32, 31)
+        assert parts.journal.first_index == 32
+        assert parts.journal.last_index == 31
         assert parts.journal.term == 2
 
 
@@ -170,7 +172,8 @@ def test_snapshot_that_matches_the_log_changes_nothing(tmp_path: Path) -> None:
         snapshot(parts, tmp_path / "a")
         fill(parts, 5)
     with opened(tmp_path / "a") as parts:
-        assert (parts.journal.first_index, parts.journal.last_index) == (1, 11)
+        assert parts.journal.first_index == 1
+        assert parts.journal.last_index == 11
         assert parts.machine.applied_index == 11
 
 
@@ -225,7 +228,8 @@ def test_snapshot_of_a_newer_feature_level_is_not_restored(
             pass
     monkeypatch.undo()
     with opened(tmp_path / "a") as parts:
-        assert (parts.machine.applied_index, parts.machine.level) == (31, LEVEL)
+        assert parts.machine.applied_index == 31
+        assert parts.machine.level == LEVEL
 
 
 def lose_state_and_all_but_an_older_snapshot(folder: Path) -> None:
@@ -321,7 +325,8 @@ def test_a_removed_member_cannot_be_the_sole_voter(tmp_path: Path) -> None:
     with pytest.raises(StartupError, match="was removed from the cluster"):
         make_sole_voter(folder, config(folder))
     with opened(folder) as parts:
-        assert (parts.journal.last_index, parts.journal.term) == (7, 1)
+        assert parts.journal.last_index == 7
+        assert parts.journal.term == 1
 
 
 def test_log_is_not_reset_to_a_damaged_snapshot(tmp_path: Path) -> None:
@@ -432,7 +437,8 @@ def test_log_is_not_reset_if_the_snapshot_directory_cannot_be_synced(tmp_path, m
         monkeypatch.setattr(parts.snapshots._storage, "sync_directory", _full)
         with pytest.raises(StartupError, match="cannot sync"):
             open_member(parts.journal, parts.snapshots, tmp_path / "a/state", lambda _: parts.machine)
-        assert (parts.journal.first_index, parts.journal.last_index) == (1, 6)
+        assert parts.journal.first_index == 1
+        assert parts.journal.last_index == 6
 
 
 @pytest.mark.slow
@@ -444,5 +450,6 @@ def test_damaged_state_is_kept_if_no_snapshot_can_replace_it(tmp_path: Path) -> 
     before = state.read_bytes()
     with capture_logs() as logs, pytest.raises(StartupError), opened(tmp_path / "a"):
         pass
-    assert (state.read_bytes(), file.read_bytes()) == (before, bytes(100))
+    assert state.read_bytes() == before
+    assert file.read_bytes() == bytes(100)
     assert file.name in [each.get("name") for each in logs]

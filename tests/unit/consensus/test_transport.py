@@ -31,7 +31,8 @@ def test_two_members_are_linked_and_exchange_frames(run: Run) -> None:
         async with linked_pair() as (a, b):
             assert a.links == [("linked", "b", a.generation)]
             assert b.links == [("linked", "a", a.generation)]
-            assert (a.transport.connected, b.transport.connected) == (frozenset("b"), frozenset("a"))
+            assert a.transport.connected == frozenset("b")
+            assert b.transport.connected == frozenset("a")
             frames = [b"%d" % number for number in range(1000)]
             for frame in frames:
                 assert a.send(frame)
@@ -215,7 +216,8 @@ def test_a_peer_can_be_added_and_dropped(run: Run) -> None:
                 await b.until_told(2)
                 await a.until_told(2)
                 await asyncio.sleep(0.2)
-                assert (len(a.links), len(b.links)) == (2, 2)
+                assert len(a.links) == 2
+                assert len(b.links) == 2
                 a.transport.set_peer("b", b.transport.address)
                 await b.until_told(3)
                 assert b.transport.connected == frozenset("a")
@@ -237,7 +239,8 @@ def test_no_callback_runs_after_stop(run: Run) -> None:
             await stopping
             await a.until_told(2)
             await asyncio.sleep(0.05)
-            assert (len(b.links), len(b.frames)) == (links, frames)
+            assert len(b.links) == links
+            assert len(b.frames) == frames
             assert not b.send(b"nothing")
             await b.transport.stop()
 

@@ -138,7 +138,8 @@ def test_setting_the_advertised_address_keeps_the_link(run: Run) -> None:
             b.transport.drop_peer("c")
             b.transport.set_peer("a", a.transport.address)
             await until_settled(a, b)
-            assert (len(a.links), len(b.links)) == (1, 1)
+            assert len(a.links) == 1
+            assert len(b.links) == 1
 
     run(scenario())
 
@@ -300,11 +301,10 @@ def test_both_sides_learn_the_peers_feature_level(run: Run) -> None:
             async with started(a):
                 await a.until_told(1)
                 await b.until_told(1)
-                assert (a.transport.level("b"), a.transport._links.open_link("b").about.build) == (
-                    9,
-                    "raftos 9.0",
-                )
-                assert (b.transport.level("a"), b.transport._links.open_link("a").about.build) == (LEVEL, "")
+                assert a.transport.level("b") == 9
+                assert a.transport._links.open_link("b").about.build == "raftos 9.0"
+                assert b.transport.level("a") == LEVEL
+                assert b.transport._links.open_link("a").about.build == ""
             await b.until_told(2)
             assert b.transport.level("a") is None
 
@@ -349,7 +349,8 @@ def test_unauthenticated_address_is_ignored(run: Run) -> None:
             thief.say(handshake.hello)
             thief.say(handshake.receive(await thief.hear()))
             assert await thief.is_closed()
-            assert (b.moves, b.links) == ([], [])
+            assert b.moves == []
+            assert b.links == []
             assert b.transport._peers.get("a") == NOWHERE
 
     run(scenario())

@@ -212,7 +212,8 @@ def test_full_holder_is_dropped_only_after_all_holders_have_reported() -> None:
     for unclear in (replace(starved, full=frozenset()), replace(starved, acted={**starved.acted, "m3": 6})):
         assert chunk_placement._Round(unclear).repair(group) is None
     placing = chunk_placement._Round(starved).repair(group)
-    assert (placing.holders, placing.former) == (("m0", "m2", "m3"), ("m1",))
+    assert placing.holders == ("m0", "m2", "m3")
+    assert placing.former == ("m1",)
 
 
 def test_full_holder_is_dropped_although_it_cannot_apply_the_placement() -> None:

@@ -66,8 +66,11 @@ def test_sync_resends_lost_contents_without_a_new_version(tmp_path):
             with pytest.raises(Unavailable, match=r"^the contents.*lost.*--contents-only"):
                 await fs.cat(path)
         done = await fs.sync(local, "/d")
-        assert (done.sent, done.same, done.sent_bytes) == (2, 2, len(SECOND) + 5)
-        assert (await fs.cat("/d/long"), await fs.version("/d/long")) == (LONG, 1)
+        assert done.sent == 2
+        assert done.same == 2
+        assert done.sent_bytes == len(SECOND) + 5
+        assert await fs.cat("/d/long") == LONG
+        assert await fs.version("/d/long") == 1
         assert (await fs.fsck()).clean
 
     run(tmp_path, scenario)
@@ -136,7 +139,8 @@ def test_sync_and_drop_lost_with_a_multipart_file(tmp_path):
         await api.member.submit_own(files.Join(WHOLE, tuple(each.content for each in parts)), 1e9)
         (local := tmp_path / "local").mkdir()
         (local / "f").write_text("onetwo")
-        assert ((await fs.sync(local, "/d")).same, await fs.version("/d/f")) == (1, 1)
+        assert (await fs.sync(local, "/d")).same == 1
+        assert await fs.version("/d/f") == 1
         (local / "f").write_text("onetwO")
         assert (await fs.sync(local, "/d", dry_run=True)).sent == 1
         await fs.cp("/d/f", "/copy")
@@ -146,7 +150,8 @@ def test_sync_and_drop_lost_with_a_multipart_file(tmp_path):
         assert await lost(fs) == [("/copy", 1, "current"), ("/d/f", 1, "deleted")]
         assert len(await fs.drop_lost()) == 2
         assert (await fs.fsck()).clean
-        assert (await fs.cat("/d/f"), [each.version for each in await fs.log("/d/f")]) == (b"one", [2])
+        assert await fs.cat("/d/f") == b"one"
+        assert [each.version for each in await fs.log("/d/f")] == [2]
 
     run(tmp_path, scenario)
 

@@ -60,11 +60,13 @@ def test_deep_check_names_the_damaged_file(tmp_path, monkeypatch):
         await fs.put_many([(f"/{number}", b"%d" % number) for number in range(7)])
         await fs.put("/large", random_bytes(300_000))
         found = await fs.fsck(deep=True)
-        assert (found.clean, found.verified) == (True, 8)
+        assert found.clean is True
+        assert found.verified == 8
         flip(next(tmp_path.rglob(name_of(random_bytes(300_000)).hex())), 5)
         assert (await fs.fsck()).clean
         found = await fs.fsck(deep=True)
-        assert (found.clean, found.damaged) == (False, 1)
+        assert found.clean is False
+        assert found.damaged == 1
         assert [each.path for each in (*found.damaged_replicas, *found.lost)] == ["/large", "/large"]
         with pytest.raises(InvalidInput):
             await fs._core.ask(VERIFY, VerifyFiles("x"))

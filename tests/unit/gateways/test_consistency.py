@@ -49,7 +49,8 @@ async def test_etcd_watch_reports_compaction(tmp_path):
             await call_ok(gateway, "/v3/kv/put", KEY)
         await call_ok(gateway, "/v3/kv/compaction", {"revision": 4})
         *_, last = await watch_during(gateway, {**KEY, "start_revision": 2}, lambda: asyncio.sleep(1))
-        assert (last.get("canceled"), last.get("compact_revision")) == (True, "4")
+        assert last.get("canceled") is True
+        assert last.get("compact_revision") == "4"
 
 
 async def test_etcd_transaction_needs_every_comparison_to_hold(tmp_path):

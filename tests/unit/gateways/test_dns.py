@@ -55,7 +55,8 @@ def find(name):
 def test_answer(question, code, records):
     packet = respond(message.make_query(*question.split()).to_wire(), find, is_tcp=False)
     response = message.from_wire(packet, one_rr_per_rrset=True)
-    assert (rcode.to_text(response.rcode()), [str(each[0]) for each in response.answer]) == (code, records)
+    assert rcode.to_text(response.rcode()) == code
+    assert [str(each[0]) for each in response.answer] == records
 
 
 @pytest.mark.parametrize(("payload", "size_bytes"), [(None, 512), (4096, 1232)])

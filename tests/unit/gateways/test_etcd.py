@@ -63,7 +63,8 @@ def test_login_at_an_open_listener_gets_etcds_error(tmp_path: Path) -> None:
         request = make_request("/v3/auth/authenticate", {"name": "ann", "password": "x"})
         request.headers[b"host"] = b"127.0.0.1:2379"
         refused = await gateway_of(api, is_open=True).answer(request)
-        assert (refused.status, msgspec.json.decode(refused.body)["code"]) == (412, 9)
+        assert refused.status == 412
+        assert msgspec.json.decode(refused.body)["code"] == 9
 
     run(tmp_path, scenario)
 
@@ -210,7 +211,8 @@ def test_a_stream_is_served_or_rejected_as_a_whole(tmp_path: Path) -> None:
             request = make_request(f"/v3/{route}", {}, TOKEN)
             request.body = body
             answer = await gateway.answer(request)
-            assert (answer.status, answer.body.count(b'"result"')) == (status, results)
+            assert answer.status == status
+            assert answer.body.count(b'"result"') == results
 
     run(tmp_path, scenario)
 

@@ -61,7 +61,9 @@ def test_large_values_and_paged_ranges(served, monkeypatch):
         await asyncio.gather(*(client.call("Put", key=b"%d" % n, value=bytes(100_000)) for n in range(8)))
         found = await client.call("Range", key=b"0", range_end=b"9", limit=7)
         assert [each.key for each in found.kvs] == [b"%d" % n for n in range(7)]
-        assert (found.count, found.more, found.header.revision) == (8, True, 9)
+        assert found.count == 8
+        assert found.more is True
+        assert found.header.revision == 9
 
     served(scenario)
 
@@ -100,7 +102,9 @@ def test_slow_watch_delays_only_itself_and_misses_nothing(served, monkeypatch):
         client.resume(slow)
         assert [each.kv.version for each in await client.events(slow, 30)] == list(range(1, 31))
         progress = await client.receive(slow, "WatchResponse")
-        assert (progress.watch_id, progress.header.revision, progress.events) == (-1, 31, [])
+        assert progress.watch_id == -1
+        assert progress.header.revision == 31
+        assert progress.events == []
 
     served(scenario)
 
@@ -282,7 +286,8 @@ def test_shutdown_ends_streams_and_sends_goaway(served):
         stream = await client.watch(key=b"k")
         await listener.server.close()
         await client.until(lambda: client.is_closed)
-        assert (client.status[stream][0], client.goaway) == (14, ErrorCodes.NO_ERROR)
+        assert client.status[stream][0] == 14
+        assert client.goaway == ErrorCodes.NO_ERROR
 
     served(scenario)
 
@@ -344,7 +349,8 @@ def test_malformed_and_truncated_frames_affect_no_other_client(served, capsys, c
             writer.close()
         await client.call("Put", key=b"k")
         assert len(await client.events(stream, 1)) == 1
-        assert (len(listener.connections), listener.gateway.service.watches.count) == (1, 1)
+        assert len(listener.connections) == 1
+        assert listener.gateway.service.watches.count == 1
 
     served(scenario)
     assert "internal error" not in "".join(capsys.readouterr())

@@ -63,7 +63,8 @@ def test_equal_watches_share_their_work(tmp_path, monkeypatch):
         await client.call("DeleteRange", **SPAN)
         for stream in streams:
             assert [each.kv.key for each in await client.events(stream, 20)] == KEYS
-        assert (len(lookups), len(filtered)) == (1, 20)
+        assert len(lookups) == 1
+        assert len(filtered) == 20
 
     with_keys(tmp_path, scenario)
 

@@ -40,7 +40,9 @@ def test_object_can_be_put_read_listed_and_deleted(s3: Any) -> None:
     assert put["ETag"] == f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
     got = s3.get_object(Bucket="docs", Key="a/b c+ü")
     assert got["Body"].read() == body
-    assert (got["ContentType"], got["CacheControl"], got["Metadata"]) == ("text/x", "max-age=5", {"m": "1"})
+    assert got["ContentType"] == "text/x"
+    assert got["CacheControl"] == "max-age=5"
+    assert got["Metadata"] == {"m": "1"}
     assert s3.get_object(Bucket="docs", Key="a/b c+ü", Range="bytes=5-9")["Body"].read() == body[5:10]
     assert s3.head_object(Bucket="docs", Key="a/b c+ü")["ContentLength"] == len(body)
     assert [each["Key"] for each in s3.list_objects_v2(Bucket="docs")["Contents"]] == ["a/b c+ü"]
@@ -114,7 +116,8 @@ def test_multipart_upload_creates_an_object(s3: Any) -> None:
     assert s3.complete_multipart_upload(**named, MultipartUpload={"Parts": parts})["ETag"] == whole["ETag"]
     got = s3.get_object(Bucket="docs", Key="big")
     assert got["Body"].read() == first + second
-    assert (got["ETag"], got["Metadata"]) == (whole["ETag"], {"m": "1"})
+    assert got["ETag"] == whole["ETag"]
+    assert got["Metadata"] == {"m": "1"}
     assert s3.get_object(Bucket="docs", Key="big", PartNumber=2)["Body"].read() == second
     assert (
         s3.get_object(Bucket="docs", Key="big", Range=f"bytes={5 * MIB - 1}-{5 * MIB}")["Body"].read()
@@ -211,7 +214,8 @@ def test_copy_gets_the_replication_factor_of_its_folder(s3: Any, served: Served,
     groups = served.run(ask(Segment(piece.content, piece.number))).groups
     assert {copies_of(each) for each in (opened.group, *groups)} == {3}
     got = s3.get_object(Bucket="docs", Key="a")
-    assert (got["Body"].read(), got["Metadata"]) == (body, {"m": "1"})
+    assert got["Body"].read() == body
+    assert got["Metadata"] == {"m": "1"}
     assert put["ETag"] == copied["ETag"] == got["ETag"]
     s3.delete_object(Bucket="docs", Key="a")
     s3.delete_object(Bucket="scratch", Key="a")

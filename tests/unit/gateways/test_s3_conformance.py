@@ -32,7 +32,8 @@ def test_get_has_the_listed_time_and_no_cache_control(s3):
     s3.put_object(Bucket="docs", Key="timed", Body=b"x")
     [listed] = s3.list_objects_v2(Bucket="docs", Prefix="timed")["Contents"]
     got = s3.get_object(Bucket="docs", Key="timed")
-    assert (got["Body"].read(), got["LastModified"]) == (b"x", listed["LastModified"])
+    assert got["Body"].read() == b"x"
+    assert got["LastModified"] == listed["LastModified"]
     assert "CacheControl" not in got
 
 
@@ -85,7 +86,8 @@ def test_copies_and_parts_report_checksums(s3):
             **target, ObjectAttributes=["ObjectParts"], MaxParts=1, PartNumberMarker=after
         )["ObjectParts"]
         assert page["Parts"] == [{"PartNumber": after + 1, "Size": len(body), **checksum}]
-        assert (page["TotalPartsCount"], page["IsTruncated"]) == (2, not after)
+        assert page["TotalPartsCount"] == 2
+        assert page["IsTruncated"] == (not after)
 
 
 def test_path_may_be_signed_as_it_is_sent(s3):

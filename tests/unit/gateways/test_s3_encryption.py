@@ -26,7 +26,8 @@ async def prepare(api, second):
 async def test_encrypted_cluster_accepts_aes256_while_a_member_is_down(tmp_path):
     async def echoed(*request):
         response = await s3_request(api, TOKEN, *request)
-        assert (response.status, response.headers.get(HEADER)) == (200, "AES256"), response.body
+        assert response.status == 200, response.body
+        assert response.headers.get(HEADER) == "AES256", response.body
         return response
 
     async with Api(tmp_path, names=["n1", "n2"], keeps_files=True) as api:

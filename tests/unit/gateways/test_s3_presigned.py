@@ -43,8 +43,10 @@ def test_version_2_urls_write_read_and_list(v2, bucket):
     disposition = 'attachment; filename="a&b.txt"'
     url = v2.generate_presigned_url("get_object", at | {"ResponseContentDisposition": disposition})
     found = send("GET", url)
-    assert (found.data, found.headers["content-disposition"]) == (b"x", disposition)
-    assert (found.headers["content-type"], found.headers["x-amz-meta-by"]) == ("text/x", "me")
+    assert found.data == b"x"
+    assert found.headers["content-disposition"] == disposition
+    assert found.headers["content-type"] == "text/x"
+    assert found.headers["x-amz-meta-by"] == "me"
     assert b"<Key>k</Key>" in send("GET", v2.generate_presigned_url("get_object_tagging", at)).data
     for listing in ("list_objects", "list_objects_v2", "list_object_versions"):
         assert b"<Size>1</Size>" in send("GET", v2.generate_presigned_url(listing, {"Bucket": bucket})).data
@@ -100,7 +102,8 @@ def test_form_stores_a_file_with_metadata_and_tags(served, s3, bucket, version):
     assert response.status == 201
     assert Document(response.data, "PostResponse").fields["Key"] == "in/日本.txt"
     found = s3.get_object(Bucket=bucket, Key="in/日本.txt")
-    assert (found["Body"].read(), found["ContentType"]) == (b"x", "text/x")
+    assert found["Body"].read() == b"x"
+    assert found["ContentType"] == "text/x"
     assert found["Metadata"]["name"].encode("latin-1").decode() == "ü"
     assert tags_of(s3, bucket, "in/日本.txt") == {"k": "a b"}
     other = s3.generate_presigned_post(bucket, "b")["fields"]["policy"]

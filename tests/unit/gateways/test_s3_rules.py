@@ -37,7 +37,9 @@ def test_tags_change_without_a_new_version(served, s3, bucket):
     served.client(as_over_tls=True).put_object_tagging(**at, Tagging=tag_set(("<k>", " v ")))
     assert tags_of(s3, bucket, "a") == {"<k>": " v "}
     found = s3.get_object(**at)
-    assert (found["Body"].read(), found["TagCount"], found["Metadata"]) == (b"x", 1, {"m": "1"})
+    assert found["Body"].read() == b"x"
+    assert found["TagCount"] == 1
+    assert found["Metadata"] == {"m": "1"}
     s3.delete_object_tagging(**at)
     assert tags_of(s3, bucket, "a") == {}
     with Client([served.endpoint], token=TOKEN) as client:
@@ -52,7 +54,8 @@ def test_copy_keeps_or_replaces_tags_whatever_happens_to_metadata(s3, bucket, me
     copy = partial(s3.copy_object, Bucket=bucket, CopySource=f"{bucket}/a", MetadataDirective=metadata)
     copy(Key="kept", Tagging="new=2")
     copy(Key="replaced", Tagging="new=2", TaggingDirective="REPLACE")
-    assert (tags_of(s3, bucket, "kept"), tags_of(s3, bucket, "replaced")) == ({"old": "1"}, {"new": "2"})
+    assert tags_of(s3, bucket, "kept") == {"old": "1"}
+    assert tags_of(s3, bucket, "replaced") == {"new": "2"}
 
 
 def test_multipart_upload_keeps_its_tags(s3, bucket):
@@ -109,7 +112,8 @@ def test_preflight_needs_one_rule_for_origin_method_and_headers(served, s3, buck
         (APP, "PUT", "x-amz-date, range"),
     ):
         response = preflight(*asked)
-        assert (response.status, response.headers.get("access-control-allow-origin")) == (403, None)
+        assert response.status == 403
+        assert response.headers.get("access-control-allow-origin") is None
 
 
 def test_responses_and_errors_carry_cors_headers(s3, bucket):
@@ -117,7 +121,8 @@ def test_responses_and_errors_carry_cors_headers(s3, bucket):
     url = s3.generate_presigned_url("put_object", {"Bucket": bucket, "Key": "a"})
     for method, status in (("PUT", 200), ("GET", 403)):
         response = send(method, url, origin=APP)
-        assert (response.status, response.headers["access-control-allow-origin"]) == (status, APP)
+        assert response.status == status
+        assert response.headers["access-control-allow-origin"] == APP
         assert response.headers["access-control-expose-headers"] == "ETag"
     other = send("PUT", url, origin="https://example.org").headers
     assert "access-control-allow-origin" not in other
@@ -131,10 +136,12 @@ def test_cors_rules_of_a_folder_named_like_a_route_open_nothing(served, s3):
             set_cors(s3, name, {"AllowedOrigins": ["*"], "AllowedMethods": ["GET"], "AllowedHeaders": ["*"]})
     for path in ("/", "/v1/status", "/metrics", "/page/main.js"):
         response = send("GET", served.endpoint + path, origin=APP, authorization=f"Bearer {TOKEN}")
-        assert (response.status, response.headers.get("access-control-allow-origin")) == (403, None)
+        assert response.status == 403
+        assert response.headers.get("access-control-allow-origin") is None
     for path in ("/", "/v1/status"):
         response = send("OPTIONS", served.endpoint + path, origin=APP, access_control_request_method="GET")
-        assert (response.status, response.headers.get("access-control-allow-origin")) == (403, None)
+        assert response.status == 403
+        assert response.headers.get("access-control-allow-origin") is None
 
 
 def test_invalid_and_unsupported_rules_change_nothing(served, s3, bucket):
@@ -193,7 +200,9 @@ def test_expiration_header_names_the_earliest_rule_and_midnight(s3, bucket):
     found = s3.head_object(Bucket=bucket, Key="logs/a")
     expires = parsedate_to_datetime(found["Expiration"].split('"')[1])
     assert (expires.date() - found["LastModified"].date()).days == 3
-    assert (expires.hour, expires.minute, expires.second) == (0, 0, 0)
+    assert expires.hour == 0
+    assert expires.minute == 0
+    assert expires.second == 0
 
 
 def test_bucket_is_created_with_tags_and_a_grant(served, s3):

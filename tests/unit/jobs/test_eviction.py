@@ -42,7 +42,8 @@ def test_only_what_is_old_and_not_in_use_is_evicted(tmp_path):
     assert "uv" in names(tmp_path)
     eviction.evict(tmp_path)  # The long task has just ended.
     assert names(tmp_path) == {"jobs", "files", "uv.lock"}
-    assert (names(tmp_path / "jobs"), names(tmp_path / "files")) == ({BUSY, NEW}, {"b"})
+    assert names(tmp_path / "jobs") == {BUSY, NEW}
+    assert names(tmp_path / "files") == {"b"}
 
 
 def test_task_that_waited_for_an_eviction_gets_a_new_directory(tmp_path, monkeypatch):
@@ -93,7 +94,8 @@ def test_node_cleans_each_home_as_its_owner(node):
     assert names(homes) == {"2-own", "3-link", "4-busy"}
     assert [each["home"] for each in logs if each["log_level"] == "info"] == [str(homes / "2-own")]
     assert not [*homes.glob("*/.cache/raftos/jobs/*"), *homes.glob("*/.cache/raftos/uv")]
-    assert (names(node / "roots"), names(homes / "2-own/.cache/uv")) == ({"a"}, {"a"})
+    assert names(node / "roots") == {"a"}
+    assert names(homes / "2-own/.cache/uv") == {"a"}
     cleaner.forget("1")
     for _ in range(2):
         uvloop.run(cleaner.run())

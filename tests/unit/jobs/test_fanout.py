@@ -26,7 +26,8 @@ def count(values, **rule):
 )
 def test_answer_is_given_as_early_as_possible(values, rule, answer, taken):
     tally, replies = count(values, **rule)
-    assert (tally.answer(), replies) == (answer, taken)
+    assert tally.answer() == answer
+    assert replies == taken
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,10 @@ def plan(text):
 
 def test_steps_follow_their_dependencies():
     b, a = plan(f'\ufeff{A}after = ["b"]\ncpu = 0.5\nmemory_mib = 1{B}together = 2')
-    assert (b.name, b.count, a.count, a.arguments["needs"]) == ("b", 2, None, {"cpu": 500, "memory": 1 << 20})
+    assert b.name == "b"
+    assert b.count == 2
+    assert a.count is None
+    assert a.arguments["needs"] == {"cpu": 500, "memory": 1 << 20}
 
 
 @pytest.mark.parametrize(

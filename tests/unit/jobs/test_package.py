@@ -23,7 +23,8 @@ def test_item_that_names_a_directory_gets_all_its_files():
     package = Package("job.sh", inputs=["."], items=["in/a/"])
     manifest = json.loads(package.contents[package.sha256])
     shard = json.loads(package.contents[manifest["shards"][shard_of("in/a/", 1)]])
-    assert (set(manifest["files"]), set(shard["in/a/"])) == ({"job.sh", "in/ab"}, {"in/a/1", "in/a/deep/2"})
+    assert set(manifest["files"]) == {"job.sh", "in/ab"}
+    assert set(shard["in/a/"]) == {"in/a/1", "in/a/deep/2"}
 
 
 def test_script_outside_the_directory_stays_beside_its_inputs():

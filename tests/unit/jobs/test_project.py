@@ -64,7 +64,8 @@ def test_ignore_rules_of_the_enclosing_repository_apply(monkeypatch, how):
 
 def test_gitignore_without_a_repository_draws_a_warning(caplog):
     write({".gitignore": "*.pem", "key.pem": ""})
-    assert ("key.pem" in sent(), ".gitignore is not applied" in caplog.text) == (True, True)
+    assert "key.pem" in sent()
+    assert ".gitignore is not applied" in caplog.text
 
 
 def read(content):
@@ -73,7 +74,8 @@ def read(content):
 
 def test_without_a_repository_only_environments_and_caches_are_left_out(caplog):
     write({**JUNK, "node_modules/x": "", "pkg/a.py": "", ".env": ""})
-    assert (sent(), ".env" in caplog.text) == ({"pkg/a.py", ".env"}, True)
+    assert sent() == {"pkg/a.py", ".env"}
+    assert ".env" in caplog.text
 
 
 def test_nothing_is_sent_if_git_fails():
@@ -144,11 +146,13 @@ def test_only_jobs_that_use_new_features_need_the_new_launcher():
 def test_inputs_draw_warnings_and_can_be_excluded(caplog):
     write({"job.py": "", ".git/HEAD": "", ".env": "", "requirements.txt": "six", "env/a": ""})
     Package("job.py", inputs=["."])
-    assert (".env, .git" in caplog.text, "requirements.txt are not installed" in caplog.text) == (True, True)
+    assert ".env, .git" in caplog.text
+    assert "requirements.txt are not installed" in caplog.text
     caplog.clear()
     Path("env/lib64").symlink_to(".")
     package = Package("job.py", inputs=[".", ".env"], exclude=[".git", "/env/", "*.txt"])
-    assert ({*package.sources}, caplog.text) == ({".env"}, "")
+    assert {*package.sources} == {".env"}
+    assert caplog.text == ""
 
 
 def test_rerunning_some_items_can_send_only_their_files(caplog):
@@ -156,7 +160,8 @@ def test_rerunning_some_items_can_send_only_their_files(caplog):
     assert {*Package("job.sh", inputs=["{}"], items=["in/1", "in/2"]).sources} == {"in/1", "in/2"}
     assert not caplog.text
     Package("job.sh", inputs=["in"], items=["in/1", "in/2"])
-    assert ("28 files" in caplog.text, "--input '{}'" in caplog.text) == (True, True)
+    assert "28 files" in caplog.text
+    assert "--input '{}'" in caplog.text
 
 
 @pytest.mark.parametrize("name", ["Pipfile", "setup.py", ".python-version"])

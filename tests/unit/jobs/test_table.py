@@ -134,8 +134,10 @@ def test_columns_are_whole_across_batches():
     found = table("n,kind,rare\n" + "".join(f"{n},{'éa'[n % 2]}\n" for n in range(count)))
     data = found.dataset("kind")
     assert list(found.lines) == list(range(2, count + 2))
-    assert (data.features, list(data.columns[0])) == (["n"], list(range(count)))
-    assert (data.categories, list(data.y)) == ({"kind": ["a", "é"]}, [1, 0] * (count // 2))
+    assert data.features == ["n"]
+    assert list(data.columns[0]) == list(range(count))
+    assert data.categories == {"kind": ["a", "é"]}
+    assert list(data.y) == [1, 0] * (count // 2)
 
 
 def test_real_table_is_cleaned_for_training_and_says_how():
@@ -147,8 +149,12 @@ def test_real_table_is_cleaned_for_training_and_says_how():
     )
     NOTES.clear()
     data = (found := table(header + "".join(rows))).dataset(None, min_class_rows=4)
-    assert (data.target, data.features, data.categories) == ("kind", ["power"], {"kind": ["a", "b"]})
-    assert (list(found.lines), list(data.y), found.skipped) == (list(range(4, 202)), [0, 1] * 99, 2)
+    assert data.target == "kind"
+    assert data.features == ["power"]
+    assert data.categories == {"kind": ["a", "b"]}
+    assert list(found.lines) == list(range(4, 202))
+    assert list(data.y) == [0, 1] * 99
+    assert found.skipped == 2
     assert [n for n, each in enumerate(data.columns[0], 2) if each != n] == [50, 100, 150]
     for name in ("column 1", "PassengerId", "ticket", "power", "name", "line 2", "line 3"):
         assert name in str(found.summary()["notes"])

@@ -55,7 +55,8 @@ def test_only_a_service_has_fixed_ports():
         build_spec("task", Spec(("true",)), {"ports": ["http=80"]})
     assert build_spec("task", Spec(()), {"ports": ["http=80"], "image": "nginx"}).ports == ("http=80",)
     service = with_options(PutService("web", Spec(())), ["true"], {"ports": ["http=80"]})
-    assert (service.spec.ports, service.fixed_ports) == (("http",), {"http": 80})
+    assert service.spec.ports == ("http",)
+    assert service.fixed_ports == {"http": 80}
 
 
 def test_lost_after_needs_a_singleton():

@@ -34,7 +34,8 @@ async def test_commit_after_a_checkpoint_does_not_restart_the_wal(tmp_path, monk
         after = wal_header(machine)
         await put(driver)
         machine.save()
-        assert (after != before, wal_header(machine)) == (is_due, after)
+        assert (after != before) == is_due
+        assert wal_header(machine) == after
 
 
 async def test_write_waits_for_a_slow_restart_and_the_member_stays_healthy(tmp_path, monkeypatch):

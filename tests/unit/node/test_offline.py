@@ -78,7 +78,8 @@ def test_recovery_needs_data_and_the_name_of_the_cluster(tmp_path: Path) -> None
     config = configured(tmp_path)
     file = write_config(tmp_path, config)
     empty = run("recover", "--config", file, "--yes", "test")
-    assert (empty.returncode, "nothing to recover" in empty.stderr) == (2, True)
+    assert empty.returncode == 2
+    assert "nothing to recover" in empty.stderr
     assert not Path(config.data_dir).exists()
     give_identity(config)
     for wrong in (
@@ -150,13 +151,11 @@ def test_inspect_prints_the_header_and_detects_damage(file: Path) -> None:
     done = run("snapshot", "inspect", str(file))
     assert done.returncode == 0, done.stderr
     said = json.loads(done.stdout)
-    assert (said["cluster_id"], said["index"], said["term"], said["revision"], said["ok"]) == (
-        "old",
-        1,
-        3,
-        2,
-        True,
-    )
+    assert said["cluster_id"] == "old"
+    assert said["index"] == 1
+    assert said["term"] == 3
+    assert said["revision"] == 2
+    assert said["ok"] is True
     assert [member["id"] for member in said["members"]] == ["old-1", "old-2"]
     damaged = bytearray(file.read_bytes())
     damaged[-100] ^= 1
@@ -178,7 +177,9 @@ def test_restore_creates_the_new_clusters_snapshot(tmp_path: Path, file: Path) -
     store = snapshots.SnapshotStore(FileStorage(folder / "snapshots"), "c1")
     newest = store.newest
     assert newest is not None
-    assert (newest.header.index, newest.header.term, newest.header.revision) == (1, 3, 2)
+    assert newest.header.index == 1
+    assert newest.header.term == 3
+    assert newest.header.revision == 2
     assert decode(newest.header.configuration).voters == ("m1",)
     store.close()
     again = run("snapshot", "restore", str(file), "--config", write_config(tmp_path, config))

@@ -203,7 +203,8 @@ def test_rejoined_member_listens_as_before_unless_it_has_moved(record, has_moved
     drop_config(record.config_file, record.data)
     merged = with_former_settings(new, record.config_file.parent)
     expected = new if has_moved else old
-    assert (merged.api_address, merged.peer_address) == (expected.api_address, expected.peer_address)
+    assert merged.api_address == expected.api_address
+    assert merged.peer_address == expected.peer_address
 
 
 def test_copy_at_another_address_does_not_replace_its_original(record, tmp_path):

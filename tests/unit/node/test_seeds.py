@@ -141,9 +141,13 @@ def test_restart_updates_addresses_and_keeps_the_identity(tmp_path: Path) -> Non
     updated = Folder(
         start(tmp_path, advertise="z:5001", listen="10.0.0.7:5001", tasks=False)
     ).update_addresses(before)
-    assert (updated.member_id, updated.cluster_id, updated.tasks) == (before.member_id, "c1", False)
-    assert (updated.api_address, updated.peer_address) == ("10.0.0.7:5001", "10.0.0.7:5002")
-    assert (updated.effective_endpoint, updated.effective_peer_address) == ("https://z:5001", "z:5002")
+    assert updated.member_id == before.member_id
+    assert updated.cluster_id == "c1"
+    assert updated.tasks is False
+    assert updated.api_address == "10.0.0.7:5001"
+    assert updated.peer_address == "10.0.0.7:5002"
+    assert updated.effective_endpoint == "https://z:5001"
+    assert updated.effective_peer_address == "z:5002"
 
 
 def test_reset_of_a_removed_member_resumes_after_a_crash(tmp_path: Path) -> None:
@@ -161,10 +165,12 @@ def test_reset_of_a_removed_member_resumes_after_a_crash(tmp_path: Path) -> None
         for name in MEMBERSHIP[:stop]:
             part = folder / "data" / name
             part.unlink() if part.is_file() else part.rmdir()
-        assert (made.is_removed, made.config()) == (True, None)
+        assert made.is_removed is True
+        assert made.config() is None
         made.forget()
         assert [each.name for each in (folder / "data").iterdir()] == ["files"]
-        assert (made.is_removed, made.config()) == (False, None)
+        assert made.is_removed is False
+        assert made.config() is None
         assert made.own_id() != old_id
 
 

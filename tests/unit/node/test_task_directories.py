@@ -55,5 +55,7 @@ def test_member_with_seeds_changes_only_its_id(folder, tmp_path, cause, reset):
         reset(folder)
         new = join(folder)
         assert new != old
-        assert (replace(new, member_id=old.member_id), task_directories(new)) == (old, directories)
-        assert (volume.exists(), record.exists()) == (True, False)
+        assert replace(new, member_id=old.member_id) == old
+        assert task_directories(new) == directories
+        assert volume.exists()
+        assert not record.exists()

@@ -94,7 +94,8 @@ def test_work_that_fails_everywhere_is_not_delayed(team, cluster, nodes, count, 
     array = team.submit("ann", firm(retries=3), count=count)
     seconds, attempts = simulate(cluster, array, lambda *_: (1, 1))
     assert seconds <= limit_s
-    assert (len(attempts), attempts.total()) == (nodes, 4 * count)
+    assert len(attempts) == nodes
+    assert attempts.total() == 4 * count
 
 
 @pytest.mark.parametrize("together", [None, 2])

@@ -181,7 +181,8 @@ def test_limit_counts_assignments_in_flight(team):
     cluster = team.cluster
     cluster.read(partial(cluster.cache.shares.read_policies, changes=-2))
     first = placement.plan(cluster.cache, cluster.now_ms)
-    assert (len(first[0].tasks), placement.plan(cluster.cache, cluster.now_ms, in_flight=first)) == (2, [])
+    assert len(first[0].tasks) == 2
+    assert placement.plan(cluster.cache, cluster.now_ms, in_flight=first) == []
 
 
 def test_large_task_does_not_starve_under_its_owners_limit(team):

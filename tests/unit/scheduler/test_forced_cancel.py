@@ -48,7 +48,8 @@ def test_task_is_killed_without_its_stop_timeout(cluster, level, is_stopping):
     attempts.on_ended(f"{task}-1", Ended(task, 1, 137))
     beat()
     beat()
-    assert (cluster.ask(Show(task)).state, cluster.ask(Show(task)).reason) == ("cancelled", KILLED)
+    assert cluster.ask(Show(task)).state == "cancelled"
+    assert cluster.ask(Show(task)).reason == KILLED
 
     cluster.ok(Retry(task))
     cluster.round()

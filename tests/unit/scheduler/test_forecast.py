@@ -19,11 +19,14 @@ def test_periodic_load_is_anticipated():
 
 def test_current_load_is_used_after_an_unpredictable_step():
     placed_by, forecaster = observed(lambda at: 0.9 if at > 1_000 else 0.1, 1_500)
-    assert (placed_by, forecaster.forecast.used) == (0.9, False)
+    assert placed_by == 0.9
+    assert forecaster.forecast.used is False
     assert forecaster.forecast.error_percent > forecaster.forecast.no_change_error_percent
 
 
 def test_forecast_is_unscored_at_first_and_forgotten_after_an_outage():
     _, forecaster = observed(lambda _: 0.5, 60)
-    assert (forecaster.forecast.cpu_percent, forecaster.forecast.error_percent) == (50, None)
-    assert (forecaster.observe(0.2, 600), forecaster.forecast) == (0.2, None)
+    assert forecaster.forecast.cpu_percent == 50
+    assert forecaster.forecast.error_percent is None
+    assert forecaster.observe(0.2, 600) == 0.2
+    assert forecaster.forecast is None

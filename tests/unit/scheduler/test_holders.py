@@ -65,7 +65,8 @@ def test_copy_changes_nothing_even_if_it_reaches_a_new_leader_first(leader, copy
 def test_copy_of_an_idle_node_is_rejected_and_named(leader):
     responses = leader.wait(7, "original", "copy")
     assert is_rejected(*responses)
-    assert (responses[0].is_copy, responses[-1].is_copy) == (False, True)
+    assert responses[0].is_copy is False
+    assert responses[-1].is_copy is True
     leader.beat("copy", is_copy=True)
     [warning] = leader.tracker.holders.warnings(agent := leader.cache.nodes["a"].agent)
     assert all(address in warning.message for address in ADDRESSES.values())
@@ -131,4 +132,6 @@ def test_old_lease_renewer_and_downgraded_agent_keep_their_tasks(leader):
     assert is_rejected(leader.beat("copy"))
     for holder in ("", "upgraded"):
         response = leader.beat(holder, held=held, wait_ms=1)
-        assert (response.lease_ms, response.introduce, response.stop) == (4_000, False, ())
+        assert response.lease_ms == 4_000
+        assert response.introduce is False
+        assert response.stop == ()

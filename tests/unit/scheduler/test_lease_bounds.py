@@ -68,7 +68,8 @@ def test_lost_attempt_is_neither_granted_nor_resent_before_the_loss_commits(clus
     heartbeat = Heartbeat(agent="id-n1", held=(Attempt(name, 1),), starts=(Wanted(name, 1, {}),))
     assert tracker.receive([heartbeat], "m1", 5) == []
     for response in (tracker.respond(heartbeat), tracker.renew(heartbeat)):
-        assert (response.granted, response.stop) == ((), (Stop(name, 1),))
+        assert response.granted == ()
+        assert response.stop == (Stop(name, 1),)
     assert tracker.respond(Heartbeat(agent="id-n1")).assigned == ()
 
 
@@ -77,7 +78,8 @@ def test_start_is_not_granted_to_another_node_or_attempt(cluster, agent, attempt
     name, tracker = place(cluster)
     cluster.node("n2")
     response = tracker.respond(Heartbeat(agent=agent, starts=(Wanted(name, attempt, {}),)))
-    assert (response.granted, response.stop) == ((), (Stop(name, attempt),))
+    assert response.granted == ()
+    assert response.stop == (Stop(name, attempt),)
 
 
 def test_unknown_or_rejected_agent_gets_no_lease(cluster):

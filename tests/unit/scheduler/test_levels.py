@@ -46,7 +46,8 @@ def test_downgraded_agent_keeps_what_it_runs_and_loses_what_it_cannot_decode(clu
     for elapsed_ms in range(0, DOWN_AFTER_MS + 1000, 500):
         assert cluster.ask(Show(undelivered)).state == "running"
         told = sync(cluster, leader, now_s=elapsed_ms / 1000, held=(Attempt(running, 1),))
-        assert (told.assigned, told.stop) == ((), ())
+        assert told.assigned == ()
+        assert told.stop == ()
     assert [cluster.ask(Show(task)).state for task in (running, undelivered)] == ["running", "pending"]
 
 
@@ -56,7 +57,8 @@ def test_restarted_agent_keeps_its_address_until_it_reports_one(cluster):
     cluster.do(*leader.receive([Heartbeat(agent="id", about=registered)], "m", 0.0))
     assert leader.receive([Heartbeat(agent="id", about=restarted)], "m", 1.0) == []
     [upgraded] = leader.receive([Heartbeat(agent="id", about=About("a", version="0.4.0"))], "m", 2.0)
-    assert (upgraded.address, upgraded.level) == ("127.0.0.1", msgspec.UNSET)
+    assert upgraded.address == "127.0.0.1"
+    assert upgraded.level == msgspec.UNSET
 
 
 def test_only_an_explicit_pause_excludes_older_agents(cluster):

@@ -18,5 +18,6 @@ async def test_paused_instance_is_not_checked_and_does_not_age():
     began_s, is_paused = monitor.began_s, True
     await asyncio.sleep(100)
     monitor.close()
-    assert (monitor.healthy, changes) == (True, [1])
+    assert monitor.healthy is True
+    assert changes == [1]
     assert monitor.began_s > began_s + 80

@@ -118,7 +118,8 @@ def test_short_tasks_are_granted_in_advance_until_one_runs_long(cluster: Cluster
     cluster.cache.record_duration(first, 10_000)
     assert cluster.round() == {}
     found = cluster.ask(tasks.Show(f"{name}.9"))
-    assert (found.state, found.attempts) == ("pending", [])
+    assert found.state == "pending"
+    assert found.attempts == []
 
 
 def test_long_tasks_stay_pending_until_a_node_has_room(cluster: Cluster) -> None:

@@ -36,7 +36,8 @@ def test_victim_uses_no_retry_or_loss_and_names_its_displacer(team, cluster, exi
         end(cluster, urgent, exit_code=0)
         assert started(cluster) == [victim]
     end(cluster, victim, exit_code=0)
-    assert (cluster.ask(Show(victim)).state, cluster.ask(Show(victim)).reason) == ("succeeded", None)
+    assert cluster.ask(Show(victim)).state == "succeeded"
+    assert cluster.ask(Show(victim)).reason is None
 
 
 def test_task_that_had_already_succeeded_is_not_repeated(team, cluster):
@@ -45,7 +46,8 @@ def test_task_that_had_already_succeeded_is_not_repeated(team, cluster):
     team.submit("bob")
     assert stopped(cluster) == [victim]
     end(cluster, victim, exit_code=0)
-    assert (cluster.ask(Show(victim)).state, cluster.ask(Show(victim)).reason) == ("succeeded", None)
+    assert cluster.ask(Show(victim)).state == "succeeded"
+    assert cluster.ask(Show(victim)).reason is None
 
 
 @pytest.mark.parametrize(
@@ -162,7 +164,8 @@ def test_group_displaces_tasks_on_several_nodes(team, cluster):
     group = team.submit("bob", firm(2), count=2, together=2)
     victims = stopped(cluster)
     end(cluster, *victims)
-    assert (len(victims), started(cluster)) == (4, [f"{group}.1", f"{group}.2"])
+    assert len(victims) == 4
+    assert started(cluster) == [f"{group}.1", f"{group}.2"]
 
 
 def test_equal_owners_end_with_equal_shares(team, cluster):

@@ -147,5 +147,6 @@ def test_level_7_retries_as_released(tmp_path):
     run(state, f"{name}.2", exit_code=1)
     assert state.ok(Retry(name))["count"] == 1
     shown = state.ask(Show(name))
-    assert (shown.states, shown.waits_for) == ({"succeeded": 1, "pending": 1}, None)
+    assert shown.states == {"succeeded": 1, "pending": 1}
+    assert shown.waits_for is None
     state.close()

@@ -35,7 +35,9 @@ def test_version_that_dies_early_is_rolled_back(world, lives_s, stop_s):
     world.stop_s = stop_s
     world.put("fragile")
     final = world.run(40)[-1]
-    assert (final.version, final.rollout.state, final.healthy) == (1, "rolled_back", 1)
+    assert final.version == 1
+    assert final.rollout.state == "rolled_back"
+    assert final.healthy == 1
 
 
 @pytest.mark.slow
@@ -83,7 +85,8 @@ def test_download_counts_neither_as_healthy_time_nor_against_the_deadline(world)
     world.put("slow")
     states = [each.rollout.state for each in world.run(50)]
     assert set(states[:45]) == {"running"}
-    assert (states[-1], commands_run(world)) == ("complete", ["slow"])
+    assert states[-1] == "complete"
+    assert commands_run(world) == ["slow"]
 
 
 @pytest.mark.slow
@@ -109,14 +112,17 @@ def test_failed_before_leaves_the_old_version_running(world):
     old = world.run(16)[-1].instances
     world.put("new", extra={"before": "crashes"})
     final = world.run(10)[-1]
-    assert (final.version, final.state, final.instances) == (1, "healthy", old)
+    assert final.version == 1
+    assert final.state == "healthy"
+    assert final.instances == old
     assert "--before command" in final.rollout.reason
     assert final.previous == [final.failure.task]
 
 
 def test_first_version_waits_for_before_and_retries_when_put_again(world):
     world.put("new", extra={"before": "crashes"})
-    assert (world.run(30)[-1].rollout.state, commands_run(world)) == ("failed", ["crashes"])
+    assert world.run(30)[-1].rollout.state == "failed"
+    assert commands_run(world) == ["crashes"]
     world.behaviours["crashes"] = lambda _: 0
     assert world.put("new", extra={"before": "crashes"})["changed"]
     assert world.run(20)[-1].state == "healthy"
@@ -140,7 +146,8 @@ def test_crashing_old_version_does_not_block_before(world):
     world.put("new", extra={"before": "migrate"})
     world.state.ok(tasks.Finish((tasks.Ending(old.node, tasks.task_of(old.id), 1, 1),)))
     final = world.run(25)[-1]
-    assert (final.version, final.rollout.state) == (2, "complete")
+    assert final.version == 2
+    assert final.rollout.state == "complete"
 
 
 def test_before_pulls_and_pins_the_image_of_its_version(world):
@@ -187,7 +194,8 @@ def test_changed_secret_is_shown_until_a_restart(world):
     world.state.ok(secrets.AddKey("id", {"f": b""}, None))
     world.put("good", spec={"secret_files": {"key.pem": "key"}})
     world.run(16)
-    assert (store(), store()) == ([], ["key"])
+    assert store() == []
+    assert store() == ["key"]
     world.state.ok(services.RestartService("web"))
     assert world.run(20)[-1].outdated_secrets == []
     world.state.ok(secrets.Remove("key"))
@@ -200,7 +208,8 @@ def test_overloaded_instances_scale_up_and_stay_known_to_the_gateway(world):
     world.behaviours["busy"] = lambda _: {"healthy": False}
     world.run(1)
     [entry] = world.state.ask(services.ReadCatalog()).items
-    assert (len(entry.instances), len(entry.unhealthy)) == (0, 1)
+    assert len(entry.instances) == 0
+    assert len(entry.unhealthy) == 1
     world.behaviours["busy"] = lambda _: {"healthy": False, "cpu": 1000}
     assert world.run(1)[-1].desired == 4
 
@@ -230,7 +239,8 @@ def test_crash_loop_counts_as_down_until_an_instance_lasts(world):
     world.behaviours["app"] = lambda age_s: 1 if age_s >= 1 else {}
     assert (down_after(25), down_after(10)) == (set(), {"web"})
     del world.behaviours["app"]
-    assert (down_after(5), down_after(40)) == ({"web"}, set())
+    assert down_after(5) == {"web"}
+    assert down_after(40) == set()
 
 
 def test_wildcard_and_its_hosts_have_one_owner(world):
@@ -247,7 +257,8 @@ def test_wildcard_and_its_hosts_have_one_owner(world):
     assert rejection_code(world.state, routed("new", "first", "*.a.test")) == "conflict"
     world.state.ok(routed("new", "second", "*.x.a.test"))
     entry = world.state.ask(services.ReadCatalog()).items[-1]
-    assert (entry.routes, entry.wildcard_routes) == ((), (Route("*.a.test"),))
+    assert entry.routes == ()
+    assert entry.wildcard_routes == (Route("*.a.test"),)
     world.run(4)
     assert {work.service.host for work in world.sent} >= {"raftos-check.a.test", "x.a.test"}
 
@@ -275,7 +286,8 @@ def test_crashed_instance_keeps_its_place_on_a_full_node(cluster):
         assert placement.plan(cluster.cache, cluster.now_ms) == []
         plan()
     [successor] = cluster.round()["a"]
-    assert (cluster.ask(tasks.Show(successor)).service, cluster.cache.holds) == ("web", {})
+    assert cluster.ask(tasks.Show(successor)).service == "web"
+    assert cluster.cache.holds == {}
     cluster.ok(services.StopService("web"))
     plan()
     cluster.end("a", successor, exit_code=143)

@@ -34,7 +34,10 @@ def test_update_stays_within_bounds_and_ends_on_a_healthy_version(
     assert min(each.healthy for each in history) == least
     assert max(each.total for each in history) <= most
     final = history[-1]
-    assert (final.state, final.updated, final.total, world.planned) == ("healthy", count, count, [])
+    assert final.state == "healthy"
+    assert final.updated == count
+    assert final.total == count
+    assert world.planned == []
     assert (final.version, final.rollout.state) == (
         (2, "complete") if program == "good" else (1, "rolled_back")
     )
@@ -61,7 +64,8 @@ def test_instances_spread_over_zones_and_are_found_nearest_first(world):
 def test_crash_loop_backs_off(world):
     world.put("crashes")
     final = world.run(100)[-1]
-    assert (final.state, final.failure.reason) == ("degraded", "exit code 1")
+    assert final.state == "degraded"
+    assert final.failure.reason == "exit code 1"
     assert 6 <= final.failure.count <= 8
     assert rejection_code(world.state, tasks.Retry(final.failure.task)) == "conflict"
 

@@ -63,7 +63,8 @@ def test_move_from_a_draining_node_takes_all_volumes_and_the_service(database):
     run_until(database, "reserve")
     assert database.state.ask(services.ShowService("web")).healthy == 1
     run_until(database, "download_rest")
-    assert (locations(database, "locked"), locations(database, "removing")) == (old, set())
+    assert locations(database, "locked") == old
+    assert locations(database, "removing") == set()
     assert not run_until(database).error
     assert serving(database) == ["n2"]
     assert old <= locations(database, "removing")
@@ -81,7 +82,8 @@ def test_aborted_move_leaves_the_source(database, step):
     database.state.ok(MOVE)
     database.state.ok(AdvanceTransfer(1, run_until(database, step).id, step, "a node is down"))
     assert run_until(database).error == "a node is down"
-    assert (locations(database), serving(database)) == (old, ["n1"])
+    assert locations(database) == old
+    assert serving(database) == ["n1"]
     assert {node for node, _ in locations(database, "removing")} == {"n2"}
 
 
@@ -91,7 +93,8 @@ def test_failed_verification_keeps_the_source(database):
     run_until(database, "download_rest")
     database.behaviours["wal"] = lambda _: 1
     assert run_until(database).error
-    assert (locations(database), serving(database)) == (old, ["n1"])
+    assert locations(database) == old
+    assert serving(database) == ["n1"]
 
 
 def test_move_under_a_loading_leader_advances_exactly_when_its_task_ends(database, monkeypatch):
@@ -158,7 +161,8 @@ def test_export_stops_the_service_or_warns(database, stop):
     run_until(database, "upload")
     assert database.state.ask(services.ShowService("web")).instances == ([] if stop else before)
     assert ("inconsistent" in run_until(database).warning) is not stop
-    assert (serving(database), locations(database, "removing")) == (["n1"], set())
+    assert serving(database) == ["n1"]
+    assert locations(database, "removing") == set()
 
 
 @pytest.mark.parametrize("exit_code", [0, 1])
@@ -283,8 +287,10 @@ def test_every_copy_gets_the_first_path(database):
         database.state.ok(command)
         done, [node] = run_until(database), serving(database)
         mount = database.sent[-1].service.volumes[0]
-        assert (mount.first_path, mount.replaces) == (first, previous)
-        assert (done.warning, done.is_encrypted) == ("", command.kind == "move")
+        assert mount.first_path == first
+        assert mount.replaces == previous
+        assert done.warning == ""
+        assert done.is_encrypted == (command.kind == "move")
         previous = f"/{node}/volumes/{mount.directory}"
 
 
@@ -299,8 +305,10 @@ def test_path_outlasts_its_node(database):
 def test_move_to_an_older_node_warns_at_its_start(database):
     database.register("n2", 6)
     warning = database.state.ok(MOVE)["warning"]
-    assert ("path changes" in warning, "in transit" in warning) == (True, True)
-    assert (run_until(database).is_encrypted, serving(database)) == (False, ["n2"])
+    assert "path changes" in warning
+    assert "in transit" in warning
+    assert run_until(database).is_encrypted is False
+    assert serving(database) == ["n2"]
 
 
 def test_instance_on_a_new_copy_waits_for_a_lost_one_with_the_same_path(database):

@@ -78,7 +78,8 @@ def test_fixed_time_fires_once_on_daylight_saving_days(cron, after, expected):
 def test_catch_up_runs_the_latest_missed_times(world, catch_up, minutes, fired):
     world.add(cron="* * * * *", catch_up=catch_up)
     found = world.wait(60 * minutes)
-    assert (found.fired, "missed" in found.warning) == (fired, fired < minutes)
+    assert found.fired == fired
+    assert ("missed" in found.warning) == (fired < minutes)
     assert [world.now_ms - run.time_ms for run in found.runs] == [
         30_000 + 60_000 * n for n in range(min(fired, 20))
     ]
@@ -100,7 +101,8 @@ def test_occurrence_planned_by_two_leaders_runs_once(world):
     world.add(cron=EVERY_SECOND)
     world.now_ms += 1000
     _, second = world.do(*world.plan(TriggerPlanner(1)), *world.plan(TriggerPlanner(2)))
-    assert (second.code, world.wait(0).fired) == ("conflict", 1)
+    assert second.code == "conflict"
+    assert world.wait(0).fired == 1
 
 
 def test_pause_and_revocation_stop_runs(world):
@@ -112,7 +114,8 @@ def test_pause_and_revocation_stop_runs(world):
     world.ok(triggers.ResumeTrigger("job", ANN))
     assert world.wait().fired == 1
     world.do(access.RemoveUser("ann"), access.PutUser("ann", "user"))
-    assert (world.wait().state, world.wait().fired) == ("suspended", 1)
+    assert world.wait().state == "suspended"
+    assert world.wait().fired == 1
 
 
 def test_events_are_coalesced_and_limited_to_the_owners_grants(world):
@@ -249,7 +252,9 @@ def test_outcomes_outlast_their_tasks_and_a_success_clears_the_failure(world):
     world.ok(tasks.Trim(tuple(ended)))
     found = world.wait()
     assert [(run.state, run.reason) for run in found.runs] == [("failed", "exit code 3"), ("succeeded", "")]
-    assert (world.data(), found.failing, bool(found.succeeded_ms)) == ([], True, True)
+    assert world.data() == []
+    assert found.failing is True
+    assert found.succeeded_ms
     finish(world, run := fire(world), 1)
     world.wait()
     world.ok(tasks.Retry(run))

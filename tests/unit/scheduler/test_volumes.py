@@ -34,7 +34,8 @@ def test_update_stops_first_and_stays_on_the_node(database, program):
     history = database.run(30)
     assert max(each.total for each in history) == 1
     assert {instance.node for each in history for instance in each.instances} == {node}
-    assert (history[-1].state, history[-1].version) == ("healthy", 2 if program == "good" else 1)
+    assert history[-1].state == "healthy"
+    assert history[-1].version == (2 if program == "good" else 1)
     mounts = [mount for work in database.sent for mount in work.service.volumes]
     assert [each.is_new for each in mounts] == [True] + [False] * (len(mounts) - 1)
 
@@ -43,11 +44,13 @@ def test_service_waits_for_the_node_of_its_volume(database):
     node, [instance] = volume(database).node, database.run(1)[-1].instances
     database.state.ok(agents.Drain(node))
     drained = database.run(10)[-1]
-    assert (drained.instances, "is draining" in drained.waits_for) == ([instance], True)
+    assert drained.instances == [instance]
+    assert "is draining" in drained.waits_for
     database.state.do(agents.Undrain(node), agents.Mark(1, node, "down"))
     database.state.ok(tasks.Lose(1, node, ((tasks.task_of(instance.id), 1),)))
     lost = database.run(10)[-1]
-    assert (lost.instances, lost.waits_for) == ([], f"the node {node}, which has the volume data and is down")
+    assert lost.instances == []
+    assert lost.waits_for == f"the node {node}, which has the volume data and is down"
     database.register(node)
     assert [(each.node, each.state) for each in database.run(5)[-1].instances] == [(node, "healthy")]
 
@@ -100,7 +103,9 @@ def test_each_owner_has_its_own_volume_names(world):
         world.put(program, extra=DATA)
         world.run(16)
     theirs, own = state.ask(ListVolumes()).items
-    assert (theirs.name, own.short_name, own.service) == ("data", "data", "web")
+    assert theirs.name == "data"
+    assert own.short_name == "data"
+    assert own.service == "web"
     mounts = {
         (work.service.name, each.name, each.directory) for work in world.sent for each in work.service.volumes
     }
@@ -168,7 +173,9 @@ def test_instance_restarts_on_a_drained_node_until_that_shuts_down(database, kee
     ending = tasks.Ending(old.node, tasks.task_of(old.id), 1, 1)
     database.state.do(agents.Drain(old.node), tasks.Finish((ending,)))
     [new] = database.run(8)[-1].instances
-    assert (new.node, new.state, new.id != old.id) == (old.node, "healthy", True)
+    assert new.node == old.node
+    assert new.state == "healthy"
+    assert new.id != old.id
     assert database.run(8)[-1].instances == [new]
     database.register(old.node, shutting_down="yes")
     assert database.run(8)[-1].instances == []

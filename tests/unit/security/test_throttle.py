@@ -34,4 +34,5 @@ def test_identical_rejections_are_logged_once_a_minute() -> None:
         for second in range(120):
             now[0] = second
             refusals.note("credential", "10.0.0.1", "wrong")
-    assert (len(logs), refusals.counts["credential"]) == (2, 120)
+    assert len(logs) == 2
+    assert refusals.counts["credential"] == 120

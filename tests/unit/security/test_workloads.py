@@ -59,4 +59,5 @@ def test_new_root_renews_early_and_keeps_the_key():
     first = issued()
     assert issued(current=first) is first
     second = issued(current=first, secret=b"x" * 32)
-    assert (second.key == first.key, second.roots == first.roots) == (True, False)
+    assert second.key == first.key
+    assert second.roots != first.roots

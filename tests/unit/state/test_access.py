@@ -97,7 +97,9 @@ def test_login_limit_evicts_the_users_oldest_login(feeder: Feeder) -> None:
         feeder.ok(CreateToken(f"t{number}", HASH, "ann", user="ann"))
     left = tokens(feeder)
     assert len(left) == access.MAX_LOGINS + 1
-    assert ("t0" in left, "t1" in left, "other" in left) == (False, True, True)
+    assert "t0" not in left
+    assert "t1" in left
+    assert "other" in left
 
 
 @pytest.mark.parametrize(
@@ -122,7 +124,8 @@ def test_derived_token_ends_with_its_parent(feeder: Feeder) -> None:
     feeder.ok(CreateToken("a", HASH, "ann", user="ann", ttl_ms=1_000))
     for number in range(access.MAX_DERIVED + 1):
         made = feeder.ok(DeriveToken(f"d{number}", HASH, "a", 5_000))
-        assert (made["role"], made["expires_ms"]) == ("user", feeder.now_ms + 1_000)
+        assert made["role"] == "user"
+        assert made["expires_ms"] == feeder.now_ms + 1_000
     assert set(tokens(feeder)) == {"a", "d1", "d2", "d3", "d4", "d5"}
     feeder.ok(DeriveToken("deep", HASH, "d5", 5_000))
     feeder.ok(RevokeToken("a"))

@@ -56,12 +56,15 @@ def test_result_equals_that_of_a_replay_and_is_hidden_until_it_is_applied(feeder
     with structlog.testing.capture_logs() as logs:
         migrate(feeder, entries[0])
     assert [each["feature_level"] for each in logs] == [LEVEL, LEVEL]
-    assert (machine.level, machine.local_reader().query(cluster.Show()).level, published) == (4, 4, [])
+    assert machine.level == 4
+    assert machine.local_reader().query(cluster.Show()).level == 4
+    assert published == []
     assert machine.is_file_ahead
     assert not machine.request_view(machine.applied_index, published.append)
     assert feeder.apply(*entries) == expected
     machine.check()
-    assert (machine.state_hash, len(published)) == (direct.machine.state_hash, 2)
+    assert machine.state_hash == direct.machine.state_hash
+    assert len(published) == 2
     assert digest_of(machine._db) == digest_of(direct.machine._db)
 
 
@@ -99,7 +102,8 @@ def test_full_disk_changes_nothing_and_is_retried(feeder, monkeypatch):
     migrate(feeder, *(entries := prepared(feeder)))
     with pytest.raises(CannotApply, match="full"):
         feeder.apply(*entries)
-    assert (feeder.ask(cluster.Show()).level, feeder.machine.is_applying) == (4, False)
+    assert feeder.ask(cluster.Show()).level == 4
+    assert feeder.machine.is_applying is False
     migrate(feeder, *entries)
     feeder.apply(*entries)
     assert feeder.machine.level == LEVEL
@@ -150,7 +154,9 @@ async def test_leases_are_renewed_during_a_migration(tmp_path, monkeypatch):
             for _ in range(2):  # The first is in flight when the migration starts.
                 response = await heartbeat(**report)
                 assert machine.is_applying
-                assert (response.lease_ms, response.noted, response.stop) == (4_000, (), (Stop("99", 1),))
+                assert response.lease_ms == 4_000
+                assert response.noted == ()
+                assert response.stop == (Stop("99", 1),)
             may_end.set()
             await enabling
             assert (await heartbeat(**report)).noted == (ending,)

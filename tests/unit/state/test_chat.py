@@ -85,7 +85,8 @@ def test_message_has_sender_text_and_time(room: Feeder) -> None:
 def test_room_and_sender_names_may_have_128_bytes(feeder: Feeder, name: str) -> None:
     feeder.do(Create(name), post(LARGEST_TEXT, name, name))
     [message] = feeder.ask(History(name)).items
-    assert (message.sender, message.text) == (name, LARGEST_TEXT)
+    assert message.sender == name
+    assert message.text == LARGEST_TEXT
     assert [item.room for item in feeder.ask(chat.Rooms()).items] == [name]
 
 
@@ -345,7 +346,9 @@ def test_history_filters_by_sequence_time_and_last(
         room.now_ms += 100
     answer = room.ask(History("r", **conditions))
     assert [message.sequence for message in answer.items] == expected
-    assert (answer.more, answer.first, answer.last) == (more, 1, 6)
+    assert answer.more == more
+    assert answer.first == 1
+    assert answer.last == 6
 
 
 def test_history_page_is_limited_by_size(room: Feeder) -> None:
@@ -434,7 +437,8 @@ def test_retention_keeps_newest_messages_and_never_reuses_sequences(feeder: Feed
     assert feeder.ask(Markers("r")).items == [chat.Marker("ann", 2, 3)]
     assert feeder.ok(post(reply_to=1))["sequence"] == 11
     [listed] = feeder.ask(chat.Rooms()).items
-    assert (listed.first, listed.last) == (8, 11)
+    assert listed.first == 8
+    assert listed.last == 11
 
 
 def test_messages_expire_exactly_at_keep_ms(feeder: Feeder) -> None:
@@ -451,7 +455,9 @@ def test_messages_expire_exactly_at_keep_ms(feeder: Feeder) -> None:
     feeder.now_ms += 10_000
     settle(feeder)
     answer = feeder.ask(History("r"))
-    assert (answer.items, answer.first, answer.last) == ([], 3, 2)
+    assert answer.items == []
+    assert answer.first == 3
+    assert answer.last == 2
     feeder.ok(post("third"))
     settle(feeder)
     assert not feeder.due(feeder.now_ms + 999)

@@ -241,8 +241,10 @@ class ChatModel(RuleBasedStateMachine):
         for name, known in self.rooms.items():
             history = self.reader.query(History(name))
             assert listed[name].archived == known.archived
-            assert (listed[name].first, listed[name].last) == (history.first, history.last)
-            assert (history.first, history.last) == (known.last - len(known.messages) + 1, known.last)
+            assert listed[name].first == history.first
+            assert listed[name].last == history.last
+            assert history.first == known.last - len(known.messages) + 1
+            assert history.last == known.last
             assert [
                 (each.sequence, each.sender, each.text, each.reply_to, each.edited_at is not None)
                 for each in history.items

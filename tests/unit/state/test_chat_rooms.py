@@ -58,7 +58,8 @@ def test_deleting_a_room_frees_its_name_and_space(latest):
         latest.ask(History("s"))
     assert [each.room for each in latest.ask(Rooms()).items] == ["r"]
     page = latest.ask(Search("hello", limit=1))
-    assert ([each.text for each in page.items], page.more) == (["hello kept"], False)
+    assert [each.text for each in page.items] == ["hello kept"]
+    assert page.more is False
     latest.do(Create("s"), post("hello again", room="s"))
     for _ in ("before the sweep", "after it"):
         assert found(latest, "hello") == [("s", 1), ("r", 1)]
@@ -99,7 +100,8 @@ def test_reopened_room_continues_its_history(latest):
     latest.do(post(), Archive("r"))
     assert [code_of(each) for each in latest.do(post(), Reopen("s"))] == ["conflict", "not_found"]
     *_, again = latest.do(Reopen("r"), post(), post(), Reopen("r"))
-    assert (code_of(again), sequences(latest)) == ("conflict", [1, 2, 3])
+    assert code_of(again) == "conflict"
+    assert sequences(latest) == [1, 2, 3]
 
 
 def test_reopening_needs_its_level(room):

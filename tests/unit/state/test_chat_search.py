@@ -141,9 +141,11 @@ def test_search_reports_whether_more_results_exist(room: Feeder) -> None:
     settle(room)
     room.do(*[post()] * 2)
     page = room.ask(Search("hello", limit=4))
-    assert ([each.sequence for each in page.items], page.more) == ([5, 4, 3, 2], True)
+    assert [each.sequence for each in page.items] == [5, 4, 3, 2]
+    assert page.more is True
     page = room.ask(Search("hello", limit=5))
-    assert ([each.sequence for each in page.items], page.more) == ([5, 4, 3, 2, 1], False)
+    assert [each.sequence for each in page.items] == [5, 4, 3, 2, 1]
+    assert page.more is False
 
 
 def test_search_returns_newest_matches_of_a_long_tail(room: Feeder) -> None:

@@ -93,7 +93,8 @@ def test_checkpoint_moves_nothing_if_the_log_restarts_as_it_begins(feeder, monke
     monkeypatch.setattr(storage, "_move", commit_first)
     feeder.machine.checkpoint()
     [(frames, moved)] = moves
-    assert (frames > 0, moved) == (True, 0)
+    assert frames > 0
+    assert moved == 0
 
 
 @pytest.mark.parametrize("faults", [[], ["row 1 missing from index"]])

@@ -34,7 +34,8 @@ def test_retry_returns_the_first_result(feeder: Feeder) -> None:
     feeder.do(kv.Put("b", b"1"))
     events = feeder.rows()["events"]
     assert feeder.send(request) == first
-    assert (write_count(feeder), feeder.machine.revision) == (1, 2)
+    assert write_count(feeder) == 1
+    assert feeder.machine.revision == 2
     assert feeder.rows()["events"] == events
 
 

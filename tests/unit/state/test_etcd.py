@@ -139,7 +139,8 @@ def test_large_deletes_of_one_entry_share_a_limit_and_stay_atomic(feeder: Feeder
     assert len(keys(feeder)) == 1_200
     before = feeder.ask(etcd.ListLeases()).revision
     run_due(feeder)
-    assert (len(keys(feeder)), feeder.ask(etcd.ListLeases()).revision) == (600, before + 1)
+    assert len(keys(feeder)) == 600
+    assert feeder.ask(etcd.ListLeases()).revision == before + 1
     deleted = feeder.ask(etcd.Changes(before + 1)).changes
     assert [(each.pair.key, each.prev.value) for each in deleted] == [
         (b"d%05d" % n, b"v") for n in range(600)
@@ -157,7 +158,8 @@ def test_past_revisions_match_a_model(feeder: Feeder) -> None:
     for revision, expected in history.items():
         found = feeder.ask(etcd.Range(b"1", b"7", revision=revision, limit=3))
         inside = sorted(item for item in expected.items() if b"1" <= item[0] < b"7")
-        assert ([(pair.key, pair.value) for pair in found.pairs], found.count) == (inside[:3], len(inside))
+        assert [(pair.key, pair.value) for pair in found.pairs] == inside[:3]
+        assert found.count == len(inside)
 
 
 def test_compaction_keeps_readable_revisions_and_frees_the_rest(feeder: Feeder) -> None:

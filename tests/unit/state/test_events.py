@@ -142,7 +142,8 @@ def test_event_page_is_limited_by_content_size(feeder: Feeder) -> None:
     assert [entry.contents for entry in page.entries] == [[None], [b"x" * 1_000], [b"x" * 1_000]]
     assert not page.more
     page = reader.events(0, 500, lambda event: event["key"] != "a")
-    assert ([entry.last_revision for entry in page.entries], page.more) == ([1, 2], True)
+    assert [entry.last_revision for entry in page.entries] == [1, 2]
+    assert page.more is True
     reader.close()
 
 

@@ -188,7 +188,8 @@ def test_full_disk_rolls_back_the_call_and_a_retry_succeeds(
         with pytest.raises(CannotApply, match="full"):
             feeder.apply(*payloads)
         assert (feeder.rows(), feeder.machine.state_hash) == before
-        assert (feeder.machine.applied_index, feeder.machine.revision) == (1, 1)
+        assert feeder.machine.applied_index == 1
+        assert feeder.machine.revision == 1
         feeder.machine.check()
     small(0)
     results = feeder.apply(*payloads)

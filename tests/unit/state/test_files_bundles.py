@@ -51,7 +51,8 @@ def test_bundled_file_behaves_like_any_other_file(cluster: Feeder) -> None:
     assert made[0] == {"version": 2}
     assert made[1]["code"] == "conflict"
     opened = cluster.ask(files.Open("/a"))
-    assert (opened.size_bytes, opened.headers) == (5, {"kind": "text"})
+    assert opened.size_bytes == 5
+    assert opened.headers == {"kind": "text"}
     assert cluster.ask(files.Segment(opened.content)).hashes == [hash_of("b")]
     assert {each.hash for each in cluster.ask(files.Chunks(2)).items} == {hash_of("a"), hash_of("b")}
     assert [each.author for each in cluster.ask(files.Log("/a")).items] == ["ann", "ann"]

@@ -40,7 +40,8 @@ def test_deleted_folder_stays_whole_and_its_later_versions_are_its_own(cluster):
     cluster.ok(files.Restore("/v", to="/old"))
     assert read(cluster, "/old/f") == "a"
     put(cluster, "/old/f", "c")
-    assert (versions(cluster, "/v/f"), read(cluster, "/v/f")) == ([2, 1], "b")
+    assert versions(cluster, "/v/f") == [2, 1]
+    assert read(cluster, "/v/f") == "b"
 
 
 @pytest.mark.parametrize("removed", ["/v", "/v/f"])
@@ -103,7 +104,8 @@ def test_rejected_command_leaves_the_file_unchanged(cluster, command, code):
     claim(cluster, bytes(16), "b")
     [result] = cluster.do(command)
     assert result.code == code
-    assert (read(cluster, "/f"), versions(cluster, "/f")) == ("a", [1])
+    assert read(cluster, "/f") == "a"
+    assert versions(cluster, "/f") == [1]
 
 
 def test_drop_spares_a_file_that_left_the_trash_since_the_check(cluster):

@@ -124,7 +124,8 @@ def test_join_with_too_many_unused_parts_releases_none(cluster: Feeder, monkeypa
     parts = tuple(add(cluster, whole, number, text) for number, text in enumerate("abc", 1))
     [rejected] = cluster.do(files.Join(whole, parts[:1]))
     settle(cluster)
-    assert (chunks_known(cluster), rejected.code) == (set("abc"), "conflict")
+    assert chunks_known(cluster) == set("abc")
+    assert rejected.code == "conflict"
     cluster.ok(files.Join(whole, parts[:2]))
     settle(cluster)
     assert chunks_known(cluster) == set("ab")

@@ -49,7 +49,8 @@ def test_large_file_gains_copies_and_never_loses_them(cluster, command, is_multi
     cluster.reopen()
     settle(cluster)
     cluster.ok(files.Move("/five/f", "/g"))
-    assert (chunks_by_copies(cluster), cluster.ask(files.Stat("/g")).copies) == ({5: 1200}, 5)
+    assert chunks_by_copies(cluster) == {5: 1200}
+    assert cluster.ask(files.Stat("/g")).copies == 5
 
 
 def test_large_folder_gains_copies_despite_renames(cluster):
@@ -63,7 +64,8 @@ def test_large_folder_gains_copies_despite_renames(cluster):
     cluster.do(files.Move("/five/d/z", "/five/d/a"), files.Move("/five/d/y", "/five/d/b"))
     while due := cluster.due():
         bounded(cluster, due[0])
-    assert (chunks_by_copies(cluster), pending_chunks(cluster.machine._db, 5)) == ({5: 1202, 3: 1}, 0)
+    assert chunks_by_copies(cluster) == {5: 1202, 3: 1}
+    assert pending_chunks(cluster.machine._db, 5) == 0
 
 
 def test_queued_folder_may_expire(cluster):

@@ -26,7 +26,9 @@ def test_listing_gives_wall_clock_times_that_hold(cluster, removed):
     for step_ms in (0, 2 * HOUR_MS, HOUR_MS - 10):
         wait(cluster, step_ms)
         [file] = deleted(cluster)
-        assert (file.path, file.deleted_ms, file.expires_ms) == ("/d/e/f", at_ms, at_ms + 3 * HOUR_MS)
+        assert file.path == "/d/e/f"
+        assert file.deleted_ms == at_ms
+        assert file.expires_ms == at_ms + 3 * HOUR_MS
     assert restore(cluster, "/d", at_ms, dry_run=True).created == ["/d/e/f"]
     assert restore(cluster, "/d", at_ms + 1).created == []
     wait(cluster, 8)
@@ -45,7 +47,8 @@ def test_deletion_from_before_the_upgrade_is_restored(feeders, removed):
     enabled(cluster.machine)
     assert [each.deleted_ms for each in deleted(cluster)] == [at_ms]
     result = restore(cluster, "/", at_ms)
-    assert (result.created, result.skipped) == (["/d/e/f"], {"/purged": "not_retained"})
+    assert result.created == ["/d/e/f"]
+    assert result.skipped == {"/purged": "not_retained"}
 
 
 @DELETIONS
@@ -53,7 +56,8 @@ def test_deletion_from_before_the_upgrade_is_restored(feeders, removed):
 def test_purge_during_a_restore_wins(cluster, removed, purged):
     at_ms = write_and_remove(cluster, removed)
     result = restore(cluster, "/d", at_ms, meanwhile=lambda: cluster.ok(files.Purge(purged)))
-    assert (result.created, result.skipped) == ([], {"/d/e/f": "not_retained"})
+    assert result.created == []
+    assert result.skipped == {"/d/e/f": "not_retained"}
     assert not deleted(cluster)
     with pytest.raises(NotFound):
         restore(cluster, "/d/e/f", at_ms)
@@ -183,7 +187,9 @@ def test_old_version_outlasts_a_deletion_with_a_shorter_retention(feeders, remov
         wait(cluster, 4 * HOUR_MS)
     assert chunks_known(cluster) - {"c"} == {"a"}
     [file] = deleted(cluster)
-    assert (file.version, file.deleted_ms, file.expires_ms) == (1, removed_ms, at_ms + 9 * HOUR_MS)
+    assert file.version == 1
+    assert file.deleted_ms == removed_ms
+    assert file.expires_ms == at_ms + 9 * HOUR_MS
     assert restore(cluster, "/d", removed_ms).skipped == {"/d/e/f": "not_retained"}
     restore(cluster, "/d/e/f", at_ms, "/copy")
     assert read(cluster, "/copy") == "a"

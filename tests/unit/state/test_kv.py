@@ -253,7 +253,9 @@ def test_listing_by_folder_names_each_folder_once(feeder: Feeder, prefix: str, g
 def test_keys_only_listing_omits_values(feeder: Feeder) -> None:
     feeder.do(put("a", b"large"))
     [item] = feeder.ask(kv.List(keys_only=True)).items
-    assert (item.key, item.version, item.revision) == ("a", 1, 1)
+    assert item.key == "a"
+    assert item.version == 1
+    assert item.revision == 1
     assert not item.value
 
 

@@ -97,7 +97,8 @@ def test_move_survives_a_full_disk_and_a_kill_at_each_step(feeders):
         troubled.reopen()  # It loses the unsaved step.
         assert troubled.machine.apply(entry) == steady.machine.apply(entry)
         steps += 1
-    assert (steps > 2, largest_inline(troubled)) == (True, 5)
+    assert steps > 2
+    assert largest_inline(troubled) == 5
     assert [troubled.ask(kv.Get(key)).value for key in KEYS] == values
     assert digest_of(troubled.machine._db) == digest_of(steady.machine._db)
 

@@ -42,7 +42,10 @@ def test_registering_again_updates_attributes_and_keeps_the_id(feeder: Feeder) -
     feeder.now_ms += 5
     feeder.ok(register(name="renamed", version="2.0"))
     [member] = feeder.ask(members.List()).items
-    assert (member.id, member.name, member.version, member.since_ms) == ("m-1", "renamed", "2.0", START_MS)
+    assert member.id == "m-1"
+    assert member.name == "renamed"
+    assert member.version == "2.0"
+    assert member.since_ms == START_MS
 
 
 def test_member_names_are_unique(feeder: Feeder) -> None:
@@ -127,7 +130,8 @@ def test_member_limit_rejects_only_new_members(
     feeder.ok(register("m-2", "n2"))
     [result] = feeder.do(newcomer)
     assert isinstance(result, Rejected)
-    assert (result.code, "limit of 2 members" in result.message) == ("limit_reached", True)
+    assert result.code == "limit_reached"
+    assert "limit of 2 members" in result.message
     feeder.ok(register("m-1", "n1"))
     feeder.ok(announce("m-2", "renamed"))
     feeder.ok(members.Forget("m-1"))
@@ -158,7 +162,8 @@ def test_mark_follows_the_state_table(
     [result] = feeder.do(members.Mark("m-1", state=state, expect_state=expect_state))
     if isinstance(result, Ok):
         member = feeder.ask(members.Get(id="m-1"))
-        assert (member.state, member.since_ms) == (outcome, START_MS + 7)
+        assert member.state == outcome
+        assert member.since_ms == START_MS + 7
     else:
         assert isinstance(result, Rejected)
         assert result.code == outcome
@@ -169,7 +174,8 @@ def test_registering_marks_a_down_member_alive(feeder: Feeder) -> None:
     feeder.now_ms += 9
     feeder.ok(register())
     member = feeder.ask(members.Get(id="m-1"))
-    assert (member.state, member.since_ms) == ("alive", START_MS + 9)
+    assert member.state == "alive"
+    assert member.since_ms == START_MS + 9
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,8 @@ def test_full_disk_keeps_the_old_format_and_the_entry_is_retried(monkeypatch, fe
     feeder.machine._db.execute("PRAGMA max_page_count = 1000")
     with pytest.raises(CannotApply, match="full"):
         enable(feeder, LEVEL + 2)
-    assert (schema(feeder), feeder.machine.level) == (before, LEVEL)
+    assert schema(feeder) == before
+    assert feeder.machine.level == LEVEL
     feeder.machine._db.execute("PRAGMA max_page_count = 1000000")
     enable(feeder, LEVEL + 2)
     assert schema(feeder)[0] == FORMAT + 2

@@ -34,7 +34,8 @@ def test_new_principal_skips_the_numbers_of_the_lost_history(feeder):
     enabled(feeder.machine)
     assert number_of("ann") == 1
     feeder.apply(recovery.recovery_entry(recovery.EPOCH_MS + YEAR_MS))
-    assert (number_of("ann"), number_of("bob")) == (1, 10_002)
+    assert number_of("ann") == 1
+    assert number_of("bob") == 10_002
 
 
 def test_history_stays_readable_except_from_a_discarded_revision(feeder):

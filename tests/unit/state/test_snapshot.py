@@ -71,7 +71,8 @@ def test_copy_overwrites_an_existing_file(feeder: Feeder, tmp_path: Path) -> Non
     feeder.do(kv.Put("a", b"1"))
     found = feeder.machine.copy_to(tmp_path / "copy")
     assert found == copied(tmp_path / "copy")
-    assert (found.format, found.cluster_id) == (BASE_FORMAT, "")
+    assert found.format == BASE_FORMAT
+    assert found.cluster_id == ""
     assert found[:4] == stands(feeder.machine)
 
 

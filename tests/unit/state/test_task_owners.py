@@ -127,4 +127,5 @@ def test_only_a_driver_passes_on_the_uid_of_its_run(cluster, first, driver, spec
     step = task_of(cluster.ok(Submit(TRUE, key=key, after=after, origin=origin))["id"])
     work = cluster.machine.local_reader().at_once(lambda db: work_of(db, [step]))[1][step]
     assert (work.account_origin.role_limit is None) == inherits
-    assert (work.origin.role_limit, work.spec.where) == ("user", {"isolated": "yes"})
+    assert work.origin.role_limit == "user"
+    assert work.spec.where == {"isolated": "yes"}

@@ -54,7 +54,10 @@ def test_single_task_reports_each_state_and_its_result(cluster: Feeder) -> None:
     assert cluster.ask(Show(name)).ports == {"http": 8080}
     cluster.ok(Finish((Ending("n1", task_of(name), 1, 0, result=b'{"sum": 3}'),)))
     shown = cluster.ask(Show(name))
-    assert (shown.state, shown.node, shown.exit_code, shown.result) == ("succeeded", "n1", 0, {"sum": 3})
+    assert shown.state == "succeeded"
+    assert shown.node == "n1"
+    assert shown.exit_code == 0
+    assert shown.result == {"sum": 3}
     assert [(each.attempt, each.accepted) for each in shown.attempts] == [(1, True)]
 
 
@@ -93,9 +96,12 @@ def test_array_numbers_its_tasks_and_counts_their_states(cluster: Feeder) -> Non
     run(cluster, f"{name}.1", exit_code=0)
     run(cluster, f"{name}.2", exit_code=3, reason="no")
     shown = cluster.ask(Show(name))
-    assert (shown.state, shown.states) == ("running", {"succeeded": 1, "failed": 1, "pending": 1})
+    assert shown.state == "running"
+    assert shown.states == {"succeeded": 1, "failed": 1, "pending": 1}
     second = cluster.ask(Show(f"{name}.2"))
-    assert (second.item, second.exit_code, second.reason) == ("b", 3, "no")
+    assert second.item == "b"
+    assert second.exit_code == 3
+    assert second.reason == "no"
     with pytest.raises(NotFound, match=f"there is no task '{name}.4'"):
         cluster.ask(Show(f"{name}.4"))
 
@@ -121,7 +127,8 @@ def test_failure_propagates_to_all_dependents(cluster: Feeder) -> None:
     run(cluster, first, exit_code=1)
     settle(cluster)
     shown = cluster.ask(Show(third))
-    assert (shown.state, shown.reason) == ("failed", f"{second}, which it waited for, did not succeed")
+    assert shown.state == "failed"
+    assert shown.reason == f"{second}, which it waited for, did not succeed"
     late = cluster.ok(Submit(TRUE, after=(first,)))["id"]
     settle(cluster)
     assert cluster.ask(Show(late)).state == "failed"

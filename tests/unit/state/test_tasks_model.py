@@ -156,7 +156,8 @@ class TasksModel(RuleBasedStateMachine):
         for name, life in zip(self.names, self.lives, strict=True):
             shown = self.feeder.ask(tasks.Show(name))
             state = "running" if life.state == "stopping" else life.state
-            assert (shown.state, shown.attempt) == (state, life.attempt)
+            assert shown.state == state
+            assert shown.attempt == life.attempt
             assert sum(attempt.accepted for attempt in shown.attempts) <= 1
             numbers = [attempt.attempt for attempt in shown.attempts]
             assert numbers == sorted(set(numbers))

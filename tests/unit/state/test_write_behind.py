@@ -75,9 +75,11 @@ def test_only_saved_entries_are_durable_or_visible_to_other_connections(feeders)
             assert local.query(kv.Get("a")).value == b"1"
         with pytest.raises(NotFound):
             other.query(kv.Get("a"))
-        assert (machine.applied_index, machine.sync()) == (1, 0)
+        assert machine.applied_index == 1
+        assert machine.sync() == 0
         machine.save()
-        assert (other.query(kv.Get("a")).value, machine.sync()) == (b"1", 1)
+        assert other.query(kv.Get("a")).value == b"1"
+        assert machine.sync() == 1
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -125,7 +127,8 @@ def test_failed_saves_rollbacks_and_crashes_lose_nothing(feeders, seed):
             late.machine.apply(log[machine.saved_index :])
     late.machine.check()
     assert late.rows() == plain.rows()
-    assert (told, late.machine.state_hash) == (expected, plain.machine.state_hash)
+    assert told == expected
+    assert late.machine.state_hash == plain.machine.state_hash
 
 
 def test_post_to_a_recent_room_runs_no_statement(feeders):
@@ -205,7 +208,8 @@ def test_unsaved_entries_are_bounded(feeders, monkeypatch):
     state.machine.write_behind = True
     for _ in range(4):
         state.do(kv.Put("a", bytes(1_000)))
-    assert (state.machine.saved_index, state.machine.applied_index) == (3, 4)
+    assert state.machine.saved_index == 3
+    assert state.machine.applied_index == 4
 
 
 def test_saves_follow_a_pause_or_the_interval_and_back_off_after_a_failure(feeders):
@@ -328,6 +332,7 @@ def test_scans_yield_to_the_event_loop_with_a_full_disk(tmp_path):
             assert api.machine.try_save()
         asyncio.get_running_loop().call_soon(turns.append, 1)
         [page] = await api.member.query(MEMBER, [kv.List()], "stale", time.monotonic() + 30)
-        assert (len(page.items), turns) == (1, [1])
+        assert len(page.items) == 1
+        assert turns == [1]
 
     run(tmp_path, scenario)
