@@ -36,6 +36,7 @@ class Watcher:
         self._next_report: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
+        """Start the shell that stops the lock's command if this process is killed."""
         stop = [sys.executable, "-P", "-m", __name__, self.variables[MARK_VARIABLE], str(self._grace_s)]
         if not IS_WINDOWS:
             with suppress(FileNotFoundError):  # An image without a shell; its processes end with it.

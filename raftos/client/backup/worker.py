@@ -105,7 +105,7 @@ class BackupWorker:
         self._start(self._sender.store(contents, [group for _, _, group in chunks])).result()
 
     async def _lacking(self, names: list[bytes]) -> dict[bytes, int]:
-        """Implement `lacking` for as many chunks as one request can name."""
+        """Return the placement group of each chunk that the cluster is missing, for up to MAX_CHUNKS."""
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)
         for chunk in (await self._core.query(Needed(b"".join(names)), NeededChunks)).items:
             by_group[chunk.group].append(chunk.hash)

@@ -369,7 +369,10 @@ class TreeDownload(TreeCopy[Downloaded]):
         return any(self.local_path(each).is_symlink() for each in ("", *lineage(name)))
 
     def _make_writable(self, name: str) -> None:
-        """Allow changes in a read-only directory, if `finish` restores its mode or it is deleted."""
+        """Give the owner write access to a read-only local directory.
+
+        This happens only if the copy will delete the directory, or set its mode at the end.
+        """
         path = self.local_path(name)
         node = self.source.nodes.get(name)
         if (node is None or node.attributes.mode is not None) and path.is_dir():

@@ -235,7 +235,7 @@ class Package:
     def _locked(self, project: Project) -> Project:
         """Return the project with its dependencies locked.
 
-        In a container, a Poetry project uses the image's libraries.
+        In a container, a Poetry project stays unlocked, and uses the image's libraries.
         """
         return project if self._task.get("image") and not project.source() else project.locked
 

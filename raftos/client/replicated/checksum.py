@@ -100,6 +100,7 @@ class _Reader:
                     self._receivers.add(name)
 
     def read(self) -> object:
+        """Return the canonical syntax tree of the definition, without decorators that only mark it."""
         node = copy.copy(self._node)
         if isinstance(node, FUNCTIONS):
             node.decorator_list = [each for each in node.decorator_list if not self._is_marker(each)]

@@ -88,6 +88,7 @@ class OpenInstance:
         return await asyncio.shield(task)
 
     async def _take_turn(self, step: Callable[[], Awaitable[Value]]) -> Value:
+        """Run a step with exclusive use of the replicator, and then wake the waiters."""
         async with self._turn:
             try:
                 return await step()
@@ -156,11 +157,13 @@ class OpenInstance:
             self._server = self._spawn(self._serve())
 
     async def _serve(self) -> None:
+        """Run the queued commands and queries in batches, until none is left."""
         while self._commands or self._queries:
             await self._take_turn(self._serve_waiting)
             await asyncio.sleep(0)  # The callers that were just served may join the next turn.
 
     async def _serve_waiting(self) -> None:
+        """Append the queued commands as one record, and then run the queued queries."""
         # Only a query that has begun before the next request can be answered from its response.
         queries = self._queries
         self._queries = []

@@ -121,7 +121,7 @@ class RotationProgress:
         return found
 
     async def report_secrets(self, deadline: float) -> None:
-        """Bring the record up to date with this member's secrets. Raises Unavailable."""
+        """Report which secrets this member has, if the rotation's record lacks that. Raises Unavailable."""
         member = self._member
         if member.rotation.awaits_record and member.rotation.has_state() and self._credentials.is_rotating:
             await member.consensus.read_barrier(deadline)

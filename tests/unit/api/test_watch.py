@@ -256,7 +256,7 @@ def test_slow_watcher_is_disconnected_and_resumes_without_loss(
 def test_watchers_per_credential_are_limited(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        api.app.streams._most_per_identity = 2
+        api.app.streams._max_per_identity = 2
         async with Watcher(api) as one:
             async with Watcher(api):
                 answer = await api.get("/v1/events")

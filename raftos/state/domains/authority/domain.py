@@ -45,7 +45,7 @@ def load(db: sqlite3.Connection) -> RotationRecord:
 
 
 def preview(db: sqlite3.Connection, report: ReportSecrets) -> RotationRecord:
-    """Return the record that a report would lead to."""
+    """Return the rotation's record as it would be after a member's report, without storing it."""
     members = [member_id for (member_id,) in db.execute("SELECT id FROM members")]
     return after_report(load(db), report, members)
 

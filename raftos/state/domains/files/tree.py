@@ -285,7 +285,10 @@ def inode_of(db: sqlite3.Connection, spot: Spot, context: Context) -> int | None
 
 
 def change_time_us(context: Context) -> int:
-    """The time of a folder that this command changes. It differs for commands of the same millisecond."""
+    """Return the modification time for a folder that this command changes.
+
+    It differs for commands of the same millisecond.
+    """
     return context.wall_of(context.time_ms) * 1000 + context.revision % 1000
 
 

@@ -112,13 +112,9 @@ def apply_submit(
         return Ok(Submitted(str(known_id), known_count))
     is_array = command.count is not None or bool(command.items)
     count = len(command.items) or command.count or 1
-    waits_for = dict.fromkeys(int(name) for name in command.after)
-    for each in list(waits_for):
-        found = db.execute(_ENDED, (each,)).fetchone()
-        if found is None:
-            return missing(str(each))
-        if found[0]:
-            del waits_for[each]
+    waits_for = _unfinished_dependencies(db, command.after)
+    if isinstance(waits_for, Rejected):
+        return waits_for
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
         return rejected
     admission = Admission(db, origin, context.level)
@@ -130,7 +126,6 @@ def apply_submit(
         return rejected
     spec = command.spec
     number = context.revision
-    now = context.time_ms
     if origin is not None:
         origin = principals.bind(db, origin, context)
         spec = with_isolation(db, spec, origin)
@@ -155,7 +150,7 @@ def apply_submit(
     )
     blob = encode_compact(kept)
     counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)
-    row = (number, *counts, now, key, blob)
+    row = (number, *counts, context.time_ms, key, blob)
     if context.level >= NAMES_SINCE:
         db.execute(_NEW_NAMED, (*row, origin and origin.number, *identity_of(kept, command.key), kept.owner))
     elif origin is None:
@@ -164,10 +159,23 @@ def apply_submit(
         db.execute(_NEW_OWNED, (*row, origin.number))
     db.executemany(_WAIT, [(each, number) for each in waits_for])
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
-    _add_tasks(db, number, 1 if is_array else 0, count, command.items, context)
-    waits = bool(waits_for)
-    context.emit(TasksSubmitted(str(number), 1 if is_array else 0, count, waits, demand_of(kept)))
+    first = 1 if is_array else 0
+    _add_tasks(db, number, first, count, command.items, context)
+    context.emit(TasksSubmitted(str(number), first, count, bool(waits_for), demand_of(kept)))
     return Ok(Submitted(str(number), count))
+
+
+def _unfinished_dependencies(db: sqlite3.Connection, names: Sequence[str]) -> list[int] | Rejected:
+    """Return the named submissions that have not ended, each once. Rejects an unknown one."""
+    unfinished = []
+    for number in dict.fromkeys(map(int, names)):
+        row = db.execute(_ENDED, (number,)).fetchone()
+        if row is None:
+            return missing(str(number))
+        (has_ended,) = row
+        if not has_ended:
+            unfinished.append(number)
+    return unfinished
 
 
 def with_isolation(db: sqlite3.Connection, spec: Spec, origin: Origin | None) -> Spec:
