@@ -24,6 +24,16 @@ def recipe_blocks(page, title, root=ROOT):
     return [block.text for block in blocks(file, "sh", "yaml", "output") if start < block.line < end]
 
 
+def upgrade_block(marker):
+    """Return the one code block of the upgrade guide that contains `marker`."""
+    [text] = [each.text for each in blocks(ROOT / "docs/operations/upgrade.md", "sh") if marker in each.text]
+    return text
+
+
+def upgrade_of_one_host():
+    return upgrade_block("pip install") + upgrade_block("systemctl restart")
+
+
 def on_terminal(command, **options):
     """Run a command, which must succeed, and return what the terminal showed."""
     ours, theirs = pty.openpty()

@@ -3,7 +3,6 @@
 The commands are those of the manual, and the daemons have their default timeouts. No host gets any repair.
 """
 
-import re
 import time
 from contextlib import contextmanager
 from importlib.metadata import version
@@ -16,21 +15,19 @@ from raftos.errors import Unavailable
 from raftos.levels import LEVEL
 from tests import daemon_logs
 from tests.cluster.harness.agents import needs_root
-from tests.deploy.containers import LAST_RELEASE, ROOT
+from tests.deploy.containers import LAST_RELEASE
 from tests.deploy.kernel_guests import FILESYSTEMS, LIMIT_S, run_on, running_guests
 from tests.deploy.kernel_root import NEW_CLONE
 from tests.deploy.kernel_work import FINISH_FILE, PAUSE_S, Clients, Job
-from tests.deploy.recipe import recipe_blocks
+from tests.deploy.recipe import recipe_blocks, upgrade_block
 from tests.deploy.tools import output
 from tests.waiting import wait_until
 from tools import console
-from tools.markdown import blocks, sections
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(3600), needs_root]
 RECIPE = recipe_blocks("install.md", "Three hosts with systemd")
 PACKAGES, SECRET, MEMBERS, CHECK, AGENTS, DEFAULTS = RECIPE[:6]
 VARIABLES = CHECK.splitlines(keepends=True)[0]
-UPGRADE_PAGE = ROOT / "docs/operations/upgrade.md"
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
 
@@ -117,25 +114,12 @@ def install(guests, directory):
     return site
 
 
-def upgrade_block(marker):
-    [text] = [each.text for each in blocks(UPGRADE_PAGE, "sh") if marker in each.text]
-    return text
-
-
-def installation_of_upgrade():
-    """The page gives this step in prose, and leaves the command that copies the units to the recipe."""
-    step = re.search(r"(?ms)^3\. .*?^4\. ", sections(UPGRADE_PAGE)["Upgrade"])[0]
-    pip, *rest = re.findall(r"`((?:/opt/|systemctl|sync)[^`]*)`", step)
-    copy_units = re.search(r"(?m)^cp .*", RECIPE[-1])[0]
-    return "\n".join([f"cd /{NEW_CLONE}", pip, copy_units, *rest])
-
-
 def upgrade(site):
     site.run(upgrade_block("backup create").replace("/mnt/backup", str(site.directory / "backup")))
     restart, wait = upgrade_block("systemctl restart").splitlines()
     leader = site.leader()
     for guest in sorted(site.members, key=lambda each: each is leader):
-        guest.run(f"{installation_of_upgrade()}\n{restart}")
+        guest.run(f"cd /{NEW_CLONE}\n{upgrade_block('pip install')}{restart}")
         site.run(wait)
     run_on(site.members, "systemctl restart raftos-agent")
     site.wait_for_status("all are upgraded", lambda status: versions(status) == {version("raftos-cluster")})
@@ -209,16 +193,6 @@ def read_logs(guests):
     for guest, log in zip(guests, logs, strict=True):
         daemon_logs.read_text(guest.name, log)
         assert daemon_logs.NODE_LINE.search(guest.journal().encode()), "the daemons' logs are missing"
-
-
-def test_upgrade_page_has_the_commands_of_the_recipe():
-    """`test_power_cuts.py` shows that the recipe's upgrade survives a power cut, which needs its `sync`."""
-
-    def commands(script):
-        return {each.partition("#")[0].strip() for each in re.split(r"\n|&&", script.strip())}
-
-    on_page = commands(installation_of_upgrade()) | commands(upgrade_block("systemctl restart"))
-    assert commands(RECIPE[-1]) <= on_page
 
 
 def test_nothing_is_lost_in_an_upgrade_power_cuts_a_partition_and_reboots(tmp_path, request):

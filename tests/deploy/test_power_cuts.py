@@ -16,7 +16,7 @@ import pytest
 from tests.cluster.harness.agents import needs_root
 from tests.compat.releases import CURRENT, build
 from tests.deploy.power_hosts import cut_power, lab
-from tests.deploy.recipe import recipe_blocks
+from tests.deploy.recipe import recipe_blocks, upgrade_of_one_host
 from tests.network.namespaces import made_in
 from tests.waiting import wait_until
 
@@ -106,7 +106,7 @@ def test_cut_after_each_step_of_the_installation(site):
 
     for has_agents in site.install():
         cut() if has_agents else cut_power(*site.hosts)
-    *_, result, backup, stop, restore, read, content, upgrade = site.blocks
+    result, backup, stop, restore, read, content = site.blocks[8:14]
     site.db1.run(ROOT + backup)
     cut()
     site.desk.run(ANN + "raftos fs rm /home/ann/total.py")
@@ -114,7 +114,7 @@ def test_cut_after_each_step_of_the_installation(site):
     site.everywhere(restore)
     assert content in site.db1.run(ROOT + read)
     cut()
-    site.everywhere(ROOT + site.offline(upgrade))
+    site.everywhere(ROOT + site.offline(upgrade_of_one_host()))
     site.everywhere("rm /etc/raftos/agent-token")  # Only new hosts need it.
     cut()
     assert content in site.desk.run(ANN + "raftos fs cat /home/ann/total.py")

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.deploy.containers import ROOT, SOURCES
+from tests.deploy.recipe import upgrade_of_one_host
 from tests.deploy.systemd_hosts import BLOCKS, HOSTS, follow_to_result, run_on, three_hosts
 from tests.deploy.tools import output
 
@@ -28,7 +29,7 @@ def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_version(hosts):
             "nodes"
         ]
 
-    result, backup, stop, restore, read, content, upgrade = BLOCKS[8:]
+    result, backup, stop, restore, read, content = BLOCKS[8:]
     variables = follow_to_result(hosts)
     run(backup, "db1")
     run("raftos fs rm /home/ann/total.py", "db2", user="ann")
@@ -39,7 +40,7 @@ def test_recipe_ends_with_a_result_a_restored_backup_and_a_new_version(hosts):
     assert result in run("raftos run total.py", "db2", user="ann")
     run("""sed -i 's/^version = .*/version = "99.0.0"/' pyproject.toml""")
     [leader] = (node["name"] for node in nodes() if node["role"] == "leader")
-    run(upgrade, *HOSTS.keys() - {leader}, leader)
+    run(upgrade_of_one_host(), *HOSTS.keys() - {leader}, leader)
     run("systemctl restart raftos-agent")
     hosts.wait("exec", "db1", "sh", "-c", f"{variables}test $(raftos node ls | grep -cF 99.0.0) = 6")
     assert result in run("raftos run total.py", "db2", user="ann")
