@@ -14,7 +14,7 @@ from raftos.state import snapshot
 DEADLINE_S = float(os.environ["SLOWED_DEADLINE_S"])
 FOLDER = Path(__file__).parent
 DEADLINES = {
-    "raftos.client.snapshot": "PREPARE_S PATIENCE_S",
+    "raftos.client.snapshot": "PREPARE_S PATIENCE_S STALL_TIMEOUT_S",
     "raftos.client.members": "COMPACT_S",
     "raftos.common.progress": "STALL_S",
     "raftos.consensus.snapshots.transfer": "SERVING_S",
