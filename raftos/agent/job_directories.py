@@ -37,6 +37,11 @@ POLL_S = 0.05
 _log = structlog.get_logger(__name__)
 
 
+def root_name(cluster_id: str) -> str:
+    """Return the name of the directory that holds a cluster's job directories."""
+    return ROOT_PREFIX + sha256(cluster_id.encode()).hexdigest()[:12]
+
+
 class RootSettings(NamedTuple):
     parent: Path
     mode: int = 0o700
@@ -57,7 +62,7 @@ class JobDirectories:
 
     def root(self, cluster_id: str) -> Path:
         """Return the directory that holds the job directories of a cluster."""
-        return self._parent / (ROOT_PREFIX + sha256(cluster_id.encode()).hexdigest()[:12])
+        return self._parent / root_name(cluster_id)
 
     def reserve_root(self, cluster_id: str) -> None:
         """Create the root before a task can take its name. A job's claim reports a failure."""

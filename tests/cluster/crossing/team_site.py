@@ -15,7 +15,7 @@ import psutil
 from msgspec.structs import replace
 
 from raftos import Client
-from raftos.agent.job_directories import ROOT_PREFIX
+from raftos.agent.job_directories import root_name
 from raftos.client.contexts import Target
 from raftos.config import save, task_directories
 from raftos.dev.cluster import DevCluster, Member
@@ -141,7 +141,8 @@ class Site:
     def task_processes(self):
         """The command lines of all processes that run in a task's directory."""
         roots = tuple(str(each.work) for each in self._task_directories())
-        roots += tuple(str(each.work.with_name(ROOT_PREFIX)) for each in self._task_directories())
+        jobs = root_name(self.dev.record.cluster_id)
+        roots += tuple(str(each.work.with_name(jobs)) for each in self._task_directories())
         found = (each.info for each in psutil.process_iter(["cwd", "cmdline"]))
         return [each["cmdline"] for each in found if (each["cwd"] or "").startswith(roots)]
 
