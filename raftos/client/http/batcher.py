@@ -313,7 +313,7 @@ class Batcher:
                 self._fail(flight, error)
                 self._end(flight)
                 raise
-            to_resend = [call for call in batch if call.needs_id or call.was_deferred]
+            to_resend = [call for call in batch if call.needs_id or call.was_deferred or call.rejection]
             if served and not to_resend:
                 self._end(flight)
             else:

@@ -1,6 +1,7 @@
 """A running client reads its token file again when its token is rejected."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
@@ -66,6 +67,42 @@ def test_revoked_token_is_reported(tmp_path, file, monkeypatch, is_deleted):
             for call in (lambda: anext(watch), lambda: client.kv.put("a", "1"), client.access.whoami):
                 with pytest.raises(Unauthorized):
                     await asyncio.wait_for(call(), 20)
+
+    run(tmp_path, scenario)
+
+
+def test_call_continues_if_its_token_expires_while_it_is_served(tmp_path, file):
+    async def scenario(api, admin):
+        made = await admin.access.create_token("user")
+        file.write_text(made.token)
+        async with client_of(api, None) as client:
+            await client.kv.put("a", "1")
+            read_barrier = api.consensus.read_barrier
+
+            async def rotate_first(*arguments, **options):
+                barrier.side_effect = read_barrier
+                file.write_text((await admin.access.rotate_token(made.id, overlap_s=0)).token)
+                return await read_barrier(*arguments, **options)
+
+            with patch.object(api.consensus, "read_barrier", side_effect=rotate_first) as barrier:
+                item = await asyncio.wait_for(client.kv.get("a"), 20)
+            assert item.value == b"1"
+
+    run(tmp_path, scenario)
+
+
+def test_every_call_with_a_revoked_token_ends(tmp_path, file, monkeypatch):
+    monkeypatch.setattr(token_file, "REPLACEMENT_WAIT_S", 0.1)
+
+    async def scenario(api, admin):
+        made = await admin.access.create_token("user")
+        file.write_text(made.token)
+        async with client_of(api, None) as client:
+            await client.kv.put("a", "1")
+            await admin.access.revoke_token(made.id)
+            for _ in range(3):
+                with pytest.raises(Unauthorized):
+                    await asyncio.wait_for(client.kv.get("a"), 20)
 
     run(tmp_path, scenario)
 
