@@ -91,6 +91,7 @@ _UNKNOWN_OPTION = re.compile(r"unknown field `\w+` in `(?:\S+\.)?spec`")
 """How an older member rejects a task option. It stays an InvalidInput, which released programs may catch."""
 _UNKNOWN_TOKEN = ("send a token of this cluster", "too many failed authentication attempts")
 """The starts of the errors for an unknown token. Before 0.8.0, the second followed a burst."""
+_CHUNK_ROUTES = "/v1/chunks/"
 _LOGINS = (b"POST /v1/login ", b"POST /v1/login/enter ")
 MEMBERS_VALID_S = 5.0
 """The other members may all get new addresses while the one in use keeps responding."""
@@ -261,6 +262,14 @@ class Attempts(msgspec.Struct, eq=False, kw_only=True):
         )
 
 
+def _misses_replicas(endpoint: Endpoint, error: RaftosError) -> bool:
+    """Whether a transfer failed at a member that has a quorum, but reaches too few of a chunk's replicas.
+
+    Behind one address, a new connection may lead to a member that reaches them.
+    """
+    return type(error) in {Unavailable, NoQuorum} and endpoint.has_quorum
+
+
 def _quoted(error: str) -> str:
     """Format the last error for the end of a message; empty if there is none."""
     return f" (last: {error})" if error else ""
@@ -360,6 +369,8 @@ class Pool:
                 timer.cancel()
         outcome = self._process_response(answer, endpoint, head)
         if isinstance(outcome, RaftosError):
+            if request.path.startswith(_CHUNK_ROUTES) and _misses_replicas(endpoint, outcome):
+                connections.drop(endpoint.address)
             raise _retryable_if_stopping(outcome, request.path)
         return outcome
 
@@ -527,9 +538,7 @@ class Pool:
             self._endpoints.set_aside(endpoint, _aside_s(trouble))
             if not isinstance(trouble, Unreachable):
                 shared_names.note_failure(endpoint.address.host, endpoint.address.port)
-            # Behind one address, a new connection may lead to a member that reaches the missing replica.
-            misses_replica = type(trouble) is Unavailable and endpoint.has_quorum
-            if misses_replica or isinstance(trouble, Silent):
+            if _misses_replicas(endpoint, trouble) or isinstance(trouble, Silent):
                 self._bulk.drop(endpoint.address)
             is_cut_off = not endpoint.has_quorum and not isinstance(trouble, Unreachable)
             if is_cut_off or isinstance(trouble, Silent):

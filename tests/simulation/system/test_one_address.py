@@ -162,3 +162,25 @@ def test_download_dials_again_if_its_member_reaches_no_replica():
                 assert await reader.files.cat("/d/a") == content
 
     simulate(scenario)
+
+
+@slow
+@pytest.mark.parametrize("size_bytes", [100, LARGE_BYTES])
+def test_upload_dials_again_if_its_member_reaches_too_few_replicas(size_bytes):
+    async def scenario(cluster):
+        near, leader, *far = cluster.members
+        async with (
+            cluster.client(leader) as admin,
+            cluster.client(endpoints=[shared_name(cluster)]) as writer,
+        ):
+            await admin.leader.transfer(leader.name)
+            await admin.files.mkdir("/d")
+            await admin.files.set("/d", copies=5)
+            await admin.files.put("/d/first", b"1")
+            with cluster.network.delayed([near], far), cluster.network.delayed(far, [near]):
+                await asyncio.sleep(5)
+                content = cluster.random.randbytes(size_bytes)
+                await writer.files.put("/d/a", content)
+                assert await admin.files.cat("/d/a") == content
+
+    simulate(scenario, members=5)
