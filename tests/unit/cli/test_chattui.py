@@ -20,6 +20,7 @@ from raftos.consensus.memory import MemoryCluster
 from raftos.errors import Unreachable
 from raftos_cli.chat.tui import session
 from raftos_cli.chat.tui.app import Chat
+from raftos_cli.chat.tui.model import Model
 from tests.unit.cli.conftest import Raftos
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(60)]
@@ -485,6 +486,14 @@ def test_chat_requires_textual_and_a_terminal(raftos: Raftos, monkeypatch: pytes
 @pytest.mark.usefixtures("cluster")
 def test_edit_that_overtakes_a_history_response_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     read = AsyncChat.page
+    apply_event = Model.apply_event
+
+    def apply_without_message(model, event):
+        """As with members before 0.9.0, a post must then be read from the history."""
+        event.fields.pop("message", None)
+        apply_event(model, event)
+
+    monkeypatch.setattr(Model, "apply_event", apply_without_message)
 
     async def scenario(screen: Screen) -> None:
         async def delayed(chat, room, **selection):
