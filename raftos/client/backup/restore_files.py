@@ -26,7 +26,17 @@ from raftos.client.files.sender import Sender
 from raftos.client.files.trees import batches
 from raftos.client.files.upload import Upload, bytes_source, upload
 from raftos.common.textinput import WARNINGS
-from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotEnabled, NotFound, RateLimited
+from raftos.errors import (
+    Conflict,
+    Denied,
+    InvalidInput,
+    LimitReached,
+    NoQuorum,
+    NotEnabled,
+    NotFound,
+    OutcomeUnknown,
+    RateLimited,
+)
 from raftos.state.domains import files, inodes
 
 if TYPE_CHECKING:
@@ -181,6 +191,12 @@ class _Restore:
             _warn(
                 "your role or policy hides the chunks of files, so lost contents of existing files were "
                 "neither detected nor repaired; an operator can check with `raftos fs fsck`"
+            )
+        except (NoQuorum, OutcomeUnknown):
+            # An unresponsive member may still have the contents, so this is no evidence of a loss.
+            _warn(
+                "some members are unresponsive, so lost contents of existing files may remain; "
+                "check with `raftos fs fsck`, and repeat the restore if it lists any"
             )
         recorded = {*result.repaired, *result.skipped}
         result.same.extend(to for to in equal if to not in recorded)

@@ -233,6 +233,38 @@ def test_backup_through_one_endpoint_gets_chunks_of_other_members(cluster, targe
 
 
 @pytest.mark.nightly
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_restore_files_succeeds_while_a_files_only_member_is_unresponsive(cluster, target, caplog, fault):
+    cluster.stop(*cluster.members)
+    for member in cluster.members:  # Once it is marked down, another member takes the repaired contents.
+        cluster.configure(member, down_after_ms=120_000)
+    cluster.start()
+    with cluster.client() as client:
+        wait_until(
+            "all members store chunks",
+            lambda: client.files.put("/x", b"x") and len(client.files.stat("/x").replicas) == 3,
+        )
+        client.files.mkdir("/d/one")
+        client.files.set("/d/one", copies=1)
+        client.files.put_many([("/d/one/single", b"single"), ("/d/deleted", b"deleted")])
+        assert client.backup.create(target).complete
+        client.files.rm("/d/deleted")
+        [name] = client.files.stat("/d/one/single").replicas
+    [down] = [each for each in cluster.members if each.name == name]
+    others = [each for each in cluster.members if each is not down]
+    getattr(cluster, fault)(down)
+    with cluster.client(*others, timeout_s=5) as client:
+        result = client.backup.restore_files(target, "/d")
+        assert result.created == ["/d/deleted"]
+        assert result.same == ["/d/one/single"]
+        assert not result.skipped
+        assert "unresponsive" in caplog.text
+        cluster.kill(down)
+        cluster.start(down)
+        assert client.files.cat("/d/one/single") == b"single"
+
+
+@pytest.mark.nightly
 def test_tasks_wait_for_contents_and_metadata_survives(cluster, target, tmp_path, monkeypatch):
     with cluster.client() as client:
         use_s3(client, monkeypatch, tmp_path)
