@@ -96,7 +96,7 @@ class Machine:
         self._pauses = 0
         self._listeners: list[Callable[[Sequence[EventBatch]], None]] = []
         self._replaced_listeners: list[Callable[[], None]] = []
-        self.sends_contents = False
+        self.tells_contents = False
         """Whether event listeners also receive each event's content, such as a key's new value; set while any
         watcher requests contents.
         """
@@ -338,7 +338,7 @@ class Machine:
             return self._writer.apply(
                 entries,
                 guarded=guarded,
-                with_contents=self.sends_contents,
+                with_contents=self.tells_contents,
                 may_defer=self.write_behind,
                 may_block=not self.applies_in_background,
             )

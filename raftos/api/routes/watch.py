@@ -260,7 +260,7 @@ class Streams:
         self._schedule()
         group = self._groups.setdefault((watcher.options.wanted, watcher.options.gzip), WatcherGroup())
         group.watchers.add(watcher)
-        self._member.machine.sends_contents |= watcher.options.wanted.values
+        self._member.machine.tells_contents |= watcher.options.wanted.values
         watcher.send(self._bookmark(self._endpoints if watcher.options.wants_members else ""))
 
     def _leave(self, watcher: Watcher) -> None:
@@ -284,7 +284,7 @@ class Streams:
             group.watchers.discard(watcher)
             if not group.watchers:
                 del self._groups[key]
-                self._member.machine.sends_contents = any(
+                self._member.machine.tells_contents = any(
                     event_filter.values for event_filter, _ in self._groups
                 )
 

@@ -126,7 +126,7 @@ def test_values_are_included_only_on_request(tmp_path: Path) -> None:
         async with Watcher(api, "since=0&values=true", "Accept-Encoding: gzip\r\n") as watcher:
             past = await watcher.until("bookmark")
             assert [event.data["value"] for event in past[:-1]] == [None, "2", "3"]
-            assert api.member.machine.sends_contents
+            assert api.member.machine.tells_contents
             values = [str(number) for number in range(20)]
             await api.batch([{"command": {"type": "kv.put", "key": "a", "value": value}} for value in values])
             assert [(await watcher.next()).data["value"] for _ in values] == values
@@ -138,7 +138,7 @@ def test_values_are_included_only_on_request(tmp_path: Path) -> None:
             assert all("value" not in event.data for event in await watcher.until("bookmark"))
         while len(api.app.streams):  # noqa: ASYNC110 - the member notices disconnects asynchronously
             await asyncio.sleep(0.005)
-        assert not api.member.machine.sends_contents
+        assert not api.member.machine.tells_contents
 
     run(tmp_path, scenario)
 

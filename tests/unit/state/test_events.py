@@ -111,7 +111,7 @@ def test_events_dropped_during_a_read_are_reported(feeder: Feeder, monkeypatch: 
 def test_contents_stay_aligned_with_events_after_a_rollback(feeder: Feeder) -> None:
     received: list[events.EventBatch] = []
     feeder.machine.on_events(received.extend)
-    feeder.machine.sends_contents = True
+    feeder.machine.tells_contents = True
 
     def broken(*_: object) -> Result:
         raise RuntimeError
