@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -212,6 +213,18 @@ def test_console_examples_match_real_output(page: Path, home: Path) -> None:
         transcript = f"{played.block}: $ {played.step.command}\n{played.output}"
         assert played.code == 0, transcript
         assert console.normalize(played.output) == console.normalize(played.step.shown), transcript
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(180)
+def test_commands_of_the_readmes_core_table_work_on_a_new_cluster(home: Path) -> None:
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    commands = re.findall(r"^\|[^|]+\| `(raftos [^`]+)` \|", readme, re.MULTILINE)
+    assert commands
+    (home / "README.md").write_text(readme, encoding="utf-8")
+    for command in ["raftos dev start --detach", *commands]:
+        code, output = console.run(f"cd {shlex.quote(str(home))} && {command}", home)
+        assert code == 0, f"$ {command}\n{output}"
 
 
 @pytest.mark.nightly
