@@ -92,10 +92,11 @@ class TaskOptions(TypedDict, total=False):
     - `max_failures`: cancel the rest of an array once this many of its tasks have failed (level 10).
     - `losses`: how often to run a task again after its node is lost; 3 by default. These runs do not count as
       `retries`.
-    - `lost_after_s`: how long it may keep running while its node cannot reach the cluster. The default is the
-      setting `down_after_ms`, or 60 s for a job.
-    - `on_disconnect`: `stop` ends an attempt after that time. `pause` freezes it, so that it can continue
-      after the outage. The default is in `tasks.defaults`.
+    - `lost_after_s`: how long its node may be unresponsive before an attempt counts as lost. The setting
+      `down_after_ms` is the minimum, and also the default, except for a job's 60 s.
+    - `on_disconnect`: what a node does once it has been cut off for 80% of that time. `stop` ends the
+      attempt. `pause` freezes it, so that it can continue after the outage. The default is in
+      `tasks.defaults`. A service takes this option and `lost_after_s` only if it is a singleton.
     """
 
     env: Mapping[str, str]

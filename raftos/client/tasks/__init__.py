@@ -118,7 +118,7 @@ class AsyncTasks:
         """Submit a command to run once, `count` times, or for each of `items`.
 
         - `argv`: the command and its arguments. With `items`, `{}` stands for the item.
-        - `count`: run an array of this many tasks. It defaults to `together`.
+        - `count`: run an array of this many tasks. It defaults to `together`, and is ignored with `items`.
         - `items`: run an array with one task for each item. All are validated before any is sent.
         - `key`: an idempotency key. Reusing it returns the existing submission.
         - `after`: the ids of submissions that must succeed first. If one fails, so does this one.
@@ -129,7 +129,8 @@ class AsyncTasks:
         - `placeholders`: also replace GNU parallel's `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`.
         - `replace`: the text that stands for the item, instead of `{}`.
         - `large_output`: raise the output limit to 1 GiB, only where that is supported.
-        - `name`: the name in lists, instead of the program's. It needs feature level 5.
+        - `name`: the name in lists. It needs feature level 5. The default is the program's name, or `_item`
+          if a shell has to insert the items.
         - `keep_logs`: copy the output to the file store, so that it outlives the node. It needs level 8.
 
         `TaskOptions` explains the other arguments. Raises InvalidInput, NotFound (`after`), LimitReached.

@@ -185,8 +185,8 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     lost_after_ms: Annotated[
         int | None,
         described(
-            "How long the task may keep running while its node cannot reach the cluster; defaults to "
-            "`down_after_ms`."
+            "How long its node may be unresponsive before an attempt counts as lost; at least and by "
+            "default `down_after_ms`. A node that is cut off stops the attempt after 80% of this time."
         ),
     ] = None
     output_limit_bytes: Annotated[
