@@ -36,7 +36,7 @@ def show(run: Invocation) -> None:
 @level.command("enable", examples="raftos level enable")
 @pass_invocation
 def enable(run: Invocation) -> None:
-    """Enable a level that is held back, and wait for it.
+    """Finish an upgrade: enable the feature level that `hold_level` holds back, and wait for it.
 
     Afterwards no member can return to its previous version.
     """

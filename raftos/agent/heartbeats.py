@@ -284,7 +284,9 @@ class Heartbeats:
     ) -> agents.HeartbeatResponse:
         """Return the response without the parts that this agent must not act on yet."""
         is_anonymous = heartbeat.holder != self._settings.holder and not heartbeat.held
-        if is_anonymous and response.level >= AGENT_HOLDERS_SINCE:  # A copy may have got the same response.
+        # Only the holder id tells this agent from a copy with the same name and data, such as a cloned
+        # host. Without it in the heartbeat, both may have received the same assignments.
+        if is_anonymous and response.level >= AGENT_HOLDERS_SINCE:
             return agents.HeartbeatResponse(
                 introduce=True, level=response.level, cluster_id=response.cluster_id, is_copy=self._is_copy
             )

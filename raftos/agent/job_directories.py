@@ -65,7 +65,8 @@ class JobDirectories:
         return self._parent / root_name(cluster_id)
 
     def reserve_root(self, cluster_id: str) -> None:
-        """Create the root before a task can take its name. A job's claim reports a failure."""
+        """Create a cluster's root directory early, so that no task can create one of that name first."""
+        # If this fails, `claim` tries again for each job, and reports the error.
         with suppress(OSError), self._prepared_root(self.root(cluster_id)):
             pass
 

@@ -51,9 +51,10 @@ class StateView:
             self.close = stack.pop_all().close
 
     def pin(self) -> StateView:
-        """Hold the saved state for `copy_state`, whose `VACUUM INTO` cannot run inside a transaction.
+        """Return a view that freezes the current state for a later `copy_state(pinned=True)`.
 
-        Call it before anything else is saved, and hold one pin at a time.
+        The copy's `VACUUM INTO` cannot run inside a transaction, so it sees this one through SQLite's
+        shared cache. Call this before anything else is saved, and hold one pin at a time.
         """
         return StateView(self._path, self._long_reads, shared=True)
 

@@ -110,7 +110,7 @@ class BatchRoute:
         if kind == MSGPACK and (sdk := sdk_of(request)).level < LEVEL:
             level = sdk.level
             self._member.upgrades.note_client(OlderClient(request.who.name, request.remote, sdk.version))
-            items = [await self._completed(each, request.who, level, until) for each in items]
+            items = [await self._with_newer_options(each, request.who, level, until) for each in items]
         budget = _new_budget(kind, level)
         outcomes = await self._run(request.who, items, until, budget)
         if budget.left_bytes <= 0 and DEFERRED in outcomes and "defer=true" not in request.query.split("&"):
@@ -122,10 +122,10 @@ class BatchRoute:
         failures = [each for each in outcomes if type(each) is not bytes]
         return Response(200, body, kind, is_unavailable=any(map(calls_for_failover, failures)))
 
-    async def _completed(
+    async def _with_newer_options(
         self, item: Item | RaftosError, who: Identity, level: int, until: float
     ) -> Item | RaftosError:
-        """Return an older SDK's item with the stored options that this SDK does not know."""
+        """Add the stored options that an older client does not know to its update, so that they stay."""
         if isinstance(item, RaftosError) or not isinstance(item.command, Put):
             return item
         try:
