@@ -3,10 +3,11 @@
 import hashlib
 import json
 
-from tests.cluster.crossing.work import Work, exit_of
+from tests.cluster.crossing.work import FINISH_S, Work, exit_of
 from tests.cluster.harness.team import SYSTEM_PYTHON
 
 SMALL = "--cpu 0.1"
+INCOMPLETE_OUTPUT = 125
 TRAIN = """
 import hashlib, json, os, pathlib, signal, sys, time
 
@@ -113,9 +114,19 @@ class Array(Work):
         self.command = self.spawn(f"task submit --wait {options} -- sh {self.script}")
 
     def check(self):
-        exit_of(self.command)
+        # A task that ends just before its agent is lost leaves its output there, which the command reports.
+        if self.event.loses_agent and self._reports_only_unreachable_output():
+            exit_of(self.command, INCOMPLETE_OUTPUT)
+        else:
+            exit_of(self.command)
         [array] = self.client.tasks.submissions(name=self.name)
         assert self.client.jobs.gather(array.id, merge="list").value == list(range(self.COUNT))
+
+    def _reports_only_unreachable_output(self):
+        self.command.wait(FINISH_S)
+        lines = self.command.errors.read_text().splitlines()
+        errors = [line for line in lines if line.startswith("Error:")]
+        return bool(errors) and all("which cannot be reached" in line for line in errors)
 
 
 class Flow(Work):

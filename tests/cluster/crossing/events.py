@@ -26,6 +26,7 @@ class Event:
     happen: Callable
     loses_quorum: bool = False
     loses_two_replicas: bool = False
+    loses_agent: bool = False
     prepare: Callable | None = None
     """It is called like `happen`, before the work starts."""
 
@@ -123,8 +124,8 @@ TWO_CUT_OFF = Event(first_two_cut_off, loses_two_replicas=True, prepare=prepare_
 """It needs five members."""
 EVENTS = (
     Event(crashed_leader),
-    Event(crashed_agent),
-    Event(partition),
+    Event(crashed_agent, loses_agent=True),
+    Event(partition, loses_agent=True),
     Event(minute_without_quorum, loses_quorum=True),
     Event(rolling_restart),
     Event(rotated_secret),
