@@ -10,6 +10,7 @@ from tests.waiting import wait_until
 
 
 @pytest.mark.parametrize("tls", ["1", pytest.param("", marks=pytest.mark.nightly)])
+@pytest.mark.slow
 def test_partition_then_crash(tls, tmp_path, monkeypatch):
     monkeypatch.setenv("RAFTOS_DEV_TLS", tls)
     with Cluster() as cluster:
@@ -45,6 +46,7 @@ def test_partition_then_crash(tls, tmp_path, monkeypatch):
     assert processes_in(folder.parent) == []
 
 
+@pytest.mark.slow
 def test_start_with_tls_logs_no_rejected_connection(monkeypatch):
     monkeypatch.setenv("RAFTOS_DEV_TLS", "1")
     monkeypatch.setattr("raftos.dev.startup.PROBE_TIMEOUT_S", 0.001)  # As on a host that is very busy.

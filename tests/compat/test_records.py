@@ -96,8 +96,15 @@ def test_schema_of_a_released_level_is_frozen(home, tmp_path):
     assert schema_in(tmp_path / "fresh") == schema_in(state), "put the change into a new migration"
 
 
+def replay_marks(commit):
+    """`tox` replays the first and the last release, and CI also those in between."""
+    if commit not in RELEASED:
+        return [pytest.mark.nightly]
+    return [] if commit in {FIRST, RELEASED[-1]} else [pytest.mark.slow]
+
+
 @pytest.mark.timeout(300)
-@each_release_nightly_except(*RELEASED)
+@pytest.mark.parametrize("commit", [pytest.param(each, marks=replay_marks(each)) for each in RECORDED])
 @pytest.mark.parametrize(
     "is_sample", [True, pytest.param(False, marks=pytest.mark.nightly)], ids=["sample", "all"]
 )

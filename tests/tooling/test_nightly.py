@@ -75,6 +75,7 @@ def test_part_that_did_not_pass_fails_the_run(monkeypatch, capsys, modules, seco
     assert f"part: {verdict} after" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_part_whose_tests_all_skip_is_incomplete(tmp_path, monkeypatch, capsys):
     (tmp_path / "test_skips.py").write_text("import pytest\ndef test_skips(): pytest.skip()\n")
     use_parts(monkeypatch, part={"modules": [("pytest", "-p", "tests.conftest", str(tmp_path))]})
@@ -124,6 +125,7 @@ def test_gate_cannot_be_narrowed(option):
 
 
 @pytest.mark.parametrize(("gate", "verdict"), [(True, "incomplete"), (False, "green")])
+@pytest.mark.slow
 def test_gate_part_may_skip_no_test(tmp_path, monkeypatch, gate, verdict):
     source = "import pytest\ndef test_passes(): pass\ndef test_skips(): pytest.skip()\n"
     (tmp_path / "test_skips.py").write_text(source)

@@ -10,6 +10,7 @@ from tests.cluster.harness.agents import client_of_token
 pytestmark = [pytest.mark.timeout(120), pytest.mark.parametrize("idle", [1], indirect=True)]
 
 
+@pytest.mark.slow
 def test_policy_commands_restrict_a_token(cluster):
     cluster.cli("policy", "set", "team", "--write", "kv:lock/team/", "--read", "files:/shared")
     made = json.loads(

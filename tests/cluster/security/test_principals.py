@@ -20,6 +20,7 @@ def finished(client, task):
     return client.tasks.show(task)
 
 
+@pytest.mark.slow
 def test_task_credential_is_limited_and_ends_with_its_attempt(cluster):
     with cluster.client() as admin:
         other = admin.tasks.submit(["true"], needs={"gpu": 1}).id

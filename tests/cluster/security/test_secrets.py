@@ -140,6 +140,7 @@ def test_secrets_need_a_grant(single, role):
                     call(name)
 
 
+@pytest.mark.slow
 def test_read_grant_covers_its_prefix_only(single):
     ok(single, "secret", "set", "other", "x")
     with user_with(single, "reader", "--read", "secret:db/") as client:

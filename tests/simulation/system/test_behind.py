@@ -41,7 +41,8 @@ async def restricted_token(admin):
     return token.token
 
 
-@pytest.mark.parametrize("fault", [lasting_faults.cut_singly, pytest.param(lasting_faults.dead, marks=slow)])
+@slow
+@pytest.mark.parametrize("fault", [lasting_faults.cut_singly, lasting_faults.dead])
 def test_revoked_token_is_refused_by_a_member_that_returns(fault):
     async def scenario(cluster):
         behind = cluster.followers()[0]
@@ -91,6 +92,7 @@ def test_member_that_cannot_apply_forwards_writes_only_until_access_changes(faul
     simulate(scenario)
 
 
+@slow
 def test_new_grant_is_served_beside_a_member_that_is_cut_off():
     async def scenario(cluster):
         behind, other = cluster.followers()

@@ -20,6 +20,7 @@ async def write_for_a_while(cluster, client, sync_s):
 
 
 @pytest.mark.parametrize("writes", [1, 40])
+@pytest.mark.slow
 def test_read_returns_before_earlier_writes_whose_sync_is_held(writes):
     async def scenario(cluster):
         async with cluster.client(cluster.leader()) as client:
@@ -41,6 +42,7 @@ def test_read_returns_before_earlier_writes_whose_sync_is_held(writes):
     simulate(scenario)
 
 
+@pytest.mark.slow
 def test_get_sees_a_slow_put_of_the_same_loop_iteration():
     async def scenario(cluster):
         async with cluster.client(cluster.followers()[0]) as client:
@@ -51,6 +53,7 @@ def test_get_sees_a_slow_put_of_the_same_loop_iteration():
     simulate(scenario)
 
 
+@pytest.mark.slow
 def test_reads_share_the_batches_of_writes_again_once_those_are_quick(monkeypatch):
     bodies = []
     begin = Pool.begin
@@ -90,6 +93,7 @@ def test_lock_renewal_overtakes_large_writes():
     simulate(scenario)
 
 
+@pytest.mark.slow
 def test_explicit_batch_stays_together_while_writes_are_slow():
     async def scenario(cluster):
         async with cluster.client(cluster.leader()) as client:
