@@ -36,9 +36,9 @@ def show(run: Invocation) -> None:
 @level.command("enable", examples="raftos level enable")
 @pass_invocation
 def enable(run: Invocation) -> None:
-    """Finish an upgrade: enable the feature level that `hold_level` holds back, and wait for it.
+    """Enable the feature level that `hold_level` holds back.
 
-    Afterwards no member can return to its previous version.
+    It waits until the members have migrated. Afterwards no member can return to its previous version.
     """
     with run.client() as client, phases(run, "waiting for the members to migrate"):
         status = client.members.enable_level()
