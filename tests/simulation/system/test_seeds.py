@@ -9,6 +9,7 @@ from tests.simulation.system.seeds import MIXES, run_seed
 pytestmark = pytest.mark.timeout(300)
 
 
+@pytest.mark.slow
 def test_seed_is_safe_and_finishes_its_work():
     """`test_seed_replays_step_by_step` runs the other workloads."""
     assert run_seed(0, trace=True)

@@ -21,6 +21,7 @@ def test_partitioned_node_with_a_slow_clock_kills_its_attempt_in_time():
     simulate(scenario, agents=2, agent_clock_rate=0.81, down_after_ms=20_000)
 
 
+@pytest.mark.slow
 def test_retried_group_waits_for_its_retried_dependency():
     async def scenario(cluster):
         async with cluster.client() as client:
