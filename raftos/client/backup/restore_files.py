@@ -192,12 +192,6 @@ class _Restore:
                 "your role or policy hides the chunks of files, so lost contents of existing files were "
                 "neither detected nor repaired; an operator can check with `raftos fs fsck`"
             )
-        except (NoQuorum, OutcomeUnknown):
-            # An unresponsive member may still have the contents, so this is no evidence of a loss.
-            _warn(
-                "some members are unresponsive, so lost contents of existing files may remain; "
-                "check with `raftos fs fsck`, and repeat the restore if it lists any"
-            )
         recorded = {*result.repaired, *result.skipped}
         result.same.extend(to for to in equal if to not in recorded)
 
@@ -211,7 +205,12 @@ class _Restore:
                 chunks = lost_contents.cut(self._chunks(path), extents)
                 for extent in extents:
                     chunk = await self._on_thread(lambda: next(chunks))
-                    await self._sender.store([chunk], [extent.group])
+                    try:
+                        await self._sender.store([chunk], [extent.group])
+                    except (NoQuorum, OutcomeUnknown):
+                        # An unresponsive member may still have the contents, so this proves no loss.
+                        _warn("the members of %r are unresponsive; check it with `raftos fs fsck`", to)
+                        return
                     self._advance(extent.size_bytes)
             self._result.repaired.append(to)
 

@@ -12,7 +12,7 @@ from raftos.client.backup import lost_contents, restore_files
 from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.salvage import Extent
-from raftos.errors import Conflict, Denied, InvalidInput, NotFound
+from raftos.errors import Conflict, Denied, InvalidInput, NoQuorum, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, BucketRules, LifecycleRule, SetRules
 
 LARGE = os.urandom(CHUNK_BYTES + 1)
@@ -220,6 +220,19 @@ def test_lost_contents_are_repaired_in_the_same_version(client, target, lost):
     assert client.files.cat("/d/small") == b"small"
     assert client.files.status("/d/large") == before
     assert not client.backup.restore_files(target, "/d").repaired
+
+
+@pytest.mark.slow
+def test_repair_continues_after_a_file_whose_members_are_unresponsive(client, target, lost, monkeypatch):
+    store = restore_files.Sender.store
+
+    async def fail_once(*_):
+        monkeypatch.setattr(restore_files.Sender, "store", store)
+        raise NoQuorum("too few replicas are available")
+
+    monkeypatch.setattr(restore_files.Sender, "store", fail_once)
+    monkeypatch.setattr(restore_files, "CHUNKS_AT_ONCE", 1)
+    assert client.backup.restore_files(target, "/d").repaired == ["/d/small"]
 
 
 @pytest.mark.slow
