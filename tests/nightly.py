@@ -55,12 +55,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(*sorted({package for part in planned.values() for package in part.packages}))
         return 0
     deadline = time.monotonic() + arguments.within
-    results = {}
-    if arguments.jobs > 1:
-        shared = {name: part for name, part in planned.items() if not part.alone}
-        results = run_concurrently(shared, arguments.jobs, arguments.seconds)
-    remaining = {name: part for name, part in planned.items() if name not in results}
-    for name, part in remaining.items():
+    shared = {name: part for name, part in planned.items() if arguments.jobs > 1 and not part.alone}
+    serial = {name: part for name, part in planned.items() if name not in shared}
+    results: dict[str, tuple[str, float]] = {}
+    for name, part in serial.items():
         began = time.monotonic()
         # Earlier parts may have taken longer than expected.
         if not results or name in required or began + part.duration_s <= deadline:
@@ -70,6 +68,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             )
             if arguments.record and verdict == GREEN and part is PARTS.get(name):
                 record_duration(name, took_s)
+    results |= run_concurrently(shared, arguments.jobs, arguments.seconds)
     print()
     for name, (verdict, took_s) in results.items():
         print(f"{name}: {verdict} after {took_s:.0f} s")

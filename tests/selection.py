@@ -48,7 +48,7 @@ class Part:
     gate: bool = False
     """Whether it belongs to the release gate, whose durations may add up to 3.5 hours."""
     alone: bool = False
-    """Whether it needs the whole machine, so that `--jobs` runs no other part beside it."""
+    """Whether it needs the whole machine, so that `--jobs` runs it before the concurrent parts."""
     covers: Sequence[str] = ()
     """Patterns for the pages and test helpers whose changes select it. Source belongs in `features.toml`."""
     paths: Sequence[str] = ()

@@ -102,7 +102,7 @@ def test_concurrent_parts_keep_their_verdicts_and_output(monkeypatch, capsys):
     assert "No module named no_such_module" in printed
 
 
-def test_part_that_needs_the_machine_runs_after_the_concurrent_ones(monkeypatch):
+def test_part_that_needs_the_machine_runs_before_the_concurrent_ones(monkeypatch):
     both_run = threading.Barrier(2, timeout=30)
     ended = []
 
@@ -115,7 +115,7 @@ def test_part_that_needs_the_machine_runs_after_the_concurrent_ones(monkeypatch)
     use_parts(monkeypatch, greedy={"alone": True}, a={}, b={})
     monkeypatch.setattr(nightly, "run_part", run_part)
     assert nightly.main(["--jobs", "3"]) == 0
-    assert ended[2:] == ["greedy"]
+    assert ended[0] == "greedy"
 
 
 @pytest.mark.parametrize("option", ["kills", "--within=60", "--changed", "--commits=HEAD"])
