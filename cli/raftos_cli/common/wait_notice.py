@@ -5,10 +5,13 @@ ten silent seconds, the CLI probes the cluster after one second. If every member
 command fails immediately unless --timeout was given. Otherwise it prints what it is waiting for.
 
 The probe runs in a signal handler on the main thread, while the client keeps retrying on its own thread.
+It never interrupts an import, since it imports modules itself: it could find one half initialized, and the
+import lock of Python 3.11 fails with a KeyError if a signal handler reenters it.
 """
 
 from __future__ import annotations
 
+import inspect
 import signal
 import socket
 import sys
@@ -16,6 +19,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -43,6 +47,7 @@ class Invocation(Protocol):
 
 PROBE_AFTER_S = 1.0
 PROBE_TIMEOUT_S = 0.5
+POSTPONE_S = 0.05
 SHORTEST_S = 0.001
 """The minimum timer delay in seconds; a delay of 0 would cancel the timer."""
 
@@ -57,7 +62,15 @@ def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
         yield
         return
     began_s = time.monotonic()
-    handler = signal.signal(signal.SIGALRM, lambda *_: _probe(run, limit_s - PROBE_AFTER_S))
+    outer_frames = _import_frames(inspect.currentframe())
+
+    def on_alarm(_number: int, frame: FrameType | None) -> None:
+        if _import_frames(frame) > outer_frames:
+            signal.setitimer(signal.ITIMER_REAL, POSTPONE_S)
+        else:
+            _probe(run, limit_s - PROBE_AFTER_S)
+
+    handler = signal.signal(signal.SIGALRM, on_alarm)
     others_s, interval_s = signal.setitimer(signal.ITIMER_REAL, PROBE_AFTER_S)
     try:
         yield
@@ -67,6 +80,15 @@ def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
         if others_s:  # Restore the previous timer with its remaining time.
             left_s = max(others_s - (time.monotonic() - began_s), SHORTEST_S)
             signal.setitimer(signal.ITIMER_REAL, left_s, interval_s)
+
+
+def _import_frames(frame: FrameType | None) -> int:
+    """Count the frames of Python's import system on the stack that ends at `frame`."""
+    count = 0
+    while frame is not None:
+        count += frame.f_code.co_filename == "<frozen importlib._bootstrap>"
+        frame = frame.f_back
+    return count
 
 
 def _probe(run: Invocation, left_s: float) -> None:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import sys
+from importlib import import_module
+
 import pytest
 
 from raftos.consensus.memory import MemoryCluster
+from raftos.errors import Unreachable
+from raftos_cli.common.base import Invocation
 from tests.unit.cli.conftest import Raftos
 
 
@@ -28,3 +33,33 @@ def test_notice_is_printed_only_while_waiting_for_a_leader(
     waited = raftos("kv", *verb, "--timeout", "2")
     assert waited.exit_code == 5
     assert "yet; retrying for 1 s more" in waited.stderr
+
+
+@pytest.fixture
+def import_source(tmp_path, monkeypatch):
+    def load(source):
+        (tmp_path / "written_by_a_test.py").write_text(source)
+        monkeypatch.syspath_prepend(tmp_path)
+        return import_module("written_by_a_test")
+
+    yield load
+    sys.modules.pop("written_by_a_test", None)
+
+
+def test_probe_waits_for_the_end_of_an_import(raftos, dead_context, import_source):
+    """The probe imports modules too, which crashes Python 3.11 in the middle of another import."""
+
+    def command():
+        with Invocation(None).client() as client:
+            import_source("import signal; signal.raise_signal(signal.SIGALRM)")
+            client.kv.get("a")
+
+    with pytest.raises(Unreachable, match="no member is listening"):
+        command()
+    assert "written_by_a_test" in sys.modules
+
+
+def test_command_that_runs_within_an_import_is_probed(raftos, dead_context, import_source, capsys):
+    module = import_source("from raftos_cli.main import root; code = root.run(['kv', 'get', 'a'])")
+    assert module.code == 5
+    assert "no member is listening" in capsys.readouterr().err
