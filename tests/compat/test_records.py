@@ -4,6 +4,7 @@ import json
 import shutil
 import sqlite3
 from contextlib import closing
+from functools import cache
 
 import msgspec
 import pytest
@@ -153,16 +154,20 @@ def current_surface(tmp_path_factory):
     return {*surface.lines(*bodies), *surface.error_lines()}
 
 
+@cache
+def has_python_name(line):
+    """Whether a recorded name still accepts its recorded parameters. Releases share most of their lines."""
+    _, name, *parameters = line.split()
+    value = surface.resolve(name)
+    if not parameters and surface.signature(value)[:1] == ["self"]:
+        return True  # It overrides a method of a built-in class, whose signature was not recorded.
+    return value is not surface.MISSING and surface.accepts(surface.signature(value), parameters)
+
+
 @each_release
 def test_public_surface_only_grows(commit, current_surface):
     def holds(line):
-        if not line.startswith("python "):
-            return line in current_surface
-        _, name, *parameters = line.split()
-        value = surface.resolve(name)
-        if not parameters and surface.signature(value)[:1] == ["self"]:
-            return True  # It overrides a method of a built-in class, whose signature was not recorded.
-        return value is not surface.MISSING and surface.accepts(surface.signature(value), parameters)
+        return has_python_name(line) if line.startswith("python ") else line in current_surface
 
     broken = [line for line in (RECORDS / commit / "surface.txt").read_text().splitlines() if not holds(line)]
     assert not broken, "\n".join(broken)
