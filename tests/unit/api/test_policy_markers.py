@@ -4,6 +4,7 @@ import json
 import time
 from urllib.parse import urlencode
 
+import pytest
 from argon2 import PasswordHasher
 
 from raftos.api.app import OPEN_ROUTES
@@ -176,6 +177,7 @@ async def sweep_s3(api, token):
             check(await send(method, OWN_FILE, part, source=FILE), 403, (method, part))
 
 
+@pytest.mark.slow
 def test_no_credential_reaches_a_marker_on_any_route(tmp_path):
     async def scenario(api, admin):
         served = {

@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -16,6 +17,8 @@ from raftos.consensus.journal import MARK, Entry, Journal, Mark, Write
 from raftos.consensus.journal.records import record_bytes
 from tests.unit.consensus.forgetful import ForgetfulStorage, PowerCut
 from tests.unit.consensus.journals import open_journal
+
+pytestmark = pytest.mark.slow
 
 MARKED = bytes([MARK])
 

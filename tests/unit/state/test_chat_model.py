@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -19,6 +20,8 @@ from raftos.state.domains.chat import Archive, Create, Edit, History, Mark, Post
 from raftos.state.domains.chat.domain import DOMAIN
 from tests.unit.enabling import enabled
 from tests.unit.state.feeder import Feeder
+
+pytestmark = pytest.mark.slow
 
 ROOMS = st.sampled_from(["a", "b", "c"])
 SENDERS = st.sampled_from(["ann", "bob"])
@@ -256,7 +259,7 @@ class ChatModel(RuleBasedStateMachine):
             assert {each.reader: each.sequence for each in markers} == known.markers
 
 
-# The number of examples follows the profile: few in the gate, and more in the nightly search.
+# The number of examples follows the profile: few in CI, and more in the nightly search.
 ChatModel.TestCase.settings = settings(
     max_examples=settings().max_examples // 2, stateful_step_count=40, deadline=None
 )
