@@ -18,7 +18,7 @@ import pytest
 
 from tests import daemon_logs
 from tests.deploy.manifests import DEPLOY
-from tests.deploy.tools import output, program
+from tests.deploy.tools import locked, output, program
 
 ROOT = DEPLOY.parent
 IMAGE = "raftos:0.10.0"
@@ -113,15 +113,18 @@ class Engine:
         """Build an image with the Dockerfile of a source tree, unless the cache has it for these sources."""
         version = image.rpartition(":")[2]
         cached = self._kept / f"{version}-{_digest(source)}.tar"
-        if cached.exists():
-            self.podman("load", "--quiet", "--input", cached)
-            return
-        self.import_base()
-        self.build_file(source / "deploy" / "Dockerfile", source, image, "--build-arg=BASE=localhost/base")
-        for outdated in self._kept.glob(f"{version}-*"):
-            outdated.unlink()
-        self.podman("save", "--quiet", "--output", f"{cached}.part", image)
-        Path(f"{cached}.part").rename(cached)
+        with locked(self._kept / version):
+            if cached.exists():
+                self.podman("load", "--quiet", "--input", cached)
+                return
+            self.import_base()
+            self.build_file(
+                source / "deploy" / "Dockerfile", source, image, "--build-arg=BASE=localhost/base"
+            )
+            for outdated in self._kept.glob(f"{version}-*"):
+                outdated.unlink()
+            self.podman("save", "--quiet", "--output", f"{cached}.part", image)
+            Path(f"{cached}.part").rename(cached)
 
     def build_release(self, version: str) -> str:
         """Build the image of one of `RELEASES` from the git history, and return its name."""
@@ -200,11 +203,14 @@ class Engine:
 def debian_archive(folder: Path, kept: Path) -> Path:
     """Return the archive of a minimal Debian in `kept`. If it is missing, build it in `folder`."""
     base = kept / "debian.tar"
-    if not base.exists():
-        debian = folder / "debian"
-        output(program("debootstrap", "debootstrap"), "--variant=minbase", "bookworm", debian)
-        output("tar", "-C", debian, "--exclude=./var/cache/apt/archives/*.deb", "-cf", f"{base}.part", ".")
-        Path(f"{base}.part").rename(base)
+    with locked(base):
+        if not base.exists():
+            debian = folder / "debian"
+            output(program("debootstrap", "debootstrap"), "--variant=minbase", "bookworm", debian)
+            output(
+                "tar", "-C", debian, "--exclude=./var/cache/apt/archives/*.deb", "-cf", f"{base}.part", "."
+            )
+            Path(f"{base}.part").rename(base)
     return base
 
 

@@ -6,10 +6,12 @@ once from conda-forge with micromamba, into a directory that `program` searches.
 
 from __future__ import annotations
 
+import fcntl
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -36,9 +38,22 @@ def output(*command: str | Path, environment: Mapping[str, str] | None = None) -
     return done.stdout
 
 
+@contextmanager
+def locked(cached: Path) -> Iterator[None]:
+    """Lock an entry of a cache, so that only one of the nightly parts that run at once creates it."""
+    cached.parent.mkdir(parents=True, exist_ok=True)
+    with cached.with_name(f".{cached.name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def install(prefix: Path = KUBERNETES, packages: Sequence[str] = PACKAGES) -> None:
     """Install the Kubernetes programs unless they are present. Does nothing without micromamba."""
-    if (micromamba := shutil.which("micromamba")) and not prefix.exists():
+    if not (micromamba := shutil.which("micromamba")):
+        return
+    with locked(prefix):
+        if prefix.exists():
+            return
         draft = prefix.with_suffix(".part")
         shutil.rmtree(draft, ignore_errors=True)
         create = (micromamba, "create", "--yes", "--quiet", "--prefix", draft, "--channel", "conda-forge")

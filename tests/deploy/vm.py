@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from tests import daemon_logs
-from tests.deploy.tools import output, program
+from tests.deploy.tools import locked, output, program
 
 ROOT = Path(__file__).parents[2]
 CACHE = ROOT / ".tox" / "qemu"
@@ -130,15 +130,18 @@ def _arguments(module: str, console: Path) -> list[str | Path]:
 
 
 def _download() -> None:
-    if CACHE.exists():
-        return
-    staging = CACHE.with_suffix(".partial")
-    shutil.rmtree(staging, ignore_errors=True)
-    staging.mkdir(parents=True)
-    [kernel] = re.findall(r"Depends: (linux-image-\S+)", output("apt-cache", "depends", "linux-image-amd64"))
-    _unpack(staging, kernel, "busybox-static", "crun", "libyajl2")
-    _build_image(staging / "image", staging / "debian.tar")
-    staging.rename(CACHE)
+    with locked(CACHE):
+        if CACHE.exists():
+            return
+        staging = CACHE.with_suffix(".partial")
+        shutil.rmtree(staging, ignore_errors=True)
+        staging.mkdir(parents=True)
+        [kernel] = re.findall(
+            r"Depends: (linux-image-\S+)", output("apt-cache", "depends", "linux-image-amd64")
+        )
+        _unpack(staging, kernel, "busybox-static", "crun", "libyajl2")
+        _build_image(staging / "image", staging / "debian.tar")
+        staging.rename(CACHE)
 
 
 def _unpack(directory: Path, *packages: str) -> None:
