@@ -6,6 +6,7 @@ reported the problem, the disk is enlarged, and the member must recover automati
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -59,6 +60,18 @@ def reports_full_disk(cluster: Cluster, member: Member) -> bool:
     return tells_of_full_disk(answer.body.decode()) and tells_of_full_disk(trouble or "")
 
 
+def use_up_journal(cluster: Cluster, member: Member, writers: Writers) -> None:
+    """Write until the journal's last page is full. Start again if the member has freed space meanwhile."""
+    folder = cluster.dev.home(member).data
+
+    def stays_full() -> bool:
+        fill(folder / "filler")
+        writers.progress(PAGE_OF_WRITES)
+        return shutil.disk_usage(folder).free == 0
+
+    wait_until(f"{member.name}'s disk stays full", stays_full)
+
+
 def fill_journals(cluster: Cluster) -> None:
     """Delete keys until a majority cannot write. Unlike puts, deletes reach the journal of a full disk."""
 
@@ -94,7 +107,7 @@ def test_follower_with_full_disk_stops_syncing_then_catches_up(idle: Cluster, ti
         leader, term = idle.leader(), idle.status(idle.members[1])["term"]
         writers.progress(WRITES)
         fill_disk(idle, tight)
-        writers.progress(PAGE_OF_WRITES)
+        use_up_journal(idle, tight, writers)
         synced = idle.node(tight)["synced_index"]
         writers.progress(WRITES)
         assert idle.node(tight)["synced_index"] == synced, "it claims durability without a disk"
@@ -108,11 +121,16 @@ def test_follower_with_full_disk_stops_syncing_then_catches_up(idle: Cluster, ti
 @pytest.mark.nightly
 def test_leader_with_full_disk_steps_down(idle: Cluster, tight: Member) -> None:
     """It does not campaign while its disk is full."""
+
+    def has_stepped_down() -> bool:
+        fill(idle.dev.home(tight).data / "filler")
+        return idle.leader() is not tight
+
     with Writers(idle, 2) as writers:
         hand_leadership_to(idle, tight)
         writers.progress(WRITES)
         fill_disk(idle, tight)
-        wait_until("another member leads", lambda: idle.leader() is not tight)
+        wait_until("another member leads", has_stepped_down)
         leader, term = idle.leader(), idle.status(idle.members[1])["term"]
         writers.progress(10 * WRITES)
         assert idle.leader() == leader
