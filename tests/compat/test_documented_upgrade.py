@@ -119,9 +119,8 @@ def upgrade(home, client, *, is_held):
 
 
 @pytest.mark.parametrize(("commit", "is_held"), [("69f7414", False), ("69f7414", True), ("d40797c", False)])
-def test_no_task_restarts_and_no_service_goes_down(commit, is_held, tmp_path, monkeypatch):
-    old, home = build(commit, tmp_path / "release"), tmp_path / "home"
-    monkeypatch.setenv("RAFTOS_HOME", str(home))
+def test_no_task_restarts_and_no_service_goes_down(commit, is_held, tmp_path, home_in_memory):
+    old, home = build(commit, tmp_path / "release"), home_in_memory
     try:
         old.cli("dev", "start", "--detach", home=home)
         old.cli("dev", "add", "--agent", home=home)

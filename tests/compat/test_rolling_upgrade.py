@@ -87,9 +87,8 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path, monkeypatch):
-    old, home = build(SECOND, tmp_path / "release"), tmp_path / "home"
-    monkeypatch.setenv("RAFTOS_HOME", str(home))
+def cluster(tmp_path, home_in_memory):
+    old, home = build(SECOND, tmp_path / "release"), home_in_memory
     try:
         old.cli("dev", "start", "--detach", "--tls", home=home)
         old.cli("dev", "add", "--agent", home=home)

@@ -1,0 +1,22 @@
+import shutil
+
+import pytest
+
+from tests.cluster.harness import disks
+
+
+@pytest.fixture
+def home_in_memory(tmp_path, monkeypatch):
+    """`RAFTOS_HOME` on a tmpfs. Releases before 0.5.0 lose tasks if another test slows the disk down."""
+    if not disks.may_mount():
+        pytest.skip("needs the right to mount a disk")
+    home = tmp_path / "home"
+    monkeypatch.setenv("RAFTOS_HOME", str(home))
+    with disks.mounted(home, "size=4g"):
+        yield home
+        # The logs outlast the mount, for `daemon_logs` and for whoever reads a failure.
+        for log in home.rglob("*.log"):
+            if log.parent.name != "journal":
+                copy = tmp_path / "logs" / log.relative_to(home)
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy(log, copy)
