@@ -14,7 +14,7 @@ def home_in_memory(tmp_path, monkeypatch):
     monkeypatch.setenv("RAFTOS_HOME", str(home))
     with disks.mounted(home, "size=4g"):
         yield home
-        # The logs outlast the mount, for `daemon_logs` and for whoever reads a failure.
+        # Copy the logs before unmounting, so that `daemon_logs` checks them and failures can be debugged.
         for log in home.rglob("*.log"):
             if log.parent.name != "journal":
                 copy = tmp_path / "logs" / log.relative_to(home)
