@@ -1,11 +1,13 @@
 """Rotations of the cluster secret and a restore on real daemons, judged by outside clients."""
 
 import json
+import re
 import secrets
 import shutil
 import socket
 import ssl
 import subprocess
+import tempfile
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
@@ -13,6 +15,7 @@ import msgspec
 import pytest
 
 from raftos.client import contexts
+from raftos.errors import Unauthorized
 from raftos.security import keys
 from raftos.security.certificates import Authority, new_key, public_key_of
 from tests.cluster.crossing.old_credentials import OldCredentials
@@ -315,3 +318,78 @@ def test_idle_token_from_before_a_rotation_is_named_after_a_restart(tmp_path):
         assert "younger" not in warnings(cluster, "OLD_CA")
         assert "monthly" in run(cluster, "secret", "drop-links", "--yes").stderr
         assert not warnings(cluster, "OLD_CA")
+
+
+def run_with_token(cluster, token, command, **options):
+    """Run a command in a new process without a context, which knows only the token's CA."""
+    variables = {"RAFTOS_ENDPOINTS": cluster.members[0].endpoint, "RAFTOS_TOKEN": token}
+    home = tempfile.mkdtemp(dir=cluster.directory)
+    arguments = [*command.split(), "--timeout", "60"]
+    return CURRENT.run("raftos", *arguments, home=home, variables=variables, **options)
+
+
+def is_denied(cluster, token):
+    return run_with_token(cluster, token, "whoami", check=False).returncode == 6
+
+
+def log_in(cluster, user, password):
+    with cluster.client(timeout_s=60) as client:
+        return client.access.login(user, password).token
+
+
+def test_steps_after_a_leak_end_the_credentials_that_outlast_a_rotation(tmp_path):
+    with running_cluster(tmp_path, 5) as cluster:
+        start(cluster)
+        *members, compromised = cluster.members
+        shop = run(cluster, "token", "create", "--role", "user", "--name", "shop").stdout.strip()
+        shop_id = keys.read(shop).id
+        idle = run(cluster, "token", "create", "--role", "user", "--name", "idle").stdout.strip()
+        assert cluster.cli("user", "put", "ann", "--role", "user", stdin=b"first password").exit_code == 0
+        leaked = cluster.dev.secret()
+        administrator = cluster.dev.context().token
+
+        def output(token, command, **options):
+            return run_with_token(cluster, token, command, **options).stdout.decode().strip()
+
+        created = output(administrator, "token create --role admin --name unknown")
+        descendant = output(created, "token create --role admin --name descendant")
+        rotated = output(administrator, f"token rotate {shop_id} --overlap 30d")
+        output(administrator, "user put ann --role admin", stdin=b"leaked password")
+        login = log_in(cluster, "ann", "leaked password")
+        personal = output(login, "token create --personal --role admin --name laptop")
+        exposed = [shop, created, descendant, rotated, login, personal]
+
+        cluster.kill(compromised)
+        run(cluster, "node", "remove", compromised.name, "--yes")
+        wait_for(cluster, "--check-members")
+        new = secrets.token_bytes(32)
+        for lines in [(leaked, new), (new, leaked), (new,)]:
+            do_round(cluster, members, *lines)
+        run(cluster, "secret", "rotate")
+        for token in exposed:
+            assert output(token, "whoami")
+
+        entries = map(json.loads, run(cluster, "audit", "--since", "1h", "-o", "jsonl").stdout.splitlines())
+        actions = {(entry["action"], entry["subject"]) for entry in entries if entry["who"] == "admin"}
+        assert ("access.create_token", "unknown") in actions
+        assert ("access.rotate_token", shop_id) in actions
+        assert ("access.put_user", "ann") in actions
+        run(cluster, "token", "revoke", keys.read(created).id, "--revoke-created")
+        renewed = run(cluster, "token", "rotate", shop_id, "--overlap", "0").stdout.strip()
+        reset = cluster.cli("user", "put", "ann", "--role", "user", "--logout", stdin=b"last password")
+        assert reset.exit_code == 0
+        cluster.settle()
+
+        # Dropping the links would hide a token that still works with the new prefix, so check them first.
+        for token in [administrator, *exposed]:
+            assert is_denied(cluster, token)
+        with pytest.raises(Unauthorized):
+            log_in(cluster, "ann", "leaked password")
+
+        prefix = re.search(r"`(raftos_\w+_)`", warnings(cluster, "OLD_CA"))[1]
+        prefixed = idle.replace(f"raftos_{keys.read(idle).pin}_", prefix)
+        run(cluster, "secret", "drop-links", "--yes")
+        wait_until("the old prefix fails", lambda: is_denied(cluster, idle))
+        assert "idle" in output(prefixed, "whoami")
+        assert "shop" in output(renewed, "whoami")
+        assert "ann" in output(log_in(cluster, "ann", "last password"), "whoami")
