@@ -157,7 +157,10 @@ def test_missing_state_is_rejected_and_not_created(behind: Feeder) -> None:
 
 
 class Crashes:
-    """Copies a directory before each file operation, to capture what a crash there would leave."""
+    """Copies a directory before each file operation, to capture what a crash there would leave.
+
+    Its audit hook cannot be removed and slows all later tests of the process, so create none at import.
+    """
 
     def __init__(self) -> None:
         self.folder: Path | None = None
@@ -172,18 +175,15 @@ class Crashes:
             self.folder = folder
 
 
-CRASHES = Crashes()
-"""A single instance, because an audit hook cannot be removed."""
-
-
 def test_crash_during_replacement_leaves_the_old_or_the_new_state(ahead: Feeder, behind: Feeder) -> None:
     old, new = stands(behind.machine), stands(ahead.machine)
     path = incoming(ahead, behind)
-    CRASHES.folder = behind.folder
+    crashes = Crashes()
+    crashes.folder = behind.folder
     behind.machine.replace(path)
-    CRASHES.folder = None
+    crashes.folder = None
     outcomes = []
-    for folder in CRASHES.copies:
+    for folder in crashes.copies:
         again = Machine(folder, cluster_id="c1")
         outcomes.append(stands(again))
         again.check()
