@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import threading
 
 import pytest
 
@@ -14,6 +15,7 @@ from raftos.client.files.bundler import Chunk
 from raftos.client.files.salvage import Extent
 from raftos.errors import Conflict, Denied, InvalidInput, NoQuorum, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, BucketRules, LifecycleRule, SetRules
+from tests.waiting import wait_until
 
 LARGE = os.urandom(CHUNK_BYTES + 1)
 
@@ -192,22 +194,33 @@ def test_folder_policy_that_a_user_cannot_set_is_a_failure(client, target):
     assert "quota of 1000 bytes" in result.skipped["/d"]
 
 
+def chunks_on(disk):
+    return frozenset(name for part in range(256) for name in disk.names(part))
+
+
 @pytest.fixture
 def lost(client, target, monkeypatch):
     """Two backed-up files whose chunks have vanished, beside an intact one."""
     disks = set()
     has = Disk.has
+    # A member that noticed its loss during the removal would fetch the chunks from the next disk.
+    removal = threading.Lock()
 
     def note_disk(disk, names):
-        disks.add(disk)
-        return has(disk, names)
+        with removal:
+            disks.add(disk)
+            return has(disk, names)
+
+    def is_replicated():
+        return len(disks) == 3 and len(set(map(chunks_on, disks))) == 1
 
     monkeypatch.setattr(Disk, "has", note_disk)
     client.files.put_many([("/d/intact", b"intact"), ("/d/large", LARGE), ("/d/small", b"small")])
     client.backup.create(target)
-    for disk in disks:
-        names = {name for part in range(256) for name in disk.names(part)}
-        disk.remove(names - {name_of(b"intact")})
+    wait_until("every member has every chunk", is_replicated)
+    with removal:
+        for disk in disks:
+            disk.remove(chunks_on(disk) - {name_of(b"intact")})
 
 
 def test_lost_contents_are_repaired_in_the_same_version(client, target, lost):
