@@ -190,6 +190,20 @@ async def test_bad_record_is_an_error(tmp_path, monkeypatch, problem):
             await seats.get("taken")
 
 
+async def test_record_without_a_checksum_needs_the_current_version_and_layout(tmp_path):
+    """Clients of 0.9.0 send no checksum, so nothing else stops their calls after an upgrade."""
+    async with two_processes(tmp_path) as (api, one, _):
+        await one.open("s", Seats)
+        await one.upgrade(await one.open("s", CountedSeats))
+        (upgraded,) = await one.list()
+        old_layout = schema_of(Seats).layout
+        new_layout = schema_of(CountedSeats).layout
+        for version, layout in [(1, old_layout), (1, new_layout), (2, old_layout)]:
+            with pytest.raises(Conflict):
+                await api.member.submit_own(AppendRecord("s", version, layout, b"x"), time.monotonic() + 60)
+        assert (await one.list())[0].last == upgraded.last
+
+
 async def test_new_class_behaves_as_the_old_one_until_the_upgrade(tmp_path):
     async with two_processes(tmp_path) as (_, one, other):
         old = await one.open("s", Seats)
