@@ -24,6 +24,7 @@ from raftos.dev.cluster import DevCluster
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError
 from tests.cluster.backup.places import other_home, use_s3
 from tests.cluster.harness import disks
+from tests.cluster.harness.contents import wait_balanced
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.hosts import Hosts
 from tests.waiting import wait_until
@@ -220,11 +221,8 @@ def test_backup_through_one_endpoint_gets_chunks_of_other_members(cluster, targe
         pass
 
     monkeypatch.setattr(chunk_reader.ChunkReader, "_probe", unreachable)
+    wait_balanced(cluster)
     with cluster.client(cluster.members[0]) as near, cluster.client(cluster.members[1]) as far:
-        wait_until(
-            "all members store chunks",
-            lambda: far.files.put("/x", b"x") and len(far.files.stat("/x").replicas) == 3,
-        )
         far.files.mkdir("/one")
         far.files.set("/one", copies=1)
         far.files.put_many([("/one/big", BIG), ("/one/a", b"a"), ("/one/b", b"b")])
@@ -235,15 +233,12 @@ def test_backup_through_one_endpoint_gets_chunks_of_other_members(cluster, targe
 @pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_restore_files_succeeds_while_a_files_only_member_is_unresponsive(cluster, target, caplog, fault):
+    wait_balanced(cluster)  # First, because a long `down_after_ms` also slows rebalancing.
     cluster.stop(*cluster.members)
     for member in cluster.members:  # Once it is marked down, another member takes the repaired contents.
         cluster.configure(member, down_after_ms=120_000)
     cluster.start()
     with cluster.client() as client:
-        wait_until(
-            "all members store chunks",
-            lambda: client.files.put("/x", b"x") and len(client.files.stat("/x").replicas) == 3,
-        )
         client.files.mkdir("/d/one")
         client.files.set("/d/one", copies=1)
         client.files.put_many([("/d/one/single", b"single"), ("/d/deleted", b"deleted")])

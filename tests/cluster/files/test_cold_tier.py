@@ -5,7 +5,6 @@ import random
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from raftos.errors import NotFound, Unavailable
 from tests.cluster.backup.places import other_home
 from tests.cluster.disks.encryption_commands import cli, key_file
 from tests.cluster.harness import disks
-from tests.cluster.harness.contents import folder_of, wait_clean
+from tests.cluster.harness.contents import folder_of, wait_balanced, wait_clean
 from tests.cluster.harness.daemons import running_cluster
 from tests.waiting import wait_until
 
@@ -31,17 +30,6 @@ def start(cluster, cold, **settings):
         cluster.configure(member, cold_dir=str(cold), tasks=False, **settings)
     cluster.start()
     cluster.settle()
-
-
-def wait_balanced(cluster):
-    """A member that enrolls late takes over replicas, and its new copies are hot."""
-
-    def is_quiet():
-        before = cluster.settle()["commit_index"]
-        time.sleep(3)
-        return cluster.settle()["commit_index"] == before
-
-    wait_until("the placement is stable", is_quiet, 90)
 
 
 def hot_chunks(cluster):

@@ -7,7 +7,7 @@ import pytest
 
 from raftos.chunks.content import name_of
 from raftos.errors import NoSpace
-from tests.cluster.harness.contents import content_of, folder_of, wait_clean
+from tests.cluster.harness.contents import content_of, folder_of, wait_balanced, wait_clean
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.disks import fill, may_mount, mounted
 from tests.waiting import wait_until
@@ -40,6 +40,7 @@ def small_disks(tmp_path):
 
 def test_uploads_and_missing_copies_avoid_full_members(small_disks):
     cluster = small_disks(100, 100, 100, 100, 100)
+    wait_balanced(cluster)
     first = cluster.members[0]
     with cluster.client(first, timeout_s=30) as client:
         fs = client.files

@@ -23,6 +23,7 @@ from tests.cluster.harness.contents import (
     look,
     put,
     report,
+    wait_balanced,
     wait_clean,
 )
 from tests.cluster.harness.daemons import Cluster
@@ -59,7 +60,7 @@ def test_files_survive_crashes_and_corruption(cluster: Cluster) -> None:
 
 @pytest.mark.nightly
 def test_moved_files_gain_copies_and_nothing_is_dropped_while_a_member_is_down(cluster: Cluster) -> None:
-    wait_clean(cluster, cluster.members[0])
+    wait_balanced(cluster)
     big = content_of(1, 2 * CHUNK_BYTES + 1)
     with cluster.client(timeout_s=30) as client:
         fs = client.files

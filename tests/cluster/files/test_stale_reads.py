@@ -8,6 +8,7 @@ import pytest
 
 from raftos import Client
 from raftos_cli.common.hints import STALE_READERS
+from tests.cluster.harness.contents import wait_balanced
 from tests.cluster.harness.daemons import running_cluster
 from tests.waiting import wait_until
 
@@ -31,6 +32,7 @@ def alone(tmp_path_factory):
     with running_cluster(tmp_path_factory.mktemp("alone"), 3) as cluster:
         cluster.start()
         cluster.wait_registered()
+        wait_balanced(cluster)
         with cluster.client() as client:
             client.kv.put("a", "1")
             client.chat.create("room")

@@ -16,7 +16,14 @@ import time
 from pathlib import Path
 from typing import Any, Self
 
+import msgspec
+
+from raftos.control import chunk_placement
+from raftos.control.view import Liveness, View
 from raftos.dev.cluster import Member
+from raftos.levels import LEVEL
+from raftos.rpc.chunks import StoreReport
+from raftos.state.domains import files
 from tests.cluster.harness.daemons import Cluster
 from tests.waiting import wait_until
 
@@ -68,6 +75,37 @@ def wait_clean(cluster: Cluster, member: Member, limit_s: float = CLEAN_S) -> No
         wait_until("all copies are there", is_clean, limit_s)
     except AssertionError as error:
         raise AssertionError(f"{error}: {last}") from None
+
+
+def wait_balanced(cluster: Cluster) -> None:
+    """Wait until every member stores chunks, and the leader has no placement group left to move.
+
+    The members of a new cluster enroll one after another, so it rebalances for several seconds.
+    Meanwhile a file can have an extra replica, which `fs fsck` does not report.
+    """
+
+    def list_items(path: str, response_type: type) -> list[Any]:
+        answer = cluster.request(cluster.members[0], path)
+        return msgspec.json.decode(answer.body, type=response_type).items if answer.status == 200 else []
+
+    def is_balanced() -> bool:
+        stores = list_items("/v1/files/stores", files.Keepers)
+        groups = list_items("/v1/files/groups", files.AllGroups)
+        if len(stores) < len(cluster.members) or not groups:
+            return False
+        up_to_date = StoreReport(revision=max(group.revision for group in groups))
+        view = View(
+            leading_ms=0,
+            down_after_ms=0,
+            level=LEVEL,
+            members={store.member: Liveness("alive", 0) for store in stores},
+            stores=stores,
+            groups=groups,
+            reports={store.member: up_to_date for store in stores},
+        )
+        return not chunk_placement.plan(view)
+
+    wait_until("the placement groups are balanced", is_balanced, limit_s=90, poll_s=0.2)
 
 
 def folder_of(cluster: Cluster, member: Member) -> Path:
