@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import argparse
 import math
+import os
 import re
 import signal
 import subprocess
@@ -40,6 +41,7 @@ GREEN, RED, INCOMPLETE = "green", "RED", "incomplete"
 NO_TEST_RAN = 5
 """pytest's exit status. `conftest.py` also uses it if every test was skipped."""
 TEARDOWN_S = 60
+BACKGROUND_NICENESS = 19
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -126,7 +128,10 @@ def record_duration(name: str, took_s: float) -> None:
 
 
 def run_concurrently(parts: Mapping[str, Part], jobs: int, timeout_s: float) -> dict[str, tuple[str, float]]:
-    """Return each part's verdict and duration. A part's output is printed in one piece when it ends."""
+    """Return each part's verdict and duration. A part's output is printed in one piece when it ends.
+
+    Background parts take none of the `jobs`: they run beside the others, one at a time, at a low priority.
+    """
 
     def run(name: str) -> tuple[str, float]:
         began = time.monotonic()
@@ -137,8 +142,14 @@ def run_concurrently(parts: Mapping[str, Part], jobs: int, timeout_s: float) -> 
             print(output.read(), flush=True)
         return verdict, time.monotonic() - began
 
-    with ThreadPoolExecutor(jobs) as pool:
-        return dict(zip(parts, pool.map(run, parts), strict=True))
+    # On Linux, `nice` applies to the calling thread, and to the processes that it starts.
+    background = ThreadPoolExecutor(1, initializer=os.nice, initargs=(BACKGROUND_NICENESS,))
+    with ThreadPoolExecutor(jobs) as foreground, background:
+        runs = {}
+        for name, part in parts.items():
+            pool = background if part.background else foreground
+            runs[name] = pool.submit(run, name)
+        return {name: future.result() for name, future in runs.items()}
 
 
 def run_part(name: str, part: Part, timeout_s: float, output: IO[str] | None = None) -> str:

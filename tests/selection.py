@@ -49,6 +49,8 @@ class Part:
     """Whether it belongs to the release gate, whose durations may add up to 3.5 hours."""
     alone: bool = False
     """Whether it needs the whole machine, so that `--jobs` runs it before the concurrent parts."""
+    background: bool = False
+    """Whether it has no timeouts in real time, so that `--jobs` runs it on the CPU time that others leave."""
     covers: Sequence[str] = ()
     """Patterns for the pages and test helpers whose changes select it. Source belongs in `features.toml`."""
     paths: Sequence[str] = ()
