@@ -1,5 +1,6 @@
 """The nightly runner's choice of parts, and its verdicts."""
 
+import os
 import re
 import subprocess
 import threading
@@ -116,6 +117,23 @@ def test_part_that_needs_the_machine_runs_before_the_concurrent_ones(monkeypatch
     monkeypatch.setattr(nightly, "run_part", run_part)
     assert nightly.main(["--jobs", "3"]) == 0
     assert ended[0] == "greedy"
+
+
+def test_background_part_takes_no_job_and_has_a_low_priority(monkeypatch):
+    all_run = threading.Barrier(3, timeout=30)
+    niceness = {}
+
+    def run_part(name, *_):
+        all_run.wait()
+        niceness[name] = int(subprocess.check_output(["nice"]))
+        return nightly.GREEN
+
+    own_niceness = os.nice(0)
+    use_parts(monkeypatch, simulation={"background": True}, a={}, b={})
+    monkeypatch.setattr(nightly, "run_part", run_part)
+    assert nightly.main(["--jobs", "2"]) == 0
+    assert niceness == {"simulation": nightly.BACKGROUND_NICENESS, "a": own_niceness, "b": own_niceness}
+    assert os.nice(0) == own_niceness
 
 
 @pytest.mark.parametrize("option", ["kills", "--within=60", "--changed", "--commits=HEAD"])
