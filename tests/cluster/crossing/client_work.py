@@ -234,15 +234,27 @@ class Backup(Work):
         self.target = self.folder / "target"
         self.content = os.urandom(MIB)
         self.client.files.put(f"/home/ann/{self.name}", self.content)
+        self.complete_ids = set()
+        self.has_incomplete = False
         self.repeat(self._create, 2)
 
     def _create(self, _):
         done = self.site.run("admin", f"backup create {self.target}", check=False)
-        assert done.returncode in [0, *only_in_outage(self.event, Unavailable.exit_code)], done.stderr
+        # Three members of five are a quorum, but the other two may have the only replicas of recent writes.
+        may_be_incomplete = self.event.loses_quorum and self.site.size > 3
+        if done.returncode == 0:
+            self.complete_ids.add(done.stdout.strip())
+        elif may_be_incomplete and "is incomplete" in done.stderr:
+            assert done.returncode == 1, done.stderr
+            self.has_incomplete = True
+        else:
+            assert done.returncode in only_in_outage(self.event, Unavailable.exit_code), done.stderr
         return done.returncode == 0
 
     def check(self):
-        self.site.admin(f"backup verify {self.target}")
+        verified = self.site.run("admin", f"backup verify {self.target} -o json", check=False)
+        assert verified.returncode == 0 or self.has_incomplete, verified.stderr
+        assert self.complete_ids <= set(json.loads(verified.stdout)["restorable"])
         self.site.admin(f"backup get {self.target} /home/ann/{self.name} {self.folder}/copy")
         assert (self.folder / "copy").read_bytes() == self.content
 
