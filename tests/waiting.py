@@ -26,3 +26,13 @@ async def until(condition, limit_s=LIMIT_S, poll_s=0.01):
             if value:
                 return value
             await asyncio.sleep(poll_s)
+
+
+async def accept_backlog():
+    """Let this loop's servers accept their pending connections, before they are closed.
+
+    If `loop.sock_accept` is cancelled just as a connection arrives, it leaves that socket to the garbage
+    collector, whose warning fails a later test. Accepting takes three iterations of the loop.
+    """
+    for _ in range(3):
+        await asyncio.sleep(0)

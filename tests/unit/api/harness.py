@@ -31,6 +31,7 @@ from raftos.security.throttle import AuthThrottle
 from raftos.state.domains import files
 from raftos.state.machine import Machine
 from tests.unit.enabling import enabled
+from tests.waiting import accept_backlog
 
 SECRET = bytes(range(32))
 TOKEN = str(administrator(SECRET))
@@ -169,6 +170,7 @@ class Api:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._peer.writer.close()
+        await accept_backlog()
         await self._server.close()
         await self.files.stop()
         for name, member in self.members.items():

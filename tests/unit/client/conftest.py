@@ -26,6 +26,7 @@ from raftos.state.domains.files import GROUPS, MAX_PLACED, Place, Placing
 from raftos.state.domains.members import Register
 from raftos.state.machine import Machine
 from tests.unit.enabling import enabled
+from tests.waiting import accept_backlog
 
 SECRET = b"s" * 32
 NAMES = ("n1", "n2", "n3")
@@ -104,6 +105,7 @@ async def _serve(
         server = Server(App(member, Gate("127.0.0.1", port), files=files), listener)
         server.start()
         stack.push_async_callback(server.close)
+    stack.push_async_callback(accept_backlog)
     for (
         files
     ) in file_services:  # Stop the file services before any server, because they connect to each other.
