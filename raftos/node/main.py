@@ -296,6 +296,7 @@ async def running(
     member_tls = _member_tls(config, secrets)
     refusals = AuthThrottle()
     async with AsyncExitStack() as stack:
+        closed_last = stack.enter_context(ExitStack())
         opened = open_data(path, config.cluster_id, config.member_id, begun=begun.is_remembered())
         machine = opened.machine
         stack.callback(machine.close)
@@ -348,6 +349,9 @@ async def running(
         await stack.enter_async_context(own.running(record.is_due if record else None))
         stack.callback(asyncio.create_task(_announce(config, member.endpoint, member.credentials.pin)).cancel)
         stack.push_async_callback(_step_down, member)
+        # A failed start does not count as a crash, but a kill during the shutdown does.
+        restarts = closed_last.enter_context(RestartHistory(path, config.name))
+        member.add_warning_source(restarts.warnings)
         yield driver
 
 
@@ -370,10 +374,8 @@ def _access_of(member: Member) -> Target:
 
 
 def _attach(stack: AsyncExitStack, member: Member, driver: Driver, member_tls: MemberTls | None) -> None:
-    """Connect the log, TLS and the checks for copies and restarts. The member closes with `stack`."""
+    """Connect the log, TLS and the check for copies. The member closes with `stack`."""
     stack.callback(member.close)
-    restarts = stack.enter_context(RestartHistory(Path(member.config.data_dir), member.config.name))
-    member.add_warning_source(restarts.warnings)
     stack.enter_context(naming_members(member.roster.name_of))
     copies.attach(member, driver.takeover)
     jobs = Jobs()

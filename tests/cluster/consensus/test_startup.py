@@ -168,6 +168,16 @@ def test_port_in_use_is_reported(used: Used, port: str) -> None:
     used.works_again()
 
 
+def test_start_that_fails_late_is_not_counted_as_a_crash(used: Used) -> None:
+    """The DNS server is one of the last parts to start."""
+    record = used.data_dir / "restarts.json"
+    before = record.read_bytes()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        assert address in startup_error(used.configure(dns_listen=address, log_level="error"))
+    assert record.read_bytes() == before
+
+
 def test_file_in_place_of_data_directory_is_reported(used: Used, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("precious")
