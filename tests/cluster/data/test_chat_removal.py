@@ -1,5 +1,6 @@
 """Retention, deletion and redaction as readers, snapshots and backups see them."""
 
+import io
 import re
 import secrets
 import sqlite3
@@ -8,8 +9,11 @@ from contextlib import closing
 
 import pytest
 
+from raftos.backup.index import open_index
+from raftos.backup.repository import Repository, open_target
 from raftos.chunks.content import name_of
 from raftos.client.chat import Gap
+from raftos.consensus.snapshots.format import Decoder
 from raftos.errors import NotFound
 from raftos.state.domains.files import Needed
 from tests.waiting import wait_until
@@ -20,6 +24,19 @@ def stored_secret(cluster):
     with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as db:
         wait_until("it is saved", lambda: db.execute("SELECT 1 FROM secrets").fetchall())
         return db.execute("SELECT ciphertext FROM secrets").fetchone()[0]
+
+
+def state_in(snapshot):
+    """Decompress a snapshot. A search of its compressed bytes misses a value that lz4 has split."""
+    return b"".join(Decoder(io.BytesIO(snapshot)).chunks())
+
+
+def snapshot_in(target):
+    """Return the snapshot of a target's only backup."""
+    repository = Repository(open_target(target), None)
+    [manifest] = repository.manifests()
+    with open_index(repository) as index:
+        return b"".join(map(index.read, manifest.snapshot))
 
 
 def test_readers_are_told_of_expired_messages(node, caplog):
@@ -57,12 +74,13 @@ def test_readers_are_told_of_expired_messages(node, caplog):
 
 def test_later_snapshots_and_backups_lack_removed_data(node, tmp_path):
     def copies(name):
-        """The bytes of a new snapshot's state, and of all files of a new backup."""
+        """The states of a new snapshot and a new backup, and the bytes of all files of that backup."""
         for command in (("snapshot", "save", f"{name}.snapshot"), ("backup", "create", name)):
             result = node.cli(*command[:2], str(tmp_path / command[2]))
             assert result.exit_code == 0, result.output
-        files = [tmp_path / f"{name}.snapshot", *(tmp_path / name).rglob("*")]
-        return b"".join(each.read_bytes() for each in files if each.is_file())
+        snapshots = [(tmp_path / f"{name}.snapshot").read_bytes(), snapshot_in(tmp_path / name)]
+        files = [each.read_bytes() for each in (tmp_path / name).rglob("*") if each.is_file()]
+        return b"".join([*map(state_in, snapshots), *files])
 
     word, content = secrets.token_hex(16), secrets.token_bytes(64)
     with node.client() as client:
