@@ -22,6 +22,7 @@ PAGES = {page.stem: page for page in sorted((ROOT / "docs/howto").glob("*.md"))}
 NOT_RUN = {
     "team": "the fixture runs it",
     "gateway": "it has its own test",
+    "queue": "it has its own test",
     "replicated": "it has its own test",
     "from-other-tools": "it has no example",
     "containers": "only for admins",
@@ -43,6 +44,7 @@ GRANTS = {
     "kv#Watch": "kv:config/ kv:app.yaml",
     "ledger": "ledger:lab ledger:shop",
     "locks": "kv:lock/backup",
+    "queue": "kv:emails",
     "replicated": "kv:seats",
     "secrets": "secret:db/ secret:tls/",
     "service-examples": "service:shop",
@@ -109,13 +111,20 @@ def test_first_example(team, bob, name):
     assert done.returncode == 0, done.stderr
 
 
-def test_replicated_example(team, bob):
-    grant(team, "replicated")
-    (bob.folder / "seats.py").write_text(next(blocks(PAGES["replicated"], "python")).text)
-    printed = subprocess.check_output(
-        [sys.executable, "seats.py"], env=bob.environment, cwd=bob.folder, text=True, timeout=120
+def run_python_example(team, bob, name):
+    grant(team, name)
+    (bob.folder / "example.py").write_text(next(blocks(PAGES[name], "python")).text)
+    return subprocess.check_output(
+        [sys.executable, "example.py"], env=bob.environment, cwd=bob.folder, text=True, timeout=120
     )
-    assert printed.split() == ["True", "False", "ada"]
+
+
+def test_replicated_example(team, bob):
+    assert run_python_example(team, bob, "replicated").split() == ["True", "False", "ada"]
+
+
+def test_queue_example(team, bob):
+    assert run_python_example(team, bob, "queue") == "{'to': 'ada'} 1 1\n"
 
 
 def test_gateway_warns_unless_it_has_the_documented_token(team, bob, capfd):
