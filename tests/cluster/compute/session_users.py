@@ -11,8 +11,10 @@ from tests.deploy.tools import program
 @pytest.fixture(scope="module")
 def admin(shared, tmp_path_factory):
     program("tmux", "tmux")
+    # Tests find a session's processes by uid, so these uids differ from those of other test clusters.
+    variables = {"RAFTOS_TASK_MAX_PROCESSES": "40", "RAFTOS_TASK_UID_BASE": "2000500000"}
     with (
-        isolated_agent(shared, tmp_path_factory.mktemp("agent"), RAFTOS_TASK_MAX_PROCESSES="40"),
+        isolated_agent(shared, tmp_path_factory.mktemp("agent"), **variables),
         shared.client(timeout_s=30) as client,
     ):
         if client.machines.show("agent").labels["enforces"] != "cpu,memory,pids":
