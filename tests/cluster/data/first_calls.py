@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from raftos import Client
+from raftos import Client, WorkQueueV2
 from raftos.errors import LimitReached, NotFound
 
 THREADS = 8
@@ -39,6 +39,12 @@ def use_flow(client, name):
         client.flows.show(1)
 
 
+def use_replicated(client, name):
+    queue = client.replicated.open(f"queues/{name}", WorkQueueV2)
+    queue.put({"to": name})
+    queue.ack(queue.take().id)
+
+
 def use_snapshot(client, name):
     with suppress(LimitReached):  # A member sends only four at a time.
         client.snapshot.save(f"{name}.snapshot")
@@ -60,6 +66,7 @@ CALLS = {
     "machines": lambda client, name: client.machines.list(),
     "members": lambda client, name: client.members.list(),
     "quota": lambda client, name: client.quota.list(),
+    "replicated": use_replicated,
     "secrets": lambda client, name: client.secrets.set(name, b"value"),
     "services": use_service,
     "sessions": lambda client, name: client.sessions.list(),

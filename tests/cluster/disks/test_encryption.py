@@ -202,6 +202,7 @@ def test_conversion_needs_no_root(node, image):
     assert "daemon's user" in cli(*enable, code=1)
     script = (  # That user may be unable to read the modules.
         "import os, raftos_cli.encryption, raftos_cli.main, cryptography.hazmat.primitives.ciphers.aead\n"
+        "import raftos.agent.job_directories\n"
         "import cryptography.exceptions, locale, logging; os.setuid(1234); raftos_cli.main.main()"
     )
     subprocess.run([sys.executable, "-c", script, *enable], check=True)
