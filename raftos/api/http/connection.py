@@ -545,9 +545,10 @@ class Connection(asyncio.Protocol):
         transport.write(render_head(response, f"{framing}\r\n", last=True))
         # The client has disconnected, or the body failed. Without its last chunk, it cannot pass as complete.
         with suppress(ConnectionResetError):
-            await response.run(_Body(transport, self._writable))
+            body = _Body(transport, self._writable)
+            await response.run(body)
             if chunked:
-                transport.write(b"0\r\n\r\n")
+                body.write(b"0\r\n\r\n")
         transport.close()
         # `close` waits to flush buffered data; abort the connection if the client never reads that data.
         asyncio.get_running_loop().call_later(STALLED_S, transport.abort)
@@ -581,6 +582,9 @@ class _Body(Outlet):
         self.written_bytes = 0
 
     def write(self, block: Block) -> None:
+        # uvloop would raise, possibly in the middle of a delivery to many clients.
+        if self._transport.is_closing():
+            return
         self._transport.write(block)
         self.written_bytes += len(block)
 
