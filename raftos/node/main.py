@@ -301,17 +301,7 @@ async def running(
         machine = opened.machine
         stack.callback(machine.close)
         _record_start(directory, opened, begun, record)
-        driver = Driver(
-            config,
-            secrets,
-            opened,
-            min_peer_level=directory.min_peer_level,
-            links=member_tls.certificates.links if member_tls else None,
-            refused=refusals.count_peer,
-            addresses=_addresses(machine),
-            version=version("raftos-cluster"),
-            check_address=address.is_outdated if address else None,
-        )
+        driver = _driver(config, secrets, opened, directory, member_tls, refusals, address)
         probe = LoadSampler(config.data_dir, encrypted=fscrypt.key_id_of(path) is not None)
         member = Member(
             config,
@@ -353,6 +343,29 @@ async def running(
         restarts = closed_last.enter_context(RestartHistory(path, config.name))
         member.add_warning_source(restarts.warnings)
         yield driver
+
+
+def _driver(
+    config: Config,
+    secrets: tuple[bytes, ...],
+    opened: Opened,
+    directory: DataDirectory,
+    member_tls: MemberTls | None,
+    refusals: AuthThrottle,
+    address: OwnAddress | None,
+) -> Driver:
+    """Create the member's consensus driver, without starting it."""
+    return Driver(
+        config,
+        secrets,
+        opened,
+        min_peer_level=directory.min_peer_level,
+        links=member_tls.certificates.links if member_tls else None,
+        refused=refusals.count_peer,
+        addresses=_addresses(opened.machine),
+        version=version("raftos-cluster"),
+        check_address=address.is_outdated if address else None,
+    )
 
 
 def _serve_api(
