@@ -4,6 +4,7 @@ import asyncio
 import socket
 from contextlib import suppress
 
+import pytest
 import uvloop
 
 from raftos.api.http.connection import Connection
@@ -14,34 +15,19 @@ from tests.unit.api.restricted import Etcd
 from tests.unit.gateways.etcd_harness import call_ok, text
 
 
-def test_response_to_an_aborted_connection_is_dropped_without_an_error():
+@pytest.mark.parametrize("is_stream", [False, True])
+def test_response_to_an_aborted_connection_is_dropped_without_an_error(is_stream):
     async def scenario():
-        async def answer(_request):
+        async def abort(_outlet=None):
             connection.abort()
             with suppress(asyncio.CancelledError):  # As when a result and a cancellation coincide.
                 await asyncio.sleep(1)
-            return json_response({})
-
-        connection = Connection(answer, set())
-        ours, theirs = socket.socketpair()
-        with theirs:
-            await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, ours)
-            theirs.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-            await asyncio.wait([connection._task])
-        return connection._task.exception()
-
-    assert uvloop.run(scenario()) is None
-
-
-def test_stream_that_ends_on_an_aborted_connection_is_dropped_without_an_error():
-    async def scenario():
-        async def stream(_outlet):
-            connection.abort()
-            with suppress(asyncio.CancelledError):
-                await asyncio.sleep(1)
 
         async def answer(_request):
-            return StreamResponse(200, b"", run=stream)
+            if is_stream:
+                return StreamResponse(200, b"", run=abort)
+            await abort()
+            return json_response({})
 
         connection = Connection(answer, set())
         ours, theirs = socket.socketpair()
