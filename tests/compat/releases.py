@@ -24,6 +24,7 @@ RELEASED = (
     "5eec7b5",
     "26b0ab0",
     "dc556d9",
+    "ca15d87",
 )
 """The other records are of earlier commits at the same levels."""
 VARIABLES = {}
