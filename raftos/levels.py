@@ -68,15 +68,17 @@ never falls.
 |       |         | the replicated instances of a removed user or token are withheld                  |
 |       |         | the revision at which a cluster secret was last retired                           |
 |       |         | the checksums and the history of replicated instances                             |
+| 12    | 0.11.0  | a purge ends only when its contents are released                                  |
+|       |         | the digests of the source that a replicated class's commands reach                |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations/`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
 """
 
-VERSION = "0.10.0"
+VERSION = "0.11.0"
 """The version in pyproject.toml. Clients send it, and reading the package's metadata would slow them down."""
 
-LEVEL = 11
+LEVEL = 12
 """The highest feature level that this version of raftos supports."""
 
 FIRST_LEVEL = 1
@@ -95,6 +97,12 @@ released.
 
 TASKS_SINCE = 2
 """The feature level that introduced tasks."""
+
+COMPLETE_PURGE_SINCE = 12
+"""A purge returns a cursor until its contents are released."""
+
+SOURCE_DIGESTS_SINCE = 12
+"""A replicated instance stores digests of what each version's commands reach in their file."""
 
 WITHHELD_INSTANCES_SINCE = 11
 """A replicated instance counts as data that the former holder of a name has left."""
