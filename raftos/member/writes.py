@@ -19,6 +19,7 @@ from raftos.member.policy.rules import Request, Rule
 from raftos.member.policy.table import REQUESTS, UNDECLARED
 from raftos.member.reads import StateReads
 from raftos.member.requests.checked_writes import CheckedWrites, in_order
+from raftos.member.requests.continuations import Continuations
 from raftos.member.requests.feature_gate import not_enabled
 from raftos.member.requests.proposer import Outcome, OutdatedAccess, Proposer, Settle, Write, settle_uploads
 from raftos.member.roster import Roster
@@ -71,6 +72,7 @@ class WritePath:
         self._spec_rule = spec_rule
         self._proposer = Proposer(consensus, machine, admission)
         self._audit_listener: AuditListener | None = None
+        self._continuations = Continuations()
         self._ensure_replicas = ensure_replicas
         self._outdated_condition: AccessCondition | None = None
         """The latest condition that the state machine has rejected."""
@@ -240,12 +242,18 @@ class WritePath:
         # Skip a request forwarded by another member, which has already written its audit entry.
         if getattr(request, "relayed", False) and who.is_holder:
             return
-        subject_of = REQUESTS.get(name, UNDECLARED).subject
+        declared = REQUESTS.get(name, UNDECLARED)
+        subject_of = declared.subject
         if subject_of and isinstance(error, InvalidInput):  # A malformed deletion has no target.
             return
         subject = subject_of(request) if subject_of else _default_subject(request)
-        if subject is not None:
-            self.audit(who.name or subject, who.address, name, subject, error)
+        if subject is None:
+            return
+        if declared.cursor and not error:
+            is_recent = self._continuations.note_step((who.principal, who.name, name, subject))
+            if is_recent and getattr(request, declared.cursor):
+                return
+        self.audit(who.name or subject, who.address, name, subject, error)
 
     async def query_own(self, query: Query, deadline: float) -> object:
         """Return the result or the error of a small linearizable query. Raises Unavailable."""

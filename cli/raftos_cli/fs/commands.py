@@ -24,7 +24,7 @@ from raftos_cli.common.base import (
 from raftos_cli.common.confirm import Retention, confirm_in_cluster
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, cell, print_table
-from raftos_cli.common.sizes import Size, counted, readable_size
+from raftos_cli.common.sizes import Size, counted, progress_bar, readable_size
 from raftos_cli.fs.paths import is_folder, matching, name_of, remote, remote_paths, report_age, warn_if_local
 from raftos_cli.fs.restore import list_deleted
 
@@ -356,21 +356,32 @@ def du(run: Invocation, path: str) -> None:
 def purge(run: Invocation, path: str, yes: bool) -> None:
     """Permanently erase deleted files and old versions under a path.
 
-    Current files stay. Backups still hold the erased data. PATH is never a pattern.
+    Current files stay. Once it returns, no backup adds the erased data, but existing backups still hold it.
+    Repeat an interrupted purge to finish it. PATH is never a pattern.
     """
+    from raftos.backup.results import periodically
+
     if not path:
         raise click.UsageError("PATH is empty; use / to purge everything")
     path = remote(path)
     confirm_in_cluster(
         run, f"Permanently erase the deleted files and old versions at or under {path!r}?", yes=yes
     )
-    with run.client() as client:
-        purged = client.files.purge(path)
+    lines = periodically(
+        lambda done, total: run.output.say(f"Released {readable_size(done)} of {readable_size(total)}.")
+    )
+    with run.client() as client, progress_bar("purge") as bar:
+        purged = client.files.purge(path, progress=bar or lines)
     run.output.data(purged, lambda: f"purged {readable_size(purged.size_bytes)} at or under {path}")
     if purged.size_bytes:
         run.output.say("Members free the space in the background. Existing backups still hold the data.")
     else:
         run.output.warn(f"no deleted or old contents were retained at or under {path!r}")
+    if purged.spared_expired:
+        run.output.warn(
+            "a user's purge spares contents that had already expired, such as those deleted from a bucket; "
+            "backups can add them for up to an hour, or until an operator's purge"
+        )
 
 
 @fs.command("fsck", examples="raftos fs fsck -o json")

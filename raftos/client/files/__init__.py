@@ -27,6 +27,7 @@ from raftos.client.files.excludes import Excludes
 from raftos.client.files.handles import AsyncReading, AsyncWriting
 from raftos.client.files.modes import TextMode, WriteMode, only_reads
 from raftos.client.files.objects import Writing, open_object
+from raftos.client.files.purge import purge_path
 from raftos.client.files.remote import Found as Found
 from raftos.client.files.restore import RestoredFiles as RestoredFiles
 from raftos.client.files.restore import Time, restore_at
@@ -70,7 +71,6 @@ from raftos.state.domains.files import (
     Moved,
     Open,
     Opened,
-    Purge,
     Purged,
     Remove,
     Removed,
@@ -395,18 +395,17 @@ class AsyncFiles:
             yield page.items
             after = page.next
 
-    async def purge(self, path: str) -> Purged:
-        """Permanently erase the deleted files and old versions at or under a path. Backups still hold them.
+    async def purge(self, path: str, *, progress: Progress | None = None) -> Purged:
+        """Permanently erase the deleted files and old versions at or under a path.
 
-        Members free the space in the background. An interrupted purge can be repeated.
-        Outside your own folders, it needs the operator role. Raises NotEnabled until all members run 0.4.
+        Once it returns, no backup adds their contents; existing backups still hold them. Members free the
+        space in the background. Repeat an interrupted purge to finish it. `progress` is called with the bytes
+        that are released, and those found so far.
+
+        Outside your own folders, it needs the operator role. A user's purge spares contents that had already
+        expired, and then sets `spared_expired`. Raises NotEnabled until all members run 0.4.
         """
-        step = await self._core.command(Purge(path), Purged)
-        size_bytes = step.size_bytes
-        while step.next is not None:
-            step = await self._core.command(Purge(path, step.next), Purged)
-            size_bytes += step.size_bytes
-        return Purged(path, size_bytes)
+        return await purge_path(self._core, path, progress)
 
     # Metadata and maintenance
 

@@ -62,6 +62,8 @@ class Request(NamedTuple):
     audited: bool = False
     subject: Callable[[Any], str | None] | None = None
     """Returns the subject of its audit entry, or None if this request needs no entry."""
+    cursor: str = ""
+    """The field that is set in the further steps of a long request, which share the first one's entry."""
     lasting: bool = False
     """Denied to a JWT or a task, because its effect outlasts a credential that others may have seen."""
     needs_password: bool = False

@@ -97,7 +97,9 @@ _TABLE: dict[str, Request] = {
     "files.begin files.mkdir files.loosen chunks.group files.set_attributes": user(_WRITE_PATH),
     "files.set_tags": user(_WRITE_PATH),
     "files.remove": user(_WRITE_PATH, owner="author", audited=True, subject=files.deleted_tree),
-    "files.purge": user(Rule(lookup=files.check_purge, everyone=True), audited=True, sign=files.limit_purge),
+    "files.purge": user(
+        Rule(lookup=files.check_purge, everyone=True), audited=True, cursor="after", sign=files.limit_purge
+    ),
     # Rules affect every file of a bucket, so they need a grant for all of it.
     "files.set_rules": user(_WRITE_PATH, lasting=True),
     "files.commit_many": user(Rule(files.check_bundle), owner="author", uploads=True),

@@ -26,7 +26,18 @@ from typing import NamedTuple
 
 from raftos import levels
 from raftos.errors import StartupError
-from raftos.state.migrations import level3, level4, level5, level6, level7, level8, level9, level10, level11
+from raftos.state.migrations import (
+    level3,
+    level4,
+    level5,
+    level6,
+    level7,
+    level8,
+    level9,
+    level10,
+    level11,
+    level12,
+)
 from raftos.state.tally import enabled_level
 
 Action = str | Callable[[sqlite3.Connection], None]
@@ -50,6 +61,7 @@ MIGRATIONS: Sequence[Migration] = (
     Migration(13, 9, level9.ACTIONS),
     Migration(13, 10, level10.ACTIONS),
     Migration(13, 11, level11.ACTIONS),
+    Migration(13, 12, level12.ACTIONS),
 )
 
 FROM_FIRST_RELEASE = """

@@ -1,7 +1,8 @@
 """Deletions of many things are audited with their target, and single ones are not."""
 
 from raftos.member.auth.audit import Audit
-from raftos.state.domains import etcd
+from raftos.state.domains import etcd, files
+from raftos.state.domains.files import purge
 from tests.unit.api.restricted import run
 
 
@@ -29,5 +30,36 @@ def test_deleted_prefix_tree_and_room_are_named(tmp_path):
             ("chat.delete", "general"),
             ("etcd.txn", "delete a/..a0"),
         ]
+
+    run(tmp_path, scenario)
+
+
+def test_purge_of_many_steps_has_one_entry(tmp_path, monkeypatch):
+    monkeypatch.setattr(purge, "STEP_ROWS", 1)
+
+    async def scenario(api, admin):
+        for name in "abc":
+            await admin.files.put(f"/d/{name}", name.encode())
+            await admin.files.rm(f"/d/{name}")
+        subjects = []
+        api.member.writes.on_audit(lambda _who, _address, _name, subject, _error: subjects.append(subject))
+        progress = []
+        await admin.files.purge("/d", progress=lambda *done: progress.append(done))
+        assert subjects == ["/d"]
+        assert (1, 3) in progress
+        assert progress[-1] == (3, 3)
+        await admin.files.purge("/d")
+        assert subjects == ["/d", "/d"]
+
+    run(tmp_path, scenario)
+
+
+def test_cursor_does_not_hide_a_purge(tmp_path):
+    async def scenario(api, admin):
+        subjects = []
+        api.member.writes.on_audit(lambda _who, _address, _name, subject, _error: subjects.append(subject))
+        await admin.files.purge("/d")
+        await admin._core.command(files.Purge("/other", after="/"), files.Purged)
+        assert subjects == ["/d", "/other"]
 
     run(tmp_path, scenario)

@@ -155,7 +155,9 @@ def test_owners_purge_is_audited_and_spares_expired_contents_of_others(tmp_path)
         async with client_of(api, await personal(admin)) as ann:
             audited = []
             api.member.writes.on_audit(lambda who, _address, name, *_: audited.append((who, name)))
-            assert (await ann.files.purge("/home/ann")).size_bytes == 0
+            purged = await ann.files.purge("/home/ann")
+            assert purged.size_bytes == 0
+            assert purged.spared_expired
             assert audited == [("ann", "files.purge")]
         assert (await admin.files.purge("/home/ann")).size_bytes == 3
 

@@ -12,6 +12,7 @@ import pytest
 
 from raftos import Client
 from raftos.errors import InvalidInput
+from raftos.levels import LEVEL
 from tests.unit.cli.conftest import Raftos
 
 pytestmark = pytest.mark.usefixtures("file_cluster")
@@ -363,3 +364,16 @@ def test_sync_sends_the_rest_if_the_limit_spares_an_obstacle(raftos: Raftos, fol
     result = raftos("fs", "sync", "site", "/www", "--delete", "--max-delete=0")
     assert result.exit_code == 1
     assert raftos("fs", "cat", "/www/img", "/www/index.html").stdout == "a.mdsite/index.html"
+
+
+def test_purge_warns_unless_it_is_complete(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
+    def purge() -> str:
+        raftos("fs", "put", "-", "/d/f", stdin=b"secret")
+        raftos("fs", "rm", "-r", "/d")
+        purged = raftos("fs", "purge", "/d", "--yes", "-o", "json")
+        assert json.loads(purged.stdout) == {"path": "/d", "size_bytes": 6, "next": None}
+        return purged.stderr
+
+    assert "may still add" not in purge()
+    monkeypatch.setattr("raftos.state.domains.files.purge.COMPLETE_PURGE_SINCE", LEVEL + 1)
+    assert "may still add" in purge()

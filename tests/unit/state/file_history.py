@@ -36,7 +36,6 @@ def purge(cluster, path):
         after = cluster.ok(files.Purge(path, after))["next"]
         cluster.machine.check()
         steps += 1
-    settle(cluster)
     return steps
 
 

@@ -1,12 +1,19 @@
 """Purging deleted files and old versions."""
 
+from itertools import count
+
 import pytest
 
 from raftos.errors import NotFound
+from raftos.levels import COMPLETE_PURGE_SINCE
+from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files
 from raftos.state.domains.files import purge as purging
+from raftos.state.domains.files import retention
+from raftos.state.domains.files.contents import VERSION
+from tests.unit.enabling import enabled
 from tests.unit.state.file_history import cluster, purge, versions
-from tests.unit.state.files import chunks_known, put, settle, size_of
+from tests.unit.state.files import chunks_known, put, put_many, settle, size_of
 
 __all__ = ["cluster"]  # Imported fixtures.
 
@@ -84,3 +91,124 @@ def test_reader_of_a_purged_version_gets_not_found(history):
     for query in (files.Open("/d/live", 1), files.Segment(opened.content, 0)):
         with pytest.raises(NotFound):
             history.ask(query)
+
+
+def expire_once(cluster):
+    cluster.do(*cluster.due())
+
+
+@pytest.mark.parametrize("rounds", range(6))
+def test_purge_releases_a_bucket_however_far_its_expiry_has_come(cluster, monkeypatch, rounds):
+    monkeypatch.setattr(retention, "_MAX_STEP_ITEMS", 2)
+    cluster.ok(files.Mkdir("/bucket", keep_ms=0))
+    put_many(cluster, {"/bucket/a/f": "a", "/bucket/b": "b", "/bucket/c": "c", "/bucket/d/e/f": "d"})
+    cluster.ok(files.Remove("/bucket", recursive=True))
+    for _ in range(rounds):
+        expire_once(cluster)
+    step = cluster.ok(files.Purge("/bucket"))
+    assert step["next"] is None
+    assert step["size_bytes"] == size_of("abcd")
+    assert step["released_bytes"] == size_of("abcd")
+    assert not chunks_known(cluster)
+
+
+@pytest.mark.parametrize("steps_before", range(1, 9))
+def test_version_that_expires_during_the_purge_of_its_folder_is_released(cluster, monkeypatch, steps_before):
+    monkeypatch.setattr(purging, "STEP_ROWS", 1)
+    cluster.ok(files.Mkdir("/bucket", keep_ms=0))
+    for text in "ab":
+        put(cluster, "/bucket/x/y/f", text)
+    cluster.ok(files.Remove("/bucket", recursive=True))
+    after = ""
+    for number in count():
+        if number == steps_before:
+            expire_once(cluster)
+        after = cluster.ok(files.Purge("/bucket", after))["next"]
+        if after is None:
+            break
+    assert not chunks_known(cluster)
+
+
+def steps_until(cluster, path, stage):
+    after = ""
+    while not after.startswith(stage):
+        after = cluster.ok(files.Purge(path, after))["next"]
+    return after
+
+
+def test_contents_that_expire_after_the_start_wait_for_their_readers(history, monkeypatch):
+    monkeypatch.setattr(purging, "STEP_ROWS", 1)
+    history.ok(files.Mkdir("/bucket", keep_ms=0))
+    put(history, "/bucket/f", "x")
+    after = steps_until(history, "/d", "/purged/")
+    put(history, "/bucket/f", "y")
+    history.ok(files.Expire(tuple(row[0] for row in history.rows()["file_leaving"] if row[2] == VERSION)))
+    while after is not None:
+        after = history.ok(files.Purge("/d", after))["next"]
+    assert chunks_known(history) == set("bghxy")
+
+
+def test_purge_does_not_wait_for_folders_that_are_newer_than_itself(history, monkeypatch):
+    monkeypatch.setattr(purging, "STEP_ROWS", 1)
+    after = steps_until(history, "/d", "/purged/")
+    put(history, "/other/f", "x")
+    history.ok(files.Remove("/other", recursive=True))
+    history.ok(files.Purge("/other"))
+    while after is not None:
+        after = history.ok(files.Purge("/d", after))["next"]
+    assert chunks_known(history) == set("bghx")
+
+
+def test_repeated_purge_finishes_an_interrupted_one(history, monkeypatch):
+    monkeypatch.setattr(purging, "STEP_ROWS", 1)
+    steps_until(history, "/d", "/purged/")
+    purge(history, "/d")
+    assert chunks_known(history) == set("bgh")
+
+
+@pytest.mark.parametrize("after", ["", "/expired/999999"])
+def test_users_purge_spares_expired_contents_and_says_so(history, after):
+    history.ok(files.Mkdir("/bucket", keep_ms=0))
+    put(history, "/bucket/f", "x")
+    assert "spared_expired" not in history.ok(files.Purge("/d", only_path=True))
+    assert chunks_known(history) == set("bghx")
+    history.ok(files.Remove("/bucket", recursive=True))
+    expire_once(history)
+    assert history.ok(files.Purge("/bucket", after, only_path=True))["spared_expired"]
+    settle(history)
+    assert chunks_known(history) == set("bghx")
+
+
+def test_cursor_before_the_first_live_file_skips_no_name(cluster, monkeypatch):
+    monkeypatch.setattr(purging, "STEP_ROWS", 1)
+    for text in "ab":
+        put(cluster, "/d/.hidden", text)
+    put(cluster, "/d/gone", "c")
+    cluster.ok(files.Remove("/d/gone"))
+    purge(cluster, "/d")
+    assert chunks_known(cluster) == {"b"}
+
+
+@pytest.mark.slow
+def test_every_step_keeps_the_row_budget(cluster):
+    for folder in range(10):
+        put_many(cluster, {f"/d/{folder % 3}/{folder}-{each}": f"{folder}-{each}" for each in range(100)})
+    put(cluster, "/d/large", "".join(map(chr, range(1000, 1000 + files.MAX_CHUNKS))))
+    cluster.ok(files.Remove("/d", recursive=True))
+    after = ""
+    while after is not None:
+        before = cluster.machine._db.total_changes
+        after = cluster.ok(files.Purge("/d", after))["next"]
+        assert cluster.machine._db.total_changes - before <= MAX_ROWS
+    assert not cluster.rows()["file_chunks"]
+
+
+def test_purge_below_its_level_only_queues(feeders):
+    cluster = feeders()
+    enabled(cluster.machine, COMPLETE_PURGE_SINCE - 1)
+    put(cluster, "/d/f", "a")
+    cluster.ok(files.Remove("/d", recursive=True))
+    assert cluster.ok(files.Purge("/d")) == {"path": "/d", "size_bytes": size_of("a"), "next": None}
+    assert chunks_known(cluster) == {"a"}
+    settle(cluster)
+    assert not chunks_known(cluster)

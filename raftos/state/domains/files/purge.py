@@ -1,7 +1,8 @@
 """Applies `files.purge`, and measures what it would erase.
 
-A purge only makes versions unreachable. It queues their folders and contents as due now, and `files.expire`
-releases the chunks. Every step leaves a consistent state, so a purge can stop anywhere and start again.
+A purge first makes versions unreachable, and queues their folders and contents as due now. It then releases
+their chunks (`purge_queue.py`); below level 12, it leaves that to `files.expire`. Every step leaves a
+consistent state, so a purge can stop anywhere and start again.
 """
 
 from __future__ import annotations
@@ -10,11 +11,14 @@ import sqlite3
 from collections.abc import Iterator
 from itertools import chain
 
-from raftos.levels import OWN_PURGE_SINCE
+from msgspec import UNSET
+
+from raftos.levels import COMPLETE_PURGE_SINCE, OWN_PURGE_SINCE
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import QUOTAS, release
 from raftos.state.domains.files.contents import CONTENT, PURGED_CONTENT, TREE, schedule_expiry
+from raftos.state.domains.files.purge_queue import CURSOR, QueueStep
 from raftos.state.domains.files.purge_types import Purge, Purged, Retained, RetainedSize
 from raftos.state.domains.files.retention import (
     FILE,
@@ -31,7 +35,11 @@ from raftos.state.tally import enabled_level
 MAX_VERSIONS = 100
 VERSION_ROWS = 3
 STEP_ROWS = MAX_ROWS // 5
-"""No new item starts after this many rows. One item adds up to MAX_VERSIONS, and the folders above it."""
+"""No new item starts after this many rows. One item adds up to MAX_VERSIONS, and the folders above it;
+or it is a step of `files.expire`.
+"""
+FROM_START = "/"
+"""The cursor of a purge that has not reached any live entry. An empty one would look like a new purge."""
 
 _TRASH = tuple(
     f"SELECT id, path, kind, subject FROM file_trash WHERE {condition} ORDER BY path, id"  # noqa: S608
@@ -63,10 +71,42 @@ JOIN file_contents ON id = p.content WHERE path = ?1 OR (path > ?1 || '/' AND pa
 
 def apply_purge(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
     """Erase retained data under a path until the row budget is spent; return the size and a cursor."""
-    step = _Step(db, command, context)
+    if context.level < COMPLETE_PURGE_SINCE:
+        return _queue_only(db, command, context)
+    cursor = CURSOR.fullmatch(command.after)
+    step = _Step(db, command.path, command.after.removeprefix(FROM_START), context)
+    queue = QueueStep(db, cursor, context)
+
+    def result(after: str | None) -> Result:
+        has_spared = after is None and command.only_path and queue.has_expired()
+        return Ok(
+            Purged(
+                command.path,
+                step.size_bytes + queue.expired_bytes,
+                after,
+                released_bytes=queue.released_bytes,
+                spared_expired=True if has_spared else UNSET,
+            )
+        )
+
+    rows = 0
+    for item_rows in () if cursor else step.at_path():
+        rows += item_rows
+        if rows >= STEP_ROWS:
+            return result(step.after or FROM_START)
+    for item_rows in queue.run(spares_expired=bool(command.only_path)):
+        rows += item_rows
+        if rows >= STEP_ROWS:
+            return result(queue.cursor)
+    return result(None)
+
+
+def _queue_only(db: sqlite3.Connection, command: Purge, context: Context) -> Result:
+    """Apply a purge below level 12, where it ends before its contents are released."""
+    step = _Step(db, command.path, command.after, context)
     rows = 0
     released = () if command.only_path else step.released()
-    for item_rows in chain(step.trash(), step.inside_deleted_folders(), step.old_versions(), released):
+    for item_rows in chain(step.at_path(), released):
         rows += item_rows
         if rows >= STEP_ROWS:
             return Ok(Purged(command.path, step.size_bytes, step.after))
@@ -79,13 +119,17 @@ class _Step:
     Each generator yields the rows that an item took. The state is consistent at every yield.
     """
 
-    def __init__(self, db: sqlite3.Connection, command: Purge, context: Context) -> None:
+    def __init__(self, db: sqlite3.Connection, path: str, after: str, context: Context) -> None:
         self._db = db
-        self._path = command.path
+        self._path = path
         self._context = context
-        self.after = command.after
+        self.after = after
         """The last live entry that is done, relative to the path."""
         self.size_bytes = 0
+
+    def at_path(self) -> Iterator[int]:
+        """Erase everything that is retained at or under the path, and yield the rows that each step took."""
+        return chain(self.trash(), self.inside_deleted_folders(), self.old_versions())
 
     def trash(self) -> Iterator[int]:
         """Erase the trash entries at or under the path, and yield the rows that each step took."""

@@ -15,8 +15,8 @@ from raftos.state.features import since
 class Purge(Command, frozen=True, tag="files.purge"):
     """Permanently erase the deleted files and old versions at or under a path, which need not exist.
 
-    One bounded step: repeat it with the returned `next` until that is null. Downloads of the erased
-    versions that are in progress fail.
+    One bounded step: repeat it with the returned `next` until that is null. From then on, no backup adds
+    the contents. Downloads of the erased versions that are in progress fail.
     """
 
     since: ClassVar[int] = PURGE_SINCE
@@ -39,6 +39,14 @@ class Purged(msgspec.Struct, frozen=True):
     path: str
     size_bytes: int
     next: str | None = None
+    released_bytes: Annotated[
+        int | msgspec.UnsetType,
+        described("The contents that this step released. Absent if the cluster does that only afterwards."),
+    ] = msgspec.UNSET
+    spared_expired: Annotated[
+        bool | msgspec.UnsetType,
+        described("True if `only_path` left expired contents, which may be from this path; else absent."),
+    ] = msgspec.UNSET
 
 
 class Retained(Query, frozen=True, tag="files.retained"):

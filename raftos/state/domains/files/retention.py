@@ -16,7 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from raftos.levels import RESTORE_AT_SINCE, SUBFOLDER_RETENTION_SINCE, VERSION_RETENTION_SINCE
+from raftos.levels import (
+    COMPLETE_PURGE_SINCE,
+    RESTORE_AT_SINCE,
+    SUBFOLDER_RETENTION_SINCE,
+    VERSION_RETENTION_SINCE,
+)
 from raftos.state.command import MAX_ROWS, Ok, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import CURRENT, release
@@ -99,6 +104,14 @@ _SEPARATED_IDS = -(1 << 52)
 """Added to a file's id, this gives a trash id that no deletion has."""
 _IS_UPLOAD_EXPIRED = "SELECT 1 FROM file_uploads WHERE content = ? AND expires_ms <= ?"
 _ENTRIES = "SELECT name, id FROM file_entries WHERE parent = ? ORDER BY name LIMIT ?"
+_IS_IN_PURGED_TREE = """
+WITH RECURSIVE above (id) AS (
+    SELECT ?1 WHERE EXISTS (SELECT 1 FROM file_leaving WHERE kind >= 2 AND kind = ?2 AND part = ?3)
+    UNION SELECT parent FROM above CROSS JOIN file_entries AS e ON e.id = above.id
+)
+SELECT 1 FROM above CROSS JOIN file_leaving INDEXED BY file_leaving_kind
+WHERE kind >= 2 AND kind = ?2 AND part = ?3 AND subject = above.id
+"""
 
 
 class CurrentVersion(NamedTuple):
@@ -184,7 +197,7 @@ def apply_expire(db: sqlite3.Connection, command: Expire, context: Context) -> R
             rows += _expire_upload(db, -number, context)
         elif found := db.execute(_DUE, (number, context.time_ms)).fetchone():
             kind, subject, part = found
-            rows += _STEPS[kind](db, number, subject, part, context)
+            rows += STEPS[kind](db, number, subject, part, context)
     return Ok(Done(rows))
 
 
@@ -221,8 +234,15 @@ def _expire_version(db: sqlite3.Connection, number: int, file: int, version: int
     found = find_version(db, file, version)
     if found is not None:
         record_gap(db, file, version, version, context)
-        drop_version(db, file, found, context)
+        drop_version(db, file, found, context, is_purged=_is_being_purged(db, file, context))
     return 4
+
+
+def _is_being_purged(db: sqlite3.Connection, file: int, context: Context) -> bool:
+    """Whether a file is inside a purged folder whose deletion has not reached it yet."""
+    if context.level < COMPLETE_PURGE_SINCE:
+        return False
+    return bool(db.execute(_IS_IN_PURGED_TREE, (file, TREE, IS_PURGED)).fetchall())
 
 
 def find_version(db: sqlite3.Connection, file: int, version: int) -> VersionRow | None:
@@ -379,10 +399,14 @@ def _drop_entries(db: sqlite3.Connection, expired: Expired, context: Context) ->
 def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, context: Context) -> int:
     """Delete some entries of an unlinked folder, and at last the folder; return the rows touched."""
     entries = db.execute(_ENTRIES, (folder, _MAX_STEP_ITEMS + 1)).fetchall()
+    # A purge that takes over an expired folder reports the size that is left.
+    tracks_size = context.level >= COMPLETE_PURGE_SINCE and part != IS_PURGED
+    removed_bytes = 0
     left = _MAX_STEP_ITEMS
     for name, subject in entries:
         if left <= 0:
-            return 4 * _MAX_STEP_ITEMS
+            break
+        size_bytes = _entry_bytes(db, name, subject) if tracks_size else 0
         if name.endswith("/"):
             schedule_expiry(db, context.time_ms, TREE, subject, part)
             left -= 1
@@ -390,11 +414,20 @@ def _expire_tree(db: sqlite3.Connection, number: int, folder: int, part: int, co
             dropped, is_done = drop_file(db, subject, left, context, is_purged=part == IS_PURGED)
             left -= dropped
             if not is_done:
-                return 4 * _MAX_STEP_ITEMS
+                break
         unlink(db, folder, name, context)
-    db.execute(_DEQUEUE, (number,))
-    drop_folder(db, folder, context)
-    return 4 * (_MAX_STEP_ITEMS - left) + 2
+        removed_bytes += size_bytes
+    else:
+        db.execute(_DEQUEUE, (number,))
+        drop_folder(db, folder, context)
+        return 4 * (_MAX_STEP_ITEMS - left) + 2
+    add_totals(db, [folder_of(db, folder)], 0, -removed_bytes)
+    return 4 * _MAX_STEP_ITEMS
+
+
+def _entry_bytes(db: sqlite3.Connection, name: str, subject: int) -> int:
+    """Return what a file or subfolder adds to the size of its folder."""
+    return folder_of(db, subject).size_bytes if name.endswith("/") else current(db, subject).size_bytes
 
 
 def _expire_moves(db: sqlite3.Connection, number: int, _subject: int, _part: int, context: Context) -> int:
@@ -407,7 +440,7 @@ def _expire_moves(db: sqlite3.Connection, number: int, _subject: int, _part: int
     return TRIM_ROWS + 2
 
 
-_STEPS: dict[int, Callable[[sqlite3.Connection, int, int, int, Context], int]] = {
+STEPS: dict[int, Callable[[sqlite3.Connection, int, int, int, Context], int]] = {
     VERSION: _expire_version,
     TRASH: _expire_trash,
     TREE: _expire_tree,

@@ -1,0 +1,35 @@
+"""Repeats the bounded steps of a purge until it is complete."""
+
+from __future__ import annotations
+
+import logging
+
+from msgspec import UNSET
+
+from raftos.client.core import Core
+from raftos.client.files.upload import Progress
+from raftos.common.textinput import WARNINGS
+from raftos.state.domains.files import Purge, Purged
+
+
+async def purge_path(core: Core, path: str, progress: Progress | None) -> Purged:
+    """Purge a path; implements `AsyncFiles.purge`."""
+    size_bytes = 0
+    released_bytes = 0
+    after: str | None = ""
+    while after is not None:
+        step = await core.command(Purge(path, after), Purged)
+        after = step.next
+        size_bytes += step.size_bytes
+        released_bytes += step.released_bytes or 0
+        if progress:
+            total_bytes = max(size_bytes, released_bytes)
+            # The leader releases contents too, and the steps do not count those.
+            progress(total_bytes if after is None else released_bytes, total_bytes)
+    if step.released_bytes is UNSET:
+        logging.getLogger(WARNINGS).warning(
+            "the purge of %r finishes in the background, so a backup in the next hour may still add its "
+            "contents; to prevent that, upgrade all members to 0.11 and purge again",
+            path,
+        )
+    return Purged(path, size_bytes, spared_expired=step.spared_expired)
