@@ -372,8 +372,8 @@ def restore_files(
     """Send missing files from a backup into the running cluster.
 
     They keep their headers, modes and times. Existing files stay, and are listed as `keep` if they differ,
-    as `repair` if their lost contents were sent again, or as `same`. It exits 1 if some cannot be restored,
-    and can be repeated.
+    as `repair` if their lost contents were sent again, or as `same`. It exits 1 if some cannot be restored
+    or stay lost, and can be repeated. To repair damaged replicas too, run `raftos fs fsck --deep` first.
     """
     backup_id = backup_id or _ask_for_backup(_open(run, target, passphrase))
     with run.client(run.chosen_timeout_s or REQUEST_TIMEOUT_S) as client, progress_bar("restore") as progress:

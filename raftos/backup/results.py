@@ -110,9 +110,11 @@ class FilesFromBackup(msgspec.Struct, frozen=True):
     same: list[str] = []
     """The existing files that equal the backup."""
     skipped: dict[str, str] = {}
-    """The paths that could not be restored, each with the reason."""
+    """The paths that could not be restored, stay lost, or whose repair is unconfirmed, with the reasons."""
     repaired: list[str] = []
-    """The existing files whose lost contents were sent again. They keep their versions."""
+    """The existing files whose lost contents were sent again. They keep their versions. One that differs
+    from the backup is also in `kept`.
+    """
 
 
 class BackupPath(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from raftos.chunks.content import name_of
 from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.salvage import Extent, lacking_extents
-from raftos.errors import Conflict, NotFound
+from raftos.errors import NotFound
 from raftos.rpc.chunks import REPLICAS, FindReplicas
 
 
@@ -30,7 +30,7 @@ async def needs_backup(core: Core, path: str) -> bool:
 
 
 def cut(source: Iterator[Chunk], extents: Sequence[Extent]) -> Iterator[Chunk]:
-    """Yield the chunks at these ordered positions of a file. Raises Conflict if their hashes differ.
+    """Yield the chunks at these ordered positions of a file, except those whose hashes differ.
 
     The source's chunks can have other boundaries, if the file was uploaded again since the backup.
     """
@@ -42,6 +42,5 @@ def cut(source: Iterator[Chunk], extents: Sequence[Extent]) -> Iterator[Chunk]:
             end += len(chunk.data)
         start = len(window) - (end - extent.at)
         content = window[start : start + extent.size_bytes]
-        if name_of(content) != extent.name:
-            raise Conflict("its lost contents differ from the backup's; try another backup, or use --to")
-        yield Chunk(extent.name, memoryview(content))
+        if name_of(content) == extent.name:
+            yield Chunk(extent.name, memoryview(content))

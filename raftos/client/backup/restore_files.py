@@ -48,6 +48,11 @@ BATCH = 1_000
 """The files or folders that are sent concurrently."""
 BATCH_BYTES = 32 << 20
 """Bounds the contents that a batch holds in memory."""
+UNCONFIRMED = "its repair is unconfirmed, because its members are unresponsive; repeat the command"
+STILL_LOST = (
+    "neither a responding member nor the backup has all its contents; start any member that is down, or try "
+    "another backup"
+)
 
 Value = TypeVar("Value")
 Version = files.Found | files.Opened
@@ -75,6 +80,14 @@ class _File(NamedTuple):
     to: str
     stored: Version
     expect_version: int
+
+
+class _Existing(NamedTuple):
+    """A file that the restore does not replace, and whose lost contents it repairs."""
+
+    path: str | None
+    """Its path in the backup, if it has one."""
+    is_equal: bool
 
 
 async def restore_files(
@@ -124,7 +137,7 @@ class _Restore:
         """Create the folders, send the files, repair lost contents, and return the report."""
         selection = self._selection
         result = self._result
-        wanted, equal = await self._plan()
+        wanted, staying = await self._plan()
         self._total_bytes = sum(file.stored.size_bytes for file in wanted)
         stored = await self._on_thread(
             partial(
@@ -147,7 +160,7 @@ class _Restore:
                     await self._send(file, None)
             for paths in batches(result.folders, BATCH):
                 await _all(self._set_time(path, folders[path]) for path in paths)
-        await self._repair_lost(equal)
+        await self._repair_lost(staying)
         await self._warn_of_missing_rules()
         for listed in (result.created, result.replaced, result.repaired, result.folders, result.kept):
             listed.sort()
@@ -156,14 +169,16 @@ class _Restore:
     async def _on_thread(self, read: Callable[[], Value]) -> Value:
         return await asyncio.wrap_future(self._thread.submit(read))
 
-    async def _plan(self) -> tuple[list[_File], dict[str, str]]:
-        """Return the files to send, and the source of each equal file by destination. Record the others."""
+    async def _plan(self) -> tuple[list[_File], dict[str, _Existing]]:
+        """Return the files to send, and the existing ones to check, by destination. Record the others."""
         selection = self._selection
         versions = await self._on_thread(lambda: list(self._source.catalog.versions(selection.path)))
         existing = await _existing(self._core, selection.to)
         folders = {above for path in existing for above in _ancestors(path)}
         wanted = []
-        equal = {}
+        staying = {}
+        if selection.to == selection.path:  # The backup may have a file's contents under a former name.
+            staying = dict.fromkeys(filter(_is_file_path, existing), _Existing(None, is_equal=False))
         for path, stored in versions:
             to = selection.destination(path)
             current = existing.get(to)
@@ -172,47 +187,75 @@ class _Restore:
             elif current is None:
                 wanted.append(_File(path, to, stored, 0))
             elif _are_equal(stored, current):
-                equal[to] = path
+                staying[to] = _Existing(path, is_equal=True)
             elif selection.overwrite:
                 wanted.append(_File(path, to, stored, current.version))
+                staying.pop(to, None)
             else:
                 self._result.kept.append(to)
-        return wanted, equal
+                staying[to] = _Existing(path, is_equal=False)
+        return wanted, staying
 
-    async def _repair_lost(self, equal: dict[str, str]) -> None:
-        """Send the lost contents of the files that equal the backup, and record the others as the same."""
+    async def _repair_lost(self, staying: dict[str, _Existing]) -> None:
+        """Send the lost contents of existing files, and record the other equal files as the same."""
         result = self._result
         try:
-            for paths in batches(list(equal), BATCH):
+            for paths in batches(sorted(staying), BATCH):
                 lacking = await lost_contents.lacking_by_file(self._core, paths)
                 for batch in batches(list(lacking), CHUNKS_AT_ONCE):
-                    await _all(self._repair(equal[to], to, lacking[to]) for to in batch)
+                    await _all(self._repair(to, staying[to], lacking[to]) for to in batch)
         except Denied:
             _warn(
                 "your role or policy hides the chunks of files, so lost contents of existing files were "
                 "neither detected nor repaired; an operator can check with `raftos fs fsck`"
             )
         recorded = {*result.repaired, *result.skipped}
-        result.same.extend(to for to in equal if to not in recorded)
+        result.same.extend(sorted(to for to, file in staying.items() if file.is_equal and to not in recorded))
 
-    async def _repair(self, path: str, to: str, extents: list[Extent]) -> None:
-        """Send the lost chunks of the file `to` from the backup's file `path`, unless a member has them."""
+    async def _repair(self, to: str, file: _Existing, extents: list[Extent]) -> None:
+        """Send the lacking chunks of the file `to` from the backup, unless a member has the whole file."""
         with self._skipping(to):
             if not await lost_contents.needs_backup(self._core, to):
                 return
-            if not self._selection.dry_run:
-                self._total_bytes += sum(extent.size_bytes for extent in extents)
-                chunks = lost_contents.cut(self._chunks(path), extents)
-                for extent in extents:
-                    chunk = await self._on_thread(lambda: next(chunks))
-                    try:
-                        await self._sender.store([chunk], [extent.group])
-                    except (NoQuorum, OutcomeUnknown):
-                        # An unresponsive member may still have the contents, so this proves no loss.
-                        _warn("the members of %r are unresponsive; check it with `raftos fs fsck`", to)
-                        return
-                    self._advance(extent.size_bytes)
-            self._result.repaired.append(to)
+            if self._selection.dry_run:
+                is_whole = file.is_equal or await self._on_thread(partial(self._lists_all, extents))
+            else:
+                try:
+                    has_sent_all = await self._send_lost(file.path, extents)
+                except (NoQuorum, OutcomeUnknown):
+                    self._result.skipped[to] = UNCONFIRMED
+                    return
+                # A member may have the chunks that the backup lacks.
+                is_whole = has_sent_all or not await lost_contents.needs_backup(self._core, to)
+            if is_whole:
+                self._result.repaired.append(to)
+            else:
+                self._result.skipped[to] = STILL_LOST
+
+    def _lists_all(self, extents: list[Extent]) -> bool:
+        """Whether the backup's index has all these chunks."""
+        return all(self._source.chunks.find(extent.name) for extent in extents)
+
+    async def _send_lost(self, path: str | None, extents: list[Extent]) -> bool:
+        """Send those of these chunks that the backup has, and return whether it had all."""
+        missing = {extent.name: extent for extent in extents}
+        self._total_bytes += sum(extent.size_bytes for extent in missing.values())
+        chunks = self._read_lost(path, list(missing.values()))
+        while chunk := await self._on_thread(lambda: next(chunks, None)):
+            await self._sender.store([chunk], [missing.pop(chunk.name).group])
+            self._advance(len(chunk.data))
+        return not missing
+
+    def _read_lost(self, path: str | None, extents: list[Extent]) -> Iterator[Chunk]:
+        """Read chunks by their hashes, and cut the others from the backup's file `path`."""
+        others = []
+        for extent in extents:
+            try:
+                yield Chunk(extent.name, memoryview(self._source.chunks.read(extent.name)))
+            except DamagedBackup:
+                others.append(extent)
+        if path is not None:
+            yield from lost_contents.cut(self._chunks(path), sorted(others))
 
     async def _warn_of_missing_rules(self) -> None:
         """Name the buckets without their S3 rules. Those are not restored, because they can delete files."""
@@ -382,6 +425,15 @@ async def _existing(core: Core, path: str) -> dict[str, Version]:
         if not page.more:
             return found
         after = page.items[-1].name
+
+
+def _is_file_path(path: str) -> bool:
+    """Whether a listed path can be opened: not a folder's, and not made too long by a move."""
+    try:
+        files.check_path(path)
+    except InvalidInput:
+        return False
+    return not path.endswith("/")
 
 
 def _policy_text(folder: StoredFolder) -> str:

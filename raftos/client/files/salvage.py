@@ -82,7 +82,7 @@ async def lacking_extents(core: Core, paths: Sequence[str]) -> AsyncIterator[Ext
     async def extents_of(path: str) -> list[Extent]:
         try:
             return await _extents(core, path)
-        except NotFound:  # Another client has just deleted the file.
+        except (NotFound, Conflict):  # Another client has just deleted the file, or made it a folder.
             return []
 
     groups: defaultdict[int, list[Extent]] = defaultdict(list)

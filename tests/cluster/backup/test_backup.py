@@ -232,7 +232,7 @@ def test_backup_through_one_endpoint_gets_chunks_of_other_members(cluster, targe
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_restore_files_succeeds_while_a_files_only_member_is_unresponsive(cluster, target, caplog, fault):
+def test_restore_files_skips_a_file_whose_only_member_is_unresponsive(cluster, target, fault):
     wait_balanced(cluster)  # First, because a long `down_after_ms` also slows rebalancing.
     cluster.stop(*cluster.members)
     for member in cluster.members:  # Once it is marked down, another member takes the repaired contents.
@@ -251,9 +251,8 @@ def test_restore_files_succeeds_while_a_files_only_member_is_unresponsive(cluste
     with cluster.client(*others, timeout_s=5) as client:
         result = client.backup.restore_files(target, "/d")
         assert result.created == ["/d/deleted"]
-        assert result.same == ["/d/one/single"]
-        assert not result.skipped
-        assert "unresponsive" in caplog.text
+        assert not result.same
+        assert "unresponsive" in result.skipped["/d/one/single"]
         cluster.kill(down)
         cluster.start(down)
         assert client.files.cat("/d/one/single") == b"single"

@@ -13,7 +13,7 @@ from raftos.client.backup import lost_contents, restore_files
 from raftos.client.core import Core
 from raftos.client.files.bundler import Chunk
 from raftos.client.files.salvage import Extent
-from raftos.errors import Conflict, Denied, InvalidInput, NoQuorum, NotFound
+from raftos.errors import Denied, InvalidInput, NoQuorum, NotFound
 from raftos.state.domains.files import CHUNK_BYTES, BucketRules, LifecycleRule, SetRules
 from tests.waiting import wait_until
 
@@ -199,8 +199,8 @@ def chunks_on(disk):
 
 
 @pytest.fixture
-def lost(client, target, monkeypatch):
-    """Two backed-up files whose chunks have vanished, beside an intact one."""
+def lose_chunks(monkeypatch):
+    """Return a function that deletes all chunks from every disk, except that of the contents `intact`."""
     disks = set()
     has = Disk.has
     # A member that noticed its loss during the removal would fetch the chunks from the next disk.
@@ -214,13 +214,68 @@ def lost(client, target, monkeypatch):
     def is_replicated():
         return len(disks) == 3 and len(set(map(chunks_on, disks))) == 1
 
+    def remove():
+        wait_until("every member has every chunk", is_replicated)
+        with removal:
+            for disk in disks:
+                disk.remove(chunks_on(disk) - {name_of(b"intact")})
+
     monkeypatch.setattr(Disk, "has", note_disk)
+    return remove
+
+
+@pytest.fixture
+def lost(client, target, lose_chunks):
+    """Two backed-up files whose chunks have vanished, beside an intact one."""
     client.files.put_many([("/d/intact", b"intact"), ("/d/large", LARGE), ("/d/small", b"small")])
     client.backup.create(target)
-    wait_until("every member has every chunk", is_replicated)
-    with removal:
-        for disk in disks:
-            disk.remove(chunks_on(disk) - {name_of(b"intact")})
+    lose_chunks()
+
+
+@pytest.mark.slow
+def test_lost_contents_are_repaired_whatever_the_time_mode_or_name(client, target, tmp_path, lose_chunks):
+    (site := tmp_path / "site").mkdir()
+    for name in ("chmod", "moved", "touched"):
+        (site / name).write_text(name)
+    client.files.sync(site, "/d")
+    client.backup.create(target)
+    (site / "chmod").chmod(0o600)
+    os.utime(site / "touched", (1, 1))
+    client.files.sync(site, "/d")
+    client.files.mv("/d/moved", "/d/renamed")
+    client.files.put("/d/moved", b"intact")
+    lose_chunks()
+    preview = client.backup.restore_files(target, "/d", dry_run=True)
+    assert preview.repaired == ["/d/chmod", "/d/renamed", "/d/touched"]
+    assert preview.kept == ["/d/chmod", "/d/moved", "/d/touched"]
+    assert not preview.skipped
+    assert client.backup.restore_files(target, "/d") == preview
+    assert [client.files.cat(path) for path in preview.repaired] == [b"chmod", b"moved", b"touched"]
+
+
+@pytest.mark.slow
+def test_changed_file_gets_what_the_backup_has_and_is_skipped(client, target, lose_chunks):
+    client.files.put("/d/grown", LARGE * 2)
+    client.backup.create(target)
+    client.files.put_many([("/d/grown", LARGE * 2 + b"more"), ("/d/new", b"new")])
+    lose_chunks()
+    lost = dict.fromkeys(["/d/grown", "/d/new"], restore_files.STILL_LOST)
+    assert client.backup.restore_files(target, "/d", dry_run=True).skipped == lost
+    result = client.backup.restore_files(target, "/d")
+    assert result.skipped == lost
+    assert not result.repaired
+    with client.files.open("/d/grown") as file:
+        assert file.read(100) == LARGE[:100]
+
+
+@pytest.mark.slow
+def test_lost_file_that_is_a_prefix_of_the_backups_is_repaired(client, target, lose_chunks):
+    client.files.put("/d/cut", b"head and tail")
+    client.backup.create(target)
+    client.files.put("/d/cut", b"head")
+    lose_chunks()
+    assert client.backup.restore_files(target, "/d").repaired == ["/d/cut"]
+    assert client.files.cat("/d/cut") == b"head"
 
 
 def test_lost_contents_are_repaired_in_the_same_version(client, target, lost):
@@ -245,7 +300,10 @@ def test_repair_continues_after_a_file_whose_members_are_unresponsive(client, ta
 
     monkeypatch.setattr(restore_files.Sender, "store", fail_once)
     monkeypatch.setattr(restore_files, "CHUNKS_AT_ONCE", 1)
-    assert client.backup.restore_files(target, "/d").repaired == ["/d/small"]
+    result = client.backup.restore_files(target, "/d")
+    assert result.repaired == ["/d/small"]
+    assert result.skipped == {"/d/large": restore_files.UNCONFIRMED}
+    assert result.same == ["/d/intact"]
 
 
 @pytest.mark.slow
@@ -275,8 +333,7 @@ def test_lost_chunks_are_cut_at_their_own_boundaries(source_bytes):
     pieces = [content[:3], content[3:40], content[70:72], content[72:]]
     extents = [Extent("/a", piece[0], len(piece), name_of(piece), 0) for piece in pieces]
     assert [chunk.data for chunk in lost_contents.cut(iter(source), extents)] == pieces
-    with pytest.raises(Conflict):
-        list(lost_contents.cut(iter(source[:-1]), extents))
+    assert pieces[-1] not in [chunk.data for chunk in lost_contents.cut(iter(source[:-1]), extents)]
 
 
 @pytest.mark.slow
