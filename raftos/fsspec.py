@@ -14,23 +14,25 @@ import os
 import posixpath
 import re
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cached_property, partial
 from glob import has_magic
+from pathlib import Path
 from typing import Any, Self
 from zipfile import ZipFile
 
+from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from raftos.client import Client
 from raftos.client.core import DEFAULT_TIMEOUT_S
-from raftos.client.files import BlockingFiles
+from raftos.client.files import BlockingFiles, bulk_copy
 from raftos.client.files.objects import FileProxy
-from raftos.errors import Conflict, Denied, InvalidInput, NotFound
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, Unavailable
 from raftos.state.domains.files import MAX_TARGET_BYTES, Entry, Status, is_link
 
 MAX_LINKS = 40
@@ -86,6 +88,26 @@ def _follow_or_keep(files: BlockingFiles, path: str) -> Any:
         file = files.open(path)
         _log.warning("the link %r is downloaded as a file that contains its target: %s", path, error)
         return file
+
+
+class _Expansion(Callback):  # type: ignore[misc]
+    """Takes the pairs of paths that fsspec's `put` or `get` has expanded, and leaves it none to copy."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.paths: list[tuple[Any, Any]] = []
+
+    def wrap(self, iterable: Iterable[tuple[Any, Any]]) -> Iterable[tuple[Any, Any]]:
+        self.paths.extend(iterable)
+        return ()
+
+
+def _report_copy(outcome: int | Unavailable, callback: Callback) -> None:
+    """Report a file that a bulk transfer has copied, or raise its error."""
+    if isinstance(outcome, Unavailable):
+        raise outcome
+    callback.set_size(outcome)
+    callback.relative_update(outcome)
 
 
 class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -236,6 +258,75 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             if source != target:
                 with _os_errors(source):
                     self.files.mv(source, target, replace=True)
+
+    def put(
+        self,
+        lpath: Any,
+        rpath: Any,
+        recursive: bool = False,
+        callback: Callback = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Upload files, the small ones concurrently. After an error, later files may have been copied."""
+        if self._is_serial(options):
+            super().put(lpath, rpath, recursive, callback, maxdepth, **options)
+            return
+        expansion = _Expansion()
+        super().put(lpath, rpath, recursive, expansion, maxdepth)
+        for local, remote, outcome in self._copy_in_bulk(expansion.paths, bulk_copy.put_all, callback):
+            with callback.branched(local, remote) as child:
+                if outcome is None:
+                    self.put_file(local, remote, callback=child)
+                else:
+                    _report_copy(outcome, child)
+
+    def get(
+        self,
+        rpath: Any,
+        lpath: Any,
+        recursive: bool = False,
+        callback: Callback = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Download files, the small ones concurrently. After an error, later files may have been copied."""
+        if self._is_serial(options):
+            super().get(rpath, lpath, recursive, callback, maxdepth, **options)
+            return
+        expansion = _Expansion()
+        super().get(rpath, lpath, recursive, expansion, maxdepth)
+        for local, remote, outcome in self._copy_in_bulk(expansion.paths, bulk_copy.get_all, callback):
+            with callback.branched(remote, local) as child:
+                if outcome is None:
+                    self.get_file(remote, local, callback=child)
+                else:
+                    _report_copy(outcome, child)
+
+    def _is_serial(self, options: dict[str, Any]) -> bool:
+        """Whether each file must pass through `open`, which a subclass may also have changed."""
+        return bool(options or self._intrans) or type(self) is not RaftosFileSystem
+
+    def _copy_in_bulk(
+        self,
+        paths: list[tuple[Any, Any]],
+        copy_all: Callable[[BlockingFiles, list[bulk_copy.Pair]], Iterator[bulk_copy.Outcome]],
+        callback: Callback,
+    ) -> Iterator[tuple[Any, Any, bulk_copy.Outcome]]:
+        """Yield each local and remote path with its bulk transfer's outcome, and count it as progress."""
+        if not paths:
+            return
+        pairs = [
+            bulk_copy.Pair(Path(local), self._strip_protocol(remote))
+            for local, remote in paths
+            if isinstance(local, str | Path)
+        ]
+        # If a path occurs twice, the order of the copies matters.
+        distinct = min(len({pair.local for pair in pairs}), len({pair.remote for pair in pairs}))
+        outcomes = copy_all(self.files, pairs) if 1 < distinct == len(paths) else iter(())
+        callback.set_size(len(paths))
+        for local, remote in callback.wrap(paths):
+            yield local, remote, next(outcomes, None)
 
     def get_file(self, *args: Any, **options: Any) -> None:
         super().get_file(*args, follow=_follow_or_keep, **options)

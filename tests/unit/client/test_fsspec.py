@@ -5,8 +5,11 @@ import random
 
 import fsspec
 import pytest
+from fsspec.callbacks import Callback
 
+from raftos.client.files import bulk_copy
 from raftos.errors import InvalidInput, LimitReached, Unavailable
+from raftos.fsspec import RaftosFileSystem
 
 
 @pytest.fixture
@@ -89,6 +92,95 @@ def test_tree_with_a_link_to_no_file_is_copied_and_downloaded(fs, tmp_path, capl
     assert "/copy/link" in caplog.text
     with pytest.raises(FileNotFoundError):
         fs.get_file("/copy/missing", str(out / "missing"))
+
+
+TREE = {"a": b"a", "empty": b"", "sub/b": b"bb", "sub/medium": bytes(100_000), "z": b"zzz"}
+
+
+@pytest.fixture
+def tree(tmp_path):
+    for folder in ("sub", "void"):
+        (tmp_path / "tree" / folder).mkdir(parents=True)
+    for name, content in TREE.items():
+        (tmp_path / "tree" / name).write_bytes(content)
+    return tmp_path / "tree"
+
+
+class Recorder(Callback):
+    """Keeps the callback of each copied path."""
+
+    def __init__(self):
+        super().__init__()
+        self.children = {}
+
+    def branched(self, source, target):
+        return self.children.setdefault((source, target), Callback())
+
+    def summary(self):
+        return self.size, self.value, [(key, each.size, each.value) for key, each in self.children.items()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("batch", [{}, {"BATCH_FILES": 3}, {"BATCH_BYTES": 2}], ids=str)
+def test_folder_is_copied_in_bulk_with_the_same_progress(fs, tree, tmp_path, monkeypatch, batch):
+    def copy(**options):
+        sent, received = Recorder(), Recorder()
+        fs.put(f"{tree}/", "/up", recursive=True, callback=sent, **options)
+        fs.get("/up/", str(tmp_path / "down"), recursive=True, callback=received, **options)
+        return sent.summary(), received.summary()
+
+    with monkeypatch.context() as patch:
+        for name, value in batch.items():
+            patch.setattr(bulk_copy, name, value)
+        patch.setattr(RaftosFileSystem, "_open", None)
+        progress = copy()
+    assert {name: (tmp_path / "down" / name).read_bytes() for name in TREE} == TREE
+    assert (tmp_path / "down/void").is_dir()
+    fs.rm(["/up/sub/b", "/up/sub/medium"])
+    assert fs.isdir("/up/sub")
+    assert copy(block_size=1 << 20) == progress
+
+
+def test_bulk_copy_raises_the_errors_of_a_serial_one(fs, tree, tmp_path):
+    fs.makedirs("/up/z")
+    with pytest.raises(OSError, match="/up/z") as serial:
+        fs.put_file(str(tree / "z"), "/up/z")
+    with pytest.raises(OSError, match="/up/z") as bulk:
+        fs.put(f"{tree}/", "/up", recursive=True)
+    assert bulk.value.errno == serial.value.errno
+    with pytest.raises(FileNotFoundError):
+        fs.put([str(tree / "a"), str(tree / "typo")], ["/x/a", "/x/b"])
+    with pytest.raises(FileNotFoundError):
+        fs.get(["/x/a", "/x/b"], [str(tmp_path / "a"), str(tmp_path / "b")])
+    assert (tmp_path / "a").read_bytes() == b"a"
+    (tmp_path / "down/a").mkdir(parents=True)
+    with pytest.raises(IsADirectoryError):
+        fs.get("/d/", str(tmp_path / "down"), recursive=True)
+
+
+def test_outage_ends_a_bulk_copy_without_another_attempt(fs, tree, monkeypatch):
+    attempts = []
+
+    async def fail(_files, path, _content):
+        attempts.append(path)
+        raise Unavailable("no quorum")
+
+    monkeypatch.setattr(bulk_copy.AsyncFiles, "put", fail)
+    with pytest.raises(Unavailable):
+        fs.put(f"{tree}/", "/up", recursive=True)
+    assert attempts.count("/up/a") == 1
+    assert not fs.find("/up")
+
+
+def test_order_transactions_and_hard_links_are_respected(fs, tree, tmp_path):
+    fs.put([str(tree / "sub/medium"), str(tree / "a")], ["/same", "/same"])
+    assert fs.cat("/same") == b"a"
+    with fs.transaction:
+        fs.put(f"{tree}/", "/up", recursive=True)
+        assert not fs.find("/up")
+    (tmp_path / "alias").hardlink_to(tree / "a")
+    fs.get("/d/", str(tree), recursive=True)
+    assert (tmp_path / "alias").read_bytes() == b"one\ntwo\n"
 
 
 def test_reader_continues_after_its_file_was_moved_or_replaced(fs):
