@@ -96,6 +96,7 @@ def _probe(run: Invocation, left_s: float) -> None:
     if run.is_served:
         return
     from raftos.client import Client, contexts
+    from raftos.client.http.bulk import traffic_by_connection
     from raftos.client.outages import current_wait
 
     wait = current_wait()
@@ -110,12 +111,16 @@ def _probe(run: Invocation, left_s: float) -> None:
             )
         why = "No member is running"
     else:
+        before = traffic_by_connection()
         try:
             with Client(run.endpoints, context=run.context, timeout_s=PROBE_TIMEOUT_S) as client:
                 if client.status().leader is not None:
                     return  # The cluster is healthy; the request is just slow.
             why = "The cluster has no leader"
         except RaftosError:
+            after = traffic_by_connection()
+            if any(before[key] != after[key] for key in before.keys() & after.keys()):
+                return  # The command's own transfer fills a slow link, which delayed the probe.
             why = "The cluster has not responded"
     run.output.say(f"{why} yet; retrying for {left_s:.0f} s more. Ctrl-C cancels.")
 

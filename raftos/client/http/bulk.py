@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from mmap import mmap
 from typing import Any, cast
+from weakref import WeakValueDictionary
 
 from raftos.client.http import watchdog
 from raftos.client.http.connection import Address, Answer, Broken, Dialer, Silent, Watch
@@ -23,6 +24,18 @@ PROGRESS_CHECKS = 10
 """How often a transfer is checked for progress within its timeout."""
 MAX_HEAD_BYTES = 32 * 1024
 MAX_ERROR_BYTES = 64 * 1024
+
+_connections: WeakValueDictionary[int, BulkConnection] = WeakValueDictionary()
+
+
+def traffic_by_connection() -> dict[int, bytes]:
+    """Return the kernel's counters for each open bulk connection of this process. Works on any thread."""
+    found = {}
+    for reference in _connections.valuerefs():
+        if connection := reference():
+            with suppress(ValueError):  # Its thread has just closed it.
+                found[id(connection)] = watchdog.traffic(connection.transport)
+    return {key: counters for key, counters in found.items() if counters}
 
 
 class Reply:
@@ -152,6 +165,7 @@ class BulkConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Uvloop's transport has the methods of `asyncio.Transport` but is not a subclass.
         self.transport = cast("asyncio.Transport", transport)
+        _connections[id(self)] = self
 
     def pause_writing(self) -> None:
         self._drained = asyncio.get_running_loop().create_future()
