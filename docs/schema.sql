@@ -245,6 +245,7 @@ CREATE TABLE file_leaving (
     part INTEGER NOT NULL
 ) STRICT;
 CREATE INDEX file_leaving_due ON file_leaving (due_ms);
+CREATE INDEX file_leaving_kind ON file_leaving (kind, part, subject) WHERE kind >= 2;  -- level 12
 CREATE INDEX file_leaving_subject ON file_leaving (subject, part) WHERE kind < 2;  -- level 9
 
 CREATE TABLE file_moves (  -- level 10
