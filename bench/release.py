@@ -118,8 +118,24 @@ def job_start_s(cluster: Raftos, *, is_cold: bool) -> float:
     return sum(start_s() for _ in range(JOBS)) / JOBS
 
 
-def write_small_files(tree: Path) -> None:
-    for number in range(SMALL_FILES):
+def start_with_inputs_s(cluster: Raftos, *, is_large: bool) -> float:
+    """The time from `raftos run` to the first line of a script, whose inputs were staged before."""
+    tree = cluster.folder / f"inputs-{is_large}"
+    script = cluster.folder / "job.sh"
+
+    def start_s() -> float:
+        began_s = time.time()
+        return float(cluster.cli("run", "--input", str(tree), str(script))) - began_s
+
+    if not tree.exists():
+        script.write_text("date +%s.%N\n")
+        write_small_files(tree, SMALL_FILES if is_large else 3)
+        start_s()
+    return start_s()
+
+
+def write_small_files(tree: Path, count: int = SMALL_FILES) -> None:
+    for number in range(count):
         (file := tree / str(number // 100) / str(number)).parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(os.urandom(2_000))
 
@@ -173,6 +189,8 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "short tasks": task_rate,
     "assignments": assignments_per_s,
     "warm job start": partial(job_start_s, is_cold=False),
+    "job start with 3 inputs": partial(start_with_inputs_s, is_large=False),
+    "job start with 10,000 inputs": partial(start_with_inputs_s, is_large=True),
     "cold job start": partial(job_start_s, is_cold=True),
     "download of small files": download_rate,
     "full backup": partial(backup_s, is_full=True),

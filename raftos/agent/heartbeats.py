@@ -32,7 +32,7 @@ from raftos.agent.volumes import VolumeStore
 from raftos.common.background import failing
 from raftos.common.timers import coalesced
 from raftos.errors import InvalidInput, RaftosError, Unauthorized
-from raftos.launcher.layout import V3_LABEL, V4_LABEL
+from raftos.launcher.layout import V3_LABEL, V4_LABEL, V5_LABEL
 from raftos.levels import (
     AGENT_HOLDERS_SINCE,
     AGENT_LEVELS_SINCE,
@@ -362,7 +362,7 @@ class Heartbeats:
         # The newest label must not displace one that a node at the limit has always had.
         for name, value in sorted(
             detected.items(),
-            key=lambda each: (each[0] == V4_LABEL, each[0] == VOLUME_ROOT, each[0] == V3_LABEL),
+            key=lambda each: [each[0] == label for label in (V5_LABEL, V4_LABEL, VOLUME_ROOT, V3_LABEL)],
         ):
             if len(labels) < MAX_NAMES:
                 labels.setdefault(name, value)

@@ -48,6 +48,7 @@ class JobRuntime:
             layout.V2_LABEL: "yes",
             layout.V3_LABEL: "yes",
             layout.V4_LABEL: "yes",
+            layout.V5_LABEL: "yes",
             layout.UV_LABEL: "yes" if self._uv else "no",
             layout.CLI_LABEL: "yes" if self._cli else "no",
             "arch": os.uname().machine,

@@ -19,11 +19,13 @@ from contextlib import suppress
 from decimal import Decimal
 from functools import cache
 from pathlib import Path
+from stat import S_ISDIR
 from typing import NamedTuple
 
 from raftos.launcher.api import JobError
 from raftos.launcher.files import listing_of
 from raftos.launcher.layout import PROGRAM
+from raftos.launcher.snapshot import Snapshot
 
 OUTPUT_ENTRY = "output"
 MISSING_ENTRY = "missing"
@@ -45,14 +47,31 @@ class Header(NamedTuple):
     """The mode of the directory itself."""
 
 
-def pack(directory: Path, archive: Path, header: Header) -> None:
-    def with_exact_time(member: tarfile.TarInfo) -> tarfile.TarInfo:
-        _record_time(member, (directory / member.name).lstat())
-        return member
-
+def pack(snapshot: Snapshot, archive: Path, header: Header) -> None:
+    """Write a snapshot's directories, links and regular files. Raises OSError."""
+    names_by_inode: dict[tuple[int, int], str] = {}
     with tarfile.open(archive, "w", pax_headers={"comment": json.dumps(header._asdict())}) as tar:
-        for entry in directory.iterdir():
-            tar.add(entry, entry.name, filter=with_exact_time)
+        # tarfile cannot read a header without any entry.
+        for name, stat in sorted(snapshot.stats.items()) or [(".", snapshot.top)]:
+            member = tarfile.TarInfo(name)
+            member.mode = stat.st_mode
+            _record_time(member, stat)
+            first_name = names_by_inode.setdefault((stat.st_dev, stat.st_ino), name)
+            if S_ISDIR(stat.st_mode):
+                member.type = tarfile.DIRTYPE
+                tar.addfile(member)
+            elif name in snapshot.links:
+                member.type = tarfile.SYMTYPE
+                member.linkname = snapshot.links[name]
+                tar.addfile(member)
+            elif name in snapshot.contents and first_name != name and stat.st_nlink > 1:
+                member.type = tarfile.LNKTYPE
+                member.linkname = first_name
+                tar.addfile(member)
+            elif name in snapshot.contents:
+                member.size = stat.st_size
+                with snapshot.contents[name].open("rb") as file:
+                    tar.addfile(member, file)
 
 
 def read_header(archive: Path) -> Header:

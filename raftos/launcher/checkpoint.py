@@ -1,5 +1,8 @@
 """Stores `$RAFTOS_CHECKPOINT` while a program runs and when it ends, and restores it for the next attempt.
 
+By default, it is stored only at rest, or if `ending.py` allows. A crash-safe program's is stored in any state
+that it has had, and a digest tells whether it has changed.
+
 Outputs that resume are copied after the checkpoint, so they may be ahead of it but never behind.
 Changed outputs alone cause a copy too, which keeps the spare and gives way to that of a changed checkpoint.
 `archive` is imported late, because tarfile would slow the start of every job.
@@ -8,12 +11,11 @@ Changed outputs alone cause a copy too, which keeps the spare and gives way to t
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from io import FileIO
 from pathlib import Path
 from urllib.parse import quote
@@ -22,7 +24,9 @@ from raftos.launcher import descendants, layout
 from raftos.launcher.api import JobError
 from raftos.launcher.ending import SETTLE_S, Ending
 from raftos.launcher.files import Listing, listing_of
+from raftos.launcher.live_copy import copied_snapshot
 from raftos.launcher.open_files import open_for_writing
+from raftos.launcher.snapshot import BusyError, Snapshot, held_snapshot, require_equal, scan
 from raftos.launcher.task_store import TaskStore
 
 INTERVAL_S = 60.0
@@ -34,14 +38,7 @@ NEEDS_CHECKPOINT = (
     "outputs resume only with a checkpoint; if the job needs none, start it with "
     '`touch "$RAFTOS_CHECKPOINT/started"`, and write each output under another name and rename it'
 )
-
-
-class BusyError(JobError):
-    """A file changed while the directory was copied."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(f"a process is still writing {name!r}")
-        self.name = name
+EMPTIED = "the checkpoint is empty, so the next attempt gets the previous one"
 
 
 class _AbortableFile(FileIO):
@@ -58,13 +55,17 @@ class _AbortableFile(FileIO):
 
 
 class Checkpoint:
-    def __init__(self, store: TaskStore, directory: Path, output: Path, *, resumes_outputs: bool) -> None:
+    def __init__(
+        self, store: TaskStore, directory: Path, output: Path, *, resumes_outputs: bool, is_crash_safe: bool
+    ) -> None:
         self._store = store
         self._directory = directory
         self._output = output
         self.resumes_outputs = resumes_outputs
+        self._is_crash_safe = is_crash_safe
         self._archive = directory.with_suffix(".tar")
         self._stored: Listing = {}
+        self._stored_digest = b""
         self._stored_outputs: Listing = {}
         self._stored_id = ""
         self._has_advanced = False
@@ -109,8 +110,10 @@ class Checkpoint:
                 self.store_last()
 
     @property
-    def is_empty(self) -> bool:
-        return not (self._has_started and listing_of(self._directory))
+    def is_in_use(self) -> bool:
+        """Whether there may be anything to store."""
+        has_emptied = self._is_crash_safe and self._stored
+        return self._has_started and bool(has_emptied or listing_of(self._directory))
 
     @property
     def id_with_outputs(self) -> str | None:
@@ -121,16 +124,18 @@ class Checkpoint:
 
     def store_last(self, *, omit_outputs: bool = False) -> bool:
         """After `stop`, store what the program has left, if the rule allows. Returns whether it is stored."""
-        if self.is_empty:
-            if self._has_started and self.resumes_outputs and listing_of(self._output):
+        if not self.is_in_use:
+            if self._stored:
+                _report(f"warning: {EMPTIED}; {layout.CRASH_SAFE_HINT}")
+            elif self._has_started and self.resumes_outputs and listing_of(self._output):
                 _report(f"warning: {NEEDS_CHECKPOINT}")
             return True
+        with suppress(OSError):  # A program may empty the directory by deleting it.
+            self._directory.mkdir()
         with_outputs = self.resumes_outputs and not omit_outputs
-        has_changed = listing_of(self._directory) != self._stored
+        has_changed = self._has_changed()
         has_new_outputs = with_outputs and self._stored_outputs != listing_of(self._output)
-        problem = self.ending.doubt()
-        if has_new_outputs and not (has_changed or self._has_advanced or self.ending.are_outputs_whole()):
-            problem = "the job was killed, and may have been writing them; handle the stop signal, and exit"
+        problem = self._doubt(are_outputs_alone=has_new_outputs and not (has_changed or self._has_advanced))
         if not problem and (has_changed or has_new_outputs):
             try:
                 self._copy(is_periodic=False, with_outputs=with_outputs)
@@ -145,6 +150,27 @@ class Checkpoint:
         self._mark(layout.FINAL_MARKER)
         return True
 
+    def _doubt(self, *, are_outputs_alone: bool) -> str:
+        """Return why the last copy may have a half-written file, or nothing if it is to be stored."""
+        if self._is_crash_safe:
+            return ""
+        doubt = self.ending.doubt()
+        if are_outputs_alone and not self.ending.are_outputs_whole():
+            doubt = "the job was killed, and may have been writing them; handle the stop signal, and exit"
+        return doubt and f"{doubt}; {layout.CRASH_SAFE_HINT}"
+
+    def _has_changed(self) -> bool:
+        """Whether the directory differs from the stored checkpoint."""
+        if listing_of(self._directory) != self._stored:
+            return True
+        try:
+            return self._is_crash_safe and self._digest(scan(self._directory)) != self._stored_digest
+        except OSError:  # It is changing, or the copy will report the error.
+            return True
+
+    def _digest(self, snapshot: Snapshot) -> bytes:
+        return snapshot.digest() if self._is_crash_safe and snapshot.stats else b""
+
     def _restore(self) -> None:
         from raftos.launcher import archive
 
@@ -156,11 +182,13 @@ class Checkpoint:
             os.utime(self._directory, ns=(header.modified_ns, header.modified_ns))
         self._inputs_ns = header.inputs_ns or self._inputs_ns
         self._stored = listing_of(self._directory)
+        if self._is_crash_safe:
+            self._stored_digest = self._digest(scan(self._directory))
         self._stored_outputs = listing_of(self._output)
         self._stored_id = header.id
         if self._stored_outputs:
             self._store.delete_resumed_outputs(header.id)
-        if header.path != self._path:
+        if self._stored and header.path != self._path:
             self._path = ""
             _report(f"warning: {layout.PATH_CHANGED}")
             self._mark(layout.MOVED_MARKER)
@@ -209,7 +237,7 @@ class Checkpoint:
         if time.monotonic() >= self._due_s:
             self._postpone()
             try:
-                _require_unchanged(self._directory, self._stored)
+                require_equal(listing_of(self._directory), self._stored)
             except BusyError:
                 self._due_s = 0.0
                 raise
@@ -227,104 +255,101 @@ class Checkpoint:
         warn_s = time.monotonic() + self._interval_s
         has_warned = False
         while not self._is_ending():
+            began_s = time.monotonic()
             try:
                 with self._lock:
-                    if not self._is_ending() and listing_of(self._directory) != self._stored:
+                    if not self._is_ending() and self._has_changed():
                         self._copy(is_periodic=True, with_outputs=self.resumes_outputs)
                 break
             except BusyError as busy:
                 if not has_warned and time.monotonic() >= warn_s:
                     has_warned = True
-                    _report(f"warning: {layout.BUSY_FILE.format(busy.name)}")
+                    hint = "" if self._is_crash_safe else f"; {layout.CRASH_SAFE_HINT}"
+                    _report(f"warning: {layout.BUSY_FILE.format(busy.name)}{hint}")
                     name = quote(os.fsencode(busy.name), safe="")[:MAX_MARKER_CHARACTERS]
                     self._mark(f"{layout.BUSY_MARKER}/{name}")
-            self._stopped.wait(SETTLE_S)
+            wasted_s = time.monotonic() - began_s - self._settle_s
+            self._stopped.wait(max(SETTLE_S, wasted_s))
         if has_warned and not self._is_ending():
             self._store.delete_marker(layout.BUSY_MARKER)
+
+    @property
+    def _settle_s(self) -> float:
+        """How long a changed directory must rest before a periodic copy."""
+        return 0.0 if self._is_crash_safe else SETTLE_S
 
     def _is_ending(self) -> bool:
         return self.ending.has_begun or self._stopped.is_set()
 
     def _copy(self, *, is_periodic: bool, with_outputs: bool, resting: Listing | None = None) -> None:
-        """Pack and upload the directory, unless it is empty. Raises BusyError, JobError, OSError.
+        """Pack and upload the directory, if it is in use. Raises BusyError, JobError, OSError.
 
         `resting` lists the outputs for a periodic copy that they alone have caused.
         """
         from raftos.launcher import archive
 
         listing = listing_of(self._directory) if resting is None else self._stored
-        if not listing:
+        if not (listing or self._is_crash_safe):
             return
-        has_changed = listing != self._stored
         try:
-            checkpoint_id = self._pack(listing, must_settle=is_periodic and has_changed)
+            with self._snapshot(listing, is_periodic=is_periodic) as snapshot:
+                listing = snapshot.listing()
+                digest = self._digest(snapshot)
+                has_changed = (listing, digest) != (self._stored, self._stored_digest)
+                if has_changed and resting is not None:  # Those outputs may be behind it.
+                    return
+                checkpoint_id = self._pack(snapshot, is_periodic=is_periodic, has_changed=has_changed)
             if is_periodic and self._is_ending():  # After a kill, a half-written file no longer changes.
                 return
             outputs = listing_of(self._output) if resting is None else resting
-            archive.append_outputs(
-                self._archive,
-                self._output if with_outputs else None,
-                self._directory,
-                are_missing=self._are_outputs_missing or (not with_outputs and any(outputs.values())),
-                names=None if resting is None else self._names_at_rest(resting),
-            )
+            if listing:  # With an empty checkpoint, the job starts from scratch.
+                archive.append_outputs(
+                    self._archive,
+                    self._output if with_outputs else None,
+                    self._directory,
+                    are_missing=self._are_outputs_missing or (not with_outputs and any(outputs.values())),
+                    names=None if resting is None else self._names_at_rest(resting),
+                )
             with _AbortableFile(self._archive, None if resting is None else self._give_way) as file:
                 self._store.upload(file, keep_spare=not has_changed)
             self._has_advanced |= has_changed
             self._stored = listing
-            self._stored_outputs = outputs if with_outputs else {}
+            self._stored_digest = digest
+            self._stored_outputs = outputs if with_outputs and listing else {}
             self._stored_id = checkpoint_id
         finally:
             self._archive.unlink(missing_ok=True)
 
-    def _pack(self, listing: Listing, *, must_settle: bool) -> str:
-        """Pack the directory as it is listed, and return the copy's id. Raises BusyError, OSError."""
+    def _snapshot(self, listing: Listing, *, is_periodic: bool) -> AbstractContextManager[Snapshot]:
+        if self._is_crash_safe and is_periodic:
+            return copied_snapshot(self._directory, self._is_ending)
+        return held_snapshot(self._directory, listing)
+
+    def _pack(self, snapshot: Snapshot, *, is_periodic: bool, has_changed: bool) -> str:
+        """Pack a snapshot, and return the copy's id. Raises BusyError, OSError."""
         from raftos.launcher import archive
 
-        snapshot = self._directory.with_suffix(".snapshot")
+        if is_periodic and has_changed:
+            self._stopped.wait(self._settle_s)
+            snapshot.require_unchanged()
+        header = archive.Header(
+            id=os.urandom(8).hex(),
+            path=self._path,
+            modified_ns=snapshot.top.st_mtime_ns,
+            inputs_ns=self._inputs_ns,
+            mode=snapshot.top.st_mode,
+        )
         try:
-            try:
-                # Hard links keep this state while the program replaces its files by renaming.
-                shutil.copytree(self._directory, snapshot, symlinks=True, copy_function=os.link)
-            finally:
-                _require_unchanged(self._directory, listing)
-            if must_settle:
-                self._stopped.wait(SETTLE_S)
-                _require_unchanged(snapshot, listing)
-            header = archive.Header(
-                id=os.urandom(8).hex(),
-                path=self._path,
-                modified_ns=snapshot.stat().st_mtime_ns,
-                inputs_ns=self._inputs_ns,
-                mode=snapshot.stat().st_mode,
-            )
-            try:
-                archive.pack(snapshot, self._archive, header)
-            finally:
-                _require_unchanged(snapshot, listing)
-            return header.id
+            archive.pack(snapshot, self._archive, header)
         finally:
-            _remove_snapshot(snapshot)
+            snapshot.require_unchanged()
+        return header.id
 
     def _mark(self, marker: str | None) -> None:
         try:
             self._store.mark(marker)
         except JobError as error:
             _report(f"cannot record the state of the checkpoint: {error}")
-
-
-def _remove_snapshot(snapshot: Path) -> None:
-    """Delete a snapshot, even if it has read-only directories, as Go's module cache does."""
-    for directory, _, _ in os.walk(snapshot):
-        with suppress(OSError):
-            Path(directory).chmod(0o700)
-    shutil.rmtree(snapshot, ignore_errors=True)
-
-
-def _require_unchanged(directory: Path, listing: Listing) -> None:
-    changed = {name for name, _ in listing_of(directory).items() ^ listing.items()}
-    if changed:
-        raise BusyError(min(changed))
 
 
 def _report(problem: str) -> None:

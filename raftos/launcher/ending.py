@@ -10,7 +10,9 @@
 | KILLED_WRITING  | died of another signal otherwise                                        | no     |
 
 The program is the main process. If that only wraps it, as a shell does, it is a process that handles the
-stop signal. A log is a file that was open only for appending when that signal came.
+stop signal. A log is a file that was open only for appending when that signal came, and has no torn line.
+
+This rule is a guess, and each change to it breaks some program. It is frozen: `--crash-safe` needs none.
 """
 
 from __future__ import annotations
@@ -34,6 +36,8 @@ REST_S = 2.0
 """Longer, because a program that is about to be killed for its time or memory may write slowly."""
 CRASH_CODES = {128 + number for number in (signal.SIGKILL, signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT)}
 """How a shell reports that its last command was killed. 143 is missing, because handlers exit with it too."""
+MAX_LINE_BYTES = 64 << 10
+"""How much of a log's last line is read."""
 
 
 class State(Enum):
@@ -194,4 +198,17 @@ class Ending:
         has_saved_late = after.last_change_s() - before.seen_s >= SETTLE_S
         if has_saved_late or (has_saved and not is_cut):
             return State.SAVED_ON_STOP
-        return State.STOPPED_AT_REST if before.is_at_rest(open_files.appended) else State.STOPPED_WRITING
+        logs = {name for name in open_files.appended if _ends_like_a_log(self._directory / name)}
+        return State.STOPPED_AT_REST if before.is_at_rest(logs) else State.STOPPED_WRITING
+
+
+def _ends_like_a_log(path: Path) -> bool:
+    """Whether a file ends with a newline, or with a line that a progress bar redraws."""
+    with suppress(OSError):
+        if path.is_file():  # Opening a FIFO would block.
+            with path.open("rb") as file:
+                file.seek(max(0, path.stat().st_size - MAX_LINE_BYTES))
+                end = file.read(MAX_LINE_BYTES)
+            last_line = end.rpartition(b"\n")[2]
+            return end.endswith(b"\n") or b"\r" in last_line[:-1]
+    return False

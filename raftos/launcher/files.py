@@ -44,6 +44,13 @@ class StagedFiles:
         self._download("the job's manifest", sha256, content)
         return json.loads(content.getvalue())
 
+    def read_json_if_any(self, name: str) -> Any:
+        """Read a file that is not named by its hash; None if it does not exist."""
+        content = BytesIO()
+        if not self._api.download_if_any(f"{self._folder}/{name}", content):
+            return None
+        return json.loads(content.getvalue())
+
     def extract(self, table: FileTable, directory: Path) -> None:
         def extract_one(name: str) -> None:
             (sha256, is_executable) = table[name]
@@ -63,13 +70,6 @@ class StagedFiles:
             raise JobError(f"cannot fetch {name}: {error}") from error
         if found != sha256:
             raise JobError(f"{name} was changed in the file store after it was staged; run the job again")
-
-
-def set_times(directory: Path, time_ns: int) -> None:
-    """Give a directory and all below it one modification time, without following links."""
-    for _, folders, files, descriptor in os.fwalk(directory):
-        for name in (".", *folders, *files):
-            os.utime(name, ns=(time_ns, time_ns), dir_fd=descriptor, follow_symlinks=False)
 
 
 def listing_of(directory: Path) -> Listing:

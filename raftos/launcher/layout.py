@@ -10,6 +10,7 @@ SHA-256, and the manifest names every other file by its SHA-256, so the command 
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import zlib
@@ -27,6 +28,8 @@ V3_LABEL = "launcher_v3"
 """The launcher knows a manifest's `directory`, `is_install_optional` and UV_OPTIONS_FILE."""
 V4_LABEL = "launcher_v4"
 """The launcher knows RESUME_OUTPUTS_VARIABLE."""
+V5_LABEL = "launcher_v5"
+"""The launcher knows CRASH_SAFE_VARIABLE."""
 UV_LABEL = "uv"
 UV_OPTIONS_FILE = "options.json"
 """Among an environment's files: more arguments for the uv command that creates it."""
@@ -45,6 +48,10 @@ CHECKPOINT_VARIABLE = "RAFTOS_CHECKPOINT"
 INTERVAL_VARIABLE = "RAFTOS_CHECKPOINT_INTERVAL_S"
 RESUME_OUTPUTS_VARIABLE = "RAFTOS_RESUME_OUTPUTS"
 """If `true`, `$RAFTOS_OUTPUT` is stored and restored with the checkpoint."""
+CRASH_SAFE_VARIABLE = "RAFTOS_CRASH_SAFE"
+"""If `true`, the program survives being killed at any moment, so every state of its checkpoint is stored."""
+ORDER_VARIABLE = "RAFTOS_JOB_ORDER"
+"""The hash of the job's Order."""
 PLAIN_LOGS_VARIABLE = "RAFTOS_PLAIN_LOGS"
 """If `false`, `keep_logs` stores only the agent's encrypted copy."""
 UV_VARIABLE = "RAFTOS_JOB_UV"
@@ -105,6 +112,7 @@ BUSY_FILE = (
     "{!r} keeps changing, which prevents the periodic copy of the checkpoint; "
     "move it to $RAFTOS_OUTPUT, or replace it by renaming"
 )
+CRASH_SAFE_HINT = "if the program survives being killed at any moment, use --crash-safe"
 CONTAINER_INPUTS = "/inputs"
 CONTAINER_OUTPUT = "/output"
 RESULT_FILE = "result.json"
@@ -153,6 +161,27 @@ class Manifest(TypedDict):
     """The workspace member in which the job runs. `files` are relative to it."""
     selection: NotRequired[dict[str, Any]]
     """The options `package`, `extras` and `groups`, which a service's update retains."""
+
+
+class Order(TypedDict):
+    """The order of the inputs' modification times. ORDER_VARIABLE or `order_name` gives its file."""
+
+    ages: dict[str, int]
+    """By path in the task's tree: 1 for the newest inputs, 2 for the next, and so on."""
+    shards: list[str]
+    """Empty, or the hashes of the ages of the inputs in each of the manifest's shards."""
+
+
+def has_several_inputs(manifest: Manifest) -> bool:
+    return len(manifest["files"]) > 1 or bool(manifest["shards"]) or "project" in manifest
+
+
+def order_name(manifest_sha256: str) -> str:
+    """The name of the Order beside a manifest, for triggers and services.
+
+    In their specs, another order would be another definition. The name expires like any hash.
+    """
+    return hashlib.sha256(f"order of {manifest_sha256}".encode()).hexdigest()
 
 
 def shard_of(item: str, shard_count: int) -> int:

@@ -22,7 +22,8 @@ from raftos.launcher.api import NO_ROOM, Api, JobError
 from raftos.launcher.checkpoint import Checkpoint
 from raftos.launcher.environment import install_packages, is_met_by_node, virtual_environment
 from raftos.launcher.fallback import add_node_libraries, differences
-from raftos.launcher.files import StagedFiles, listing_of, set_times
+from raftos.launcher.files import StagedFiles, listing_of
+from raftos.launcher.input_times import read_ages, set_times
 from raftos.launcher.outputs import store_logs, store_tree, warn_about_leftovers
 from raftos.launcher.process import run_program
 from raftos.launcher.project import extract_project, link_files
@@ -58,10 +59,7 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     has_plain_logs = manifest["keep_logs"] and _is_enabled(layout.PLAIN_LOGS_VARIABLE, default=True)
     if manifest["keep_logs"]:
         result.with_name(layout.LOGS_MARKER).touch()
-    for directory in (work, output, logs):
-        directory.mkdir(exist_ok=True)  # Secret files are there already.
-    if in_container:  # The image may run as any user. The host's users cannot enter the parent.
-        output.chmod(0o777)
+    _make_directories(work, output, logs)
     _set_variables(root, output)
     tree = work
     if "directory" in manifest:
@@ -73,31 +71,51 @@ def launch(manifest_path: str, argv: list[str]) -> int:
     if reused := env.pop(layout.REUSED_VARIABLE, None):
         env.update(_position_among_all(staged.read_json(reused)))
     store = TaskStore(api, layout.task_folder(root, env["RAFTOS_TASK_ID"]), int(env["RAFTOS_TASK_ATTEMPT"]))
-    resumes_outputs = _is_enabled(layout.RESUME_OUTPUTS_VARIABLE, default=False)
-    checkpoint = Checkpoint(store, result.with_name("checkpoint"), output, resumes_outputs=resumes_outputs)
+    checkpoint = Checkpoint(
+        store,
+        result.with_name("checkpoint"),
+        output,
+        resumes_outputs=_is_enabled(layout.RESUME_OUTPUTS_VARIABLE, default=False),
+        is_crash_safe=_is_enabled(layout.CRASH_SAFE_VARIABLE, default=False),
+    )
     project = _fetch_project(staged, manifest, tree)
+    ages = read_ages(staged, manifest, sha256)
     if not in_container:
-        _resume(checkpoint, result.with_name("checkpoint"), tree)
+        env[layout.CHECKPOINT_VARIABLE] = str(result.with_name("checkpoint"))
+        set_times(tree, checkpoint.start(_filesystem_time_ns(tree)), ages)
+    elif ages:
+        set_times(tree, _filesystem_time_ns(tree), ages)
     with ExitStack() as stack:
         _prepare_environment(stack, staged, manifest, project, tree, work)
         before = listing_of(work)
         result.with_name(layout.START_MARKER).touch()
         code, was_stopped = run_program(argv, work, logs if has_plain_logs else None, checkpoint.ending)
-    if code != 0 and not checkpoint.is_empty:
+    if code != 0 and checkpoint.is_in_use:
         descendants.kill_all()  # As after a plain task's exit. A helper's log would prevent the copy.
     checkpoint.stop(store=was_stopped or code != 0)
-    attempt = store.attempt_folder
     is_lost = was_stopped and result.with_name(layout.LOST_MARKER).exists()
     try:
         if code == 0 and not (is_lost and checkpoint.id_with_outputs):
             warn_about_leftovers(work, before)
             upload = partial(
-                _store_outputs, api, result, attempt, is_step=bool(after), was_stopped=was_stopped
+                _store_outputs,
+                api,
+                result,
+                store.attempt_folder,
+                is_step=bool(after),
+                was_stopped=was_stopped,
             )
             _finish(store, checkpoint, upload, was_stopped=was_stopped)
     finally:  # The outputs get the room in a quota first.
-        store_logs(Api(token, LOGS_RETRY_S), logs, attempt, follow_links=not in_container)
+        store_logs(Api(token, LOGS_RETRY_S), logs, store.attempt_folder, follow_links=not in_container)
     return code if code >= 0 else 128 - code
+
+
+def _make_directories(work: Path, output: Path, logs: Path) -> None:
+    for directory in (work, output, logs):
+        directory.mkdir(exist_ok=True)  # Secret files are there already.
+    if layout.CONTAINER_VARIABLE in os.environ:
+        output.chmod(0o777)  # The image may run as any user. The host's users cannot enter the parent.
 
 
 def _set_variables(root: str, output: Path) -> None:
@@ -110,12 +128,10 @@ def _set_variables(root: str, output: Path) -> None:
         env.update(_group_of_one())
 
 
-def _resume(checkpoint: Checkpoint, directory: Path, inputs: Path) -> None:
-    """Restore the checkpoint, and give the inputs the time that they had then, or else the present one."""
-    os.environ[layout.CHECKPOINT_VARIABLE] = str(directory)
-    inputs.touch()  # The filesystem's clock lags the system's, and nothing that is built may look older.
-    inputs_ns = checkpoint.start(inputs.stat().st_mtime_ns)
-    set_times(inputs, inputs_ns)
+def _filesystem_time_ns(directory: Path) -> int:
+    """The filesystem's clock lags the system's, and nothing that is built may look older than an input."""
+    directory.touch()
+    return directory.stat().st_mtime_ns
 
 
 def _is_enabled(variable: str, *, default: bool) -> bool:
@@ -139,7 +155,7 @@ def _finish(
     try:
         store.with_room(upload)
     except JobError as error:
-        if error.code != NO_ROOM or checkpoint.is_empty:
+        if error.code != NO_ROOM or not checkpoint.is_in_use:
             raise
         descendants.kill_all()
         if checkpoint.store_last():

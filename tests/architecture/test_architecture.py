@@ -20,6 +20,7 @@ import pytest
 
 from raftos.common import limits
 from raftos.launcher import main as launcher
+from raftos.state.domains.tasks.spec import ORDER_VARIABLE
 from tests.architecture.layers import (
     ADD_ON_EXCEPTIONS,
     ENGINE_PACKAGES,
@@ -478,6 +479,10 @@ def test_the_launcher_needs_the_standard_library_alone() -> None:
 
 def test_the_launcher_has_the_shared_result_limit() -> None:
     assert launcher.MAX_RESULT_BYTES == limits.MAX_RESULT_BYTES
+
+
+def test_the_launcher_and_the_state_have_one_name_for_the_order_of_inputs() -> None:
+    assert launcher.layout.ORDER_VARIABLE == ORDER_VARIABLE
 
 
 def test_only_the_engine_imports_pysyncobj() -> None:

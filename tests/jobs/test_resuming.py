@@ -33,12 +33,23 @@ PROGRAMS = {
     "at-exit": "exec python3 busy_log.py --save-at-exit",
     "raises-again": "exec python3 raises_again.py",
     "parts": "exec python3 parts.py",
+    "rows": "exec python3 rows.py",
+    "tar": "exec python3 packs.py",
+    "optuna": "exec python3 journal.py",
+    "busy-sqlite": "exec python3 busy_database.py",
+    "large": "python3 large_model.py; exit",
+    "emptied": "exec python3 emptied.py",
 }
+CRASH_SAFE = ("optuna", "busy-sqlite", "large", "emptied")
+"""These get `crash_safe`, unless the release lacks it. The first three never rest."""
+MEMORY_BYTES = {"torch": 2 << 30, "optuna": 400 << 20, "large": 400 << 20}
 RESUMED_STEPS = {"preemption": 25, "crash": 20, "time-limit": 25, "memory": 20}
 """The programs save on the stop signal in step 25, and otherwise last in step 20."""
 EARLIER_STEPS = {
     "busy-log": {"preemption": 20, "crash": 0, "time-limit": 20, "memory": 0},
     "at-exit": RESUMED_STEPS | {"crash": 0, "memory": 0},
+    "rows": dict.fromkeys(RESUMED_STEPS, 0),
+    "emptied": dict.fromkeys(RESUMED_STEPS, 0),
 }
 """A busy log prevents the periodic copy, unless the host stalls its writer."""
 CAN_RESUME_OUTPUTS = not (RELEASE or "").startswith(("5eec7b5", "26b0ab0"))
@@ -53,6 +64,8 @@ class Outcome(NamedTuple):
     first_step: int
     result: Any
     outputs: dict[str, str]
+    repeated: int
+    """How many finished units of work the last attempt did not find."""
 
 
 class Node:
@@ -76,7 +89,7 @@ class Node:
     def _submit(self, name, event, directory):
         script = directory / f"{name}.sh"
         script.write_text(PROGRAMS[name])
-        memory_bytes = 2 << 30 if name == "torch" else 200 << 20
+        memory_bytes = MEMORY_BYTES.get(name, 200 << 20)
         env = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "GLOO_SOCKET_IFNAME": "lo",
@@ -87,7 +100,7 @@ class Node:
             script,
             inputs=list(Path(__file__).with_name("resuming").glob("*.*")),
             env=env | ({"GATES": str(directory)} if event else {}),
-            cpu=0.1,
+            cpu=0.05,
             memory=memory_bytes,
             ports=["torch"],
             priority=10,
@@ -97,6 +110,7 @@ class Node:
             time_limit_s=TIME_LIMIT_S if event == "time-limit" else None,
             stop_signal="INT" if name == "at-exit" else None,
             resume_outputs=CAN_RESUME_OUTPUTS and name != "parts",
+            crash_safe=name in CRASH_SAFE and not RELEASE,
         ).id
 
     def _disturb(self, event, directory):
@@ -114,10 +128,12 @@ class Node:
     def _outcome(self, job, directory):
         done = self._client.tasks.wait(job, timeout_s=WAIT_S)
         log = b"".join(each.data for each in self._client.tasks.logs(job)).decode()
-        assert done.state == "succeeded", log
+        if done.state != "succeeded":  # The other programs still get their verdicts.
+            return Outcome(-1, log, {}, 0)
         self._client.jobs.fetch(job, directory)
         outputs = self._collect_parts(job) if directory.name == "parts" else read(directory)
-        return Outcome(int(re.findall(r"start (\d+)", log)[-1]), done.result, outputs)
+        repeated = sum(map(int, re.findall(r"repeated (\d+)", log)))
+        return Outcome(int(re.findall(r"start (\d+)", log)[-1]), done.result, outputs, repeated)
 
     def _collect_parts(self, job):
         """Return the outputs of all attempts, with those of one name concatenated."""
@@ -161,6 +177,7 @@ def disturbed(node, event, tmp_path_factory):
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_result_is_that_of_an_undisturbed_run(undisturbed, disturbed, program):
+    assert undisturbed[program].first_step == 0, undisturbed[program].result
     assert disturbed[program].result == undisturbed[program].result
 
 
@@ -176,3 +193,11 @@ def test_outputs_are_those_of_an_undisturbed_run(undisturbed, disturbed, event, 
 def test_program_resumes_from_its_last_save(disturbed, event, program):
     earliest = EARLIER_STEPS.get(program, RESUMED_STEPS)[event]
     assert earliest <= disturbed[program].first_step <= RESUMED_STEPS[event]
+
+
+@pytest.mark.parametrize("program", CRASH_SAFE[:3])
+def test_only_a_crash_repeats_finished_work(disturbed, event, program):
+    if event == "crash":
+        assert disturbed[program].first_step > 0
+    else:
+        assert disturbed[program].repeated == 0

@@ -50,6 +50,11 @@ CONTINUES = "job {0} continues; `raftos run --attach {0}` follows it again"
 @job_options
 @output_dir_option
 @click.option("--resume-outputs", is_flag=True, help="Restore $RAFTOS_OUTPUT together with the checkpoint.")
+@click.option(
+    "--crash-safe",
+    is_flag=True,
+    help="The program survives being killed at any moment: store its checkpoint however it ends.",
+)
 @click.option("-d", "--detach", is_flag=True, help="Print the job's id and return immediately.")
 @click.option("--attach", metavar="NAME|ID", help="Follow a job that was submitted earlier.")
 @click.option("--list", is_flag=True, help="List the bundled jobs.")
@@ -142,6 +147,7 @@ def _job_arguments(invocation: Invocation, words: list[str], options: dict[str, 
         for warning in placeholder_warnings(words, options["replace"]):
             invocation.output.warn(warning)
     arguments["resume_outputs"] = options.get("resume_outputs", False)
+    arguments["crash_safe"] = options.get("crash_safe", False)
     return {**arguments, **{name: options[name] for name in JOB_OPTIONS}, "large_output": True}
 
 

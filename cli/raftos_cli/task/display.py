@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from raftos.launcher.layout import BUSY_FILE, OUTPUTS_MISSING, PATH_CHANGED
+from raftos.launcher.layout import (
+    BUSY_FILE,
+    CRASH_SAFE_HINT,
+    CRASH_SAFE_VARIABLE,
+    OUTPUTS_MISSING,
+    PATH_CHANGED,
+)
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sanitizer import one_line, sanitize_json
 from raftos_cli.common.sizes import amount_text, readable_size
@@ -124,7 +130,7 @@ def description(
         "needs": ", ".join(amount_text(name, amount) for name, amount in found.needs.items()),
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
         "preemptible": "yes" if found.preemptible else "no",
-        "checkpoint": checkpoint and _checkpoint_text(checkpoint),
+        "checkpoint": checkpoint and _checkpoint_text(checkpoint, found),
         "outputs": OUTPUTS_MISSING if checkpoint and checkpoint.outputs_discarded else None,
         "warning": PATH_CHANGED if checkpoint and checkpoint.path_changed else None,
         "not on": " ".join(found.exclude_nodes or ()) or None,
@@ -157,7 +163,7 @@ def _retry_text(found: TaskDetail) -> str | None:
     return f"in {age_text(found.retry_at_ms - now_ms)}, when its backoff ends at {end}"
 
 
-def _checkpoint_text(checkpoint: StoredCheckpoint) -> str:
+def _checkpoint_text(checkpoint: StoredCheckpoint, task: TaskDetail) -> str:
     text = "none"
     if checkpoint.attempt:
         age = age_text(time.time() * 1000 - checkpoint.stored_ms)
@@ -169,6 +175,8 @@ def _checkpoint_text(checkpoint: StoredCheckpoint) -> str:
         text += f"; {noun} {', '.join(map(str, lost))} ended without storing a last one"
     if checkpoint.busy_file:
         text += f"; {BUSY_FILE.format(checkpoint.busy_file)}"
+    if (checkpoint.lost_attempts or checkpoint.busy_file) and CRASH_SAFE_VARIABLE not in task.env:
+        text += f"; {CRASH_SAFE_HINT}"
     return text
 
 

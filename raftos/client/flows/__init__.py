@@ -90,11 +90,13 @@ class AsyncFlows:
         """
         folder = await self._store.folder()
         nodes = await self._store.node_labels()
-        manifest, contents = await asyncio.to_thread(plan_flow, Path(file), folder, nodes)
+        manifest, contents, orders = await asyncio.to_thread(plan_flow, Path(file), folder, nodes)
         await self._require_permitted_node()
         if reuse is not None and not (await self._verify(reuse))[1].steps[0].digest:
             warn(f"run {reuse} was submitted by an earlier version, so all steps run again")
-        return await self._start(msgspec.structs.replace(manifest, reuse=reuse), contents, progress)
+        return await self._start(
+            msgspec.structs.replace(manifest, reuse=reuse), {**contents, **orders}, progress
+        )
 
     async def submit_scheduled(self, task: str) -> FlowRun:
         """In the task of a trigger: submit its flow, or continue the run of an earlier attempt."""

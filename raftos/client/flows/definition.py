@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -18,7 +18,7 @@ from msgspec import Meta
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Project, Selection
-from raftos.client.jobs.submission import task_arguments, with_commit
+from raftos.client.jobs.submission import task_arguments, with_local_state
 from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import options_of, to_arguments
@@ -83,16 +83,25 @@ def _prefixed(place: str) -> Iterator[None]:
         raise InvalidInput(f"{place}: {error}") from error
 
 
+class PlannedFlow(NamedTuple):
+    """The manifest of a new run, and the files to stage for it."""
+
+    manifest: Manifest
+    contents: dict[str, bytes | Path]
+    orders: dict[str, bytes]
+
+
 def plan_flow(
-    file: Path, folder: str, nodes: Sequence[dict[str, str]] = (), *, records_commit: bool = True
-) -> tuple[Manifest, dict[str, bytes | Path]]:
-    """Return the manifest of a new run, and the contents to stage in `folder`. Raises InvalidInput."""
+    file: Path, folder: str, nodes: Sequence[dict[str, str]] = (), *, is_scheduled: bool = False
+) -> PlannedFlow:
+    """Plan a run from `folder`. A trigger's plan depends only on contents. Raises InvalidInput."""
     try:
         text = read_text(file, MAX_FILE_BYTES)
     except OSError as error:
         raise InvalidInput(f"cannot read {file}: {error.strerror}") from error
     planned = []
     contents = dict[str, bytes | Path]()
+    orders = dict[str, bytes]()
     hashes = dict[Path, str]()
     projects = dict[object, Project]()
     with _prefixed(str(file)):
@@ -105,17 +114,17 @@ def plan_flow(
         for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
                 package = _package(step, file, hashes, projects, nodes)
-                package.commit = package.commit if records_commit else ""
-                planned.append(_plan_step(name, step, package, folder))
+                planned.append(_plan_step(name, step, package, folder, is_scheduled=is_scheduled))
                 if any(each.name == step.source and (each.count or each.source) for each in planned):
                     raise InvalidInput(
                         f"`each` needs the result of a single task, but {step.source} is an array"
                     )
                 contents.update(package.contents)
-    return Manifest(title or file.stem, os.urandom(16).hex(), planned), contents
+                orders.update(package.order_files(for_definition=is_scheduled))
+    return PlannedFlow(Manifest(title or file.stem, os.urandom(16).hex(), planned), contents, orders)
 
 
-def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedStep:
+def _plan_step(name: str, step: Step, package: Package, folder: str, *, is_scheduled: bool) -> PlannedStep:
     """Return a step's task arguments, with the digests by which a later run can reuse it."""
     arguments = task_arguments(package, folder, step.options)
     count = _checked_count(arguments)
@@ -123,7 +132,8 @@ def _plan_step(name: str, step: Step, package: Package, folder: str) -> PlannedS
     if package.mentions("RAFTOS_TASK_COUNT"):
         relevant["count"] = count
     digest = _digest(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
-    arguments = with_commit(arguments, package)
+    if not is_scheduled:
+        arguments = with_local_state(arguments, package)
     if step.source:
         del arguments["items"]
         return PlannedStep(

@@ -77,7 +77,7 @@ async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spe
     store = JobStore(core, AsyncFiles(core))
     folder = await store.folder()
     nodes = await store.node_labels()
-    manifest, contents = await asyncio.to_thread(plan_flow, file, folder, nodes, records_commit=False)
+    manifest, contents, orders = await asyncio.to_thread(plan_flow, file, folder, nodes, is_scheduled=True)
     await _require_nodes(core)
     with tempfile.TemporaryDirectory() as directory:
         plan = Plan(replace(manifest, nonce=""), sorted(contents))
@@ -91,7 +91,7 @@ async def stage_flow(core: Core, file: Path, base: Spec, *, upload: bool) -> Spe
         where = {**base.where, layout.CLI_LABEL: "yes"}
         spec = package.spec(folder, replace(base, needs={"cpu": 0, **base.needs}, where=where))
         if upload:
-            await store.upload(folder, {**contents, **package.contents})
+            await store.upload(folder, {**contents, **orders, **package.contents})
     return spec
 
 

@@ -28,9 +28,10 @@ from raftos.client.jobs.outputs import check_directory, download_outputs, has_ou
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Selection
 from raftos.client.jobs.store import JobStore
-from raftos.client.jobs.submission import task_arguments, with_commit, with_group_secret
+from raftos.client.jobs.submission import task_arguments, with_group_secret, with_local_state
 from raftos.client.outages import Wait, outlasting
 from raftos.client.tasks import AsyncTasks
+from raftos.client.tasks.template import derived_name
 from raftos.errors import Conflict, Denied, InvalidInput
 from raftos.launcher import layout
 from raftos.state.domains.tasks.spec import RESULT_DROPPED, Spec
@@ -98,7 +99,7 @@ class AsyncJobs:
         )
         spec = job.spec(folder, base or Spec(()))
         if upload:
-            await self._store.upload(folder, job.contents, progress)
+            await self._store.upload(folder, job.contents | job.order_files(for_definition=True), progress)
         return spec
 
     async def submit(
@@ -116,6 +117,7 @@ class AsyncJobs:
         extras: Sequence[str] = (),
         groups: Sequence[str] = (),
         resume_outputs: bool = False,
+        crash_safe: bool = False,
         progress: Progress | None = None,
         **options: Unpack[JobOptions],
     ) -> Submitted:
@@ -133,6 +135,8 @@ class AsyncJobs:
         - `extras`: the project's extras to install.
         - `groups`: the project's dependency groups to install.
         - `resume_outputs`: a later attempt gets `$RAFTOS_OUTPUT` back with its checkpoint.
+        - `crash_safe`: the program survives being killed at any moment, so its checkpoint is stored however
+          it ends, and copied while it changes.
         - `progress`: called with the bytes uploaded so far, and the total.
         - `options`: the arguments of `tasks.submit`, including `TaskOptions`, except `cwd`.
 
@@ -142,6 +146,8 @@ class AsyncJobs:
             raise InvalidInput("give a script or a module")
         if resume_outputs:
             options["env"] = {**(options.get("env") or {}), layout.RESUME_OUTPUTS_VARIABLE: "true"}
+        if crash_safe:
+            options["env"] = {**(options.get("env") or {}), layout.CRASH_SAFE_VARIABLE: "true"}
         items = cast("Sequence[str] | None", options.get("items"))  # `normalized` has converted them.
         job = await asyncio.to_thread(
             Package, script, args, inputs, items=items, keep_logs=keep_logs,
@@ -150,8 +156,10 @@ class AsyncJobs:
             nodes=await self._store.node_labels() if project else (),
         )  # fmt: skip
         folder = await self._store.folder()
-        arguments = with_commit(task_arguments(job, folder, options), job)
-        await self._store.upload(folder, job.contents, progress)
+        arguments = with_local_state(task_arguments(job, folder, options), job)
+        if arguments.get("name") is None:
+            arguments["name"] = derived_name((*arguments["argv"][:2], *job.command), arguments["argv"])
+        await self._store.upload(folder, job.contents | job.order_files(for_definition=False), progress)
         submitted = await self._tasks.submit(**with_group_secret(arguments))
         if "key" in arguments and (await self._tasks.show(submitted.id)).argv != arguments["argv"]:
             raise Conflict(

@@ -60,6 +60,7 @@ class RunOptions(JobOptions, total=False):
     inputs: Sequence[str | Path]
     keep_logs: bool
     resume_outputs: bool
+    crash_safe: bool
     project: str | Path | None
     module: str | None
     exclude: Sequence[str]

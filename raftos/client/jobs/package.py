@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.bundled import catalog
 from raftos.client.files.excludes import Excludes
+from raftos.client.jobs.order import InputTimes
 from raftos.client.jobs.project import LOCK, Project, Selection
 from raftos.client.jobs.script import read_script
 from raftos.client.options.spec import finished
@@ -77,6 +78,10 @@ class Package:
         self._directory = directory.resolve()
         self._hashes = {} if hashes is None else hashes
         self._roots: dict[Path, Path] = {}
+        self._script: dict[str, Path] = {}
+        self._times = InputTimes()
+        self._order = b""
+        self._order_shards: dict[str, bytes] = {}
         self._manifest = layout.Manifest(
             files={}, shards=[], environment={}, python=bool(module or project), keep_logs=keep_logs
         )
@@ -98,7 +103,7 @@ class Package:
                 self._add_project(self._project)
             self.command = [*program, *map(self._translate, args)]
             self.items = None if items is None else [*map(self._translate, items)]
-            self._distribute_inputs()
+            self._order_inputs(self._distribute_inputs())
             self._warn_about_inputs()
             self.sha256 = self._add(msgspec.json.encode(self._manifest, order="sorted"))
         except OSError as error:
@@ -122,10 +127,14 @@ class Package:
             or {LOCK, layout.UV_OPTIONS_FILE} <= self._manifest["environment"].keys()
         ):
             labels.append(layout.V3_LABEL)
-        if str(base.env.get(layout.RESUME_OUTPUTS_VARIABLE, "false")).lower() not in {"false", "0"}:
+        if _is_set(base.env, layout.RESUME_OUTPUTS_VARIABLE):
             if base.image is not None:
                 raise InvalidInput("a container has no checkpoint, so its outputs cannot resume")
             labels.append(layout.V4_LABEL)
+        if _is_set(base.env, layout.CRASH_SAFE_VARIABLE):
+            if base.image is not None:
+                raise InvalidInput("a container has no checkpoint; omit --crash-safe")
+            labels.append(layout.V5_LABEL)
         spec = msgspec.structs.replace(
             base,
             argv=(layout.PROGRAM, f"{folder}/{self.sha256}", *self.command),
@@ -135,6 +144,18 @@ class Package:
             lost_after_ms=base.lost_after_ms or LOST_AFTER_MS,
         )
         return finished(spec)
+
+    @property
+    def order_sha256(self) -> str | None:
+        """The hash of the inputs' order, if there are several."""
+        return hashlib.sha256(self._order).hexdigest() if self._order else None
+
+    def order_files(self, *, for_definition: bool) -> dict[str, bytes]:
+        """Return the files of the inputs' order, by name. A definition's is found by the manifest's hash."""
+        if self.order_sha256 is None:
+            return {}
+        name = layout.order_name(self.sha256) if for_definition else self.order_sha256
+        return {**self._order_shards, name: self._order}
 
     def mentions(self, variable: str) -> bool:
         """Whether the script or an argument contains this name."""
@@ -191,6 +212,8 @@ class Package:
         if "{}" in name or self.sources.pop(name, file) != file:
             raise InvalidInput(f"the script {given} has the name of an input, or {{}} in its name; rename it")
         script = read_script(file)
+        if not self.bundled:
+            self._script = {name: file}
         files = {name: script.content, **(catalog.libraries() if self.bundled else {})}
         self._manifest["files"] = {key: (self._add(each), True) for key, each in files.items()}
         self._manifest["environment"] = {
@@ -258,6 +281,8 @@ class Package:
         if project.directory:
             self._manifest["directory"] = project.directory
         self.contents.update(project.contents)
+        names = [*project.table["files"], *project.table["links"]]
+        self._times.add(((name, f"{project.root}/{name}") for name in names), follow_links=False)
         self.commit = project.commit
         table = {**project.table, "packages": []} if has_own else project.table
         self._manifest["project"] = self._add(msgspec.json.encode(table, order="sorted"))
@@ -313,8 +338,11 @@ class Package:
         path = self._absolute(word)
         return os.path.lexists(path.parent if "{}" in path.name and "\\" in word else path)
 
-    def _distribute_inputs(self) -> None:
-        """Give each input to the items that name it or one of its directories, or else to all tasks."""
+    def _distribute_inputs(self) -> list[dict[str, layout.FileTable]]:
+        """Give each input to the items that name it or one of its directories, or else to all tasks.
+
+        Returns the shards with the items' inputs.
+        """
         spellings: dict[str, set[str]] = {}
         for item in self.items or ():
             spellings.setdefault(posixpath.normpath(item), set()).add(item)
@@ -330,6 +358,21 @@ class Package:
         for item, table in own.items():
             shards[layout.shard_of(item, len(shards))][item] = table
         self._manifest["shards"] = [self._add(msgspec.json.encode(each, order="sorted")) for each in shards]
+        return shards
+
+    def _order_inputs(self, shards: Sequence[Mapping[str, layout.FileTable]]) -> None:
+        """Encode the order of the project's files, the inputs and the script."""
+        if not layout.has_several_inputs(self._manifest):
+            return
+        prefix = self._manifest.get("directory", "")
+        files = ((name, str(path)) for name, path in (self.sources | self._script).items())
+        self._times.add(files, prefix=prefix, follow_links=True)
+        names = [{prefix + name for table in shard.values() for name in table} for shard in shards]
+        self._order, self._order_shards = self._times.encode(names)
+
+
+def _is_set(env: Mapping[str, object], variable: str) -> bool:
+    return str(env.get(variable, "false")).lower() not in {"false", "0"}
 
 
 def _bundled_inputs(

@@ -5,6 +5,7 @@ A reused file that is older than a day gets a new version, which postpones its e
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -51,12 +52,16 @@ class JobStore:
     async def upload(
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None
     ) -> None:
-        """Upload the contents that are missing from the staging folder."""
+        """Upload the contents that the staging folder lacks. A local file's name must be its hash."""
+        digests = {
+            name: name if isinstance(content, Path) else hashlib.sha256(content).hexdigest()
+            for name, content in contents.items()
+        }
         hashes = list(contents)
         missing = list[str]()
         for at in range(0, len(hashes), BATCH):
             batch = hashes[at : at + BATCH]
-            reused = await gather(self._reuse(f"{folder}/{each}", each) for each in batch)
+            reused = await gather(self._reuse(f"{folder}/{each}", digests[each]) for each in batch)
             missing += [each for each, is_stored in zip(batch, reused, strict=True) if not is_stored]
         sent_bytes = 0
         total_bytes = sum(_size_bytes(contents[each]) for each in missing)
@@ -73,13 +78,15 @@ class JobStore:
             ):
                 if isinstance(outcome, RaftosError):
                     raise outcome
-                if outcome.sha256 != sha256:
+                if outcome.sha256 != digests[sha256]:
                     raise Conflict(f"{contents[sha256]!s} changed during the upload; nothing was submitted")
                 sent_bytes += outcome.size_bytes
 
     async def copy(self, source: str, hashes: Sequence[str]) -> None:
-        """Copy the contents that are missing from the staging folder out of another folder."""
+        """Copy the contents that are missing from the staging folder out of a pinned folder."""
         folder = await self.folder()
+        stored = {entry.name async for entry in self._files.ls(source)}
+        hashes = sorted(stored.union(hashes))  # The orders of inputs are not among the hashes.
 
         async def stage(sha256: str) -> None:
             if not await self._reuse(f"{folder}/{sha256}", sha256):

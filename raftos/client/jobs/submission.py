@@ -10,6 +10,7 @@ from raftos.client.jobs.package import Package
 from raftos.client.options.spec import build_spec
 from raftos.client.tasks.template import compile_command
 from raftos.errors import InvalidInput
+from raftos.launcher.layout import ORDER_VARIABLE
 from raftos.state.domains.tasks.spec import COMMIT_VARIABLE, Spec
 
 
@@ -36,10 +37,11 @@ def task_arguments(package: Package, folder: str, options: Mapping[str, Any]) ->
     return {**given, "cwd": spec.cwd} if spec.cwd else given
 
 
-def with_commit(arguments: dict[str, Any], package: Package) -> dict[str, Any]:
-    """Record the project's commit. It is not in the manifest, where it would change the job's identity."""
-    env = {COMMIT_VARIABLE: package.commit, **arguments.get("env", {})}
-    return {**arguments, "env": env} if package.commit else arguments
+def with_local_state(arguments: dict[str, Any], package: Package) -> dict[str, Any]:
+    """Add the project's commit and the inputs' order. The manifest identifies a job without them."""
+    found = {COMMIT_VARIABLE: package.commit, ORDER_VARIABLE: package.order_sha256}
+    env = {name: value for name, value in found.items() if value}
+    return {**arguments, "env": {**env, **arguments.get("env", {})}} if env else arguments
 
 
 def with_group_secret(arguments: Mapping[str, Any]) -> dict[str, Any]:

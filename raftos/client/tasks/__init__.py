@@ -30,7 +30,7 @@ from raftos.client.options.spec import AccessOption, build_spec, finished
 from raftos.client.outages import current_wait, outlasting, outlasts_outages
 from raftos.client.tasks.arrays import Part, check_array, split_array
 from raftos.client.tasks.output import ENDED, WINDOW, MissingOutput, OutputEvent, OutputReader, gather
-from raftos.client.tasks.template import Quote, compile_command
+from raftos.client.tasks.template import DerivedName, Quote, compile_command, derived_name
 from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound, RaftosError
 from raftos.rpc.machines import LOGS, MAX_WAIT_MS, Piece, ReadLogs
 from raftos.state.domains.tasks.spec import (
@@ -129,8 +129,7 @@ class AsyncTasks:
         - `placeholders`: also replace GNU parallel's `{.}`, `{/}`, `{//}`, `{/.}` and `{#}`.
         - `replace`: the text that stands for the item, instead of `{}`.
         - `large_output`: raise the output limit to 1 GiB, only where that is supported.
-        - `name`: the name in lists. It needs feature level 5. The default is the program's name, or `_item`
-          if a shell has to insert the items.
+        - `name`: the name in lists. It needs feature level 5. The default is the program's name.
         - `keep_logs`: copy the output to the file store, so that it outlives the node. It needs level 8.
 
         `TaskOptions` explains the other arguments. Raises InvalidInput, NotFound (`after`), LimitReached.
@@ -149,10 +148,13 @@ class AsyncTasks:
         if count is None and items is None and (together or 1) > 1:
             count = together
         check_array(count, items, together)
+        name = given["name"]
         if items is not None:
-            argv = compile_command(
-                argv, items, **{name: given[name] for name in ("quote", "placeholders", "replace")}
-            )
+            template = {key: given[key] for key in ("quote", "placeholders", "replace")}
+            compiled = compile_command(argv, items, **template)
+            if name is None:
+                name = derived_name(argv, compiled)
+            argv = compiled
         base = Spec(tuple(argv), large_output=given["large_output"], keep_logs=given["keep_logs"])
         spec = finished(build_spec("task", base, given))
         parts = split_array(count, items, together or 1)
@@ -168,12 +170,17 @@ class AsyncTasks:
             together=together,
             after=tuple(given["after"]),
         )
-        if (name := given["name"]) is not None:
+        if name is not None:
             command = msgspec.structs.replace(command, name=name)
         return await self._send(command, parts)
 
     async def _create(self, command: Submit) -> Submitted:
         """Submit tasks; if rejected, retry without the options that older clusters do not need."""
+        if isinstance(command.name, DerivedName):
+            try:
+                return await self._create(msgspec.structs.replace(command, name=str(command.name)))
+            except (NotEnabled, InvalidInput):
+                command = msgspec.structs.replace(command, name=msgspec.UNSET)
         try:
             return await self._core.command(command, Submitted)
         except (NotEnabled, InvalidInput):

@@ -76,6 +76,21 @@ def compile_command(
     return tuple(word.replace(_slot(_ITEM), "{}") for word in words)
 
 
+class DerivedName(str):
+    """A submission's name that the user has not given, and that a cluster may therefore reject."""
+
+    __slots__ = ()
+
+
+def derived_name(argv: Sequence[str], compiled: Sequence[str]) -> DerivedName | None:
+    """Return the name that `argv` would get, if the shell code in `compiled` hides its program."""
+    if list(argv) == list(compiled):
+        return None
+    from raftos.state.domains.tasks.naming import default_name
+
+    return DerivedName(default_name(tuple(argv))) if default_name(tuple(compiled)) == _ITEM else None
+
+
 def _slot(variable: str) -> str:
     """Return a placeholder inside a word; splitting at MARK gives text and variable names in turn."""
     return f"{MARK}{variable}{MARK}"

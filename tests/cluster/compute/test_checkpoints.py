@@ -407,3 +407,52 @@ def test_make_into_the_outputs_advances_beside_an_unchanged_checkpoint(node):
         client.tasks.wait(job)
         client.jobs.fetch(job, "out")
     assert read("out") == {name: f"{name}\n" for name in "1234"}
+
+
+@pytest.mark.parametrize("line", ["python3 saver.py is-writing", "python3 saver.py saves-too-slowly"])
+def test_crash_safe_checkpoint_is_stored_while_it_changes(node, line):
+    with node.client() as client:
+        job = start_second_attempt(node, client, line, "--crash-safe", "--access", "none")
+        client.tasks.cancel(job)
+        assert client.tasks.wait(job).where["launcher_v5"] == "yes"
+        assert client.jobs.checkpoint(job).attempt == 2
+        assert client.jobs.checkpoint(job).spare_attempt == 1
+
+
+def test_crash_safe_job_can_start_from_scratch_and_has_a_spare(node):
+    script = """
+        case $RAFTOS_TASK_ATTEMPT in
+            1) echo 1 > $RAFTOS_CHECKPOINT/state; kill -9 $$;;
+            2) rm $RAFTOS_CHECKPOINT/state; exit 1;;
+            3) ls $RAFTOS_CHECKPOINT | grep . || exit 3;;
+            4) cp $RAFTOS_CHECKPOINT/state $RAFTOS_RESULT;;
+        esac
+    """
+    write({"job.sh": script})
+    with node.client() as client:
+        failed = client.jobs.run("job.sh", crash_safe=True, retries=2)
+        assert failed.exit_code == 3
+        client.jobs.retry_from_spare(failed.id)
+        assert client.tasks.wait(failed.id).result == 1
+
+
+def test_container_cannot_be_crash_safe(node):
+    write({"job.sh": "true"})
+    with node.client() as client, pytest.raises(InvalidInput, match="no checkpoint"):
+        client.jobs.submit("job.sh", image="debian", crash_safe=True)
+
+
+@pytest.mark.parametrize(
+    ("words", "name"),
+    [
+        (["task", "submit", "--placeholders", "--", "echo", "{.}"], "echo"),
+        (["task", "submit", "--", "sh", "-c", "printf %s {}"], "printf"),
+        (["task", "submit", "--placeholders", "--name", "own", "--", "echo", "{.}"], "own"),
+        (["run", "job.sh", "--detach", "--placeholders", "--", "{.}"], "job.sh"),
+    ],
+)
+def test_array_with_placeholders_is_named_after_its_program(node, words, name):
+    write({"job.sh": "true", "items": "a;b.txt\n"})
+    submitted = node.cli(*words[:2], "--each", "items", *words[2:])
+    with node.client() as client:
+        assert client.tasks.wait(submitted.stdout.strip()).name == name

@@ -1,6 +1,7 @@
 """An ordinary user's flows finish without the client."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -141,6 +142,15 @@ def test_commit_without_changes_leaves_a_scheduled_flow_unchanged(ann):
     for is_new in (True, False):
         subprocess.run(["sh", "-c", commit], check=True)
         assert bool(ann.triggers.apply("ann--git", flow="flow.toml", cron="@yearly").changes) == is_new
+
+
+def test_scheduled_flow_has_the_order_of_its_inputs_and_another_is_no_change(ann):
+    write({"flow.toml": 'steps.a = { inputs = ["a", "b"], command = "test a -nt b" }', "a": "", "b": ""})
+    os.utime("b", (1, 1))
+    ann.triggers.apply("ann--order", flow="flow.toml", cron="@yearly")
+    os.utime("a", (0, 0))
+    assert not ann.triggers.apply("ann--order", flow="flow.toml", cron="@yearly").changes
+    assert ann.tasks.wait(ann.triggers.fire("ann--order").id).state == "succeeded"
 
 
 def test_reuse_repeats_the_steps_whose_secret_changed(ann):

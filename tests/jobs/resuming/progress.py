@@ -41,6 +41,18 @@ def is_held(step):
     return True
 
 
+class Finished:
+    """Counts a program's finished units of work outside its checkpoint, and reports those that it repeats."""
+
+    def __init__(self, resumed_count):
+        self._file = Path(os.environ.get("GATES", ""), f"{os.environ['RAFTOS_TASK_ID']}-finished")
+        self._file.touch()
+        print(f"repeated {max(0, self._file.stat().st_size - resumed_count)}")
+
+    def note(self, count):
+        os.truncate(self._file, count)
+
+
 def finish(value):
     Path(os.environ["RAFTOS_RESULT"]).write_text(json.dumps(value))
 

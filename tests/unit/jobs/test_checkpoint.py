@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from raftos.launcher import archive
-from raftos.launcher.api import NO_ROOM, JobError
-from raftos.launcher.checkpoint import Checkpoint
+from raftos.launcher.api import JobError
+from raftos.launcher.snapshot import scan
 from raftos.launcher.task_store import TaskStore
 from tests.trees import read, write
+from tests.unit.jobs.attempts import FileStore, start_attempt, stored
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("project")
@@ -33,35 +34,6 @@ def test_entry_outside_the_directory_is_rejected(name):
     with pytest.raises(JobError, match="outside"):
         archive.unpack(Path("files.tar"), Path("checkpoint"), Path("output"))
     assert not Path("outside").exists()
-
-
-class FileStore:
-    def __init__(self):
-        self.files = {}
-        self.is_full = False
-
-    def download_if_any(self, path, file):
-        return bool(file.write(self.files.get(path, b"")))
-
-    def upload(self, path, file):
-        if self.is_full:
-            raise JobError("the quota is used up", NO_ROOM)
-        self.files[path] = file.read()
-
-    def command(self, name, path, to=None, **_):
-        if name == "files/copy":
-            self.files[to] = self.files[path]
-        if name == "files/remove":
-            self.files.pop(path, None)
-
-
-def start_attempt(store, number, *, resumes_outputs=False):
-    directory = Path(str(number)).absolute()
-    checkpoint = Checkpoint(
-        TaskStore(store, "/task", number), directory, Path("out"), resumes_outputs=resumes_outputs
-    )
-    checkpoint.start(inputs_ns=0)
-    return checkpoint
 
 
 @pytest.mark.parametrize("fault", [None, "moved", "unreadable", "full"])
@@ -128,7 +100,7 @@ def test_stopped_attempts_outputs_are_deleted_only_if_all_have_resumed(resumed):
 
 def pack_and_restore():
     """Copy `saved` and `out` through an archive to `saved2` and `out2`."""
-    archive.pack(Path("saved"), Path("files.tar"), archive.Header())
+    archive.pack(scan(Path("saved")), Path("files.tar"), archive.Header())
     archive.append_outputs(Path("files.tar"), Path("out").absolute(), Path("saved"), are_missing=False)
     Path("out").rename("gone")
     Path("saved2").mkdir()
@@ -241,17 +213,6 @@ def test_checkpoint_without_a_header_resumes_with_a_warning(headers, capsys):
     start_attempt(store, 2).stop(store=False)
     assert read("2") == {"state": "1"}
     assert "another path" in capsys.readouterr().err
-
-
-def stored(store, attempt):
-    """Return the files of an attempt's stored checkpoint, with its outputs."""
-    content = store.files.get(f"/task/{attempt}/checkpoint/files.tar")
-    if content is None:
-        return {}
-    Path("copy.tar").write_bytes(content)
-    shutil.rmtree("copy", ignore_errors=True)
-    archive.unpack(Path("copy.tar"), Path("copy"), Path("copy/out"))
-    return read("copy")
 
 
 def test_outputs_alone_advance_across_attempts_and_keep_the_spare():

@@ -130,7 +130,7 @@ print("ready", flush=True)
 for _ in range(300):
     time.sleep(0.1)
 """
-LOG = "log = open('log', 'ab', 0); rest(); log.write(b'1')"
+LOG = "log = open('log', 'ab', 0); rest(); log.write(b'1\\n')"
 
 
 @pytest.mark.parametrize(
@@ -139,6 +139,13 @@ LOG = "log = open('log', 'ab', 0); rest(); log.write(b'1')"
         ("rest()", "", "STOPPED_AT_REST", True),
         ("", "", "STOPPED_WRITING", False),
         (LOG, "", "STOPPED_AT_REST", False),
+        (f"{LOG}; log.write(b'torn')", "", "STOPPED_WRITING", False),
+        (f"{LOG}; log.write(b'torn' * 20_000)", "", "STOPPED_WRITING", False),
+        (f"{LOG}; log.write(b'a,b\\r')", "", "STOPPED_WRITING", False),
+        (f"{LOG}; log.write(b'a,b\\r\\nc')", "", "STOPPED_WRITING", False),
+        (f"{LOG}; log.write(b'a,b\\r\\n')", "", "STOPPED_AT_REST", False),
+        (f"{LOG}; log.write(b'\\r10%')", "", "STOPPED_AT_REST", False),
+        (f"{LOG}; log.write(b'torn'); rest()", "", "STOPPED_AT_REST", False),
         (f"{LOG}; tail = open('log')", "", "STOPPED_AT_REST", False),
         (f"{LOG}; editor = open('log', 'r+')", "", "STOPPED_WRITING", False),
         (f"{LOG}; save()", "", "STOPPED_WRITING", False),

@@ -56,7 +56,7 @@ def test_shared_input_is_hashed_once(monkeypatch):
 def test_project_lacks_only_the_flow_itself():
     text = 'project = ".."\n[steps.a]\ncommand = "true"'
     write({"ci/main.toml": text, "main.toml": "a = 1", "lib/ci/main.toml": "a = 2"})
-    _, contents = plan_flow(Path("ci/main.toml"), "/.jobs/a/staged")
+    contents = plan_flow(Path("ci/main.toml"), "/.jobs/a/staged").contents
     sent = {each.relative_to(Path.cwd()).as_posix() for each in contents.values() if isinstance(each, Path)}
     assert sent == {"main.toml", "lib/ci/main.toml"}
 

@@ -111,9 +111,16 @@ def identity_of(kept: StoredSubmission, key: str | None) -> SubmissionIdentity:
     if (trigger := kept.spec.env.get("RAFTOS_TRIGGER_NAME")) and not kept.name:
         return SubmissionIdentity("trigger", trigger[: 4 * MAX_NAME_BYTES])
     if argv[:1] == ("raftos-job",):
-        script = next((word for word in argv[2:] if word.startswith("./")), None)
-        return SubmissionIdentity("job", kept.name or _program_name((script,) if script else argv[2:]))
+        return SubmissionIdentity("job", kept.name or default_name(argv))
     return SubmissionIdentity("task", kept.name or _program_name(argv or (kept.spec.image or "",)))
+
+
+def default_name(argv: tuple[str, ...]) -> str:
+    """The name of a task's program, or of a job's script."""
+    if argv[:1] != ("raftos-job",):
+        return _program_name(argv)
+    script = next((word for word in argv[2:] if word.startswith("./")), None)
+    return _program_name((script,) if script else argv[2:])
 
 
 def _program_name(argv: tuple[str, ...]) -> str:

@@ -64,6 +64,8 @@ RESULT_DROPPED = "its result was dropped"
 """The prefix of the `reason` of a task that succeeded, but whose result could not be stored."""
 COMMIT_VARIABLE = "RAFTOS_GIT_COMMIT"
 """The only variable whose value `tasks.show` returns."""
+ORDER_VARIABLE = "RAFTOS_JOB_ORDER"
+"""Repeats `launcher/layout.py`. It is part of a job's files, so lists of variables omit it."""
 DEFAULT_OUTPUT_BYTES = 16 << 20
 LARGE_OUTPUT_BYTES = 1 << 30
 MAX_OUTPUT_BYTES = 8 << 30

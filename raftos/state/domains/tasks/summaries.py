@@ -20,6 +20,7 @@ from raftos.state.domains.tasks.spec import (
     MAX_COUNT,
     MAX_TEXT_BYTES,
     NUMBER_BITS,
+    ORDER_VARIABLE,
     PENDING,
     SUCCEEDED,
     Id,
@@ -182,9 +183,10 @@ def get_definition(db: sqlite3.Connection, query: GetDefinition) -> TaskDefiniti
     [(count,)] = db.execute(_COUNT, (first, last))
     if not count:
         raise NotFound(missing(query.id).message)
+    order = {name: value for name, value in kept.spec.env.items() if name == ORDER_VARIABLE}
     return TaskDefinition(
-        spec=msgspec.structs.replace(kept.spec, env={}),
-        env=sorted(kept.spec.env),
+        spec=msgspec.structs.replace(kept.spec, env=order),
+        env=sorted(kept.spec.env.keys() - order.keys()),
         count=count if kept.array else None,
         items=[item.decode() for (item,) in db.execute(_ITEMS, (first, last, MAX_COUNT)) if item is not None],
         priority=kept.priority,
