@@ -81,7 +81,9 @@ class _History:
         self.retries: dict[int, Retry] = {}
         """By unfinished task, or by the first task of a group."""
         self.urgent: dict[int, None] = {}
-        """With a failure limit, the retries in `queue.waiting`. They are placed before first attempts."""
+        """With a failure limit and no success yet, the retries in `queue.waiting`. They are placed first."""
+        self.running_on = _NO_NODES
+        """With a failure limit, the nodes that had its tasks at the last review."""
         self.streaks: dict[str, _Streak] = {}
         self.avoided = _NO_NODES
         self.in_backoff = _NO_NODES
@@ -98,6 +100,7 @@ class _History:
     def review(self, fleet: Fleet, running: Counter[str], now_ms: int) -> None:
         """Decide which nodes to avoid, given its running tasks by node."""
         queue = self.queue
+        self.running_on = frozenset(running)
         suspects = frozenset(filter(self.is_suspect, self.streaks))
         mostly_running = {name for name in running if running[name] > self.failures_on(name)}
         working = queue.succeeded_on.keys() | mostly_running
@@ -124,10 +127,20 @@ class _History:
         retry = self.retries.get(ranks.start)
         if retry is None:
             return None
-        for wait in retry.waits(self.queue):
+        for wait in retry.waits(self.queue, self._failing_nodes()):
             if now_ms < wait.until_ms and self._fits_elsewhere(len(ranks), wait, fleet, now_ms):
                 return wait
         return None
+
+    def _failing_nodes(self) -> frozenset[str]:
+        """With a failure limit, return the nodes on which the array has only failed, if it works elsewhere.
+
+        Otherwise two broken nodes would swap their last retries, and so cancel the array.
+        """
+        if not self.queue.has_failure_limit:
+            return _NO_NODES
+        failing = frozenset(self.streaks.keys() - self.queue.succeeded_on.keys())
+        return failing if self.queue.succeeded_on or self.running_on - failing else _NO_NODES
 
     def _fits_elsewhere(self, count: int, wait: NodeWait, fleet: Fleet, now_ms: int) -> bool:
         """Return whether the awaited nodes would have room for `count` tasks once their own have ended."""
@@ -188,12 +201,16 @@ class Failures(dict[int, _History]):
         self.evidence: dict[str, _Evidence] = {}
         """The latest against each node."""
         self._with_suspects: set[int] = set()
+        self._with_limit: set[int] = set()
         self._review_ms = 0
 
     def _open_retry(self, queue: Queue, task: int, now_ms: int) -> Retry:
         """Return the record of a task's or group's failures, creating it if necessary."""
         if queue.submission not in self:
             self[queue.submission] = _History(queue, now_ms)
+            if queue.has_failure_limit:
+                self._with_limit.add(queue.submission)
+                self._review_ms = 0
         self.outdated[queue.submission] = None
         return self[queue.submission].retries.setdefault(queue.ranks_of(task).start, Retry())
 
@@ -234,8 +251,9 @@ class Failures(dict[int, _History]):
             retry.deadline_ms = self._deadline_of(task >> NUMBER_BITS, queued_ms)
 
     def note_ready(self, queue: Queue, task: int) -> None:
-        """Let a task that may be placed go first, if it is a retry in an array with a failure limit."""
-        if queue.has_failure_limit and not queue.has_groups and self.retry_of(task):
+        """Let a retry that may be placed go first, if its array has a failure limit and may be hopeless."""
+        may_be_hopeless = queue.has_failure_limit and not queue.succeeded_on
+        if may_be_hopeless and not queue.has_groups and self.retry_of(task):
             self[queue.submission].urgent[task] = None
 
     def clear_task(self, queue: Queue, task: int) -> None:
@@ -278,6 +296,7 @@ class Failures(dict[int, _History]):
         history = self.get(queue.submission)
         if history:
             history.healthy_ms = now_ms
+            history.urgent.clear()
             streak = history.streaks.pop(node, None)
             if streak and node in history.avoided:
                 self._review_ms = 0
@@ -291,8 +310,9 @@ class Failures(dict[int, _History]):
                 for name, evidence in self.evidence.items()
                 if name in fleet.names and now_ms < evidence.time_ms + WARNING_MS
             }
-            if self._with_suspects:
-                self._review_suspects(fleet, locations, now_ms)
+            self._with_limit &= self.keys()
+            if self._with_suspects or self._with_limit:
+                self._review_nodes(fleet, locations, now_ms)
             # Time passes and nodes change, so all submissions take turns.
             for submission in list(islice(self, MAX_REVIEWED)):
                 self[submission] = self.pop(submission)
@@ -305,10 +325,9 @@ class Failures(dict[int, _History]):
                 changed.append(self[submission].queue)
         return changed
 
-    def _review_suspects(self, fleet: Fleet, locations: Mapping[int, TaskLocation], now_ms: int) -> None:
-        running = {
-            submission: Counter[str]() for submission in sorted(self._with_suspects) if submission in self
-        }
+    def _review_nodes(self, fleet: Fleet, locations: Mapping[int, TaskLocation], now_ms: int) -> None:
+        watched = sorted(self._with_suspects | self._with_limit)
+        running = {submission: Counter[str]() for submission in watched if submission in self}
         for task, location in locations.items():
             if task >> NUMBER_BITS in running:
                 running[task >> NUMBER_BITS][location.node] += 1
@@ -345,6 +364,8 @@ class Failures(dict[int, _History]):
             return ""
         nodes = _listed(sorted(wait.closed))
         until = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime((wait.until_ms + ahead_ms) // 1000))
+        if wait.closed - history.retries[queue.ranks_of(task).start].failed_on:
+            return f"; its tasks failed on {nodes}, so {name_of(task)} waits for another node until {until}"
         return f"; {name_of(task)} failed on {nodes}, so its retry waits for another node until {until}"
 
     def is_in_doubt(self, queue: Queue, node: str) -> bool:

@@ -67,15 +67,22 @@ class Retry(msgspec.Struct):
         if first is None or failure.ended_ms < first.ended_ms:
             self.first_ends[attempt] = failure
 
-    def waits(self, queue: Queue) -> Iterator[NodeWait]:
-        """Yield its waits for other nodes, the shorter one first. Both begin at `ready_ms`."""
+    def waits(self, queue: Queue, failing: frozenset[str]) -> Iterator[NodeWait]:
+        """Yield its waits for other nodes, the strictest first. All begin at `ready_ms`.
+
+        A last retry also stays off the `failing` nodes, for as long as it stays off its own.
+        """
         failed_on = self.failed_on
         is_last_retry = self.failures >= queue.retries
         doubted = self._doubted_nodes(queue) if is_last_retry else frozenset()
+        own_waits = []
         if failed_on != doubted:
-            yield self._wait(failed_on, RETRY_WAIT_MS)
+            own_waits.append(self._wait(failed_on, RETRY_WAIT_MS))
         if doubted:
-            yield self._wait(doubted, LAST_RETRY_WAIT_MS)
+            own_waits.append(self._wait(doubted, LAST_RETRY_WAIT_MS))
+        if is_last_retry and failing:
+            yield from (wait._replace(closed=wait.closed | failing) for wait in own_waits)
+        yield from own_waits
 
     def _doubted_nodes(self, queue: Queue) -> frozenset[str]:
         """Return the nodes against which its failures are evidence."""

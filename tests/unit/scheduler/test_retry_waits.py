@@ -178,6 +178,50 @@ def test_failing_array_reaches_its_limit_early(team, has_elections):
     assert retry_scenarios.attempts_of_failing_array(team, has_elections=has_elections) <= 25
 
 
+def test_retry_goes_first_only_until_the_first_success(team, cluster, elect):
+    team.node()
+    array = start(team, firm(retries=1, max_failures=3), count=5, parallel=1)
+    end_all(cluster, "n1", 0)
+    assert started(cluster) == [f"{array}.2"]
+    end_all(cluster, "n1", 1)
+    cluster.now_ms += MINUTE_MS
+    elect()
+    assert started(cluster) == [f"{array}.3"]
+
+
+@pytest.mark.parametrize("first_failure", [2, 7])
+def test_array_that_has_worked_outlasts_an_outage(team, cluster, has_elections, first_failure):
+    def outcome(_node, count):
+        return 400, 1 if first_failure <= count < first_failure + 40 else 0
+
+    team.node()
+    array = team.submit("ann", firm(retries=2, max_failures=3), count=60, parallel=2)
+    retry_scenarios.run(cluster, outcome, seconds=40, step_ms=400, has_elections=has_elections)
+    assert cluster.ask(Show(array)).states == {"succeeded": 60}
+
+
+@pytest.mark.parametrize("broken", ["ab", "bd"])
+def test_broken_nodes_do_not_swap_their_last_retries(team, cluster, has_elections, broken):
+    def outcome(node, _count):
+        return (2_000, 1) if node in broken else (8_000, 0)
+
+    for name in "abcd":
+        team.node(name, cores=1)
+    array = team.submit("ann", firm(retries=1, max_failures=2), count=10)
+    retry_scenarios.run(cluster, outcome, seconds=80, step_ms=1_000, has_elections=has_elections)
+    assert cluster.ask(Show(array)).states == {"succeeded": 10}
+
+
+def test_array_that_fails_on_every_node_is_cancelled_without_a_long_wait(team, cluster, has_elections):
+    for name in "abcd":
+        team.node(name, cores=1)
+    array = team.submit("ann", firm(retries=1, max_failures=2), count=10)
+    retry_scenarios.run(
+        cluster, lambda *_: (2_000, 1), seconds=20, step_ms=1_000, has_elections=has_elections
+    )
+    assert cluster.ask(Show(array)).state == "failed"
+
+
 def test_waiting_retries_block_neither_first_attempts_nor_ready_retries(team, cluster, elect):
     array = start_beside_a_full_node(team, firm(retries=1, max_failures=3), cores=100, count=110)
     end_all(cluster, "free", 1)
