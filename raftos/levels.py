@@ -69,6 +69,7 @@ never falls.
 |       |         | the revision at which a cluster secret was last retired                           |
 |       |         | the checksums and the history of replicated instances                             |
 | 12    | 0.11.0  | a purge ends only when its contents are released                                  |
+|       |         | replacing a trigger queues its waiting scheduled runs again                       |
 |       |         | the digests of the source that a replicated class's commands reach                |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations/`); every
@@ -100,6 +101,9 @@ TASKS_SINCE = 2
 
 COMPLETE_PURGE_SINCE = 12
 """A purge returns a cursor until its contents are released."""
+
+REQUEUED_SCHEDULE_SINCE = 12
+"""Replacing a trigger queues the occurrences of its waiting scheduled runs again."""
 
 SOURCE_DIGESTS_SINCE = 12
 """A replicated instance stores digests of what each version's commands reach in their file."""

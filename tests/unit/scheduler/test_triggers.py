@@ -310,6 +310,20 @@ def test_replace_cancels_unstarted_runs_and_keeps_their_events(world):
     assert [each["events"][0]["key"] for each in world.data()] == [*"abcbc"]
 
 
+@pytest.mark.parametrize("overlap", ["allow", "queue", "skip"])
+@pytest.mark.parametrize("cron", ["* * * * *", "@yearly"])
+def test_replace_keeps_the_occurrence_of_a_waiting_scheduled_run(world, overlap, cron):
+    world.add(overlap=overlap, cron="* * * * *")
+    [waiting] = world.wait(35).runs
+    source = triggers.TriggerSource(cron=cron)
+    world.ok(triggers.PutTrigger("job", tasks.Spec(("other",)), source, overlap, origin=ADMIN))
+    repeated, cancelled = world.wait().runs
+    assert cancelled.state == "cancelled"
+    assert repeated.state == "pending"
+    assert repeated.time_ms == waiting.time_ms
+    assert world.ask(tasks.Show(repeated.task)).argv == ("other",)
+
+
 def test_each_failing_or_suspended_trigger_fires_the_alarm_once(world):
     leader = TriggerPlanner(1)
     world.add(alarm="TRIGGER_FAILED")

@@ -7,7 +7,7 @@ import sqlite3
 from msgspec.structs import replace
 
 from raftos.common.cron import time_text
-from raftos.levels import OUTCOMES_SINCE
+from raftos.levels import OUTCOMES_SINCE, REQUEUED_SCHEDULE_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.access import OriginField, principals
@@ -29,6 +29,7 @@ from raftos.state.domains.triggers.types import (
     ResumeTrigger,
     TriggerChange,
     TriggerChanged,
+    TriggerSource,
 )
 from raftos.state.limits import shown
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
@@ -90,9 +91,12 @@ def _new(db: sqlite3.Connection, command: PutTrigger, context: Context) -> Trigg
 
 
 def _cancel_unstarted(
-    db: sqlite3.Connection, record: TriggerRecord, context: Context, *, requeue: bool
+    db: sqlite3.Connection, record: TriggerRecord, source: TriggerSource, context: Context
 ) -> None:
-    """Cancel the runs that still wait with the old definition. Their events and alarms are queued again."""
+    """Cancel the runs that still wait with the old definition, and queue those that suit `source` again."""
+    requeued_causes = {"event", "alarm"} if source == record.settings.source else set()
+    if source.cron and context.level >= REQUEUED_SCHEDULE_SINCE:
+        requeued_causes.add("cron")
     budget = MAX_BULK
     for run, time_ms, cause in record.runs:
         if not runs.never_started(db, record, run):
@@ -102,7 +106,7 @@ def _cancel_unstarted(
             return
         budget -= open_tasks
         cancel_submission(db, run, open_tasks, "its trigger was replaced", context)
-        if requeue and cause in {"event", "alarm"}:
+        if cause in requeued_causes:
             blob = records.encode(
                 Occurrence(time_ms, cause, decode_kept(kept).spec.env[f"{VARIABLE_PREFIX}DATA"])
             )
@@ -128,7 +132,7 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
         why = "was changed meanwhile; retry" if command.if_revision else "exists; use `trigger add --replace`"
         return Rejected("conflict", f"the trigger {command.name} {why}")
     if context.level >= OUTCOMES_SINCE and not is_new and records.spec_of(db, record.name) != command.spec:
-        _cancel_unstarted(db, record, context, requeue=record.settings.source == command.source)
+        _cancel_unstarted(db, record, command.source, context)
     former = record.settings.source
     record.settings = settings_of(command)
     if is_new or former != command.source:
