@@ -10,7 +10,7 @@ import os
 import re
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from raftos.agent.supervisor.containment import MARK, base_name
 from raftos.agent.supervisor.freezer import kill_stopped
 from raftos.agent.supervisor.run import GRACE_S, STORE_S
 from raftos.errors import Conflict
+from raftos.launcher.layout import RELAY_MARKER
 
 KILL_TIMEOUT_S = 5.0
 POLL_S = 0.02
@@ -36,7 +37,6 @@ def stop_tasks(data: Path) -> bool:
     # The record is searched as text, since it may be damaged.
     record = procfs.read(f"{folder}/record")
     marks = set(re.findall(r'"mark":"(\w+)"', record))
-    grace_s = max([GRACE_S, *map(float, re.findall(r'"grace_s":(\d+)', record))])
     supervisors = [each for each in procfs.all_processes() if _is_supervisor(each.pid, folder)]
     guard = procfs.read(f"{folder}/lock")
     if not supervisors and guard.isdigit() and _SUPERVISOR.search(procfs.read(f"/proc/{guard}/cmdline")):
@@ -56,7 +56,7 @@ def stop_tasks(data: Path) -> bool:
         _signal(each.pid, signal.SIGTERM)
     for each in [*supervisors, *last_guards] or left:
         _signal(each.pid, signal.SIGCONT)
-    kill_s = time.monotonic() + grace_s
+    kill_s = time.monotonic() + _longest_grace_s(record)
     if supervisors and re.search('"store_s":[1-9]', record):  # It kills all but the jobs' launchers in time.
         kill_s += STORE_S
     while left := _with_descendants(left) or _with_descendants(_task_processes(folder, marks)):
@@ -67,6 +67,28 @@ def stop_tasks(data: Path) -> bool:
         time.sleep(POLL_S)
     _wait_until_unlocked(folder / "lock")
     return bool(tasks)
+
+
+def wait_for_stopping_jobs(data: Path, on_wait: Callable[[], None]) -> None:
+    """Wait for the jobs that have got their stop signal, which need the cluster for their checkpoints."""
+    guard = guard_pid(data)
+    stopping = [pid for pid in procfs.with_descendants([guard]) if _is_in_stopping_job(pid)] if guard else []
+    left = list(filter(None, map(procfs.read_stat, stopping)))
+    if left:
+        on_wait()
+    deadline_s = time.monotonic() + _longest_grace_s(procfs.read(f"{data}/agent/record")) + STORE_S
+    while left and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+        left = [each for each in _with_descendants(left) if each.state != "T"]  # A paused job cannot end.
+
+
+def _is_in_stopping_job(pid: int) -> bool:
+    result = re.search("(?:^|\0)RAFTOS_RESULT=([^\0]+)", procfs.read(f"/proc/{pid}/environ"))
+    return result is not None and os.path.lexists(Path(result[1]).parent / RELAY_MARKER)
+
+
+def _longest_grace_s(record: str) -> float:
+    return max([GRACE_S, *map(float, re.findall(r'"grace_s":(\d+)', record))])
 
 
 def kill_node(data: Path, daemon_pid: int | None) -> None:

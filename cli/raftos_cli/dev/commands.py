@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -350,6 +351,11 @@ def prepare(name: str, directory: Path, size: int | None, *, fresh: bool) -> Dev
 
 def end(run: Invocation, cluster: DevCluster) -> None:
     """Stop all nodes and clear their saved pids. A failed save is only reported: stale pids are harmless."""
+    from raftos.agent.teardown import wait_for_stopping_jobs
+
+    for node in filter(cluster.process, cluster.machines):
+        on_wait = partial(run.output.say, f"Waiting for the jobs that are stopping on {node.name}.")
+        wait_for_stopping_jobs(cluster.home(node).data, on_wait)
     cluster.stop(cluster.machines)
     try:
         cluster.forget_processes()

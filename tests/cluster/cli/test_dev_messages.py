@@ -40,6 +40,27 @@ def state_of(name):
     return dev.state(dev.named(name))
 
 
+def test_stop_lets_a_stopping_job_store_its_checkpoint(tmp_path):
+    script = tmp_path / "job.sh"
+    script.write_text(
+        f"""
+        cp $RAFTOS_CHECKPOINT/state $RAFTOS_RESULT && exit
+        trap 'sleep 3; echo 7 > $RAFTOS_CHECKPOINT/state; exit 1' TERM
+        touch {tmp_path}/ready; sleep 200 & wait
+        """
+    )
+    with Cluster(1) as cluster:
+        client = cluster.client(timeout_s=60)
+        job = client.jobs.submit(script, stop_timeout_s=60).id
+        wait_until("the job runs", (tmp_path / "ready").exists, 60)
+        client.tasks.cancel(job)
+        assert "jobs that are stopping on n1" in cli("dev stop").stderr
+        assert cli("dev start --detach").returncode == 0
+        client.tasks.wait(job)
+        client.tasks.retry(job)
+        assert client.tasks.wait(job, timeout_s=60).result == 7
+
+
 def test_former_leader_is_resumed_or_named(caplog):
     with Cluster() as cluster:
         paused = cluster.pause("leader")
