@@ -24,6 +24,7 @@ NAVIGATION = {
         "docs/sdk",
         "docs/api",
         "docs/configuration",
+        *sorted(f"docs/reference/{page.stem}" for page in ROOT.glob("docs/reference/*.md")),
         "docs/limits",
         "docs/guarantees",
         "docs/security",
