@@ -32,6 +32,8 @@ MAX_DOUBLINGS = 32
 """Keeps the backoff of an item with thousands of attempts within a float."""
 MAX_JITTER = 1.25
 RENEWALS_PER_LEASE = 3
+SLOW_LEASES = 10
+"""A handler that runs for this many leases may hang, and its renewals would hide that."""
 TAKEOVER_S = 0.25
 """How long the second waiter leaves an item to the first. Each further period admits twice as many."""
 BUSY_ITEMS = 8
@@ -74,6 +76,7 @@ class Consumer:
         """The `ack` or `release` of the last item, until the cluster has answered it."""
         self._items_since_wait = 0
         self._renewer: asyncio.Task[None] | None = None
+        self._slow_timer: asyncio.TimerHandle | None = None
         self._step = asyncio.Lock()
         """After Ctrl-C, `_leave` waits until the cancellation of `_next_lease` is complete."""
 
@@ -91,11 +94,20 @@ class Consumer:
 
     async def run(self) -> None:
         """Run the loop, with the handler in this task."""
+        task = asyncio.current_task()
         try:
-            while lease := await self._next_lease():
-                with self._attempt(lease):
+            while True:
+                # Counted before the claim, because Ctrl-C can cancel the task just as the claim returns.
+                is_cancelled = _watch_cancellation(task)
+                lease = await self._next_lease()
+                if lease is None:
+                    return
+                with self._attempt(lease, is_cancelled):
                     result = self._handler(lease)
                     _require_finished(await result if inspect.isawaitable(result) else result)
+        except BaseException as error:
+            self._log_end(error)
+            raise
         finally:
             await self._leave()
 
@@ -103,27 +115,35 @@ class Consumer:
         """Run the loop, with the handler in this thread."""
         try:
             while lease := background.run(self._next_lease()):
-                with self._attempt(lease):
+                with self._attempt(lease, is_cancelled=lambda: False):
                     _require_finished(self._handler(lease))
+        except BaseException as error:
+            self._log_end(error)
+            raise
         finally:
             with suppress(InvalidInput):  # The client is closed.
                 background.run(self._leave())
 
+    def _log_end(self, error: BaseException) -> None:
+        """Log why the loop ends, since its task or thread may never be awaited."""
+        _log.warning("a consumer of %r ends: %s", self._name, _reason(error))
+
     @contextmanager
-    def _attempt(self, lease: ItemLease) -> Iterator[None]:
-        """Turn the handler's outcome into the next report."""
+    def _attempt(self, lease: ItemLease, is_cancelled: Callable[[], bool]) -> Iterator[None]:
+        """Turn the handler's outcome into the next report. `is_cancelled` is about the consumer itself."""
         try:
             yield
         except _UnfinishedHandler:
             raise
-        except Exception as error:  # noqa: BLE001 - it is the attempt's result
+        except BaseException as error:
+            is_failure = isinstance(error, Exception) or (_is_cancellation(error) and not is_cancelled())
+            if not is_failure:
+                self._finish(partial(self._queue.release, lease.id, reason=_reason(error)))
+                raise
             text = "attempt %d of item %d in the queue %r failed"
             _log.warning(text, lease.attempt, lease.item_id, self._name, exc_info=True)
             delay_s = retry_delay_s(self._backoff_s, lease.attempt)
             self._finish(partial(self._queue.release, lease.id, delay_s=delay_s, reason=_reason(error)))
-        except BaseException as error:
-            self._finish(partial(self._queue.release, lease.id, reason=_reason(error)))
-            raise
         else:
             self._finish(partial(self._queue.ack, lease.id))
 
@@ -144,13 +164,21 @@ class Consumer:
                     if lease is None:
                         await self._wait_for_item()
                     elif not self._stop.is_set():
-                        self._instance.close_with_client(self)
-                        self._renewer = asyncio.create_task(self._renew(lease))
+                        self._hold(lease)
                         return lease
                 except TRANSIENT as error:
                     _log.warning("a consumer of %r waits for the cluster: %s", self._name, error.message)
                     await asyncio.sleep(RETRY_PAUSE_S)
             return None
+
+    def _hold(self, lease: ItemLease) -> None:
+        """Renew the lease until `aclose`, and warn if that takes long."""
+        self._instance.close_with_client(self)
+        self._renewer = asyncio.create_task(self._renew(lease))
+        slow_s = SLOW_LEASES * self._lease_s
+        text = "the handler of item %d in the queue %r has run for over %g s, and may hang"
+        warn = partial(_log.warning, text, lease.item_id, self._name, slow_s)
+        self._slow_timer = asyncio.get_running_loop().call_later(slow_s, warn)
 
     async def _leave(self) -> None:
         """Report the last item, and undo a claim whose item the handler has not had."""
@@ -202,6 +230,8 @@ class Consumer:
         """Stop renewing the lease. The client also calls this when it closes."""
         if self._renewer is not None:
             self._renewer.cancel()
+        if self._slow_timer is not None:
+            self._slow_timer.cancel()
 
     async def _wait_for_item(self) -> None:
         """Watch the local replica until this consumer should claim an item, or must stop."""
@@ -212,14 +242,22 @@ class Consumer:
             turn_ended = self._instance.turn_ended
             status = await self._instance.follow_and_read(read_status)
             claim_at_s = timer.update(status.unwrap(), time.monotonic())
-            while not self._stop.is_set():
-                left_s = claim_at_s - time.monotonic()
-                if left_s <= 0:
-                    return
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(min(left_s, STOP_POLL_S)):
-                        await turn_ended.wait()
-                    break
+            if claim_at_s <= time.monotonic() or not await self._wait_for(turn_ended, claim_at_s):
+                return
+
+    async def _wait_for(self, event: asyncio.Event, until_s: float) -> bool:
+        """Return whether the event is set before this time and before a stop."""
+        # Before Python 3.11.3, `asyncio.timeout` raises CancelledError if a handler has left a count.
+        waiter = asyncio.create_task(event.wait())
+        try:
+            while not waiter.done():
+                left_s = until_s - time.monotonic()
+                if left_s <= 0 or self._stop.is_set():
+                    return False
+                await asyncio.wait([waiter], timeout=min(left_s, STOP_POLL_S))
+            return True
+        finally:
+            waiter.cancel()
 
 
 class ClaimTimer:
@@ -249,6 +287,19 @@ class ClaimTimer:
 
 class _UnfinishedHandler(WrongType):
     """The handler's body has not run, so its item is neither acknowledged nor charged an attempt."""
+
+
+def _watch_cancellation(task: asyncio.Task[Any] | None) -> Callable[[], bool]:
+    """Return a test of whether the task is cancelled from now on. Earlier handlers can leave a count."""
+    before = task.cancelling() if task else 0
+    return lambda: task is None or task.cancelling() > before
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    """Whether it is a CancelledError, or a group that has only those and ordinary exceptions."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(isinstance(each, Exception) or _is_cancellation(each) for each in error.exceptions)
+    return isinstance(error, asyncio.CancelledError)
 
 
 def _require_finished(result: Any) -> None:

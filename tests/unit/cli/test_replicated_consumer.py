@@ -1,5 +1,6 @@
 """The blocking form of the consumer loop."""
 
+import asyncio
 import signal
 import subprocess
 import sys
@@ -59,6 +60,23 @@ def test_interrupt_releases_the_item(replicated, queue):
     with pytest.raises(KeyboardInterrupt):
         replicated.consume(queue, lambda _: signal.default_int_handler(signal.SIGINT, None))
     assert queue.take().attempt == 2
+
+
+def test_exit_in_a_handler_is_logged(replicated, queue, caplog):
+    with pytest.raises(SystemExit):
+        replicated.consume(queue, lambda _: sys.exit(2))
+    assert "a consumer of 'q' ends: SystemExit: 2" in caplog.text
+
+
+def test_handlers_own_cancellation_is_a_failed_attempt(replicated, queue):
+    stop = threading.Event()
+
+    async def work():
+        stop.set()
+        raise asyncio.CancelledError
+
+    replicated.consume(queue, lambda _: asyncio.run(work()), stop=stop)
+    assert queue.counts().delayed == 1
 
 
 @pytest.mark.parametrize("kind", ["coroutine", "generator"])

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import pairwise
 from unittest.mock import patch
 
@@ -320,3 +320,65 @@ async def test_upgrade_keeps_items_leases_and_failures(tmp_path):
         await new.ack(lease.id)
         assert await new.failures() == [FailedItem(1, "failed", 1, None)]
         assert (await new.take()).item == "ready"
+
+
+async def await_cancelled_task():
+    task = asyncio.create_task(asyncio.sleep(9))
+    task.cancel()
+    await task
+
+
+async def raise_grouped_cancellation():
+    raise BaseExceptionGroup("steps", [asyncio.CancelledError(), ValueError()])
+
+
+@pytest.mark.parametrize("work", [await_cancelled_task, raise_grouped_cancellation])
+async def test_handlers_own_cancellation_is_a_failed_attempt(tmp_path, caplog, work):
+    async with workers_in(tmp_path) as workers:
+        tasks = await workers.start_idle(3, work)
+        await workers.queue.put("a", max_attempts=3)
+        await workers.wait(lambda state: state.failed_ids)
+        assert not [task for task in tasks if task.done()]
+        assert workers.times_s[1] - workers.times_s[0] >= 10
+        assert "attempt 3 of item 1 in the queue 'q' failed" in caplog.text
+
+
+async def test_cancellation_that_an_earlier_handler_swallowed_does_not_count(tmp_path):
+    async def work():
+        if len(workers.leases) == 1:
+            asyncio.current_task().cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(1)
+        else:
+            await await_cancelled_task()
+
+    async with workers_in(tmp_path) as workers:
+        await workers.queue.put("a")
+        await workers.queue.put("b", max_attempts=1)
+        task = await workers.start(work)
+        await workers.wait(lambda state: state.failed_ids)
+        await asyncio.sleep(1)
+        assert not task.done()
+
+
+async def test_loop_logs_why_it_ends_except_for_a_stop(tmp_path, caplog):
+    async with workers_in(tmp_path) as workers:
+        cancelled, stopped = await workers.start_idle(2)
+        cancelled.cancel()
+        await until(cancelled.cancelled)
+        workers.stop.set()
+        await stopped
+    [message] = [each for each in caplog.messages if "consumer" in each]
+    assert "a consumer of 'q' ends" in message
+    assert "CancelledError" in message
+
+
+@pytest.mark.parametrize(("work_s", "warnings"), [(29, 0), (31, 2), (95, 2)])
+async def test_handler_that_runs_for_ten_leases_gets_a_warning(tmp_path, caplog, work_s, warnings):
+    async with workers_in(tmp_path) as workers:
+        await workers.queue.put("a")
+        await workers.queue.put("b")
+        await workers.start(lambda: asyncio.sleep(work_s), lease_s=3)
+        await asyncio.sleep(2 * work_s + 40)
+        await workers.finished(2)
+    assert caplog.text.count("has run for over 30 s") == warnings
