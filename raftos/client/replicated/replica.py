@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+import msgspec
+
 from raftos.client.replicated.base import Replicated, running
 from raftos.client.replicated.code_guard import CodeGuard
 from raftos.client.replicated.log import decompress, stuck, unpack_calls
@@ -135,6 +137,12 @@ class Replica:
             finally:
                 running.time_ms = None
         return Outcome()
+
+    def encode(self) -> bytes:
+        """Encode the state without a copy, and so without any check."""
+        with self.lock:
+            self.activity = "the snapshot"
+            return msgspec.msgpack.encode(vars(self._state))
 
     def encode_verified(self, replayed: Replica) -> bytes:
         """Encode the state, if a replica that has replayed it from a snapshot agrees. Raises Diverged."""

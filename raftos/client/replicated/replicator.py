@@ -17,6 +17,8 @@ from raftos.client.replicated.replica import Outcome, Replica, TypeMismatch
 from raftos.client.replicated.schema import Schema
 from raftos.client.replicated.threads import in_thread
 from raftos.client.replicated.watchdog import Watchdog
+from raftos.client.replicated.work_queue import WorkQueue
+from raftos.client.replicated.work_queue_v2 import WorkQueueV2
 from raftos.errors import (
     Conflict,
     Denied,
@@ -43,6 +45,8 @@ LOG_SHARE = 0.5
 SOLE_WRITER_APPENDS = 16
 """After this many appends in a row that missed no record, a process stops asking for missed records."""
 LARGE_STATE_BYTES = 32 * 1024 * 1024
+TESTED_CLASSES = (WorkQueue, WorkQueueV2)
+"""Known to be deterministic, unlike their subclasses, so their automatic snapshots need no second replica."""
 
 _log = logging.getLogger("raftos.replicated")
 
@@ -225,9 +229,13 @@ class Replicator:
         """Make a snapshot if the log is long. If the state cannot be stored, warn, and try again later."""
         if not self._is_snapshot_due():
             return
-        await self.catch_up()  # Another writer may have made one.
+        replica = await self.catch_up()
+        if not self._is_snapshot_due():  # Another writer has made one.
+            return
         try:
-            if self._is_snapshot_due():
+            if replica.schema.cls in TESTED_CLASSES:
+                await self._store_snapshot(replica, await self.watchdog.run(replica, replica.encode))
+            else:
                 await self.snapshot()
         except (TooLarge, LimitReached, NoSpace, Conflict, TypeMismatch) as error:
             self._failed_log_bytes = self._instance.log_bytes
@@ -252,6 +260,9 @@ class Replicator:
         if replayed.epoch != replica.epoch:
             raise Conflict(f"the instance {self._name!r} was rewound while its snapshot was made; try again")
         state = await self.watchdog.run(replica, replica.encode_verified, replayed)
+        return await self._store_snapshot(replica, state)
+
+    async def _store_snapshot(self, replica: Replica, state: bytes) -> ReplicatedInstance:
         if len(state) > LARGE_STATE_BYTES:
             _log.warning("the instance %r has %d MiB; snapshots end at 64 MiB", self._name, len(state) >> 20)
         if replica.position > self._instance.snapshot:
