@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
@@ -41,12 +41,16 @@ def close_inherited(epoll: int) -> None:
     """In a forked child, close the descriptors of the parent's event loop; `epoll` is the loop's descriptor.
 
     A connection stays open until both processes close it, so a member would otherwise keep streaming events
-    after the parent disconnects. The descriptors are redirected to /dev/null rather than freed, so that the
-    inherited loop cannot touch files that are opened later.
+    after the parent disconnects.
     """
     lines = Path(f"/proc/self/fdinfo/{epoll}").read_text(encoding="ascii").splitlines()
     watched = [int(line.split()[1]) for line in lines if line.startswith("tfd:")]
+    redirect_to_null([*watched, epoll])
+
+
+def redirect_to_null(descriptors: Iterable[int]) -> None:
+    """Close descriptors without freeing them, so that an inherited loop cannot touch files opened later."""
     devnull = os.open(os.devnull, os.O_RDWR)
-    for descriptor in (*watched, epoll):
+    for descriptor in descriptors:
         os.dup2(devnull, descriptor, inheritable=False)
     os.close(devnull)

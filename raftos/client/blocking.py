@@ -19,12 +19,12 @@ import threading
 import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from raftos.client import at_fork
+from raftos.client import at_fork, greenlets
 from raftos.client.arguments import eager
 from raftos.common.disconnects import is_disconnect
 from raftos.errors import InvalidInput
@@ -91,7 +91,13 @@ def new_client_loop() -> asyncio.AbstractEventLoop:
         if not is_disconnect(context["message"], context.get("exception")):
             loop.default_exception_handler(context)
 
-    loop = new_event_loop()
+    loop: asyncio.AbstractEventLoop
+    if greenlets.has_greenlet_threads():
+        from raftos.client.gevent_loop import GeventLoop
+
+        loop = GeventLoop()
+    else:
+        loop = new_event_loop()
     loop.set_exception_handler(report)
     return loop
 
@@ -188,11 +194,11 @@ class _Worker:
         self._thread = None
         # Replace the lock: another thread of the parent may have held it at the time of the fork.
         self._lock = threading.Lock()
-        if loop is not None:
+        if hasattr(loop, "_get_backend_id"):  # The loop for gevent closes its own descriptors.
             # Without /proc, the descriptors inherited from the parent cannot be closed, which is harmless.
             with suppress(OSError):
                 # uvloop has no public accessor for its epoll descriptor.
-                at_fork.close_inherited(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
+                at_fork.close_inherited(loop._get_backend_id())  # type: ignore[union-attr] # noqa: SLF001
 
     def submit(self, work: Work[Any], schedule: Callable[[asyncio.AbstractEventLoop], Value]) -> Value:
         """Call `schedule` with the running loop, or else close `work` and raise InvalidInput."""
@@ -203,9 +209,15 @@ class _Worker:
             if not self._open:
                 work.close()
                 raise InvalidInput("this client is closed; open a new one")
-            return schedule(self._loop or self._begin())
+            try:
+                loop = self._loop or self._begin()
+            except InvalidInput:
+                work.close()
+                raise
+            return schedule(loop)
 
     def _begin(self) -> asyncio.AbstractEventLoop:
+        greenlets.check_patch_order()
         self._loop = loop = new_client_loop()
         self._thread = threading.Thread(
             target=_serve, args=(loop, self._farewell), name="raftos-client", daemon=True
@@ -224,7 +236,7 @@ class _Worker:
                 self._thread.join()
 
 
-class _Executor(ThreadPoolExecutor):
+class _Executor(greenlets.ThreadPool):
     """Runs work inline once Python is exiting and rejects it, so that open files can still be stored."""
 
     def submit(self, work: Callable[..., Value], /, *args: Any, **kwargs: Any) -> Future[Value]:
@@ -243,10 +255,13 @@ class _Executor(ThreadPoolExecutor):
 
 
 def _serve(loop: asyncio.AbstractEventLoop, farewell: Callable[[], Work[None]]) -> None:
-    asyncio.set_event_loop(loop)
     loop.set_default_executor(_Executor())
     try:
-        loop.run_forever()
+        if hasattr(loop, "serve"):  # Under gevent.
+            loop.serve()
+        else:
+            asyncio.set_event_loop(loop)
+            loop.run_forever()
         loop.run_until_complete(_shut_down(farewell))
     finally:
         loop.close()

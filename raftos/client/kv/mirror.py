@@ -17,11 +17,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Self
 
-from raftos.client import at_fork
+from raftos.client import at_fork, greenlets
 from raftos.client.blocking import Background
 from raftos.client.core import Core
 from raftos.client.following import AsyncFollowing, StreamItem
@@ -345,12 +344,13 @@ class CallbackThread:
     """Runs a callback on a dedicated thread, where it may block and use the client."""
 
     def __init__(self, on_change: OnChange) -> None:
+        greenlets.check_patch_order()
         self._on_change = on_change
         self._forked()
         at_fork.register(self, CallbackThread._forked)
 
     def _forked(self) -> None:
-        self._thread = ThreadPoolExecutor(1, "raftos-mirror")
+        self._thread = greenlets.ThreadPool(1, "raftos-mirror")
 
     def __call__(self, key: str, value: bytes | None) -> None:
         with suppress(RuntimeError):  # Submitting the callback fails while the interpreter is shutting down.

@@ -15,7 +15,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
-from raftos.client import at_fork
+from raftos.client import at_fork, greenlets
 
 IDLE_S = 1.0
 """After this time without a job, a thread exits."""
@@ -49,7 +49,8 @@ class DaemonPool:
     def _reserve_thread(self) -> Inbox:
         with suppress(IndexError):
             return self._idle.pop()
-        inbox = Inbox()
+        greenlets.check_patch_order()
+        inbox: Inbox = greenlets.new_queue()
         threading.Thread(target=self._serve, args=(inbox,), name=self.THREAD_NAME, daemon=True).start()
         return inbox
 

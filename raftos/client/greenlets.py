@@ -1,0 +1,60 @@
+"""Adapts the client's threads to what gevent has patched.
+
+The client imports this module together with `threading`. It does not import gevent.
+"""
+
+from __future__ import annotations
+
+import queue
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from raftos.errors import InvalidInput
+
+
+def has_greenlet_threads() -> bool:
+    """Whether gevent has patched `threading`."""
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    return bool(is_patched and is_patched("threading"))
+
+
+_HAD_GREENLET_THREADS = has_greenlet_threads()
+
+
+def is_patched_late() -> bool:
+    """Whether the client has imported the queues of real threads, which would block all greenlets."""
+    return not _HAD_GREENLET_THREADS and has_greenlet_threads()
+
+
+def check_patch_order() -> None:
+    """Raise InvalidInput if a thread that starts now would hang."""
+    if is_patched_late():
+        raise InvalidInput(
+            "gevent patched `threading` after raftos was imported, so this call would hang; patch first: "
+            "begin the program, or gunicorn's configuration file, with "
+            "`from gevent import monkey; monkey.patch_all()`"
+        )
+
+
+def new_queue() -> queue.SimpleQueue[Any]:
+    """Create a queue between threads. `patch_all(thread=False)` installs one that only greenlets can use."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or has_greenlet_threads():
+        return queue.SimpleQueue()
+    original: type[queue.SimpleQueue[Any]] = monkey.get_original("queue", "SimpleQueue")
+    return original()
+
+
+class ThreadPool(ThreadPoolExecutor):
+    """Works with any patch. `submit` raises InvalidInput if it would need a thread that hangs."""
+
+    def __init__(self, max_workers: int | None = None, thread_name_prefix: str = "") -> None:
+        super().__init__(max_workers, thread_name_prefix)
+        self._work_queue = new_queue()
+
+    def _adjust_thread_count(self) -> None:
+        if self._threads and is_patched_late():
+            return  # The real threads from before the patch take the work.
+        check_patch_order()
+        super()._adjust_thread_count()
