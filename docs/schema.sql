@@ -518,6 +518,7 @@ CREATE TABLE replicated_checksums (  -- level 11
     is_enforced INTEGER NOT NULL,
     value TEXT NOT NULL,
     parts BLOB NOT NULL,
+    source BLOB NOT NULL DEFAULT x'',  -- level 12
     PRIMARY KEY (name, version)
 ) STRICT;
 

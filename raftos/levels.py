@@ -71,6 +71,7 @@ never falls.
 | 12    | 0.11.0  | a purge ends only when its contents are released                                  |
 |       |         | replacing a trigger queues its waiting scheduled runs again                       |
 |       |         | the digests of the source that a replicated class's commands reach                |
+|       |         | the date of an instance's history stays the same after an outage                  |
 
 A released level never changes. The **format** numbers the schema of the state (`state/migrations/`); every
 released format stays readable. CONTRIBUTING.md shows how to add a level.
@@ -107,6 +108,9 @@ REQUEUED_SCHEDULE_SINCE = 12
 
 SOURCE_DIGESTS_SINCE = 12
 """A replicated instance stores digests of what each version's commands reach in their file."""
+
+INSTANCE_DATES_SINCE = 12
+"""The date of a replicated instance's history stays the same after an outage."""
 
 WITHHELD_INSTANCES_SINCE = 11
 """A replicated instance counts as data that the former holder of a name has left."""

@@ -44,7 +44,8 @@ def ls(run: Invocation, prefix: str) -> None:
     FIRST and SNAPSHOT are the records of the oldest and the newest snapshot in use. STATE is the size of the
     newest, LOG that of the records after it, and STORED all that counts towards the cluster's quota.
 
-    PROTECTED says whether a program with changed code is rejected. HISTORY is the earliest record that
+    PROTECTED says whether a program with a changed class is rejected. An edit elsewhere in the class's file
+    only logs a warning, unless the class sets __strict_source__. HISTORY is the earliest record that
     `rewind --keep-records` can reach, and its time.
     """
     with run.client() as client:

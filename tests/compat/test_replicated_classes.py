@@ -1,4 +1,4 @@
-"""Replicated classes in processes and members of 0.9.0, beside this version's."""
+"""Replicated classes in processes and members of 0.9.0 and 0.10.0, beside this version's."""
 
 import pytest
 
@@ -67,3 +67,38 @@ def test_both_versions_share_an_instance_through_an_upgrade(tmp_path, home, monk
         client.replicated.rewind(client.replicated.plan_rewind("shop", 1, keep_records=True))
         assert pay_as_release(BOTH_VERSIONS) == 7
         assert "shop" in release.cli("replicated", "ls", home=home)
+
+
+def test_digests_of_the_source_begin_with_their_level(tmp_path, home, monkeypatch, caplog):
+    release = build("ca15d87", tmp_path / "release")
+    strict = edited("    FEE = 0", "    FEE = 0\n    __strict_source__ = True")
+    other_file = edited("@dataclass", "@dataclass(order=True)", strict)
+
+    def pay_as_release(source):
+        script = tmp_path / "released_shop.py"
+        script.write_text(source + PAY)
+        return int(release.run("python", str(script), home=home).stdout)
+
+    def pay(client, source, name="shop"):
+        return client.replicated.open(name, load(tmp_path, source)).pay("ada", "bob", 1, "")
+
+    with running(release, home, "--nodes", "1"), Client() as client:
+        assert pay(client, strict, "on an old member") == 1
+
+    with monkeypatch.context() as patch:
+        patch.setitem(VARIABLES, "RAFTOS_HOLD_LEVEL", "true")
+        with running(CURRENT, home), Client() as client:
+            assert pay(client, strict, "at level 11") == 1
+
+    with running(CURRENT, home), Client() as client:
+        wait_until("the level is enabled", lambda: client.status().level == LEVEL)
+        caplog.clear()
+        assert pay(client, other_file, "on an old member") == 2
+        assert pay(client, other_file, "at level 11") == 2
+        assert caplog.text.count("has no effect until its next upgrade") == 2
+        assert pay(client, strict) == 1
+        with pytest.raises(Conflict, match="changed: Payment"):
+            pay(client, other_file)
+        assert pay_as_release(other_file) == 2
+        with pytest.raises(AssertionError, match="changed: pay"):
+            pay_as_release(REJECTED["bug fix"])

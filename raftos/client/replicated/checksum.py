@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import ModuleType
-from typing import TypeGuard
+from typing import NamedTuple, TypeGuard
 
 import msgspec
 
@@ -32,32 +32,43 @@ _ITEM_METHODS = {ast.Load: "__getitem__", ast.Store: "__setitem__", ast.Del: "__
 _ITERATING = {"all", "any", "enumerate", "iter", "list", "max", "min", "set", "sorted", "sum", "tuple"}
 
 
-def compute_checksum(cls: type, commands: Iterable[str], stored_types: Mapping[type, str]) -> CodeChecksum:
-    """Compute a class's checksum, given a label for each stored struct and enum. Raises MissingSource."""
-    reach = _Reach(cls, stored_types)
+def compute_checksum(reach: Reach, commands: Iterable[str]) -> CodeChecksum:
+    """Compute a class's checksum, and fill its empty reach. Raises MissingSource."""
     for name in commands:
-        reach.add(cls.__mro__, name, name)
+        reach.add(reach.cls.__mro__, name, name)
     parts = reach.digests()
-    for kind, label in stored_types.items():
+    for kind, label in reach.stored_types.items():
         if issubclass(kind, enum.Enum):
             members = sorted((name, ascii(member.value)) for name, member in kind.__members__.items())
-            parts[f"the enum at {label}"] = _digest(members)
-    value = f"{ALGORITHM}:{_digest(sorted(parts.items()))}"
+            parts[f"the enum at {label}"] = digest_of(members)
+    value = f"{ALGORITHM}:{digest_of(sorted(parts.items()))}"
     fits = len(msgspec.msgpack.encode(parts)) <= MAX_CHECKSUM_BYTES
     return CodeChecksum(value, parts if fits else {})
 
 
-class _Reach:
+class Reading(NamedTuple):
+    """A member's definition, and what its digest omits."""
+
+    definition: Definition
+    markers: list[ast.expr]
+    unstored_types: list[str]
+    """The name of each data type that it uses and the instance does not store, in their order."""
+
+
+class Reach:
     """The members of a class that its commands use, directly or through each other."""
 
     def __init__(self, cls: type, stored_types: Mapping[type, str]) -> None:
         self.cls = cls
         self.stored_types = stored_types
+        """A label for each stored struct and enum."""
+        self.readings: list[tuple[str, Reading]] = []
+        """What `digests` has read, with each member's name."""
         self._members: list[tuple[type, str, str]] = []
 
     def add(self, classes: Sequence[type], attribute: str, name: str) -> None:
         """Include an attribute of the first class that has it. `name` is its spelling in the source."""
-        owner = _owner_of(classes, attribute)
+        owner = owner_of(classes, attribute)
         if owner and is_users(owner) and (owner, attribute, name) not in self._members:
             self._members.append((owner, attribute, name))
 
@@ -66,16 +77,25 @@ class _Reach:
         by_name = defaultdict(set)
         for owner, attribute, name in self._members:  # Reading a member appends those that it uses.
             definitions = source_of(owner).definitions(attribute)
-            trees = [_Reader(self, owner, definition).read() for definition in definitions]
+            readers = [_Reader(self, owner, definition) for definition in definitions]
+            trees = [reader.read() for reader in readers]
+            self.readings += [(name, reader.reading) for reader in readers]
             if trees:
-                by_name[name].add(_digest(trees))
-        return {name: _digest(sorted(digests)) for name, digests in by_name.items()}
+                by_name[name].add(digest_of(trees))
+        return {name: digest_of(sorted(digests)) for name, digests in by_name.items()}
+
+    def is_family(self, value: object) -> TypeGuard[type]:
+        """Whether a value is the class, one of its bases, or another version of it."""
+        if not is_class(value) or not is_users(value):
+            return False
+        return issubclass(value, Replicated) or value in self.cls.__mro__
 
 
 class _Reader:
     """Converts one definition to its canonical form, and includes the members that it uses."""
 
-    def __init__(self, reach: _Reach, owner: type, definition: Definition) -> None:
+    def __init__(self, reach: Reach, owner: type, definition: Definition) -> None:
+        self.reading = Reading(definition, markers=[], unstored_types=[])
         self._reach = reach
         self._owner = owner
         self._mangle = source_of(owner).mangle
@@ -103,7 +123,8 @@ class _Reader:
         """Return the canonical syntax tree of the definition, without decorators that only mark it."""
         node = copy.copy(self._node)
         if isinstance(node, FUNCTIONS):
-            node.decorator_list = [each for each in node.decorator_list if not self._is_marker(each)]
+            self.reading.markers.extend(filter(self._is_marker, node.decorator_list))
+            node.decorator_list = [each for each in node.decorator_list if each not in self.reading.markers]
         return canonical(node, self._visit)
 
     def _is_marker(self, decorator: ast.expr) -> bool:
@@ -116,9 +137,11 @@ class _Reader:
     def _visit(self, node: ast.AST) -> str | None:
         """Return the text that replaces the name of a class, or include the member that a node uses."""
         value = self._value_of(node)
-        if self._is_family(value):
+        if self._reach.is_family(value):
             return "class"
-        if _is_data_type(value):
+        if is_data_type(value):
+            if value not in self._reach.stored_types:
+                self.reading.unstored_types.append(ast.unparse(node).rpartition(".")[2])
             return f"type {self._reach.stored_types.get(value, '')}"
         match node:
             case ast.Name(id=name, ctx=ast.Load()) if self._is_member(node):
@@ -154,7 +177,7 @@ class _Reader:
     def _search_order(self, base: ast.expr) -> Sequence[type]:
         """Return the classes in which Python finds the attributes of an expression, if they are ours."""
         value = self._value_of(base)
-        return value.__mro__ if self._is_family(value) else self._implicit_order(base)
+        return value.__mro__ if self._reach.is_family(value) else self._implicit_order(base)
 
     def _implicit_order(self, base: ast.expr) -> Sequence[type]:
         """Return the search order for `self`, `type(self)` and `super()`; empty for other expressions."""
@@ -184,22 +207,16 @@ class _Reader:
                 if issubclass(type(outer), ModuleType):
                     with suppress(Exception):  # A module can compute its attributes.
                         return getattr(outer, name)
-                classes = outer.__mro__ if self._is_family(outer) else self._implicit_order(base)
+                classes = outer.__mro__ if self._reach.is_family(outer) else self._implicit_order(base)
                 return self._attribute_in(classes, name)
         return None
 
     def _attribute_in(self, classes: Sequence[type], name: str) -> object:
-        owner = _owner_of(classes, self._mangle(name))
+        owner = owner_of(classes, self._mangle(name))
         return vars(owner)[self._mangle(name)] if owner else None
 
-    def _is_family(self, value: object) -> TypeGuard[type]:
-        """Whether a value is the class, one of its bases, or another version of it."""
-        if not _is_class(value) or not is_users(value):
-            return False
-        return issubclass(value, Replicated) or value in self._reach.cls.__mro__
 
-
-def _owner_of(classes: Sequence[type], attribute: str) -> type | None:
+def owner_of(classes: Sequence[type], attribute: str) -> type | None:
     return next((cls for cls in classes if attribute in vars(cls)), None)
 
 
@@ -226,17 +243,17 @@ def _receiver_of(function: ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda) 
     return parameters[0].arg if parameters and not is_static else None
 
 
-def _is_class(value: object) -> TypeGuard[type]:
+def is_class(value: object) -> TypeGuard[type]:
     # `isinstance` would evaluate a lazy proxy, such as Django's settings.
     return issubclass(type(value), type)
 
 
-def _is_data_type(value: object) -> TypeGuard[type]:
-    if not _is_class(value):
+def is_data_type(value: object) -> TypeGuard[type]:
+    if not is_class(value):
         return False
     is_named_tuple = issubclass(value, tuple) and hasattr(value, "_fields")
     return is_named_tuple or dataclasses.is_dataclass(value) or issubclass(value, (msgspec.Struct, enum.Enum))
 
 
-def _digest(value: object) -> str:
+def digest_of(value: object) -> str:
     return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:DIGEST_CHARACTERS]

@@ -242,7 +242,7 @@ class Consumer:
             turn_ended = self._instance.turn_ended
             status = await self._instance.follow_and_read(read_status)
             claim_at_s = timer.update(status.unwrap(), time.monotonic())
-            if claim_at_s <= time.monotonic() or not await self._wait_for(turn_ended, claim_at_s):
+            if not await self._wait_for(turn_ended, claim_at_s):
                 return
 
     async def _wait_for(self, event: asyncio.Event, until_s: float) -> bool:

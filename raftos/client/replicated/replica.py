@@ -107,6 +107,8 @@ class Replica:
         except Exception as error:  # noqa: BLE001 - it is the call's result
             if outcomes is not None:
                 outcomes.append(_failure(error))
+            elif isinstance(error, NameError):
+                self._guard.report_name_error(type(call).__name__, self.position + 1, error)
 
     def read(self, readers: Iterable[Reader]) -> list[Outcome]:
         """Run queries. Raises NotReady if a record has failed since the caller chose this replica."""

@@ -32,6 +32,7 @@ from raftos.errors import (
 from raftos.state.domains import replicated
 from raftos.state.domains.replicated import (
     AppendedRecord,
+    CodeChecksum,
     LogRecord,
     LogRecords,
     ReplicatedInstance,
@@ -103,15 +104,22 @@ class Replicator:
     async def _create(self) -> None:
         schema = self._newest
         state = schema.initial_state
+        checksum = await self._storable_checksum(schema)
         command = replicated.CreateInstance(
-            self._name, schema.version, schema.layout, len(state), compress(state)
+            self._name, schema.version, schema.layout, len(state), compress(state), checksum
         )
+        await self._core.command(command, ReplicatedInstance)
+
+    async def _storable_checksum(self, schema: Schema) -> CodeChecksum | UnsetType:
+        """Return as much of a version's checksum as the cluster's feature level can store."""
         listing = await self._core.query(
             replicated.ListInstances(self._name, limit=1), replicated.ReplicatedInstances
         )
-        if schema.checksum and listing.stores_checksums:
-            command = msgspec.structs.replace(command, checksum=schema.checksum)
-        await self._core.command(command, ReplicatedInstance)
+        if schema.checksum is None or not listing.stores_checksums:
+            return UNSET
+        if schema.source_digests is None or not listing.stores_source:
+            return schema.checksum
+        return msgspec.structs.replace(schema.checksum, source=schema.source_digests.parts)
 
     async def catch_up(self) -> Replica:
         """Apply every record that was appended before this call."""
@@ -171,7 +179,10 @@ class Replicator:
             return UNSET
         replica = self.replica or await self.catch_up()
         if schema.version not in replica.checksums:
-            command = replicated.AdoptChecksum(self._name, replica.epoch, schema.version, schema.checksum)
+            checksum = await self._storable_checksum(schema)
+            if checksum is UNSET:  # The cluster was restored to a lower feature level.
+                return UNSET
+            command = replicated.AdoptChecksum(self._name, replica.epoch, schema.version, checksum)
             stored = await self._core.command(command, StoredChecksum)
             self._guard.check(schema, stored)
             replica.checksums[schema.version] = stored
@@ -281,11 +292,10 @@ class Replicator:
                     f"{self._name!r} stays at version {old.version}: its migration raised {trial.error!r}"
                 )
                 raise Conflict(message) from trial.error
+            checksum = await self._storable_checksum(new)
             command = replicated.UpgradeInstance(
-                self._name, old.version, old.layout, pack_calls([]), new.layout
+                self._name, old.version, old.layout, pack_calls([]), new.layout, checksum=checksum
             )
-            if new.checksum and self._stores_checksums:
-                command = msgspec.structs.replace(command, checksum=new.checksum)
             with suppress(Conflict):  # Another process was faster.
                 await self._core.command(command, AppendedRecord)
             replica = await self.catch_up()

@@ -11,6 +11,7 @@ import functools
 import hashlib
 import inspect
 import logging
+import sys
 from collections.abc import Callable, Hashable
 from operator import or_
 from typing import Any, get_type_hints
@@ -20,7 +21,8 @@ import msgspec
 from raftos.client.arguments import WrongType
 from raftos.client.replicated import values
 from raftos.client.replicated.base import KIND, Replicated, fields_of
-from raftos.client.replicated.checksum import compute_checksum
+from raftos.client.replicated.checksum import Reach, compute_checksum
+from raftos.client.replicated.source_digests import SourceDigests, compute_source_digests
 from raftos.client.replicated.sources import MissingSource
 from raftos.errors import UNDECODABLE, TooLarge
 from raftos.state.domains.replicated import CodeChecksum
@@ -113,21 +115,45 @@ class Schema:
         call_type: Any = functools.reduce(or_, self.command_of) if self.commands else None
         self.decode_calls = msgspec.msgpack.Decoder(list[call_type]).decode
         self.initial_state = self.encode_checked(cls())
-        self.checksum = self._compute_checksum()
+        reach = Reach(cls, self._label_stored_types())
+        self.checksum = self._compute_checksum(reach)
         """None if the code cannot be checked."""
+        self.source_digests = self._compute_source_digests(reach) if self.checksum else None
+        """None if the rest of the file cannot be checked."""
 
-    def _compute_checksum(self) -> CodeChecksum | None:
+    def _label_stored_types(self) -> dict[type, str]:
         annotations = dict(fields_of(self.cls))
         for name, method in self.commands.items():
             annotations |= {f"{name}({parameter})": hint for parameter, hint in method.types.items()}
+        return values.label_classes(annotations)
+
+    def _compute_checksum(self, reach: Reach) -> CodeChecksum | None:
         try:
-            return compute_checksum(self.cls, self.commands, values.label_classes(annotations))
+            return compute_checksum(reach, self.commands)
         except MissingSource as missing:
             reason = f"the source of {missing} is not available"
         except (RecursionError, ValueError) as error:
             reason = f"its source cannot be read ({error})"
         _log.warning("changes to the code of %s are not detected, because %s", self.cls.__name__, reason)
         return None
+
+    def _compute_source_digests(self, reach: Reach) -> SourceDigests | None:
+        name = self.cls.__name__
+        try:
+            digests = compute_source_digests(reach)
+        except (RecursionError, ValueError) as error:
+            _log.warning(
+                "changes around %s are not detected, because its file cannot be read (%s)", name, error
+            )
+            return None
+        if sys.flags.optimize and digests.asserting:
+            _log.warning(
+                "under `python -O`, the commands of %s skip the assertions in %s, so past calls could get "
+                "other results; run without -O and PYTHONOPTIMIZE, or raise an exception in a new version",
+                name,
+                ", ".join(digests.asserting),
+            )
+        return digests
 
     def _check_version(self) -> None:
         if type(self.version) is not int or self.version < 1:

@@ -31,6 +31,8 @@ class Definition(NamedTuple):
     scope: dict[str, Any]
     visible_members: frozenset[str]
     """The attributes that the class body has by this statement. They hide the outer names."""
+    module: ast.Module
+    """The tree of which `node` is a part."""
 
 
 class _Location(NamedTuple):
@@ -70,8 +72,19 @@ class ClassSource:
         if is_wrapper or (in_body and code.co_name == "<lambda>"):
             return in_body
         assignments = [each for each in in_body if isinstance(each.node, ast.Assign | ast.AnnAssign)]
-        definition = Definition(self._find_function(code), _scope_of(function), self._visible_to(code))
+        module = _parse(self._texts.get(code.co_filename, ""))
+        definition = Definition(
+            _find_function(module, code), _scope_of(function), self._visible_to(code), module
+        )
         return [*assignments, definition]
+
+    def nested_classes(self, attribute: str) -> list[Definition]:
+        """Find the class statements that define an attribute. Raises MissingSource."""
+        return [
+            each
+            for each in self._body
+            if isinstance(each.node, ast.ClassDef) and self.mangle(each.node.name) == attribute
+        ]
 
     def _visible_to(self, code: CodeType) -> frozenset[str]:
         """Return the attributes that a function's decorators and defaults can name."""
@@ -84,22 +97,13 @@ class ClassSource:
     def _is_in_body(self, code: CodeType) -> bool:
         return code.co_qualname.split(".")[-2:-1] == [self._name]
 
-    def _find_function(self, code: CodeType) -> ast.stmt:
-        for node in _definitions_in(self._texts.get(code.co_filename, "")):
-            if (
-                isinstance(node, FUNCTIONS)
-                and node.name == code.co_name
-                and _lines(node).start == code.co_firstlineno
-            ):
-                return node
-        raise MissingSource(code.co_qualname)
-
     @functools.cached_property
     def _body(self) -> list[Definition]:
         if self._location is None:  # No class statement made it, as when it was pickled by value.
             raise MissingSource(self._name)
         filename, line, scope = self._location
-        classes = [node for node in _definitions_in(self._texts[filename]) if isinstance(node, ast.ClassDef)]
+        module = _parse(self._texts[filename])
+        classes = [node for node in _definitions_in(module) if isinstance(node, ast.ClassDef)]
         matches = [node for node in classes if node.name == self._name and (not line or line in _lines(node))]
         if not matches:
             raise MissingSource(self._name)
@@ -109,7 +113,7 @@ class ClassSource:
         definitions = []
         for statement, names in bound.items():
             later -= names
-            definitions.append(Definition(statement, scope, members - later))
+            definitions.append(Definition(statement, scope, members - later, module))
         return definitions
 
 
@@ -192,11 +196,26 @@ def _read(filename: str, scope: dict[str, Any]) -> str:
 
 
 @functools.lru_cache(maxsize=8)
-def _definitions_in(text: str) -> list[ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef]:
+def _parse(text: str) -> ast.Module:
     try:
-        module = ast.parse(text)
+        return ast.parse(text)
     except (SyntaxError, ValueError):
-        return []
+        return ast.parse("")
+
+
+def _find_function(module: ast.Module, code: CodeType) -> ast.stmt:
+    for node in _definitions_in(module):
+        if (
+            isinstance(node, FUNCTIONS)
+            and node.name == code.co_name
+            and _lines(node).start == code.co_firstlineno
+        ):
+            return node
+    raise MissingSource(code.co_qualname)
+
+
+@functools.lru_cache(maxsize=8)
+def _definitions_in(module: ast.Module) -> list[ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef]:
     return [
         node
         for node in ast.walk(module)
@@ -217,11 +236,11 @@ def _bound_names(node: ast.AST) -> Iterator[str]:
             for decorator in node.decorator_list:
                 called = decorator.func if isinstance(decorator, ast.Call) else decorator
                 if isinstance(called, ast.Attribute) and called.attr == "register":  # Single dispatch.
-                    yield from _root_name(called)
+                    yield from root_name(called)
         case ast.Name(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
-            yield from _root_name(node)
+            yield from root_name(node)
         case ast.Expr(value=ast.Call(func=ast.Attribute() as method)):
-            yield from _root_name(method)
+            yield from root_name(method)
         case ast.ClassDef() | ast.Lambda() | ast.comprehension() | ast.AnnAssign(value=None):
             pass
         case _:
@@ -229,7 +248,7 @@ def _bound_names(node: ast.AST) -> Iterator[str]:
                 yield from _bound_names(child)
 
 
-def _root_name(node: ast.expr) -> Iterator[str]:
+def root_name(node: ast.expr) -> Iterator[str]:
     """Yield the name with which an expression such as `rates["eu"].update` begins, if there is one."""
     while isinstance(node, ast.Attribute | ast.Subscript):
         node = node.value

@@ -10,7 +10,7 @@ import pytest
 
 from raftos.state.clock import DIFFERENCE_MS, MAX_OFFSETS
 from raftos.state.command import encode_entry
-from raftos.state.domains import agents, audit, chat, cluster, kv, members, tasks
+from raftos.state.domains import agents, audit, chat, cluster, kv, members, replicated, tasks
 from raftos.state.domains.usage.apply import MeterTasks
 from tests.unit.enabling import enabled
 from tests.unit.state.clock_skew import OFF_MS, YEAR_MS, at
@@ -149,3 +149,11 @@ def test_audit_log_is_dated_and_filtered_by_the_wall_clock(feeder: Feeder) -> No
     assert dates_since(after_ms + 1) == []
     assert dates_since(2**53 - 1) == []
     feeder.machine.check()
+
+
+def test_history_of_a_replicated_instance_keeps_its_date_after_an_outage(feeder):
+    enabled(feeder.machine)
+    at(feeder, START_MS + 1, START_MS + 1, replicated.CreateInstance("s", 1, "layout", 0, b""))
+    at(feeder, START_MS + 2, START_MS + 2 + OFF_MS, chat.Create("r"))
+    assert feeder.ask(replicated.ListInstances()).items[0].history.time_ms == START_MS + 1
+    assert feeder.ask(replicated.ListSnapshots("s")).items[0].time_ms == START_MS + 1

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from raftos.levels import INSTANCE_HISTORY_SINCE, REPLICATED_SINCE
 from raftos.state.domain import Domain, rejecting
 from raftos.state.domains.replicated import apply, checksums, history, queries
+from raftos.state.domains.replicated.rows import checksum_size
 from raftos.state.domains.replicated.types import (
     ANSWERS,
     COUNT,
@@ -41,7 +42,7 @@ SELECT total(? + length(CAST(name AS BLOB)) + size) FROM (
     UNION ALL SELECT name, length(data) FROM replicated_parts
 )
 """
-_CHECKSUM_BYTES = "SELECT total(? + length(CAST(name AS BLOB)) + length(parts)) FROM replicated_checksums"
+_CHECKSUM_BYTES = "SELECT total(? + length(CAST(name AS BLOB)) + {size}) FROM replicated_checksums"
 _WITH_GAPS = """
 SELECT name FROM replicated_instances i
 LEFT JOIN (SELECT name, min(number) AS oldest FROM replicated_snapshots GROUP BY name) USING (name)
@@ -66,8 +67,9 @@ def due(db: sqlite3.Connection, now_ms: int) -> list[TrimInstance]:
 def kept_bytes(db: sqlite3.Connection) -> int:
     """Compute how much the instances count towards `state.bytes`, which excludes their history."""
     [(size_bytes,)] = db.execute(_KEPT_BYTES, (ROW_BYTES,))
-    if enabled_level(db) >= INSTANCE_HISTORY_SINCE:
-        [(checksum_bytes,)] = db.execute(_CHECKSUM_BYTES, (ROW_BYTES,))
+    level = enabled_level(db)
+    if level >= INSTANCE_HISTORY_SINCE:
+        [(checksum_bytes,)] = db.execute(_CHECKSUM_BYTES.format(size=checksum_size(level)), (ROW_BYTES,))
         [(history_bytes,)] = db.execute("SELECT total(history_bytes) FROM replicated_instances")
         size_bytes += checksum_bytes - history_bytes
     return int(size_bytes)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from raftos.errors import Conflict, LimitReached
 from raftos.state.domain import Context
-from raftos.state.domains.replicated.rows import row_bytes
+from raftos.state.domains.replicated.rows import checksum_size, row_bytes
 from raftos.state.domains.replicated.types import HISTORY_BYTES, ReplicatedInstance
 from raftos.state.limits import shown
 from raftos.state.tally import STATE_BYTES
@@ -36,7 +36,7 @@ FROM replicated_snapshots s WHERE name = :name AND number < :first ORDER BY numb
 _SIZES = """
 SELECT history_bytes, stored_bytes - (i.total_bytes - s.total_bytes) - (
     SELECT sum(:row_bytes + size) FROM (
-        SELECT length(parts) AS size FROM replicated_checksums WHERE name = :name
+        SELECT {checksum_size} AS size FROM replicated_checksums WHERE name = :name
         UNION ALL SELECT length(data) FROM replicated_parts WHERE name = :name AND (number, digest) NOT IN (
             SELECT number, digest FROM replicated_snapshots WHERE name = :name AND superseded_ms IS NOT NULL
         )
@@ -122,7 +122,8 @@ def reinstate(db: sqlite3.Connection, instance: ReplicatedInstance, at_most: int
 
 def recount(db: sqlite3.Connection, name: str, context: Context) -> None:
     """Count the rows that replicas no longer need as history, instead of towards `state.bytes`."""
-    [(old_bytes, new_bytes)] = db.execute(_SIZES, {"name": name, "row_bytes": row_bytes(name)})
+    query = _SIZES.format(checksum_size=checksum_size(context.level))
+    [(old_bytes, new_bytes)] = db.execute(query, {"name": name, "row_bytes": row_bytes(name)})
     db.execute("UPDATE replicated_instances SET history_bytes = ? WHERE name = ?", (new_bytes, name))
     context.counts[HISTORY_BYTES] += new_bytes - old_bytes
     context.counts[STATE_BYTES] -= new_bytes - old_bytes

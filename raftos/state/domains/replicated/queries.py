@@ -11,7 +11,8 @@ from typing import Any
 import msgspec
 
 from raftos.errors import Conflict
-from raftos.levels import CHECKSUMS_SINCE
+from raftos.levels import CHECKSUMS_SINCE, SOURCE_DIGESTS_SINCE
+from raftos.state.clock import wall_of
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains.replicated import checksums
 from raftos.state.domains.replicated.rows import instance_of, select_instances
@@ -44,9 +45,9 @@ _VERSION = """
 SELECT version FROM replicated_records WHERE name = :name AND number = :number
 UNION ALL SELECT version FROM replicated_snapshots WHERE name = :name AND number = :number LIMIT 1
 """
-_SNAPSHOTS = (
-    "SELECT number, version, time_ms + ? FROM replicated_snapshots WHERE name = ? ORDER BY number LIMIT ?"
-)
+_SNAPSHOTS = f"""
+SELECT number, version, {wall_of("time_ms")} FROM replicated_snapshots WHERE name = ? ORDER BY number LIMIT ?
+"""  # noqa: S608
 _SNAPSHOT_PART = """
 SELECT number, version, layout, parts, data FROM replicated_parts JOIN (
     SELECT * FROM replicated_snapshots WHERE name = ? AND number <= ? ORDER BY number DESC LIMIT 1
@@ -72,9 +73,9 @@ def read_records(db: sqlite3.Connection, query: ReadRecords) -> LogRecords:
                 size_bytes += len(record.data)
                 if record.version != version and tallies[CLUSTER_LEVEL] >= CHECKSUMS_SINCE:
                     version = record.version
-                    if checksum := checksums.read(db, query.name, version):
+                    if checksum := checksums.read(db, query.name, version, tallies[CLUSTER_LEVEL]):
                         new_checksums.append(checksum)
-                        size_bytes += MAX_CHECKSUM_BYTES
+                        size_bytes += 2 * MAX_CHECKSUM_BYTES
                 if size_bytes >= MAX_DATA_BYTES:
                     break
     return LogRecords(instance, records, new_checksums)
@@ -90,14 +91,15 @@ def read_snapshot_part(db: sqlite3.Connection, query: ReadSnapshotPart) -> Snaps
         part = SnapshotPart(instance.epoch, *row)
         if tallies[CLUSTER_LEVEL] < CHECKSUMS_SINCE:
             return part
-        return msgspec.structs.replace(part, checksum=checksums.read(db, query.name, part.version))
+        checksum = checksums.read(db, query.name, part.version, tallies[CLUSTER_LEVEL])
+        return msgspec.structs.replace(part, checksum=checksum)
 
 
 def list_snapshots(db: sqlite3.Connection, query: ListSnapshots) -> StoredSnapshots:
     with _read_transaction(db):
         tallies = _read_tallies(db)
         instance = instance_of(db, query.name, tallies)
-        rows = db.execute(_SNAPSHOTS, (tallies[CLOCK_AHEAD], query.name, MAX_ROWS))
+        rows = db.execute(_SNAPSHOTS, (query.name, MAX_ROWS))
         return StoredSnapshots(instance, [StoredSnapshot(*row) for row in rows])
 
 
@@ -110,8 +112,12 @@ def list_instances(
     for prefix in [query.prefix] if prefixes is None else prefixes:
         limit = query.limit + 1 - len(items)
         items += select_instances(db, tallies, _INSTANCE_PAGE, prefix=prefix, after=query.after, limit=limit)
-    stores_checksums = tallies[CLUSTER_LEVEL] >= CHECKSUMS_SINCE
-    return ReplicatedInstances(items[: query.limit], len(items) > query.limit, stores_checksums)
+    return ReplicatedInstances(
+        items=items[: query.limit],
+        more=len(items) > query.limit,
+        stores_checksums=tallies[CLUSTER_LEVEL] >= CHECKSUMS_SINCE,
+        stores_source=tallies[CLUSTER_LEVEL] >= SOURCE_DIGESTS_SINCE,
+    )
 
 
 def data_of(db: sqlite3.Connection, event: Mapping[str, Any], revision: int) -> bytes | None:

@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftos.errors import NotFound
-from raftos.levels import INSTANCE_HISTORY_SINCE
+from raftos.levels import INSTANCE_DATES_SINCE, INSTANCE_HISTORY_SINCE, SOURCE_DIGESTS_SINCE
+from raftos.state.clock import wall_of
 from raftos.state.domain import Context
 from raftos.state.domains.replicated.types import InstanceHistory, ReplicatedInstance
 from raftos.state.limits import shown
@@ -27,12 +28,15 @@ _WITHOUT_HISTORY = f"SELECT {_COLUMNS}, stored_bytes FROM {_TABLES} "  # noqa: S
 _WITH_HISTORY = f"""
 SELECT {_COLUMNS}, stored_bytes - history_bytes,
     CASE c.is_enforced WHEN 1 THEN 'conflict' WHEN 0 THEN 'warning' ELSE 'none' END,
-    oldest.number, oldest.time_ms, history_bytes
+    oldest.number, {{date}}, history_bytes
 FROM {_TABLES}
 CROSS JOIN replicated_snapshots oldest ON oldest.name = i.name
     AND oldest.number = (SELECT min(number) FROM replicated_snapshots WHERE name = i.name)
 LEFT JOIN replicated_checksums c ON c.name = i.name AND c.version = i.version
 """  # noqa: S608
+_WITH_DATE = _WITH_HISTORY.format(date=wall_of("oldest.time_ms"))
+_WITH_SHIFTED_DATE = _WITH_HISTORY.format(date="oldest.time_ms + :ahead_ms")
+"""Late by the outages since the snapshot, but part of the results of level 11."""
 
 
 def missing(name: str) -> NotFound:
@@ -46,9 +50,11 @@ def select_instances(
     parameters["resumed"] = tallies[EVENTS_RESUMED]
     if tallies[CLUSTER_LEVEL] < INSTANCE_HISTORY_SINCE:
         return [ReplicatedInstance(*row) for row in db.execute(_WITHOUT_HISTORY + clause, parameters)]
+    parameters["ahead_ms"] = tallies[CLOCK_AHEAD]
+    query = _WITH_DATE if tallies[CLUSTER_LEVEL] >= INSTANCE_DATES_SINCE else _WITH_SHIFTED_DATE
     instances = []
-    for *fields, oldest, time_ms, size_bytes in db.execute(_WITH_HISTORY + clause, parameters):
-        fields.append(InstanceHistory(oldest, time_ms + tallies[CLOCK_AHEAD], size_bytes))
+    for *fields, oldest, time_ms, size_bytes in db.execute(query + clause, parameters):
+        fields.append(InstanceHistory(oldest, time_ms, size_bytes))
         instances.append(ReplicatedInstance(*fields))
     return instances
 
@@ -64,6 +70,11 @@ def instance_of(db: sqlite3.Connection, name: str, tallies: Mapping[str, int]) -
 def row_bytes(name: str) -> int:
     """Return what a record, a part or a checksum counts beside its data."""
     return ROW_BYTES + len(name.encode())
+
+
+def checksum_size(level: int) -> str:
+    """Return the SQL for the size of the data in a row of `replicated_checksums`."""
+    return "length(parts) + length(source)" if level >= SOURCE_DIGESTS_SINCE else "length(parts)"
 
 
 def count_bytes(db: sqlite3.Connection, name: str, added_bytes: int, context: Context) -> None:

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from raftos.errors import TooLarge
-from raftos.levels import CHECKSUMS_SINCE, INSTANCE_HISTORY_SINCE, REPLICATED_SINCE
+from raftos.levels import CHECKSUMS_SINCE, INSTANCE_HISTORY_SINCE, REPLICATED_SINCE, SOURCE_DIGESTS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.features import since
 from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
@@ -24,7 +24,7 @@ MAX_DATA_BYTES = 512 * 1024
 MAX_PARTS = 128
 MAX_INSTANCES = 10_000
 MAX_CHECKSUM_BYTES = 64 * 1024
-"""Of the encoded parts of a checksum."""
+"""Of the encoded parts of a checksum, and of its digests of the source."""
 
 COUNT = "replicated.instances"
 HISTORY_BYTES = "replicated.history.bytes"
@@ -48,18 +48,31 @@ def _check_data(data: bytes) -> None:
         raise TooLarge(f"the data has {len(data):,} bytes, at most {MAX_DATA_BYTES:,} are allowed")
 
 
+def _check_parts(parts: dict[str, str]) -> None:
+    for text in (*parts, *parts.values()):
+        check_text("part of a checksum", text, MAX_CHECKSUM_BYTES)
+    if len(msgspec.msgpack.encode(parts)) > MAX_CHECKSUM_BYTES:
+        raise TooLarge(f"the parts of a checksum have at most {MAX_CHECKSUM_BYTES:,} bytes")
+
+
 class CodeChecksum(msgspec.Struct, frozen=True):
     """A checksum of one version's code. Clients compute and compare it."""
 
     value: Annotated[str, described("The algorithm's number, a colon and a digest.")]
     parts: Annotated[dict[str, str], described("A digest of each method and constant, for error messages.")]
+    source: Annotated[
+        dict[str, str] | UnsetType,
+        since(SOURCE_DIGESTS_SINCE),
+        described(
+            "A digest of each constant, function, import and type that the commands reach in their file."
+        ),
+    ] = UNSET
 
     def validate(self) -> None:
         check_name("checksum", self.value, MAX_DIGEST_BYTES)
-        for text in (*self.parts, *self.parts.values()):
-            check_text("part of a checksum", text, MAX_CHECKSUM_BYTES)
-        if len(msgspec.msgpack.encode(self.parts)) > MAX_CHECKSUM_BYTES:
-            raise TooLarge(f"the parts of a checksum have at most {MAX_CHECKSUM_BYTES:,} bytes")
+        _check_parts(self.parts)
+        if self.source is not UNSET:
+            _check_parts(self.source)
 
 
 NewChecksum = Annotated[
@@ -319,6 +332,7 @@ class ReplicatedInstances(msgspec.Struct, frozen=True):
     items: list[ReplicatedInstance]
     more: bool = False
     stores_checksums: Annotated[bool, described("Whether a new instance can have a checksum.")] = False
+    stores_source: Annotated[bool, described("Whether that checksum can have the field `source`.")] = False
 
 
 class AppendedRecord(msgspec.Struct, frozen=True):
