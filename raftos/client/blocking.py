@@ -26,6 +26,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from raftos.client import at_fork, greenlets
 from raftos.client.arguments import eager
+from raftos.client.gevent_loop import GeventLoop
 from raftos.common.disconnects import is_disconnect
 from raftos.errors import InvalidInput
 
@@ -91,13 +92,7 @@ def new_client_loop() -> asyncio.AbstractEventLoop:
         if not is_disconnect(context["message"], context.get("exception")):
             loop.default_exception_handler(context)
 
-    loop: asyncio.AbstractEventLoop
-    if greenlets.has_greenlet_threads():
-        from raftos.client.gevent_loop import GeventLoop
-
-        loop = GeventLoop()
-    else:
-        loop = new_event_loop()
+    loop = GeventLoop() if greenlets.has_greenlet_threads() else new_event_loop()
     loop.set_exception_handler(report)
     return loop
 
@@ -194,11 +189,11 @@ class _Worker:
         self._thread = None
         # Replace the lock: another thread of the parent may have held it at the time of the fork.
         self._lock = threading.Lock()
-        if hasattr(loop, "_get_backend_id"):  # The loop for gevent closes its own descriptors.
+        if loop is not None and not isinstance(loop, GeventLoop):  # That one closes its own descriptors.
             # Without /proc, the descriptors inherited from the parent cannot be closed, which is harmless.
             with suppress(OSError):
                 # uvloop has no public accessor for its epoll descriptor.
-                at_fork.close_inherited(loop._get_backend_id())  # type: ignore[union-attr] # noqa: SLF001
+                at_fork.close_inherited(loop._get_backend_id())  # type: ignore[attr-defined] # noqa: SLF001
 
     def submit(self, work: Work[Any], schedule: Callable[[asyncio.AbstractEventLoop], Value]) -> Value:
         """Call `schedule` with the running loop, or else close `work` and raise InvalidInput."""
@@ -257,7 +252,7 @@ class _Executor(greenlets.ThreadPool):
 def _serve(loop: asyncio.AbstractEventLoop, farewell: Callable[[], Work[None]]) -> None:
     loop.set_default_executor(_Executor())
     try:
-        if hasattr(loop, "serve"):  # Under gevent.
+        if isinstance(loop, GeventLoop):
             loop.serve()
         else:
             asyncio.set_event_loop(loop)

@@ -1,4 +1,4 @@
-"""The blocking client's event loop under gevent. Import it only once gevent has patched `threading`.
+"""The blocking client's event loop under gevent. raftos does not depend on it, so functions import it.
 
 The loop runs in a greenlet, because gevent's locks and queues would hang a real thread. Python stores the
 running loop for each real thread, so other greenlets would see it, and Django would reject their queries.
@@ -10,49 +10,27 @@ import asyncio
 import selectors
 import sys
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakSet
-
-import gevent
-import greenlet
-from gevent.event import Event
-from gevent.selectors import GeventSelector
 
 from raftos.client import at_fork
 
 
-class _Selector(GeventSelector):  # type: ignore[misc]
-    """Waits in gevent's hub. In a forked child, where the parent's greenlets live on, it stops its loop."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._is_abandoned = False
-        at_fork.register(self, _Selector._forked)
-
-    def _forked(self) -> None:
-        self._is_abandoned = True
-        descriptors = list(self.get_map() or ())
-        for descriptor in descriptors:
-            self.unregister(descriptor)
-        at_fork.redirect_to_null(descriptors)
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        ready: list[tuple[selectors.SelectorKey, int]] = super().select(timeout)
-        if self._is_abandoned:
-            # An exception would run the cleanup of the parent's tasks, as would their collection.
-            _abandoned.append(greenlet.getcurrent())
-            Event().wait()
-        return ready
-
-
 class GeventLoop(asyncio.SelectorEventLoop):
-    """A loop that yields to other greenlets while it waits, and that they do not see."""
+    """A loop that waits in gevent's hub, and that other greenlets do not see."""
 
     def __init__(self) -> None:
-        super().__init__(_Selector())
+        from gevent.selectors import GeventSelector
+
+        self._hub_selector: selectors.BaseSelector = GeventSelector()
+        self._is_abandoned = False
+        super().__init__(self._hub_selector)
+        at_fork.register(self, GeventLoop._forked)
 
     def serve(self) -> None:
         """Run in this greenlet until `stop`."""
+        import gevent
+
         _isolate_current_greenlet()
         while True:
             try:
@@ -60,6 +38,24 @@ class GeventLoop(asyncio.SelectorEventLoop):
             except (KeyboardInterrupt, SystemExit) as error:
                 # A signal's handler runs in any greenlet. The main one must get this, and may use the client.
                 gevent.get_hub().handle_system_error(type(error), error)
+
+    def _forked(self) -> None:
+        """Leave the connections to the parent. Unlike a thread, the loop's greenlet survives a fork."""
+        self._is_abandoned = True
+        descriptors = list(self._hub_selector.get_map() or ())
+        for descriptor in descriptors:
+            self._hub_selector.unregister(descriptor)
+        at_fork.redirect_to_null(cast("list[int]", descriptors))
+
+    def _process_events(self, event_list: object) -> None:
+        """Handle the result of a wait, or in a forked child, suspend this greenlet permanently."""
+        if self._is_abandoned:
+            import gevent
+
+            # An exception would run the cleanup of the parent's tasks, as would their collection.
+            _abandoned.append(gevent.getcurrent())
+            gevent.get_hub().switch()
+        super()._process_events(event_list)  # type: ignore[misc]
 
 
 class _ThreadState(NamedTuple):
@@ -76,6 +72,9 @@ _traced_hubs: WeakSet[object] = WeakSet()
 
 
 def _isolate_current_greenlet() -> None:
+    import gevent
+    import greenlet
+
     _inactive_states[greenlet.getcurrent()] = _exchange(_ThreadState())
     hub = gevent.get_hub()
     if hub not in _traced_hubs:
