@@ -40,8 +40,9 @@ PROGRAMS = {
     "large": "python3 large_model.py; exit",
     "emptied": "exec python3 emptied.py",
 }
-CRASH_SAFE = ("optuna", "busy-sqlite", "large", "emptied")
-"""These get `crash_safe`, unless the release lacks it. The first three never rest."""
+NEVER_AT_REST = ("optuna", "busy-sqlite", "large")
+CRASH_SAFE = (*NEVER_AT_REST, "emptied")
+"""These get `crash_safe`, unless the release lacks it."""
 MEMORY_BYTES = {"torch": 2 << 30, "optuna": 400 << 20, "large": 400 << 20}
 RESUMED_STEPS = {"preemption": 25, "crash": 20, "time-limit": 25, "memory": 20}
 """The programs save on the stop signal in step 25, and otherwise last in step 20."""
@@ -50,6 +51,7 @@ EARLIER_STEPS = {
     "at-exit": RESUMED_STEPS | {"crash": 0, "memory": 0},
     "rows": dict.fromkeys(RESUMED_STEPS, 0),
     "emptied": dict.fromkeys(RESUMED_STEPS, 0),
+    **dict.fromkeys(NEVER_AT_REST, dict.fromkeys(RESUMED_STEPS, 20)),
 }
 """A busy log prevents the periodic copy, unless the host stalls its writer."""
 CAN_RESUME_OUTPUTS = not (RELEASE or "").startswith(("5eec7b5", "26b0ab0"))
@@ -94,7 +96,8 @@ class Node:
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "GLOO_SOCKET_IFNAME": "lo",
             "MEMORY_BYTES": memory_bytes,
-            "RAFTOS_CHECKPOINT_INTERVAL_S": 1,
+            # If the host stalls `rows`, the default rule would take its torn row for a file at rest.
+            "RAFTOS_CHECKPOINT_INTERVAL_S": 3_600 if name == "rows" else 1,
         }
         return self._client.jobs.submit(
             script,
@@ -195,7 +198,7 @@ def test_program_resumes_from_its_last_save(disturbed, event, program):
     assert earliest <= disturbed[program].first_step <= RESUMED_STEPS[event]
 
 
-@pytest.mark.parametrize("program", CRASH_SAFE[:3])
+@pytest.mark.parametrize("program", NEVER_AT_REST)
 def test_only_a_crash_repeats_finished_work(disturbed, event, program):
     if event == "crash":
         assert disturbed[program].first_step > 0

@@ -30,12 +30,13 @@ def write_outputs(step, value):
         rows.write(f"{step},{value}\n")
 
 
-def is_held(step):
+def is_held(step, before_growth=lambda: None):
     """Whether to keep waiting. Once the test asks for it, this exceeds the memory limit."""
     if step != HELD_STEP or os.environ["RAFTOS_TASK_ATTEMPT"] != "1" or "GATES" not in os.environ:
         return False
     Path(os.environ["GATES"], os.environ["RAFTOS_TASK_ID"]).touch()
     if Path(os.environ["GATES"], "grow").exists():
+        before_growth()
         _ballast = b"x" * int(os.environ["MEMORY_BYTES"])
         time.sleep(60)
     return True
@@ -76,11 +77,11 @@ class State:
         (CHECKPOINT / "new").write_text(json.dumps([self.step, self.total]))
         (CHECKPOINT / "new").replace(self._file)
 
-    def run(self, on_tick=lambda: None):
+    def run(self, on_tick=lambda: None, before_growth=lambda: None):
         """Take the remaining steps, and call `on_tick` often, also while held."""
         while self.step < STEPS:
             on_tick()
-            if is_held(self.step):
+            if is_held(self.step, before_growth):
                 time.sleep(0.1)
             else:
                 self.advance([self.step])
