@@ -2,15 +2,31 @@
 
 import os
 import re
+import signal
 import subprocess
+import sys
 import threading
+from pathlib import Path
 
 import pytest
 
-from tests import nightly, selection
+from tests import nightly, nightly_results, selection
 from tests.selection import Part
+from tests.waiting import wait_until
 
 PASSES, FAILS = ("platform",), ("no_such_module",)
+
+
+@pytest.fixture(autouse=True)
+def results_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(nightly_results, "RESULTS_FILE", tmp_path / "results")
+    return tmp_path / "results"
+
+
+def verdicts(printed):
+    """Return the table's rows, without commits and durations."""
+    rows = printed.partition("SECONDS\n")[2]
+    return re.findall(r"^(\w+) +(green|RED|incomplete|not run)", rows, re.MULTILINE)
 
 
 def use_parts(monkeypatch, **parts):
@@ -99,7 +115,7 @@ def test_concurrent_parts_keep_their_verdicts_and_output(monkeypatch, capsys):
     use_parts(monkeypatch, first={"modules": [FAILS]}, last={"modules": [PASSES]})
     assert nightly.main(["--jobs", "2"]) == 1
     printed = capsys.readouterr().out
-    assert re.findall(r"(\w+: \w+) after", printed) == ["first: RED", "last: green"]
+    assert verdicts(printed) == [("first", "RED"), ("last", "green")]
     assert "No module named no_such_module" in printed
 
 
@@ -150,3 +166,56 @@ def test_gate_part_may_skip_no_test(tmp_path, monkeypatch, gate, verdict):
     monkeypatch.setattr(nightly, "TESTS", ("pytest", "-p", "tests.conftest"))
     part = Part("", 1, gate=gate, paths=[str(tmp_path)], workers=0)
     assert nightly.run_part("part", part, 100) == verdict
+
+
+def test_later_run_skips_the_green_parts(monkeypatch, capsys, results_file):
+    use_parts(monkeypatch, good={"modules": [PASSES]}, bad={"modules": [FAILS]})
+    assert nightly.main([]) == 1
+    assert nightly_results.load(results_file)["good"].commit == nightly_results.current_commit()
+    capsys.readouterr()
+    with results_file.open("a") as file:
+        file.write('\n{"part": "cut')
+    use_parts(monkeypatch, good={"modules": [FAILS]}, bad={"modules": [PASSES]})
+    assert nightly.main(["--skip-green"]) == 0
+    assert verdicts(capsys.readouterr().out) == [("good", "green"), ("bad", "green")]
+    assert nightly.main(["good"]) == 1
+    assert nightly.main(["--skip-green"]) == 1
+
+
+def test_each_job_has_the_whole_time(monkeypatch, capsys):
+    part = {"duration_s": 400, "modules": [PASSES]}
+    use_parts(monkeypatch, long=part | {"duration_s": 900}, a=part, b=part, c=part)
+    assert nightly.main(["--jobs", "2", "--within", "600"]) == 0
+    expected = [("long", "not run"), ("a", "green"), ("b", "green"), ("c", "not run")]
+    assert verdicts(capsys.readouterr().out) == expected
+
+
+RUNNER = """
+import sys
+from tests import nightly
+from tests.selection import Part
+
+daemon = f"setsid sh -c 'sleep 600 & echo $! > {sys.argv[1]}.new; mv {sys.argv[1]}.new {sys.argv[1]}'"
+hangs = ("timeit", f"import subprocess, time; subprocess.run({daemon!r}, shell=True); time.sleep(600)")
+modules = {"first": ("platform",), "hangs": hangs, "last": ("platform",)}
+nightly.PARTS = {name: Part("", 1, modules=[module]) for name, module in modules.items()}
+sys.exit(nightly.main(["--results", sys.argv[2]]))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_stopped_run_keeps_its_verdicts_and_leaves_no_daemon(tmp_path, results_file, number):
+    pid_file = tmp_path / "pid"
+    command = [sys.executable, "-c", RUNNER, pid_file, results_file]
+    with subprocess.Popen(
+        command, cwd=selection.ROOT, stdout=subprocess.PIPE, text=True, process_group=0
+    ) as run:
+        wait_until("the daemon runs", pid_file.exists, 60)
+        os.killpg(run.pid, number)
+        printed = run.communicate(timeout=60)[0]
+    assert run.returncode != 0
+    assert not Path("/proc", pid_file.read_text().strip()).exists()
+    assert nightly_results.load(results_file)["first"].verdict == "green"
+    if number != signal.SIGKILL:
+        assert verdicts(printed) == [("first", "green"), ("hangs", "incomplete"), ("last", "not run")]
