@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,8 @@ COLUMNS = (
     Column("TASK"),
     Column("NAME"),
 )
+MAX_PROCESSES = 10_000
+"""The most that a node reports."""
 BAR = 20
 CLEAR = "\x1b[2J"
 HOME = "\x1b[H"
@@ -56,7 +59,7 @@ sort_option = click.option(
 @sort_option
 @click.option(
     "--limit",
-    type=WholeNumber(1, 10_000),
+    type=WholeNumber(1, MAX_PROCESSES),
     default=20,
     metavar="N",
     help="Maximum number of processes.  [default: 20]",
@@ -65,13 +68,17 @@ sort_option = click.option(
 def ps(run: Invocation, node: str | None, sort: str, limit: int) -> None:
     """List processes on all nodes, busiest first."""
     with run.client() as client:
-        found = client.machines.processes(node, sort=sort, limit=limit)
+        found = client.machines.processes(node, sort=sort, limit=min(limit + 1, MAX_PROCESSES))
     items = in_order(found.items, sort)[:limit]
     run.output.data(
         {"items": items, "silent": found.silent}, lambda: print_table(COLUMNS, [_row(each) for each in items])
     )
+    if len(items) == MAX_PROCESSES:
+        run.output.warn(f"processes after the first {MAX_PROCESSES} are not shown")
+    elif len(found.items) > limit:
+        run.output.warn(f"more processes are not shown; raise --limit above {limit}")
     if found.silent:
-        run.output.say(f"No response from {listed(found.silent)}.")
+        run.output.warn(f"no response from {listed(found.silent)}")
 
 
 def in_order(items: Sequence[Process], sort: str) -> list[Process]:
@@ -120,6 +127,8 @@ def top(run: Invocation, node: str | None, sort: str, every: float) -> None:
             lines = [*_bars(status, node), "", *_busiest(found, sort)]
             if not live:
                 click.echo("\n".join(lines))
+                if size.lines in Counter(each.node for each in found.items).values():
+                    run.output.warn(f"processes after the first {size.lines} of a node are not shown")
                 return
             shown = "\x1b[K\n".join(lines[: size.lines - 1])
             click.echo(f"{HOME}{shown}{REST}", nl=False)

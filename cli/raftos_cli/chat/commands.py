@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -407,13 +408,17 @@ def history(
         since_ms = max(since.time_ms, since_ms or 0)
         since = None
     with run.client() as client:
+        fetched = None if limit is None else limit + 1
         found = client.chat.history(
-            room, since=since, since_ms=since_ms, last=last, limit=limit, stale=stale, on_gap=_warner(run)
+            room, since=since, since_ms=since_ms, last=last, limit=fetched, stale=stale, on_gap=_warner(run)
         )
+        shown = islice(found, limit)
         if run.format == "table":
-            _print(found)
+            _print(shown)
         else:
-            run.output.data(list(found), lambda: None)
+            run.output.data(list(shown), lambda: None)
+        if list(found):
+            run.output.warn(f"newer messages are not shown; raise --limit above {limit}")
 
 
 @chat.command(
@@ -481,9 +486,9 @@ def search(run: Invocation, text: str, room: str | None, limit: int, cursor: int
         page = client.chat.search(text, room=room, limit=limit, stale=stale, cursor=cursor)
     run.output.data(page, lambda: _print(page.items, lambda message: f"{one_line(message.room)} "))
     if page.cursor is not None:
-        run.output.say(f"There are older matches; add --cursor {page.cursor} to see them.")
+        run.output.warn(f"older matches are not shown; add --cursor {page.cursor} to see them")
     elif page.more:
-        run.output.say("There are older matches; narrow the search to see them.")
+        run.output.warn("older matches are not shown; narrow the search to see them")
 
 
 @chat.command(

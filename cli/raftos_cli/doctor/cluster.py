@@ -24,6 +24,7 @@ from raftos.client.members import AsyncMembers
 from raftos.client.services import AsyncServices
 from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
+from raftos.common.textinput import warn
 from raftos.errors import Denied, NotEnabled, RaftosError, Unauthorized
 from raftos.host.address import can_connect
 from raftos.launcher.layout import LAUNCHER_LABEL
@@ -213,7 +214,7 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
     blocked = [
         row for row in pending if row.kind not in {"service", "trigger"} and waits.is_blocked(row.waits_for)
     ]
-    for row in _distinct(blocked)[:MAX_WORK]:
+    for row in _first(_distinct(blocked), "pending"):
         remedy = f"see `raftos task show {row.id}`; provide what it needs, or cancel it"
         yield Finding("problem", f"{row.kind} {row.name}", f"{row.id} waits for {row.waits_for}", remedy)
     failed = [
@@ -223,8 +224,16 @@ async def _tasks(core: Core) -> AsyncIterator[Finding]:
         if not waits.is_skipped(row.reason) and not re.fullmatch("flow-[0-9a-f]{16}", row.name)
     ]
     latest = _distinct(sorted(filter(_is_recent, failed), key=lambda row: -row.since_ms))
-    for row in [row for row in latest if not await _is_solved(tasks, row)][:MAX_WORK]:
+    unsolved = [row for row in latest if not await _is_solved(tasks, row)]
+    for row in _first(unsolved, "failed"):
         yield Finding("note", f"{row.kind} {row.name}", _failure(row), f"see `raftos logs {row.id}`")
+
+
+def _first(rows: list[SubmissionRow], state: str) -> list[SubmissionRow]:
+    """Return the submissions that get a finding, and warn if there are more."""
+    if len(rows) > MAX_WORK:
+        warn(f"more {state} work is not shown; see `raftos task ls --state {state}`")
+    return rows[:MAX_WORK]
 
 
 def _is_recent(row: SubmissionRow) -> bool:

@@ -399,6 +399,7 @@ def fsck(run: Invocation, drop_lost: bool, deep: bool) -> None:
             run.output.say(f"dropped {each.path!r} version {each.version}")
         found = client.files.fsck(deep=deep)
     run.output.data(found, lambda: _print_check(found))
+    _warn_of_unlisted(run, found)
     if not deep:
         run.output.say("No contents were read; --deep verifies them.")
     elif found.down:
@@ -407,6 +408,16 @@ def fsck(run: Invocation, drop_lost: bool, deep: bool) -> None:
         if drop_lost and any(each.state == "current" for each in found.lost):
             run.output.say("Files with a readable older version stay; `fs restore` or `fs rm` them first.")
         raise RaftosError(_advice(found))
+
+
+def _warn_of_unlisted(run: Invocation, found: Checked) -> None:
+    """Warn if a list in the result of `fs fsck` is cut."""
+    from raftos.rpc.chunks import MAX_LOST
+
+    if len(found.lost) < found.lost_versions and not found.restoring:
+        run.output.warn(f"only {len(found.lost)} of {found.lost_versions} lost versions are shown")
+    if len(found.damaged_replicas) >= MAX_LOST:
+        run.output.warn(f"damaged replicas after the first {MAX_LOST} are not shown")
 
 
 def _print_check(found: Checked) -> None:

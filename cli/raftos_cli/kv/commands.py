@@ -203,8 +203,10 @@ def delete(
 @pass_invocation
 def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: bool) -> None:
     """List the keys that start with PREFIX, or all, in order."""
+    fetched = None if limit is None else limit + 1
     with run.client() as client:
-        items = list(client.kv.list(prefix, limit=limit, keys_only=keys_only, stale=stale))
+        found = list(client.kv.list(prefix, limit=fetched, keys_only=keys_only, stale=stale))
+    items = found[:limit]
 
     def table() -> str | None:
         if keys_only:
@@ -215,6 +217,8 @@ def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: 
         return None
 
     run.output.data({"items": [entry_value(item, with_value=not keys_only) for item in items]}, table)
+    if len(found) > len(items):
+        run.output.warn(f"more keys are not shown; raise --limit above {limit}")
 
 
 def _content(value: str | None, file: Any) -> bytes:

@@ -120,7 +120,7 @@ def ls(
     shown = [each.id for each in tasks] if run.format == "name" else values
     run.output.data({"items": shown}, lambda: print_tasks(tasks, items))
     if len(found) > limit:
-        run.output.say(f"There are more; --limit {10 * limit} shows them.")
+        run.output.warn(f"more tasks are not shown; raise --limit above {limit}")
 
 
 @task.command(
@@ -135,6 +135,8 @@ def ls(
 @pass_invocation
 def show(run: Invocation, id: str, *, stale: bool = False) -> None:
     """Show a task's attempts and result, or why it is waiting."""
+    from raftos.state.domains.tasks.types import MAX_SHOWN_ATTEMPTS
+
     with run.client() as client:
         found = client.tasks.show(task_id(client, id, stale=stale), stale=stale)
         is_node_down = False
@@ -149,6 +151,8 @@ def show(run: Invocation, id: str, *, stale: bool = False) -> None:
     run.output.record(
         value, found.id, lambda: description(found, is_node_down=is_node_down, checkpoint=checkpoint)
     )
+    if len(found.attempts) >= MAX_SHOWN_ATTEMPTS and found.attempts[0].attempt > 1:
+        run.output.warn(f"attempts before number {found.attempts[0].attempt} are not shown")
 
 
 @task.command(

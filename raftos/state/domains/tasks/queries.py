@@ -56,6 +56,7 @@ from raftos.state.domains.tasks.spec import (
     task_of,
 )
 from raftos.state.domains.tasks.types import (
+    MAX_SHOWN_ATTEMPTS,
     Demand,
     List,
     Page,
@@ -81,8 +82,6 @@ STATES: dict[int, State] = {
 }
 MAX_COMMAND_CHARACTERS = 200
 """The maximum number of characters of a task's command in a listing."""
-MAX_SHOWN_ATTEMPTS = 100
-"""The maximum number of a task's latest attempts that `tasks.show` returns."""
 
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
 _decode_ports = msgspec.msgpack.Decoder(dict[str, int]).decode
