@@ -144,6 +144,8 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
         run.output.say(f"{len(items)} exported.")
         return
     files = _files(folder, prefix, items)
+    if folder.suffix in {".json", ".jsonl"} and not folder.is_dir():
+        run.output.warn(f"{folder} is taken as a directory; to write one file, add --format jsonl")
     changed = {file: value for file, value in files.items() if not _has_content(file, value)}
     if not overwrite and (taken := next((file for file in changed if file.exists()), None)):
         raise Conflict(f"{taken} has different content; --overwrite replaces it")

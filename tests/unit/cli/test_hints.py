@@ -187,3 +187,28 @@ def test_every_message_that_quotes_a_command_names_options_that_exist() -> None:
             for node in ast.walk(ast.parse(source)):
                 if isinstance(node, ast.JoinedStr | ast.Constant):
                     assert not unknown_options(ast.unparse(node).replace("\\n", " ")), file
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        (["date | wc"], "`-- sh -c 'date | wc'`"),
+        (["date"], "`-- date`"),
+        (["echo", "a b"], "`-- echo 'a b'`"),
+        (["ls", "-l"], "go after --"),
+    ],
+)
+def test_command_without_a_separator_gets_advice_that_works(raftos, words, advice):
+    rejected = raftos("task", "submit", *words)
+    assert rejected.exit_code == 2
+    assert advice in rejected.stderr
+
+
+def test_unknown_option_before_a_separator_gets_no_advice_about_it(raftos):
+    assert "go after --" not in raftos("task", "submit", "--wiat", "--", "ls").stderr
+
+
+def test_export_to_a_directory_that_is_named_like_a_file_warns(raftos, cluster, tmp_path):
+    raftos("kv", "put", "a", "1")
+    assert "--format jsonl" in raftos("kv", "export", str(tmp_path / "keys.jsonl")).stderr
+    assert "--format jsonl" not in raftos("kv", "export", str(tmp_path / "keys")).stderr
