@@ -55,10 +55,12 @@ def run_file(run: Invocation, /, file: str, reuse: str | None, **options: Any) -
 
     Each step gets the results and outputs of the steps that it depends on. Exits 1 unless all succeed.
     """
+    from raftos_cli.logs.resolve import resolve_flow
 
-    def submit(flows: BlockingFlows, guard: ExitGuard) -> FlowRun:
+    def submit(client: Client, guard: ExitGuard) -> FlowRun:
+        earlier = None if reuse is None else resolve_flow(client, reuse)
         with guard.uploading() as progress:
-            return flows.submit(file, reuse=reuse, progress=progress)
+            return client.flows.submit(file, reuse=earlier, progress=progress)
 
     return _start(run, submit, **options)
 
@@ -110,10 +112,12 @@ def _follow_through_outages(run: Invocation, flows: BlockingFlows, id: str) -> F
 @pass_invocation
 def retry(run: Invocation, /, id: str, **options: Any) -> int:
     """Run the failed, cancelled and skipped steps and items again."""
+    from raftos_cli.logs.resolve import resolve_flow
+
     run.output.say(
         f"A retry uses the original files; after a change, use `raftos flow run FILE --reuse {id}`."
     )
-    return _start(run, lambda flows, _: flows.retry(id), **options)
+    return _start(run, lambda client, _: client.flows.retry(resolve_flow(client, id)), **options)
 
 
 @flow.command(examples="raftos flow resume 5d41402abc4b2a76")
@@ -122,7 +126,9 @@ def retry(run: Invocation, /, id: str, **options: Any) -> int:
 @pass_invocation
 def resume(run: Invocation, /, id: str, **options: Any) -> int:
     """Complete an interrupted submission, and follow the run."""
-    return _start(run, lambda flows, _: flows.resume(id), **options)
+    from raftos_cli.logs.resolve import resolve_flow
+
+    return _start(run, lambda client, _: client.flows.resume(resolve_flow(client, id)), **options)
 
 
 @flow.command(examples="raftos flow show 5d41402abc4b2a76 --output-dir out")
@@ -192,7 +198,7 @@ def ls(run: Invocation) -> None:
 
 def _start(
     run: Invocation,
-    submit: Callable[[BlockingFlows, ExitGuard], FlowRun],
+    submit: Callable[[Client, ExitGuard], FlowRun],
     wait: bool,
     output_dir: str | None,
     otlp: str | None,
@@ -211,7 +217,7 @@ def _start(
     if otlp:
         check_export(otlp)
     with run.client() as client, ExitGuard(run, client, cancels=cancel_on_exit, kind="flow") as guard:
-        started = submit(client.flows, guard)
+        started = submit(client, guard)
         again = f"`raftos flow resume {started.id}`"
         notice = f"the flow continues; {again} follows it, `raftos flow cancel {started.id}` stops it"
         guard.watch(started.id, notice)

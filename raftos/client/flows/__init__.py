@@ -268,7 +268,8 @@ class AsyncFlows:
                 stored.count = planned.count
                 stored.generation = stored.generation + 1
                 reader.record.succeeded = False
-        if not repeated:
+        is_incomplete = any(map(reader.is_due, reader.record.steps))  # As after a retry that was rejected.
+        if not repeated and not is_incomplete:
             raise Conflict(f"no step of run {run} failed or was cancelled")
         return await self._complete(reader.record, manifest, kept)
 

@@ -58,6 +58,23 @@ def test_retry_keeps_successful_steps_and_passes_their_results_on(node, failed):
     assert node.cli("flow", "ls", "-o", "name").stdout.split()[0] == failed.id
 
 
+def test_retry_resume_and_reuse_accept_the_name_of_a_flow(node, failed):
+    assert node.cli("flow", "resume", failed.name).exit_code == 1
+    retried = node.cli("flow", "retry", failed.name, "-o", "name")
+    assert retried.exit_code == 0
+    assert retried.stdout.split() == [failed.id]
+    assert "reused" in node.cli("flow", "run", "f/flow.toml", "--reuse", failed.name).stdout
+
+
+def test_rejected_retry_can_be_repeated(node, client, failed):
+    client.quota.set("tasks.kept", len(list(client.tasks.list())))
+    rejected = node.cli("flow", "retry", failed.id)
+    client.quota.set("tasks.kept", 10_000)
+    assert "the run is incomplete" in rejected.stderr
+    assert node.cli("flow", "retry", failed.id, "--output-dir", "out").exit_code == 0
+    assert read("out") == OUTPUTS
+
+
 def test_resume_completes_an_interrupted_submission(node, client):
     write({"gate": ""})
     before = len(list(client.tasks.list()))
