@@ -205,7 +205,7 @@ def transfers(run: Invocation) -> None:
         items = client.volumes.transfers()
     rows = [
         [
-            str(each.id), each.kind, ", ".join(one.name for one in each.volumes) or "(home)", each.node,
+            str(each.id), each.kind, _subject(each), each.node,
             each.steps[0] if each.steps else "failed" if each.error else "succeeded", each.task or None,
             each.error or each.warning or None,
         ]
@@ -213,6 +213,13 @@ def transfers(run: Invocation) -> None:
     ]  # fmt: skip
     columns = [Column(title) for title in ("ID", "KIND", "VOLUMES", "NODE", "STATE", "TASK", "MESSAGE")]
     run.output.data({"items": items}, lambda: print_table(columns, rows))
+
+
+def _subject(transfer: Transfer) -> str | None:
+    """Name what a transfer copies; None if a restore has removed that from its record."""
+    if transfer.is_of_home:
+        return "(home)"
+    return ", ".join(each.name for each in transfer.volumes) or None
 
 
 add_show(volume, "volume", "data", lambda client, _: client.volumes.list())

@@ -15,7 +15,7 @@ from raftos.scheduler.services.view import ServiceView
 from raftos.state.command import Command
 from raftos.state.domains import files
 from raftos.state.domains.tasks import RUNNING, STOPPING, Assign, Assignment, task_of
-from raftos.state.domains.transfers import AdvanceTransfer, Transfer
+from raftos.state.domains.transfers import RESTORED, AdvanceTransfer, Transfer
 from raftos.state.domains.transfers.steps import LOST_AFTER_MS, TIME_LIMIT_MS
 
 RESERVE_MS = 120_000
@@ -53,7 +53,7 @@ def plan_transfer(
     if step == "clean_up":
         return [*_remove_temporary_files(transfer), advance()]
     if step == "restored":
-        return [advance("the cluster was restored")]
+        return [advance(RESTORED)]
     node_names = _nodes_needed(transfer)
     for name in node_names:
         is_known = name in cache.nodes and cache.nodes[name].is_known

@@ -224,6 +224,7 @@ def test_restored_cluster_drops_unfinished_transfers_and_deletes_no_copy(databas
     with closing(sqlite3.connect(copy)) as db:
         assert db.execute("SELECT DISTINCT state, node FROM volumes").fetchall() == [("ready", "n1")]
         assert [(each.steps[0], each.volumes) for each in unfinished(db)] == [("restored", [])]
+        assert not unfinished(db)[0].is_of_home
 
 
 def test_target_that_is_drained_during_a_move_keeps_the_instance(database):

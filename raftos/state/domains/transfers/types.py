@@ -23,6 +23,8 @@ from raftos.state.limits import check_name, check_number
 
 Kind = Literal["export", "import", "move"]
 KEPT_TRANSFERS = 200
+RESTORED = "the cluster was restored"
+"""The error of a transfer that a restore has interrupted."""
 
 
 class StartTransfer(Command, frozen=True, tag="transfers.start"):
@@ -92,6 +94,12 @@ class Transfer(msgspec.Struct):
     error: Annotated[str, described("Why it failed; empty otherwise.")] = ""
     warning: str = ""
     is_encrypted: bool | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def is_of_home(self) -> bool:
+        """Whether it is known to export a home. One that a restore interrupted has no volumes either."""
+        is_interrupted = "restored" in self.steps or self.error == RESTORED
+        return not self.volumes and not is_interrupted
 
     @property
     def task_node(self) -> str:
