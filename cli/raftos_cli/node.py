@@ -18,6 +18,7 @@ from raftos_cli.common.phases import phases
 from raftos_cli.common.removal import remove_member
 from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import listed, readable_size
+from raftos_cli.common.unconfirmed import warn_of_unconfirmed
 from raftos_cli.status import fetch_status, node_order, skew, state_of
 
 if TYPE_CHECKING:
@@ -181,6 +182,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
         run.output.warn(
             f"these users have a home that exists only on {name}: {users}; see `raftos volume export --home`"
         )
+    _warn_of_leftovers(run, name)
     confirm_in_cluster(run, f"Remove {name} permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
@@ -203,6 +205,14 @@ def _volumes_on(run: Invocation, name: str) -> str:
             names = {name, *(each.name for each in client.machines.list(stale=True) if each.id == name)}
             return ", ".join(each.name for each in volumes if each.node in names)
     return ""
+
+
+def _warn_of_leftovers(run: Invocation, name: str) -> None:
+    """Warn of what the node with this name or id has not stopped or deleted."""
+    with suppress(RaftosError), run.client() as client:
+        name = next((each.name for each in client.machines.list(stale=True) if each.id == name), name)
+        if warn_of_unconfirmed(run, client, None, lambda item: item.node == name):
+            run.output.say("After the removal, nothing lists these. Stop or delete them on that host.")
 
 
 def _homes_on(run: Invocation, name: str) -> str:
@@ -292,6 +302,7 @@ def drain(run: Invocation, name: str, wait: bool) -> None:
                 while left := sum(1 for _ in _unfinished(client, name)):
                     run.output.remark(f"{left} tasks are left on {name}")
                     time.sleep(DRAIN_PAUSE_S)
+            warn_of_unconfirmed(run, client, "instance", lambda item: item.node == name)
     run.output.data(drained, lambda: f"{name} takes no new tasks.")
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Self
 import click
 
 from raftos.errors import Conflict, Denied, NotEnabled, NotFound
+from raftos_cli.common.unconfirmed import warn_of_cancelled
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -71,6 +72,7 @@ class Removal:
         revoke_created: bool,
         kill: bool = False,
     ) -> None:
+        self._run = run
         self._output = run.output
         self._client = client
         self._subject = {"user": user, "token": token}
@@ -78,6 +80,8 @@ class Removal:
         self._kills = kill
         self._found = dependents(client, user=user, token=token)
         self.revoked: list[str] = []
+        self.cancelled: list[str] = []
+        """The tasks and arrays that the removal cancels."""
 
     def __enter__(self) -> Self:
         if self._revokes_created:
@@ -88,6 +92,13 @@ class Removal:
     def __exit__(self, failure: object, *_: object) -> None:
         if self._revokes_created and failure is None and self._found and not self._found.is_caller:
             self._revoke_created()  # It could create more until its removal.
+        if failure is not None or self._found is None:
+            return
+        if self._found.is_owner:
+            self.cancelled += self._found.tasks
+        has_lost_access = self._found.is_caller and self._found.is_owner
+        if not (self._kills or has_lost_access):  # A purge waits for the tasks, and then checks them.
+            warn_of_cancelled(self._run, self._client, set(self.cancelled))
 
     def _revoke_created(self) -> None:
         """Revoke the tokens that the principal created, until none is left, and report each."""
@@ -108,6 +119,7 @@ class Removal:
                 else:
                     self._output.say(f"The token {token.id} of {token.name} is revoked.")
                 if its.is_owner:
+                    self.cancelled += its.tasks
                     self._report_tasks(its)
                     report_items(self._output, its)
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import sys
+import time
+from collections.abc import Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, cast
 
 import click
+import msgspec
 
 from raftos.errors import Conflict, NotEnabled, NotFound
 from raftos_cli import removal
@@ -14,9 +17,11 @@ from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, read_line, yes_option
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
+from raftos_cli.common.unconfirmed import CONFIRM_S, POLL_S, warn_of_unconfirmed
 
 if TYPE_CHECKING:
     from raftos.client import Client
+    from raftos.client.unconfirmed import Unconfirmed
     from raftos.rpc.users import Belonging, Belongings
     from raftos.state.domains.access import UserRole
 
@@ -86,7 +91,9 @@ def put(
         )
         if inherit:
             client.access.transfer_removed(name, name)
-        found = client.access.purge_removed(name) if purge else _belongings(client, name)
+        if purge:
+            _purge(run, client, name)
+        found = _belongings(client, name)
     run.output.data(done, lambda: None)
     if done.is_disabled:
         run.output.say(
@@ -279,7 +286,8 @@ def rm(
 
     Its logins are revoked and its tasks cancelled. Its data, services, triggers, volumes and accounts stay,
     and so do the tokens that it created. The options also work for a user that is already removed.
-    --transfer-to warns of each service or trigger that cannot run for USER.
+    --transfer-to warns of each service or trigger that cannot run for USER. --purge warns of each node that
+    has not confirmed a stop or deletion within 10 s.
     """
     if heir is not None and (purge or heir == name):
         raise click.UsageError("--transfer-to needs another user, and cannot be combined with --purge.")
@@ -296,8 +304,11 @@ def rm(
         run.output.say(f"{name} is removed, and logged out everywhere.")
         if heir is not None:
             client.access.transfer_removed(name, heir)
-        remaining = client.access.purge_removed(name) if purge else _belongings(client, name)
-    run.output.data(gone or {"name": name}, lambda: None)
+        value = msgspec.to_builtins(gone) or {"name": name}
+        if purge:
+            value["unconfirmed"] = _purge(run, client, name, ending.cancelled)
+        remaining = _belongings(client, name)
+    run.output.record({**value, "remaining": remaining.items}, name, lambda: None)
     ending.report()
     if found and heir is not None:
         _describe(run, f"{heir} now has:", [each for each in found.items if not each.is_shared])
@@ -310,6 +321,30 @@ def rm(
         again = f"raftos user rm {quote(name)}"
         hint = "" if purge else f" until `{again} --transfer-to USER` or `{again} --purge`"
         _describe(run, f"These remain{hint}:", remaining.items)
+
+
+def _purge(run: Invocation, client: Client, name: str, cancelled: Sequence[str] = ()) -> list[Unconfirmed]:
+    """Purge the removed users of a name. Warn of what their nodes do not confirm in time, and return that."""
+
+    def left_tasks() -> list[str]:
+        found = removal.dependents(client, user=name)
+        return found.left_tasks if found else []
+
+    def is_affected(item: Unconfirmed) -> bool:
+        return item.owner == name or item.is_part_of(cancelled)
+
+    left = {
+        each.name for each in client.access.belongings(name).items if each.is_left and each.kind == "volume"
+    }
+    volumes = [each for each in client.volumes.list() if each.name in left]
+    client.access.purge_removed(name)
+    deadline_s = time.monotonic() + CONFIRM_S
+    while time.monotonic() < deadline_s:
+        if not left_tasks() and not any(map(is_affected, client.machines.unconfirmed("volume"))):
+            break
+        time.sleep(POLL_S)
+    stopped = [*cancelled, *left_tasks()]
+    return warn_of_unconfirmed(run, client, None, is_affected, stopped=stopped, deleted=volumes)
 
 
 def _check_heir(client: Client, name: str, heir: str, *, is_strict: bool) -> None:

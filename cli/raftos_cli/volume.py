@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
 from raftos.errors import RaftosError, Unavailable
 from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
@@ -14,6 +15,7 @@ from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
+from raftos_cli.common.unconfirmed import CONFIRM_S, POLL_S, warn_of_unconfirmed
 from raftos_cli.service.display import last_lines
 from raftos_cli.task.display import age_text
 
@@ -21,8 +23,6 @@ if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.state.domains.transfers import Transfer
 
-WAIT_S = 10.0
-POLL_S = 0.2
 MAX_CRASHES = 5
 SETTLE_S = 2.0
 
@@ -68,22 +68,29 @@ def ls(run: Invocation) -> None:
 @yes_option
 @pass_invocation
 def rm(run: Invocation, name: str, yes: bool) -> None:
-    """Delete a volume and its data. Exits 4 while a service uses it."""
+    """Delete a volume and its data. Exits 4 while a service uses it.
+
+    Warns if its node has not deleted the data within 10 s. It is listed as `removing` until then.
+    """
     with run.client() as client:
         if any(
             each.short_name == name.partition(".")[0] and not each.service for each in client.volumes.list()
         ):
             confirm_in_cluster(run, f"Delete the volume {name} and its data permanently?", yes=yes)
         removed = client.volumes.remove(name)
-        deadline_s = time.monotonic() + WAIT_S
+        deadline_s = time.monotonic() + CONFIRM_S
         while (remains := removed in client.volumes.list()) and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
-    run.output.data(removed, lambda: None)
-    run.output.say(
-        f"{name} is listed as `removing` until {removed.node} has deleted it."
-        if remains
-        else f"Deleted {name}."
-    )
+        left = warn_of_unconfirmed(
+            run, client, "volume", lambda item: item.name == removed.name, deleted=[removed]
+        )
+    run.output.record({**msgspec.structs.asdict(removed), "unconfirmed": left}, removed.name, lambda: None)
+    if any(item.node_state == "removed" for item in left):
+        run.output.say(f"To erase {name}, delete the directory {removed.directory} on that host.")
+    elif remains:
+        run.output.say(f"{name} is listed as `removing` until {removed.node} has deleted it.")
+    else:
+        run.output.say(f"Deleted {name}.")
 
 
 @volume.command("chown", examples="raftos volume chown data ann")
@@ -105,6 +112,11 @@ def _wait(run: Invocation, client: Client, started: Transfer) -> Transfer:
     run.output.say(f"The {started.kind} has started, and continues without this command.")
     done = client.volumes.wait(started)
     run.output.data(done, lambda: None)
+    old_nodes = {each.node for each in started.volumes} - {done.node}
+    if old_nodes:  # An import can replace a volume whose node is down.
+        warn_of_unconfirmed(
+            run, client, None, lambda item: item.node in old_nodes and item.node_state == "down"
+        )
     return done
 
 

@@ -261,7 +261,8 @@ class AsyncAccess:
     async def purge_removed(self, name: str) -> Belongings:
         """Kill the tasks of removed users of this name, delete what they left, and return what remains.
 
-        Ledger accounts, and data under grants that overlap another user's, stay. Raises NotFound, Denied.
+        Ledger accounts, and data under grants that overlap another user's, stay. It does not wait for nodes:
+        `machines.unconfirmed` lists what they have not stopped or deleted. Raises NotFound, Denied.
         """
         from raftos.client import belongings
 

@@ -12,6 +12,7 @@ import msgspec
 from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.unconfirmed import Unconfirmed, UnconfirmedKind, find
 from raftos.common.portable import IS_WINDOWS
 from raftos.errors import InvalidInput
 from raftos.rpc.machines import (
@@ -30,6 +31,7 @@ from raftos.rpc.machines import (
     Write,
 )
 from raftos.state.domains.agents import Agent, AgentName, Agents, Drain, Forget, Get, Undrain, list_all
+from raftos.state.domains.volumes import Volume
 
 
 @normalized
@@ -58,6 +60,24 @@ class AsyncMachines:
     async def forget(self, name: str) -> AgentName:
         """Remove a node that is permanently offline. Raises NotFound, Conflict while it is alive."""
         return await self._core.command(Forget(name), AgentName)
+
+    async def unconfirmed(
+        self,
+        kind: UnconfirmedKind | None = None,
+        *,
+        stopped: Sequence[str] = (),
+        deleted: Sequence[Volume] = (),
+    ) -> Sequence[Unconfirmed]:
+        """List what may still run on nodes that are down, and the removed volumes that are not deleted yet.
+
+        - `kind`: only `task`, `instance` or `volume`.
+        - `stopped`: ids of tasks or arrays, which are listed for as long as they run on any node.
+        - `deleted`: removed volumes, which are listed also if their node is no longer in the cluster.
+
+        An instance that the cluster has given up is listed until its node returns or is removed, or its task
+        expires.
+        """
+        return await find(self._core, kind, stopped=stopped, deleted=deleted)
 
     async def processes(self, node: str | None = None, *, sort: str = "cpu", limit: int = 1_000) -> Processes:
         """List up to `limit` processes per node, on one node or all, sorted by `cpu`, `memory` or `pid`."""
@@ -179,5 +199,6 @@ class BlockingMachines(Blocking):
     drain = blocking(AsyncMachines.drain)
     undrain = blocking(AsyncMachines.undrain)
     forget = blocking(AsyncMachines.forget)
+    unconfirmed = blocking(AsyncMachines.unconfirmed)
     processes = blocking(AsyncMachines.processes)
     run = blocking(AsyncMachines.run)

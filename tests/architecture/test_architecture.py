@@ -315,6 +315,7 @@ def test_clients_load_only_type_definitions() -> None:
     assert {names[2] for names in state if len(names) > 2} <= {
         "blocks",
         "bucket_types",
+        "causes",
         "event_types",
         "instance",
         "settings",

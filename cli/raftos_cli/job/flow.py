@@ -13,6 +13,7 @@ from raftos.errors import InvalidInput, NotFound
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, echo, json_line, print_table
 from raftos_cli.common.sanitizer import one_line
+from raftos_cli.common.unconfirmed import warn_of_cancelled
 from raftos_cli.job.options import Callback, output_dir_option
 from raftos_cli.task.display import age_text
 from raftos_cli.task.exits import ExitGuard, cancel_on_exit_option
@@ -181,7 +182,9 @@ def cancel(run: Invocation, id: str) -> None:
 
     with run.client() as client:
         id = resolve_flow(client, id, is_cancel=True)
-        _report(run, client.flows, client.flows.cancel(id), None, None)
+        cancelled = client.flows.cancel(id)
+        _report(run, client.flows, cancelled, None, None)
+        warn_of_cancelled(run, client, {step.task for step in cancelled.steps if step.task})
 
 
 @flow.command(examples="raftos flow ls")

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError
+from raftos.errors import InvalidInput, NotFound, RaftosError, StartupError, Unavailable
 from raftos_cli.common.base import Duration, Group, Invocation, Moment, Text, WholeNumber, pass_invocation
 from raftos_cli.common.names import from_cluster, nodes
 from raftos_cli.common.output import json_line
 from raftos_cli.common.passthrough import Wrapping, words_of
+from raftos_cli.common.sizes import listed
+from raftos_cli.common.unconfirmed import warn_of_unconfirmed
 from raftos_cli.job.options import fan_out_of, fan_out_options
 from raftos_cli.service import display
 from raftos_cli.service.options import check_host_option, route_option, service_arguments, service_options
@@ -21,7 +23,7 @@ from raftos_cli.service.options import check_host_option, route_option, service_
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.client.services import BlockingServices
-    from raftos.state.domains.services import ServiceChange
+    from raftos.state.domains.services import ServiceChange, ServiceDetail
 
 service = Group(
     "service",
@@ -52,17 +54,22 @@ def _change(
     with run.client() as client:
         change = action(client.services)
         if wait:
-            run.output.remark(f"Waiting for {change.name}; `raftos service show {change.name}` has details.")
-            try:
-                with run.limited_wait(change.name, f"service show {change.name}"):
-                    client.services.wait(change.name, version=change.version, timeout_s=run.service_wait_s)
-            except RaftosError:
-                with suppress(RaftosError):
-                    for line in display.last_lines(client, client.services.show(change.name)):
-                        run.output.say(f"  | {line}")
-                raise
+            _wait(run, client, change)
     outcome = text.format(version=change.version) if change.changed else "unchanged"
     run.output.data(change, lambda: f"{change.name}: {outcome}")
+
+
+def _wait(run: Invocation, client: Client, change: ServiceChange) -> ServiceDetail | None:
+    """Wait for a change, and return the service unless it is removed. A failure prints its last output."""
+    run.output.remark(f"Waiting for {change.name}; `raftos service show {change.name}` has details.")
+    try:
+        with run.limited_wait(change.name, f"service show {change.name}"):
+            return client.services.wait(change.name, version=change.version, timeout_s=run.service_wait_s)
+    except RaftosError:
+        with suppress(RaftosError):
+            for line in display.last_lines(client, client.services.show(change.name)):
+                run.output.say(f"  | {line}")
+        raise
 
 
 @service.command(
@@ -281,8 +288,23 @@ def rollback(run: Invocation, name: str, to: int | None, wait: bool) -> None:
 @wait_option
 @pass_invocation
 def stop(run: Invocation, name: str, wait: bool) -> None:
-    """Drain and stop all instances. `service update NAME` starts them again."""
-    _change(run, "stopped" if wait else "stopping", wait, lambda services: services.stop(name))
+    """Drain and stop all instances. `service update NAME` starts them again.
+
+    With --wait, exits 5 if an instance may still run on a node that is down.
+    """
+    with run.client() as client:
+        change = client.services.stop(name)
+        stopped = _wait(run, client, change) if wait else None
+        left = warn_of_unconfirmed(run, client, "instance", lambda item: item.name == name, needs_proof=wait)
+    if stopped and stopped.before_task:
+        run.output.warn(f"its --before command continues, as task {stopped.before_task}")
+    if wait and left:
+        silent = listed({item.node for item in left})
+        raise Unavailable(
+            f"{name} may still run on {silent}; repeat this when the node is back, "
+            "or after `raftos node remove` if its host is gone"
+        )
+    run.output.data(change, lambda: f"{name}: {'stopped' if wait else 'stopping'}")
 
 
 @service.command("rm", examples="raftos service rm web")
@@ -292,8 +314,17 @@ def stop(run: Invocation, name: str, wait: bool) -> None:
 )
 @pass_invocation
 def rm(run: Invocation, name: str, wait: bool) -> None:
-    """Drain and stop all instances, then delete the service."""
-    _change(run, "removed" if wait else "removing", wait, lambda services: services.remove(name))
+    """Drain and stop all instances, then delete the service.
+
+    Warns of each instance that may still run on a node that is down.
+    """
+    with run.client() as client:
+        change = client.services.remove(name)
+        if wait:
+            _wait(run, client, change)
+        left = warn_of_unconfirmed(run, client, "instance", lambda item: item.name == name)
+    value = {**msgspec.structs.asdict(change), "unconfirmed": left}
+    run.output.record(value, name, lambda: f"{name}: {'removed' if wait else 'removing'}")
 
 
 @service.command("chown", examples="raftos service chown web deploy")

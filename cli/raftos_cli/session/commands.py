@@ -18,6 +18,7 @@ from raftos_cli.common.names import from_cluster
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.common.sizes import readable_size
+from raftos_cli.common.unconfirmed import warn_of_unconfirmed
 from raftos_cli.task.options import task_arguments, task_options
 
 if TYPE_CHECKING:
@@ -224,6 +225,8 @@ def close(run: Invocation, session_id: str) -> None:
     """Close a session and kill all its processes."""
     with run.client() as client:
         found = client.sessions.close(session_id)
+        if found.state != "closed":
+            warn_of_unconfirmed(run, client, "task", lambda item: item.task == found.id, stopped=[found.id])
     run.output.record(found, found.id, lambda: f"{found.id}: {found.state}")
 
 

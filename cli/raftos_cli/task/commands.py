@@ -13,6 +13,7 @@ import msgspec
 from raftos.errors import Denied, NotFound, RaftosError
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation, stale_option
 from raftos_cli.common.names import from_cluster, nodes
+from raftos_cli.common.unconfirmed import warn_of_cancelled
 from raftos_cli.task.display import description, print_tasks, state_text
 from raftos_cli.task.options import retry_options
 from raftos_cli.task.submit import submit, task_id
@@ -210,6 +211,7 @@ def cancel(run: Invocation, ids: Sequence[str], *, force: bool = False) -> None:
                 done[each] = client.tasks.cancel(each, force=force)
             except RaftosError as error:
                 errors.append(error)
+        warn_of_cancelled(run, client, done.keys())
     if done:
         value = {"items": [*done.values()]} if len(ids) > 1 else next(iter(done.values()))
         run.output.data(value, lambda: "\n".join(_cancelled_line(*each) for each in done.items()))

@@ -18,6 +18,7 @@ from typing import Any, Unpack
 
 import msgspec
 
+from raftos.client import unconfirmed
 from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
@@ -27,6 +28,7 @@ from raftos.client.outages import Wait
 from raftos.client.services.definition import ServiceOptions, definition_of, parse_check, with_options
 from raftos.client.services.identity import TlsIdentity, instance_identity, renewed
 from raftos.client.volumes import warn_of_namesakes
+from raftos.common.textinput import warn
 from raftos.errors import InvalidInput, NotFound, RaftosError, Unavailable
 from raftos.rpc.definitions import HISTORY, Difference, GetHistory, ServiceHistory
 from raftos.rpc.machines import STATS, GetStats, InstanceStats
@@ -274,7 +276,8 @@ class AsyncServices:
         """Wait until exactly the desired instances run and are healthy. Returns None once it is removed.
 
         Pass the `version` that a change returned, so that a rollback is noticed however early it happens.
-        Raises RaftosError with the reason if the rollout fails, and Unavailable at the timeout.
+        An instance on a node that is down may still run: that logs a warning, and `machines.unconfirmed`
+        lists it. Raises RaftosError with the reason if the rollout fails, and Unavailable at the timeout.
         """
         timeout_s = seconds("timeout_s", timeout_s)
         deadline = time.monotonic() + timeout_s
@@ -286,18 +289,26 @@ class AsyncServices:
             except NotFound:
                 if version is None:
                     raise
+                await self._warn_of_lost_instances(name)
                 return None
             except Unavailable as error:
                 progress = error.message
             else:
                 version = service.version if version is None else version
                 if _has_settled(service, version):
+                    await self._warn_of_lost_instances(name)
                     return service
                 progress = f"{service.updated} of {service.desired} instances are healthy"
                 progress += service.waits_for and f", and it waits for {service.waits_for}"
             if time.monotonic() >= deadline:
                 raise Unavailable(f"the service {name} did not settle within {timeout_s:g} s: {progress}")
             await asyncio.sleep(POLL_S)
+
+    async def _warn_of_lost_instances(self, name: str) -> None:
+        with suppress(RaftosError):  # The wait itself has succeeded.
+            instances = await unconfirmed.find(self._core, "instance")
+            for warning in unconfirmed.warnings_of(each for each in instances if each.name == name):
+                warn(warning)
 
 
 def _has_settled(service: ServiceDetail, version: int) -> bool:

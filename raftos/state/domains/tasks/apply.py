@@ -20,6 +20,7 @@ from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
 from raftos.state.domains.tasks.admission import Admission
+from raftos.state.domains.tasks.causes import UNREACHABLE
 from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
 from raftos.state.domains.tasks.drivers import inherits_uid
 from raftos.state.domains.tasks.instance import InstanceOptions, SessionOptions
@@ -380,7 +381,7 @@ def apply_lose(db: sqlite3.Connection, command: Lose, context: Context) -> Resul
     for submission, _ in by_submission(task for task, _ in command.items):
         row = db.execute("SELECT kept FROM submissions WHERE id = ?", (submission,)).fetchone()
         detail = " in time to resume it (--on-disconnect pause)" if row and decode_kept(row[0]).pauses else ""
-        reasons[submission] = f"{command.node} could not be reached{detail}"
+        reasons[submission] = f"{command.node} {UNREACHABLE}{detail}"
     lost = [Ending(command.node, *item, reason=reasons[item[0] >> NUMBER_BITS]) for item in command.items]
     meter(db, lost, context)
     changed = [item.task for item in lost if ended.attempt(item)]

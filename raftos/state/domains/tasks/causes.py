@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
+from raftos.state.domains.tasks.spec import KILLED
+
 TIME_LIMIT_CODE = 124
+UNREACHABLE = "could not be reached"
 OVER_MEMORY = "it used more memory than it requested"
 NODE_OOM = "the node ran out of memory, and the kernel killed a process of this task"
 
@@ -20,6 +23,12 @@ class Cause(Enum):
     """It ran out of time or memory, which does not suggest that its node is broken."""
     UNKNOWN = auto()
     """No failure of the command was observed, as when its node is lost."""
+
+
+def ended_without_report(exit_code: int | None, reason: str | None) -> bool:
+    """Whether the cluster ended a started attempt because its node was unreachable."""
+    # A cancellation by force replaces the reason, and a node that kills a task reports an exit code.
+    return exit_code is None and (reason == KILLED or UNREACHABLE in (reason or ""))
 
 
 def cause_of(exit_code: int | None, reason: str | None) -> Cause:

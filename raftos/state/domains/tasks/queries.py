@@ -43,6 +43,7 @@ from raftos.state.domains.tasks.spec import (
     FAILED,
     MAX_ARRAY,
     MAX_BULK,
+    MAX_TIME_MS,
     NUMBER_BITS,
     ORDER_VARIABLE,
     PENDING,
@@ -265,6 +266,7 @@ def _unfinished(db: sqlite3.Connection, number: int, kept: StoredSubmission) -> 
 
 def _submission_fields(kept: StoredSubmission, key: str | None) -> dict[str, Any]:
     """Return the fields of `TaskDetail` that all tasks of a submission share."""
+    has_service_lease = kept.service is not None and kept.spec.lost_after_ms != MAX_TIME_MS
     return {
         **identity_of(kept, key)._asdict(),
         "argv": kept.spec.argv,
@@ -280,6 +282,7 @@ def _submission_fields(kept: StoredSubmission, key: str | None) -> dict[str, Any
         "after": list(kept.after),
         "owner": kept.owner,
         "service": kept.service.name if kept.service and not kept.service.transfer else msgspec.UNSET,
+        "has_service_lease": has_service_lease or msgspec.UNSET,
         "principal": kept.origin.principal if kept.origin else msgspec.UNSET,
     }
 

@@ -513,6 +513,9 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     retry_at_ms: Annotated[
         int | msgspec.UnsetType, described("When the backoff or delay of a pending retry ends, or has ended.")
     ] = msgspec.UNSET
+    has_service_lease: Annotated[
+        bool | msgspec.UnsetType, described("Set for a service's task that has a lease, such as a singleton.")
+    ] = msgspec.UNSET
 
 
 ANSWERS: Answers = {
