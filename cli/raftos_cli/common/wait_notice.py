@@ -48,8 +48,11 @@ class Invocation(Protocol):
 PROBE_AFTER_S = 1.0
 PROBE_TIMEOUT_S = 0.5
 POSTPONE_S = 0.05
+STALLED_S = 3.0
+"""How long a transfer must stand still before the notice. A full link acknowledges bytes only in bursts."""
 SHORTEST_S = 0.001
 """The minimum timer delay in seconds; a delay of 0 would cancel the timer."""
+NO_RESPONSE = "The cluster has not responded"
 
 
 @contextmanager
@@ -63,12 +66,18 @@ def waiting(run: Invocation, limit_s: float) -> Iterator[None]:
         return
     began_s = time.monotonic()
     outer_frames = _import_frames(inspect.currentframe())
+    transfers: dict[int, bytes] = {}
 
     def on_alarm(_number: int, frame: FrameType | None) -> None:
+        nonlocal transfers
         if _import_frames(frame) > outer_frames:
             signal.setitimer(signal.ITIMER_REAL, POSTPONE_S)
-        else:
-            _probe(run, limit_s - PROBE_AFTER_S)
+        elif not transfers:
+            transfers = _probe(run, limit_s - PROBE_AFTER_S)
+            if transfers and limit_s > PROBE_AFTER_S + STALLED_S:
+                signal.setitimer(signal.ITIMER_REAL, STALLED_S)
+        elif _are_stalled(transfers):
+            _say(run, NO_RESPONSE, limit_s - PROBE_AFTER_S - STALLED_S)
 
     handler = signal.signal(signal.SIGALRM, on_alarm)
     others_s, interval_s = signal.setitimer(signal.ITIMER_REAL, PROBE_AFTER_S)
@@ -91,17 +100,20 @@ def _import_frames(frame: FrameType | None) -> int:
     return count
 
 
-def _probe(run: Invocation, left_s: float) -> None:
-    """Print why the command is waiting, or raise Unreachable if no member is listening."""
+def _probe(run: Invocation, left_s: float) -> dict[int, bytes]:
+    """Print why the command is waiting, or raise Unreachable if no member is listening.
+
+    If the command's own transfers may have delayed the probe, return their byte counters instead.
+    """
     if run.is_served:
-        return
+        return {}
     from raftos.client import Client, contexts
     from raftos.client.http.bulk import traffic_by_connection
     from raftos.client.outages import current_wait
 
     wait = current_wait()
     if wait is not None and wait.has_begun:  # It outlasts an outage, and reports that itself.
-        return
+        return {}
     endpoints = contexts.resolve(run.endpoints, run.context).endpoints
     if all(map(_refuses, endpoints)):
         if run.chosen_timeout_s is None:
@@ -111,17 +123,29 @@ def _probe(run: Invocation, left_s: float) -> None:
             )
         why = "No member is running"
     else:
-        before = traffic_by_connection()
         try:
             with Client(run.endpoints, context=run.context, timeout_s=PROBE_TIMEOUT_S) as client:
                 if client.status().leader is not None:
-                    return  # The cluster is healthy; the request is just slow.
+                    return {}  # The cluster is healthy; the request is just slow.
             why = "The cluster has no leader"
         except RaftosError:
-            after = traffic_by_connection()
-            if any(before[key] != after[key] for key in before.keys() & after.keys()):
-                return  # The command's own transfer fills a slow link, which delayed the probe.
-            why = "The cluster has not responded"
+            transfers = traffic_by_connection()
+            if transfers:
+                return transfers
+            why = NO_RESPONSE
+    _say(run, why, left_s)
+    return {}
+
+
+def _are_stalled(before: dict[int, bytes]) -> bool:
+    """Whether none of these connections has moved a byte since its counters were read."""
+    from raftos.client.http.bulk import traffic_by_connection
+
+    after = traffic_by_connection()
+    return all(after.get(key, counters) == counters for key, counters in before.items())
+
+
+def _say(run: Invocation, why: str, left_s: float) -> None:
     run.output.say(f"{why} yet; retrying for {left_s:.0f} s more. Ctrl-C cancels.")
 
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
+from threading import Event
 
 import pytest
 
+from raftos import Client
+from raftos.client.kv import BlockingKv
 from raftos.consensus.memory import MemoryCluster
-from raftos.errors import Unreachable
+from raftos.errors import Unavailable, Unreachable
+from raftos_cli.common import wait_notice
 from raftos_cli.common.base import Invocation
 from tests.unit.cli.conftest import Raftos
 
@@ -63,3 +67,36 @@ def test_command_that_runs_within_an_import_is_probed(raftos, dead_context, impo
     module = import_source("from raftos_cli.main import root; code = root.run(['kv', 'get', 'a'])")
     assert module.code == 5
     assert "no member is listening" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_moving", [True, False])
+def test_transfer_that_delays_the_probe_counts_as_a_response(
+    raftos: Raftos, file_cluster: list[str], monkeypatch: pytest.MonkeyPatch, is_moving: bool
+) -> None:
+    monkeypatch.setattr(wait_notice, "STALLED_S", 0.2)
+    are_stalled = wait_notice._are_stalled
+    checked = Event()
+
+    def time_out(_client):
+        raise Unavailable("timed out")
+
+    def check_transfers(before):
+        if is_moving:
+            client.files.cat("/large")
+        checked.set()
+        return are_stalled(before)
+
+    def slow_put(*_arguments, **_options):
+        assert checked.wait(30)
+        sys.exit(0)
+
+    with Client() as client:
+        client.files.put("/large", bytes(1 << 20))
+        client.files.cat("/large")
+        monkeypatch.setattr(Client, "status", time_out)
+        monkeypatch.setattr(wait_notice, "_are_stalled", check_transfers)
+        monkeypatch.setattr(BlockingKv, "put", slow_put)
+        waited = raftos("kv", "put", "a", "1")
+    assert waited.exit_code == 0
+    assert ("has not responded" in waited.stderr) != is_moving
