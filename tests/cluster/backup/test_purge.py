@@ -1,15 +1,19 @@
 """A backup that is made as soon as a purge has returned holds none of the purged contents."""
 
+import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from random import Random
+from unittest.mock import patch
 
 import boto3
 import pytest
+from click.testing import CliRunner
 
 from raftos.client import Client
 from raftos.errors import RaftosError
+from raftos_cli.main import root
 from tests.cluster.backup.places import other_home, use_s3
 from tests.cluster.harness.growing import Growing
 from tests.waiting import wait_until
@@ -62,7 +66,7 @@ def test_backup_after_a_purge_has_none_of_its_contents(
         assert not [each for each in stored if isinstance(each, RaftosError)]
         assert PURGED in contents_in(cluster.directory)
 
-        script.ok("fs", "rm", "-r", "/data", "--yes")
+        script.ok("fs", "rm", "-r", "/data")
         with ThreadPoolExecutor(1) as thread:
             purge = thread.submit(script.ok, "fs", "purge", "/data", "--yes", "--timeout", "60")
             if kills_leader:
@@ -81,3 +85,23 @@ def test_backup_after_a_purge_has_none_of_its_contents(
         with Client() as client:
             wait_until("the contents are replicated", lambda: client.files.fsck().clean)
         assert contents_in(tmp_path / "new") == {KEPT}
+
+
+def test_expired_contents_outlast_a_users_purge_but_not_the_users_removal(cluster, tmp_path):
+    script = Growing(cluster)
+    with cluster.client() as admin:
+        admin.access.put_user("ann", "user", password="a long password", policies=["personal"])
+        admin.files.mkdir("/home/ann/scratch")
+        admin.files.set("/home/ann/scratch", keep_s=0)
+        admin.files.put_many(
+            [("/home/ann/scratch/a", content(PURGED, 1)), ("/home/ann/b", content(PURGED, 2))]
+        )
+        admin.files.rm("/home/ann/scratch", recursive=True)
+        wait_until("the folder has expired", lambda: not admin.files.retained_bytes("/"))
+        token = admin.access.login("ann", "a long password").token
+        with cluster.environment(), patch.dict(os.environ, RAFTOS_TOKEN=token):
+            assert "already expired" in CliRunner().invoke(root, ["fs", "purge", "/home/ann", "-y"]).stderr
+        assert admin.files.fsck().chunks == 2
+    script.ok("user", "rm", "ann", "--purge", "--yes")
+    script.ok("backup", "create", tmp_path / "target")
+    assert not contents_in(tmp_path / "target")
