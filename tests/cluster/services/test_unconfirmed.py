@@ -22,7 +22,7 @@ def start(client, name, node, **options):
     words = []
 
     def has_printed():
-        for each in client.services.instances(name):
+        for each in client.services.instances(name, stale=False):
             words[:] = b"".join(piece.data for piece in client.tasks.logs(each.id)).decode().split()
         return bool(words)
 

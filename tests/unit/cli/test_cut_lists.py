@@ -6,6 +6,7 @@ import pytest
 
 from raftos import Client
 from raftos.client.machines import BlockingMachines
+from raftos.rpc.chunks import Checked
 from raftos.rpc.machines import Process, Processes
 from raftos_cli.common.output import FORMATS
 from tests.unit.cli.command_tree import ALL
@@ -71,3 +72,9 @@ def test_doctor_warns_of_work_that_it_does_not_name(raftos, cluster, monkeypatch
             assert "not shown" not in raftos("doctor", "-o", "json").stderr
             client.tasks.submit(["true"], name=f"work-{number}")
     assert "task ls --state pending" in raftos("doctor", "-o", "json").stderr
+
+
+def test_fsck_warns_of_lost_versions_that_it_does_not_list(raftos, cluster, monkeypatch):
+    found = Checked(clean=False, files=1, chunks=1, few_copies=0, missing=1, damaged=0, lost_versions=1)
+    monkeypatch.setattr("raftos.client.files.BlockingFiles.fsck", lambda *_, deep: found)
+    assert "only 0 of 1 lost versions" in raftos("fs", "fsck", "-o", "json").stderr

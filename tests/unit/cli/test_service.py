@@ -1,5 +1,10 @@
 """`raftos service` on members without agents."""
 
+import pytest
+
+from raftos.state.domains.agents import Agent
+from raftos.state.domains.tasks import Task
+
 
 def test_variable_values_are_never_printed(raftos, cluster):
     assert raftos("service", "run", "web", "--env", "LOG=hunter1", "--", "true").exit_code == 0
@@ -9,3 +14,30 @@ def test_variable_values_are_never_printed(raftos, cluster):
         assert "LOG" in printed
         assert "hunter" not in printed
     assert raftos("apply", "-f", "-", stdin=printed.encode()).stdout == "service.web: unchanged\n"
+
+
+@pytest.mark.parametrize(
+    ("exit_code", "reason", "expected"),
+    [
+        (None, "n2 could not be reached", 5),
+        (None, "cancelled by force", 5),
+        (137, "cancelled by force", 0),
+        (1, "the database could not be reached", 0),
+        (None, "its node shut down", 0),
+        (None, "its service no longer needs it", 0),
+    ],
+)
+def test_stop_fails_only_for_an_end_that_the_node_did_not_report(
+    raftos, cluster, monkeypatch, exit_code, reason, expected
+):
+    async def nodes(_core):
+        return {"a1": Agent("a1", "id", "", "", "down", False, 1, {}, {})}
+
+    async def tasks(_core, query):
+        if query.state == "cancelled":
+            yield Task("999", "cancelled", "a1", 1, exit_code, reason, 2, "true", "service", "web")
+
+    monkeypatch.setattr("raftos.client.unconfirmed._nodes", nodes)
+    monkeypatch.setattr("raftos.client.unconfirmed._tasks", tasks)
+    raftos("service", "run", "web", "--", "true")
+    assert raftos("service", "stop", "web", "--wait").exit_code == expected
