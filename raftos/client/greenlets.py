@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import queue
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, thread
 from typing import Any
 
+from raftos.client import at_fork
 from raftos.errors import InvalidInput
 
 
@@ -52,6 +53,13 @@ class ThreadPool(ThreadPoolExecutor):
     def __init__(self, max_workers: int | None = None, thread_name_prefix: str = "") -> None:
         super().__init__(max_workers, thread_name_prefix)
         self._work_queue = new_queue()
+        if has_greenlet_threads():
+            at_fork.register(self, ThreadPool._forked)
+
+    def _forked(self) -> None:
+        """Keep Python from waking the parent's greenlets at the child's exit, where they raise KeyError."""
+        for each in self._threads:
+            thread._threads_queues.pop(each, None)  # type: ignore[attr-defined] # noqa: SLF001
 
     def _adjust_thread_count(self) -> None:
         if self._threads and is_patched_late():
