@@ -10,7 +10,6 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, contextmanager, suppress
 from functools import partial
 from itertools import groupby
@@ -25,6 +24,7 @@ from raftos.client.files.salvage import CHUNKS_AT_ONCE, Extent
 from raftos.client.files.sender import Sender
 from raftos.client.files.trees import batches
 from raftos.client.files.upload import Upload, bytes_source, upload
+from raftos.client.greenlets import ThreadPool
 from raftos.common.textinput import WARNINGS
 from raftos.errors import (
     Conflict,
@@ -100,7 +100,7 @@ async def restore_files(
     files.check_path(selection.to, "new path")
     resources = ExitStack()
     # The backup's databases belong to the thread that opens them.
-    with ThreadPoolExecutor(1, "raftos-backup") as thread:
+    with ThreadPool(1, "raftos-backup") as thread:
         try:
             opening = thread.submit(lambda: resources.enter_context(open_backup(repository, backup_id)))
             source = await asyncio.wrap_future(opening)
@@ -119,7 +119,7 @@ class _Restore:
         core: Core,
         sender: Sender,
         source: OpenBackup,
-        thread: ThreadPoolExecutor,
+        thread: ThreadPool,
         selection: RestoreSelection,
         progress: Progress,
     ) -> None:
