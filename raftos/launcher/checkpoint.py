@@ -264,8 +264,10 @@ class Checkpoint:
             except BusyError as busy:
                 if not has_warned and time.monotonic() >= warn_s:
                     has_warned = True
-                    hint = "" if self._is_crash_safe else f"; {layout.CRASH_SAFE_HINT}"
-                    _report(f"warning: {layout.BUSY_FILE.format(busy.name)}{hint}")
+                    if self._is_crash_safe:
+                        _report(f"warning: {layout.TOO_BUSY_FILE.format(busy.name)}")
+                    else:
+                        _report(f"warning: {layout.BUSY_FILE.format(busy.name)}; {layout.CRASH_SAFE_HINT}")
                     name = quote(os.fsencode(busy.name), safe="")[:MAX_MARKER_CHARACTERS]
                     self._mark(f"{layout.BUSY_MARKER}/{name}")
             wasted_s = time.monotonic() - began_s - self._settle_s

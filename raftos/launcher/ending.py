@@ -18,6 +18,7 @@ This rule is a guess, and each change to it breaks some program. It is frozen: `
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from collections.abc import Collection, Sequence
@@ -38,6 +39,9 @@ CRASH_CODES = {128 + number for number in (signal.SIGKILL, signal.SIGSEGV, signa
 """How a shell reports that its last command was killed. 143 is missing, because handlers exit with it too."""
 MAX_LINE_BYTES = 64 << 10
 """How much of a log's last line is read."""
+TEXT_BYTES = 1 << 10
+"""How much of a log's end must be text. Binary records contain newlines and carriage returns by chance."""
+_NOT_TEXT = rb"[\x00-\x06\x0e-\x1a\x1c-\x1f]"
 
 
 class State(Enum):
@@ -203,12 +207,14 @@ class Ending:
 
 
 def _ends_like_a_log(path: Path) -> bool:
-    """Whether a file ends with a newline, or with a line that a progress bar redraws."""
+    """Whether a file is text that ends with a newline, or with a line that a progress bar redraws."""
     with suppress(OSError):
         if path.is_file():  # Opening a FIFO would block.
             with path.open("rb") as file:
                 file.seek(max(0, path.stat().st_size - MAX_LINE_BYTES))
                 end = file.read(MAX_LINE_BYTES)
+            if re.search(_NOT_TEXT, end[-TEXT_BYTES:]):
+                return False
             last_line = end.rpartition(b"\n")[2]
             return end.endswith(b"\n") or b"\r" in last_line[:-1]
     return False

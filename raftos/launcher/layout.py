@@ -112,6 +112,10 @@ BUSY_FILE = (
     "{!r} keeps changing, which prevents the periodic copy of the checkpoint; "
     "move it to $RAFTOS_OUTPUT, or replace it by renaming"
 )
+TOO_BUSY_FILE = (
+    "{!r} changes faster than the checkpoint can be read, which prevents its periodic copy; "
+    "write less often, or keep fewer files there"
+)
 CRASH_SAFE_HINT = "if the program survives being killed at any moment, use --crash-safe"
 CONTAINER_INPUTS = "/inputs"
 CONTAINER_OUTPUT = "/output"

@@ -140,13 +140,16 @@ class _Copier:
 
 def _first_change(before: Snapshot, after: Snapshot) -> str | None:
     changed = {name for name, *_ in _stamps(before) ^ _stamps(after)}
-    return max(changed, default=None)  # A file sorts after its directory, which changes with it.
+    if not changed:
+        return None
+    return max(changed) or "."  # A file sorts after its directory, which changes with it.
 
 
 def _stamps(snapshot: Snapshot) -> set[tuple[str, int, int, int, int, str | None]]:
+    # Both scans can miss a file that is being renamed, which then shows only in its directory's time.
     return {
         (name, found.st_mode, found.st_ino, found.st_size, found.st_mtime_ns, snapshot.links.get(name))
-        for name, found in snapshot.stats.items()
+        for name, found in (("", snapshot.top), *snapshot.stats.items())
     }
 
 

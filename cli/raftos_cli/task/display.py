@@ -13,9 +13,10 @@ import msgspec
 from raftos.launcher.layout import (
     BUSY_FILE,
     CRASH_SAFE_HINT,
-    CRASH_SAFE_VARIABLE,
     OUTPUTS_MISSING,
     PATH_CHANGED,
+    TOO_BUSY_FILE,
+    V5_LABEL,
 )
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sanitizer import one_line, sanitize_json
@@ -173,9 +174,11 @@ def _checkpoint_text(checkpoint: StoredCheckpoint, task: TaskDetail) -> str:
     if lost := checkpoint.lost_attempts:
         noun = "attempt" if len(lost) == 1 else "attempts"
         text += f"; {noun} {', '.join(map(str, lost))} ended without storing a last one"
+    is_crash_safe = V5_LABEL in task.where
     if checkpoint.busy_file:
-        text += f"; {BUSY_FILE.format(checkpoint.busy_file)}"
-    if (checkpoint.lost_attempts or checkpoint.busy_file) and CRASH_SAFE_VARIABLE not in task.env:
+        warning = TOO_BUSY_FILE if is_crash_safe else BUSY_FILE
+        text += f"; {warning.format(checkpoint.busy_file)}"
+    if (checkpoint.lost_attempts or checkpoint.busy_file) and not is_crash_safe:
         text += f"; {CRASH_SAFE_HINT}"
     return text
 

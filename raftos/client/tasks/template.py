@@ -88,7 +88,9 @@ def derived_name(argv: Sequence[str], compiled: Sequence[str]) -> DerivedName | 
         return None
     from raftos.state.domains.tasks.naming import default_name
 
-    return DerivedName(default_name(tuple(argv))) if default_name(tuple(compiled)) == _ITEM else None
+    name = default_name(tuple(argv))
+    is_placeholder = "{" in name or "}" in name
+    return DerivedName(name) if default_name(tuple(compiled)) == _ITEM and not is_placeholder else None
 
 
 def _slot(variable: str) -> str:

@@ -137,6 +137,25 @@ def test_copy_follows_a_change(monkeypatch, change):
     assert listing_of(Path("copy")) == listing_of(Path("live"))
 
 
+def test_copy_is_postponed_while_every_scan_misses_a_renamed_file(monkeypatch):
+    @contextmanager
+    def rename_during(path):
+        [old] = Path("live").glob("state-*")
+        number = int(old.name.removeprefix("state-")) + 1
+        old.rename("moving")
+        with scandir(path) as entries:
+            yield entries
+        Path("moving").rename(f"live/state-{number}")
+        os.utime("live", (number, number))
+
+    scandir = os.scandir
+    write({"live/state-0": "1", "live/other": "2"})
+    live = Path("live").absolute()
+    monkeypatch.setattr(os, "scandir", lambda path: rename_during(path) if path == live else scandir(path))
+    with pytest.raises(BusyError):
+        copy_of("live")
+
+
 def test_copy_is_postponed_while_a_file_is_rewritten(monkeypatch):
     write({"live/a": "0"})
     after_each_copy(monkeypatch, *(lambda n=n: overwrite_unnoticed("live/a", str(n)) for n in range(1, 10)))
