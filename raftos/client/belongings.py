@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from uuid import uuid4
 
 from raftos.client.chat import AsyncChat
 from raftos.client.core import Core
@@ -18,7 +19,7 @@ from raftos.client.tasks import AsyncTasks
 from raftos.client.triggers import AsyncTriggers
 from raftos.client.volumes import AsyncVolumes
 from raftos.errors import Conflict, NotFound
-from raftos.levels import REPLICATED_SINCE
+from raftos.levels import COMPLETE_PURGE_SINCE, REPLICATED_SINCE
 from raftos.rpc.users import Belonging
 from raftos.state.domains import cluster, etcd
 from raftos.state.domains.triggers import ChownTrigger
@@ -47,9 +48,22 @@ async def kill(core: Core, tasks: Sequence[str]) -> None:
 
 async def purge(core: Core, items: Sequence[Belonging]) -> None:
     """Delete those of a removed user's items that may be purged."""
-    for item in filter(is_purgeable, items):
+    purgeable = list(filter(is_purgeable, items))
+    for item in purgeable:
         with suppress(NotFound):
             await _DELETE[item.kind](core, item.name)
+    if not any(item.kind == "files" for item in purgeable):
+        await _purge_expired(core)
+
+
+async def _purge_expired(core: Core) -> None:
+    """Erase expired contents, and those of an interrupted purge. No item lists them: they have no path.
+
+    A purge of any path takes them, so this names one under which nobody has retained files.
+    """
+    enabled = await core.query(cluster.Show(), cluster.Level)
+    if enabled.level >= COMPLETE_PURGE_SINCE:
+        await AsyncFiles(core).purge(f"/.expired-{uuid4().hex}")
 
 
 async def change_owner(core: Core, items: Sequence[Belonging], to: str) -> None:

@@ -87,7 +87,8 @@ def test_backup_after_a_purge_has_none_of_its_contents(
         assert contents_in(tmp_path / "new") == {KEPT}
 
 
-def test_expired_contents_outlast_a_users_purge_but_not_the_users_removal(cluster, tmp_path):
+@pytest.mark.parametrize("has_files", [True, False])
+def test_expired_contents_outlast_a_users_purge_but_not_the_users_removal(cluster, tmp_path, has_files):
     script = Growing(cluster)
     with cluster.client() as admin:
         admin.access.put_user("ann", "user", password="a long password", policies=["personal"])
@@ -102,6 +103,11 @@ def test_expired_contents_outlast_a_users_purge_but_not_the_users_removal(cluste
         with cluster.environment(), patch.dict(os.environ, RAFTOS_TOKEN=token):
             assert "already expired" in CliRunner().invoke(root, ["fs", "purge", "/home/ann", "-y"]).stderr
         assert admin.files.fsck().chunks == 2
+        if not has_files:
+            admin.files.rm("/home/ann/b")
+            with cluster.environment(), Client(token=token) as ann:
+                ann.files.purge("/home/ann")
+            assert not admin.access.belongings("ann").items
     script.ok("user", "rm", "ann", "--purge", "--yes")
     script.ok("backup", "create", tmp_path / "target")
     assert not contents_in(tmp_path / "target")
