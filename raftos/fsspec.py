@@ -102,6 +102,11 @@ class _Expansion(Callback):  # type: ignore[misc]
         return ()
 
 
+def _is_literal(local: Any) -> bool:
+    """Whether a local target is a path that fsspec does not rewrite, unlike `~/a` or `file:///a`."""
+    return isinstance(local, str | Path) and not str(local).startswith(("~", "file:", "local:"))
+
+
 def _report_copy(outcome: int | Unavailable, callback: Callback) -> None:
     """Report a file that a bulk transfer has copied, or raise its error."""
     if isinstance(outcome, Unavailable):
@@ -319,7 +324,7 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         pairs = [
             bulk_copy.Pair(Path(local), self._strip_protocol(remote))
             for local, remote in paths
-            if isinstance(local, str | Path)
+            if _is_literal(local)
         ]
         # If a path occurs twice, the order of the copies matters.
         distinct = min(len({pair.local for pair in pairs}), len({pair.remote for pair in pairs}))

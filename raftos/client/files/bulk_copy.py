@@ -10,6 +10,7 @@ import asyncio
 import os
 import posixpath
 import stat
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -140,7 +141,16 @@ def _is_replaceable(local: Path) -> bool:
         status = local.lstat()
     except OSError as error:
         return isinstance(error, FileNotFoundError)
-    return stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and os.access(local, os.W_OK)
+    is_plain = stat.S_ISREG(status.st_mode) and status.st_nlink == 1
+    return is_plain and os.access(local, os.W_OK) and not _has_attributes(local)
+
+
+def _has_attributes(local: Path) -> bool:
+    """Whether a file has an ACL or other extended attributes, except the label that SELinux gives to all."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # The filesystem has none.
+            return any(name != "security.selinux" for name in os.listxattr(local))
+    return False
 
 
 async def _download(files: AsyncFiles, plain: Sequence[_File]) -> dict[_File, Outcome]:

@@ -1,5 +1,6 @@
 """What fsspec's own tests, in `tests/libraries`, do not cover."""
 
+import os
 import pickle
 import random
 
@@ -181,6 +182,26 @@ def test_order_transactions_and_hard_links_are_respected(fs, tree, tmp_path):
     (tmp_path / "alias").hardlink_to(tree / "a")
     fs.get("/d/", str(tree), recursive=True)
     assert (tmp_path / "alias").read_bytes() == b"one\ntwo\n"
+
+
+def test_download_keeps_extended_attributes(fs, tree):
+    try:
+        os.setxattr(tree / "a", "user.label", b"kept")  # An ACL is stored in the same way.
+    except (AttributeError, OSError):
+        pytest.skip("this filesystem has no extended attributes")
+    fs.get("/d/", str(tree), recursive=True)
+    assert (tree / "a").read_bytes() == b"one\ntwo\n"
+    assert os.getxattr(tree / "a", "user.label") == b"kept"
+
+
+@pytest.mark.parametrize("folder", ["~", "file://{}"])
+def test_listed_target_that_fsspec_rewrites_is_not_taken_literally(fs, tmp_path, monkeypatch, folder):
+    (work := tmp_path / "work").mkdir()
+    monkeypatch.chdir(work)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with pytest.raises(FileNotFoundError):
+        fs.get(["/d/a", "/d/e/a"], [f"{folder.format(tmp_path)}/{name}" for name in "xy"])
+    assert not list(work.iterdir())
 
 
 def test_reader_continues_after_its_file_was_moved_or_replaced(fs):
