@@ -47,6 +47,8 @@ IDLE_S = 75.0
 MIN_DISMISSED_AGE_S = 0.5
 """A member that is cut off closes no younger connection, which paces the reconnections in an outage."""
 
+_CAN_LEAVE = b"\r\nRaftos-Leave:"
+
 MAX_QUEUED_REQUESTS = 16
 """Maximum pipelined requests queued on one connection; beyond it, reading pauses."""
 NODE_ROUTES = ("/v1/agents/sync", "/v1/agents/return", "/v1/stores/")
@@ -249,7 +251,7 @@ class Connection(asyncio.Protocol):
         self._on_fast_path = False
         if self._transport.is_closing():
             return
-        self._dismiss_after(response)
+        self._dismiss_after(response, client_can_leave=_CAN_LEAVE in self._head)
         self._transport.write(render(response, last=self._ending, with_body=True))
         self._unsent = _Progress(0, 0.0)
         if self._ending:
@@ -259,12 +261,15 @@ class Connection(asyncio.Protocol):
             self._transport.resume_reading()
             self.data_received(held)
 
-    def _dismiss_after(self, response: Response) -> None:
-        """Make this response the last one, if the client should dial another member."""
-        if response.is_unavailable and self.should_dismiss():
-            has_next_request = self._queue or self._parsing or self._deferred_input
-            if not has_next_request:
-                self._ending = True
+    def _dismiss_after(self, response: Response, *, client_can_leave: bool) -> None:
+        """If the client should dial another member, tell it so, or else make this response the last one."""
+        if not (response.is_unavailable and self.should_dismiss()):
+            return
+        has_next_request = self._queue or self._parsing or self._deferred_input
+        if client_can_leave and "Raftos-Quorum: lost" in response.headers:
+            response.headers += "Raftos-Leave: yes\r\n"  # It may get no other connection for stale reads.
+        elif not has_next_request:
+            self._ending = True
 
     def should_dismiss(self) -> bool:
         """Whether to close this connection after a response that says that the member is unavailable."""
@@ -457,7 +462,7 @@ class Connection(asyncio.Protocol):
                     response.close()
                 return
             unread = request.intake is not None and not request.intake.is_read
-            self._dismiss_after(response)
+            self._dismiss_after(response, client_can_leave=b"raftos-leave" in request.headers)
             keep_open = request.keep_alive and not unread and not (self._ending and not self._queue)
             if isinstance(response, StreamResponse) and request.method != "HEAD":
                 self._unsent = None
@@ -542,6 +547,8 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         chunked = response.size_bytes is None
         framing = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {response.size_bytes}"
+        if chunked:  # nginx would hold back events until its buffer is full.
+            response.headers += "X-Accel-Buffering: no\r\n"
         transport.write(render_head(response, f"{framing}\r\n", last=True))
         # The client has disconnected, or the body failed. Without its last chunk, it cannot pass as complete.
         with suppress(ConnectionResetError):

@@ -36,6 +36,9 @@ MAX_HANDSHAKE_S = 30.0
 """The total timeout for establishing one connection, which may span several attempts."""
 IDLE_S = 30.0
 """A connection that was idle for longer is not reused, because the member may be about to close it."""
+MAX_ADOPTED = 4
+"""How many idle connections to one address a pool keeps when it takes over those of its lender."""
+_CLOSED = "it closed the connection, as a load balancer does if no member is ready"
 
 
 Made = TypeVar("Made", bound=asyncio.BaseProtocol)
@@ -76,7 +79,7 @@ class Answer(msgspec.Struct, frozen=True):
     members: str = ""
     has_quorum: bool = True
     is_last: bool = False
-    """Whether the member closes the connection after this response."""
+    """Whether the member closes the connection after this response, or tells the client to leave it."""
 
 
 def parse_simple_response(data: bytes) -> Answer | None:
@@ -88,7 +91,7 @@ def parse_simple_response(data: bytes) -> Answer | None:
     length = _field(head, b"\r\ncontent-length: ")
     if not length.isdigit() or len(data) != end + 4 + int(length):
         return None
-    if b"\r\nconnection:" in head or b"\r\ntransfer-encoding:" in head:
+    if b"\r\nconnection:" in head or b"\r\ntransfer-encoding:" in head or b"\r\nraftos-leave:" in head:
         return None
     stamp = _field(head, b"\r\nraftos-time: ")
     content_type = _field(head, b"\r\ncontent-type: ").decode("latin-1")
@@ -226,7 +229,7 @@ class Connection(asyncio.Protocol):
             ahead_ms=ahead_ms,
             members=self._headers.get(b"raftos-members", b"").decode("latin-1"),
             has_quorum=self._headers.get(b"raftos-quorum") != b"lost",
-            is_last=not self._parser.should_keep_alive(),
+            is_last=not self._parser.should_keep_alive() or b"raftos-leave" in self._headers,
         )
 
 
@@ -317,8 +320,19 @@ class Connections:
 
     def drop(self, address: Address) -> None:
         """Close the idle connections to a member that has failed, because they would fail too."""
-        for connection in self._idle.pop(address, ()):
+        for connection in self.take_all(address):
             connection.abort()
+
+    def adopt(self, address: Address) -> None:
+        """Take over the lender's idle connections, so that its next request dials."""
+        assert self._lender is not None
+        idle = self._idle[address] + self._lender.take_all(address)
+        for connection in idle[:-MAX_ADOPTED]:
+            connection.abort()
+        self._idle[address] = idle[-MAX_ADOPTED:]
+
+    def take_all(self, address: Address) -> list[Connection]:
+        return self._idle.pop(address, [])
 
     async def close(self) -> None:
         idle = [connection for connections in self._idle.values() for connection in connections]
@@ -382,7 +396,7 @@ class Dialer:
             dialled.remove(finished)
             transport, connection = finished.result()
             if transport.is_closing():  # As by a proxy whose member is down. uvloop would reject a write.
-                raise Unreachable(f"{address.url} closed the connection")
+                raise Unreachable(f"{address.url} cannot be reached: {_CLOSED}")
             return cast("Made", connection)
         except Denied as error:
             raise self._on_denied(address, error) from error.__cause__
@@ -438,7 +452,8 @@ async def _connect(address: Address, protocol: Callable[[], asyncio.BaseProtocol
     except ssl.SSLError as error:
         raise Unreachable(f"{address.url} cannot be reached: {tls.failure_reason(error)}") from error
     except OSError as error:
-        raise Unreachable(f"{address.url} cannot be reached: {error.strerror or error}") from error
+        reason = error.strerror or str(error) or _CLOSED  # A handshake that is cut has no message.
+        raise Unreachable(f"{address.url} cannot be reached: {reason}") from error
     if address.trust:
         try:
             await address.trust.refresh(address.host, address.port, transport.get_extra_info("peercert"))

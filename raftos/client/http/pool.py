@@ -67,6 +67,7 @@ FIRST_PAUSE_S = 0.01
 LONGEST_PAUSE_S = 0.1
 OVERLOAD_PAUSE_S = 1.0
 PROBE_TIMEOUT_S = 1.0
+KEEP_ALIVE_TIMEOUT_S = 10.0
 CLOCK_VALID_S = 20.0
 """How long a reading of cluster time is extrapolated. Cluster time stops during an outage, and members reject
 a request id whose timestamp is more than a minute ahead of it.
@@ -91,11 +92,17 @@ _UNKNOWN_OPTION = re.compile(r"unknown field `\w+` in `(?:\S+\.)?spec`")
 """How an older member rejects a task option. It stays an InvalidInput, which released programs may catch."""
 _UNKNOWN_TOKEN = ("send a token of this cluster", "too many failed authentication attempts")
 """The starts of the errors for an unknown token. Before 0.8.0, the second followed a burst."""
+_PROXY_ERRORS = {
+    413: "a proxy limits the size of requests; for nginx, set `client_max_body_size 0`",
+    **dict.fromkeys((502, 503, 504), "a proxy there may reach no member"),
+}
 _CHUNK_ROUTES = "/v1/chunks/"
 _LOGINS = (b"POST /v1/login ", b"POST /v1/login/enter ")
 MEMBERS_VALID_S = 5.0
 """The other members may all get new addresses while the one in use keeps responding."""
 _ASK_MEMBERS = "Raftos-Members: ?\r\n"
+_CAN_LEAVE = "Raftos-Leave: ?\r\n"
+"""Asks a member that is cut off not to close the connection, which can still serve stale reads."""
 _VERSION_HEADER = f"Raftos-Client: {VERSION}; level={LEVEL}\r\n"
 _STREAM_HEADERS = "Accept: text/event-stream\r\nAccept-Encoding: gzip\r\n"
 
@@ -133,6 +140,9 @@ class Request(msgspec.Struct, frozen=True):
     is_read: bool = False
     is_stale: bool = False
     """Whether it has only stale reads, or asks for the status."""
+
+
+_KEEP_ALIVE = Request("GET", "/livez", is_stale=True)
 
 
 class ClusterClock:
@@ -414,7 +424,7 @@ class Pool:
             endpoint.was_dismissed = False
         elif is_last:
             endpoint.was_dismissed = True
-            self._connections.drop(endpoint.address)
+            self._stale_connections.adopt(endpoint.address)
 
     def _process_response(self, answer: Answer, endpoint: Endpoint, head: bytes) -> Answer | RaftosError:
         """Record a response's quorum, time and members, and return it or its error."""
@@ -576,6 +586,7 @@ class Pool:
         return (
             f"{request.method} {request.path} HTTP/1.1\r\nHost: {address.netloc}\r\n{self._identity}"
             f"{_ASK_MEMBERS if time.monotonic() >= self._members_due_s else ''}"
+            f"{'' if request.is_stale else _CAN_LEAVE}"
             f"Content-Type: {request.content_type}\r\nContent-Length: "
             f"{len(request.body)}\r\n"
             f"{_timeout_header(timeout_s)}{more}\r\n"
@@ -586,6 +597,8 @@ class Pool:
         try:
             await self.send(endpoint, Request("GET", "/livez"), PROBE_TIMEOUT_S)
         except RaftosError:
+            if endpoint.was_dismissed:  # Keep its connection in use, because no other may be had.
+                self.begin(endpoint, _KEEP_ALIVE, KEEP_ALIVE_TIMEOUT_S, lambda _: None)
             return False
         return True
 
@@ -617,7 +630,8 @@ def _parse_error(answer: Answer, endpoint: Endpoint) -> RaftosError:
         return error_from(_DECODE_ERROR[media_type](answer.body).error)
     except (KeyError, msgspec.MsgspecError):
         url = endpoint.address.url
-        return Broken(f"{url} returned {answer.status} without a raftos error body; is it a member?")
+        cause = _PROXY_ERRORS.get(answer.status, "is it a member?")
+        return Broken(f"{url} returned {answer.status} without a raftos error body; {cause}")
 
 
 def error_from(body: ErrorBody) -> RaftosError:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
@@ -23,6 +23,7 @@ import msgspec
 
 from raftos.client.http.shared_names import open_connection
 from raftos.client.http.task_token import TaskToken
+from raftos.common.lookup import resolve
 from raftos.errors import UNDECODABLE, Denied, InvalidInput
 from raftos.security import keys, links, tls
 
@@ -219,6 +220,34 @@ async def _fetch_pinned(host: str, port: int, pins: frozenset[str]) -> _Authorit
         raise InvalidInput(
             f"cannot verify the identity of https://{host}:{port}; provide a token or context for the cluster"
         )
+    try:
+        return await _fetch_matching(host, port, pins)
+    except Denied:
+        ips = await resolve(host)
+        if len(ips) < 2:
+            raise
+        # An outdated record of the name may lead to another cluster's host.
+        found = await _first_matching(ips, port, pins)
+        if found is None:
+            raise
+        return found
+
+
+async def _first_matching(ips: Sequence[str], port: int, pins: frozenset[str]) -> _Authorities | None:
+    """Ask all these addresses concurrently; None if none belongs to the cluster."""
+    attempts = [asyncio.create_task(_fetch_matching(ip, port, pins)) for ip in ips]
+    try:
+        for attempt in asyncio.as_completed(attempts, timeout=NAME_CHECK_TIMEOUT_S):
+            with suppress(Denied, OSError):
+                return await attempt
+        return None
+    finally:
+        for each in attempts:
+            each.cancel()
+        await asyncio.gather(*attempts, return_exceptions=True)
+
+
+async def _fetch_matching(host: str, port: int, pins: frozenset[str]) -> _Authorities:
     certificates = await fetch_authorities(host, port)
     for certificate in certificates:
         if keys.pin_of(certificate) in pins:

@@ -40,23 +40,53 @@ def sdk(name):
         repeat(work, Unavailable)
 
 
-def s3(name):
+def s3_client():
     import boto3
+
+    return boto3.client(
+        "s3",
+        endpoint_url=os.environ["RAFTOS_ENDPOINTS"],
+        aws_access_key_id=os.environ["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=os.environ["AWS_SECRET_ACCESS_KEY"],
+        region_name="us-east-1",
+        verify=os.environ["SSL_CERT_FILE"],
+    )
+
+
+def s3(name):
     from botocore.exceptions import ClientError
 
     def work(text):
         client.put_object(Bucket="shared", Key=name, Body=text)
         assert client.get_object(Bucket="shared", Key=name)["Body"].read() == text.encode()
 
-    client = boto3.client(
-        "s3",
-        endpoint_url=os.environ["RAFTOS_ENDPOINTS"],
-        aws_access_key_id=os.environ["ACCESS_KEY"],
-        aws_secret_access_key=os.environ["SECRET_KEY"],
-        region_name="us-east-1",
-        verify=os.environ["SSL_CERT_FILE"],
-    )
+    client = s3_client()
     repeat(work, ClientError)
+
+
+def timed_put(name):
+    """Connect, wait for the file `$GATE`, and print the seconds that a put takes."""
+    client = s3_client()
+    client.put_object(Bucket="shared", Key=name, Body="first")
+    print("connected", flush=True)
+    while not Path(os.environ["GATE"]).exists():
+        time.sleep(0.05)
+    began_s = time.monotonic()
+    client.put_object(Bucket="shared", Key=name, Body="second")
+    print(time.monotonic() - began_s)
+
+
+def fallback(key):
+    def work(_):
+        try:
+            client.kv.get(key)
+        except Unavailable:
+            assert client.kv.get(key, stale=True).value == b"on"
+            print("stale", flush=True)
+
+    with raftos.Client(timeout_s=float(os.environ.get("TIMEOUT_S", "4"))) as client:
+        client.kv.put(key, "on")
+        repeat(work, Unavailable)
 
 
 def mount(directory):
@@ -72,4 +102,6 @@ def mount(directory):
 
 
 if __name__ == "__main__":
-    {"sdk": sdk, "s3": s3, "mount": mount}[sys.argv[1]](sys.argv[2])
+    {"sdk": sdk, "s3": s3, "timed-put": timed_put, "fallback": fallback, "mount": mount}[sys.argv[1]](
+        sys.argv[2]
+    )

@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.harness.hosts import RAFTOS
 from tests.compat.releases import build
-from tests.network.balanced.hosts import CLIENTS, ETCD, balanced_site, count
+from tests.network.balanced.hosts import CLIENTS, ETCD, PASSWORD, balanced_site, count, wait_for_rounds
 from tests.network.sites import MEMBERS
 from tests.waiting import wait_until
 
@@ -17,23 +17,13 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 
 HERE = Path(__file__).parent
 PROGRAMS = HERE / "programs.py"
-PASSWORD = "a password for etcd"
 ROUNDS = 32
 """These take longer than the TTL of a lock or a lease."""
-PREPARE = f"""
-import pathlib, raftos
-with raftos.Client() as client:
-    client.files.mkdir("/shared")
-    client.access.put_user("app", "user", password="{PASSWORD}")
-    pathlib.Path("ca.pem").write_text(client.access.authority())
-    keys = client.access.s3_keys()
-    print(keys.access_key, keys.secret_key)
-"""
 
 
 @pytest.fixture
-def site(tmp_path):
-    with balanced_site(tmp_path) as made:
+def site(request, tmp_path):
+    with balanced_site(tmp_path, fails_open=getattr(request, "param", True)) as made:
         yield made
 
 
@@ -44,23 +34,11 @@ def build_etcd_program(folder):
     return program
 
 
-def wait_for_rounds(programs, rounds):
-    targets = {program: count(program, "served") + rounds for program in programs}
-    for program, target in targets.items():
-        wait_until(
-            f"{program.output.stem} is served", lambda p=program, t=target: count(p, "served") >= t, 90
-        )
-
-
+@pytest.mark.parametrize("site", [True, False], indirect=True, ids=["recipe", "readiness only"])
 def test_programs_behind_haproxy_outlast_each_member(site, tmp_path):
     released_python = build("dc556d9", tmp_path / "release").bin / "python"
     etcd_program = build_etcd_program(tmp_path)
-    access_key, secret_key = site.output_of(sys.executable, "-c", PREPARE).split()
-    site.variables |= {
-        "ACCESS_KEY": access_key,
-        "SECRET_KEY": secret_key,
-        "SSL_CERT_FILE": str(tmp_path / "ca.pem"),
-    }
+    site.prepare_s3()
     mounted = tmp_path / "mounted"
     mounted.mkdir()
     site.launch("mounting", RAFTOS, "fs", "mount", "/shared", mounted)

@@ -198,6 +198,19 @@ async def test_only_unavailable_responses_close_a_connection_and_only_after_two_
             assert response.headers["connection"] == "close"
 
 
+async def test_client_that_can_leave_keeps_its_connection(tmp_path):
+    async with cluster(tmp_path) as (api, _):
+        await asyncio.sleep(connection.MIN_DISMISSED_AGE_S)
+        api.member.cut_off.observe()
+        api.cluster.cut("id-n1")
+        await api.get("/v1/kv/list")
+        await asyncio.sleep(cut_off.LASTING_S)
+        response = await api.request("GET", "/v1/kv/list", headers={"raftos-leave": "?"})
+        assert response.status == 503
+        assert response.headers["raftos-leave"] == "yes"
+        assert "connection" not in response.headers
+
+
 async def test_joining_member_supplies_no_old_time(tmp_path):
     async with Api(tmp_path) as api:
         api.member.config = msgspec.structs.replace(api.member.config, joined=True)

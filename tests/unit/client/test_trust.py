@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
 
 import pytest
 
@@ -13,6 +13,7 @@ from raftos.client.contexts import Target
 from raftos.client.core import Core
 from raftos.client.http.connection import CONNECT_TIMEOUT_S
 from raftos.client.http.pool import Request
+from raftos.client.http.trust import Trust
 from raftos.errors import Denied, InvalidInput, RaftosError
 from raftos.security import tls
 from raftos.security.certificates import Certificates
@@ -33,14 +34,15 @@ def _new_process(monkeypatch: pytest.MonkeyPatch) -> None:
 class Host:
     """A TLS server that responds to every request with the cluster's public CA certificate."""
 
-    def __init__(self) -> None:
+    def __init__(self, shown: Certificates = OWN) -> None:
+        self.shown = shown
         self.received = b""
         self.endpoint = ""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             self.received += await reader.readuntil(b"\r\n\r\n")
-            body = OWN.authorities_pem.encode()
+            body = self.shown.authorities_pem.encode()
             head = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
             writer.write(head.encode() + body)
         except asyncio.IncompleteReadError:
@@ -49,8 +51,8 @@ class Host:
 
 
 @asynccontextmanager
-async def hosting(certificates: Certificates) -> AsyncIterator[Host]:
-    host = Host()
+async def hosting(certificates: Certificates, *, is_honest: bool = False) -> AsyncIterator[Host]:
+    host = Host(certificates if is_honest else OWN)
     server = await asyncio.start_server(host.serve, "127.0.0.1", 0, ssl=certificates.api)
     async with server:
         host.endpoint = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -175,3 +177,38 @@ async def test_client_that_missed_a_rotation_reads_the_saved_ca(tmp_path, monkey
             await core.request(Request("GET", "/livez"), bytes)
         await core.close()
         assert (TOKEN.secret.encode() in host.received) is is_same_token
+
+
+@pytest.mark.parametrize("has_member", [True, False])
+async def test_name_works_beside_an_address_of_another_cluster(monkeypatch, has_member):
+    async def resolve(host):
+        return ["127.0.0.2", "127.0.0.1"] if host == "members.test" else [host]
+
+    monkeypatch.setattr("raftos.client.http.shared_names.resolve", resolve)
+    monkeypatch.setattr("raftos.client.http.trust.resolve", resolve)
+    other = Certificates([b"another cluster's".ljust(32)])
+    foreign = Host(other)
+    async with hosting(OWN if has_member else other, is_honest=True) as host:
+        port = int(host.endpoint.rpartition(":")[2])
+        async with await asyncio.start_server(foreign.serve, "127.0.0.2", port, ssl=other.api):
+            trust = Trust(pin=TOKEN.pin)
+            with nullcontext() if has_member else pytest.raises(Denied):
+                await trust.context("members.test", port)
+    assert b"GET /authority.pem" in foreign.received
+    assert bool(trust.authority) == has_member
+
+
+@pytest.mark.parametrize(("status", "cause"), [(413, "client_max_body_size"), (502, "reach no member")])
+@pytest.mark.real_time
+async def test_error_of_a_proxy_is_named(status, cause):
+    async def reject(reader, writer):
+        with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 %d No\r\nConnection: close\r\nContent-Length: 0\r\n\r\n" % status)
+            await reader.read()
+
+    async with await asyncio.start_server(reject, "127.0.0.1", 0) as server:
+        endpoint = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with AsyncClient([endpoint], token="t", timeout_s=0.3) as client:
+            with pytest.raises(RaftosError, match=cause):
+                await client.files.put("/a", b"x")
