@@ -2,7 +2,7 @@
 
 Browsers do not trust the cluster's CA, so with TLS this command runs a proxy on loopback that forwards each
 request to a reachable member. The proxy adds no credentials, so other users of its port must log in. It
-rejects requests for any other Host, which prevents DNS rebinding.
+rejects requests for any other host name, which prevents DNS rebinding.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ _FORBIDDEN = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\nConnection: close
 )
 _QUORUM_LOST = b"\r\nRaftos-Quorum: lost\r\n"
 _HOST = re.compile(rb"(?im)^host:[ \t]*([^\r]*?)[ \t]*\r\n")
+_LOOPBACK_HOST = re.compile(rb"(?i)(127\.0\.0\.1|localhost)(:\d+)?")
 _CONNECTION = re.compile(rb"(?im)^connection:[^\r]*\r\n")
 _ORIGIN = re.compile(rb"(?im)^origin: *http:")
 _SECURE = re.compile(rb"(?im)^(set-cookie:[^\r]*); secure")
@@ -57,10 +58,18 @@ def dashboard(run: Invocation, only_print: bool) -> None:
     The URL works once and expires after a minute. With TLS this command keeps running as a local proxy for
     the browser.
     """
+    from raftos.client.cluster_status import shows_quorum
+
     with run.client() as client:
-        alive = [node.endpoint for node in client.status().nodes if node.state == "alive" and node.endpoint]
+        status = client.status()
+        alive = [node.endpoint for node in status.nodes if node.state == "alive" and node.endpoint]
         fragment = f"/#enter={client.access.code()}"
         reached = client.access.endpoint()
+    if not shows_quorum(status):
+        run.output.warn(
+            "the cluster has no quorum, so the link cannot log you in; for a read-only view, choose "
+            '"With a token" on the page, and paste the output of `raftos token show`'
+        )
     if reached.startswith("https://"):
         asyncio.run(_run_proxy(run, [reached, *alive], fragment, only_print=only_print))
     else:
@@ -120,8 +129,7 @@ class Relay:
         upstream: asyncio.StreamWriter | None = None
         try:
             head = await reader.readuntil(b"\r\n\r\n")
-            port = writer.get_extra_info("sockname")[1]
-            if [each.lower() for each in _HOST.findall(head)] not in _allowed_hosts(port):
+            if not _names_loopback(head):
                 writer.write(_FORBIDDEN)
                 return
             endpoint, responses, upstream = await self._connect()
@@ -180,9 +188,10 @@ class Relay:
         return reader, writer
 
 
-def _allowed_hosts(port: int) -> list[list[bytes]]:
-    """Return the accepted lists of Host headers: exactly one, naming loopback and this port."""
-    return [[f"{name}:{port}".encode()] for name in (LOOPBACK, "localhost")]
+def _names_loopback(head: bytes) -> bool:
+    """Return whether a request has exactly one Host header, for loopback. A tunnel may change the port."""
+    hosts = _HOST.findall(head)
+    return len(hosts) == 1 and _LOOPBACK_HOST.fullmatch(hosts[0]) is not None
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,9 +1,9 @@
 """Host and Origin checks, which reject requests made by pages of other web sites.
 
-1. **Host** must name this listener, which defeats DNS rebinding to 127.0.0.1. A Host without a port means
-   port 80. With TLS any name is accepted: load balancers and tunnels use their own names, and a rebinding
-   page has no certificate for its name.
-2. **Origin**, when a browser sends one, must be this listener's own.
+1. **Host** must name this listener's host, which defeats DNS rebinding to 127.0.0.1. Its port may differ,
+   as through an SSH tunnel. With TLS any name is accepted: load balancers and tunnels use their own names,
+   and a rebinding page has no certificate for its name.
+2. **Origin**, when a browser sends one, must match Host, including its port.
 
 After these checks, the credential in **Authorization** identifies the client (`member/auth/credentials.py`);
 browsers add a cookie (`cookies.py`). `Member.allow` then authorizes the request.
@@ -11,28 +11,28 @@ browsers add a cookie (`cookies.py`). `Member.allow` then authorizes the request
 
 from __future__ import annotations
 
+import re
+
 from raftos.api.http.connection import Request
 from raftos.errors import Denied
 
-DEFAULT_HTTP_PORT = 80
-"""The default port of `http://` URLs, which clients omit from the Host header."""
+_PORT = re.compile(rb":\d+\Z")
 _BEARER = "Bearer "
 
 
 class Gate:
-    """Checks the Host and Origin headers against the `host` and `port` on which the API listens."""
+    """Checks the Host and Origin headers against the `host` on which the API listens."""
 
-    def __init__(self, host: str, port: int, *, tls: bool = False) -> None:
+    def __init__(self, host: str, *, tls: bool = False) -> None:
         names = {"127.0.0.1", "localhost", "[::1]", f"[{host}]" if ":" in host else host}
-        ports = {f":{port}", ""} if port == DEFAULT_HTTP_PORT else {f":{port}"}
-        self._hosts = {f"{name}{port}".encode() for name in names for port in ports}
+        self._names = {name.encode() for name in names}
         self.tls = tls
 
     def admit(self, request: Request) -> None:
         """Raise Denied if the request has a foreign Host or Origin header."""
         headers = request.headers
         host = headers.get(b"host", b"").lower()
-        if not self.tls and host not in self._hosts:
+        if not self.tls and _PORT.sub(b"", host) not in self._names:
             raise Denied("the Host header does not name this member's API; use its endpoint as the address")
         own_origin = (b"https://" if self.tls else b"http://") + host
         if b"origin" in headers and headers[b"origin"].lower() != own_origin:

@@ -325,7 +325,7 @@ async def running(
         access = _access_of(member)
         files = _open_files(member, path / "files", access, key)
         own = _local_agent(member, driver, path, access, probe, files)
-        gate = Gate(*listener.getsockname()[:2], tls=config.tls)
+        gate = Gate(listener.getsockname()[0], tls=config.tls)
         s3 = Gateway(member, files, refusals)
         app = App(member, gate, own.served, refusals=refusals, files=files, foreign=s3)
         _serve_api(stack, app, listener, member_tls)

@@ -153,7 +153,7 @@ class Api:
         refusals = AuthThrottle()
         self.app = App(
             self.member,
-            Gate(host, self.port),
+            Gate(host),
             own.served,
             refusals=refusals,
             files=self.files,

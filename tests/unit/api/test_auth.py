@@ -34,35 +34,21 @@ def request(**headers: str) -> Request:
         ({"host": "127.0.0.1:4001", "origin": "http://127.0.0.1:4002"}, Denied),
         ({"host": "127.0.0.1:4001", "origin": "null"}, Denied),
         ({"host": "evil.example:4001"}, Denied),
-        ({"host": "127.0.0.1"}, Denied),
-        ({}, Denied),
-    ],
-)
-def test_foreign_host_or_origin_is_denied(headers: dict[str, str], refusal: type[RaftosError] | None) -> None:
-    with nullcontext() if refusal is None else pytest.raises(refusal):
-        Gate("127.0.0.1", 4001).admit(request(**headers))
-
-
-@pytest.mark.parametrize(
-    ("headers", "refusal"),
-    [
-        ({"host": "127.0.0.1"}, None),
-        ({"host": "127.0.0.1:80"}, None),
-        ({"host": "Localhost"}, None),
-        ({"host": "[::1]"}, None),
+        ({"host": "localhost:8080", "origin": "http://localhost:8080"}, None),
+        ({"host": "localhost:8080", "origin": "http://localhost:4001"}, Denied),
         ({"host": "127.0.0.1", "origin": "http://127.0.0.1"}, None),
         ({"host": "127.0.0.1", "origin": "http://127.0.0.1:8080"}, Denied),
-        ({"host": "127.0.0.1:8080"}, Denied),
+        ({"host": "[::1]"}, None),
+        ({"host": "localhost.evil.example:4001"}, Denied),
+        ({"host": "localhost:4001.evil.example"}, Denied),
         ({"host": "evil.example"}, Denied),
         ({"host": ""}, Denied),
         ({}, Denied),
     ],
 )
-def test_host_without_a_port_means_port_80(
-    headers: dict[str, str], refusal: type[RaftosError] | None
-) -> None:
+def test_foreign_host_or_origin_is_denied(headers: dict[str, str], refusal: type[RaftosError] | None) -> None:
     with nullcontext() if refusal is None else pytest.raises(refusal):
-        Gate("127.0.0.1", 80).admit(request(**headers))
+        Gate("127.0.0.1").admit(request(**headers))
 
 
 @pytest.mark.parametrize(
@@ -78,7 +64,7 @@ def test_tls_accepts_any_host_but_no_foreign_origin(
     headers: dict[str, str], refusal: type[RaftosError] | None
 ) -> None:
     with nullcontext() if refusal is None else pytest.raises(refusal):
-        Gate("10.1.2.3", 4001, tls=True).admit(request(**headers))
+        Gate("10.1.2.3", tls=True).admit(request(**headers))
 
 
 @pytest.mark.parametrize(

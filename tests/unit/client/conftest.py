@@ -83,7 +83,7 @@ async def _serve(
     endpoints = [f"http://127.0.0.1:{port}" for port in ports]
     voters = tuple(map(Voter, NAMES, NAMES, ["127.0.0.1:0"] * len(NAMES), endpoints))
     file_services: list[Files] = []
-    for at, (voter, listener, port) in enumerate(zip(voters, listeners, ports, strict=True)):
+    for at, (voter, listener) in enumerate(zip(voters, listeners, strict=True)):
         machine = enabled(Machine(path / voter.name, cluster_id="c1"))
         stack.callback(machine.close)
         consensus = memory_cluster.join(voter.id, machine)
@@ -102,7 +102,7 @@ async def _serve(
             files = Files(member, path / voter.name / "files", access, floor_bytes=0)
             files.start()
             file_services.append(files)
-        server = Server(App(member, Gate("127.0.0.1", port), files=files), listener)
+        server = Server(App(member, Gate("127.0.0.1"), files=files), listener)
         server.start()
         stack.push_async_callback(server.close)
     stack.push_async_callback(accept_backlog)
