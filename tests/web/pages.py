@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Page, expect
 
 from tests.web.conftest import printed
@@ -43,6 +44,15 @@ def submit(page, *argv, spec=None, **options):
 
 def fact(page, label):
     return page.locator(f".facts dt:text-is('{label}') + dd")
+
+
+def check_layouts(page: Page, screenshot: Path) -> None:
+    """Check the page at a phone's and a desktop's width, and leave a screenshot of each."""
+    for width in (390, 1280):
+        page.set_viewport_size({"width": width, "height": 844})
+        page.screenshot(path=f"{screenshot}-{width}.png")
+        assert not page.evaluate(OVERFLOWS)
+        assert not Axe().run(page).response["violations"]
 
 
 def number_of(home: Path, endpoint: str) -> int:

@@ -97,6 +97,6 @@ def test_failover_asks_before_discarding_an_edit(page, home):
     answer(page, lambda: printed(f"raftos dev kill {serving['name'][1:]}", home), accept=False)
     expect(page.get_by_text("Copy your unsaved input").first).to_be_visible()
     expect(page.get_by_label("Value")).to_have_value("unsaved")
-    visit(page, "overview")
+    answer(page, lambda: visit(page, "overview"), accept=True)
     page.wait_for_url(lambda url: not url.startswith(origin))
     expect(page.get_by_role("heading", name="Nodes")).to_be_visible()

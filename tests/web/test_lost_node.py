@@ -16,6 +16,7 @@ def test_crashed_leader(home):
     printed("raftos leader transfer n3", home)
     printed("raftos service run web --cpu 0.1 --node n2 --min-healthy 1s --wait -- sleep 300", home)
     printed("raftos service restart web --wait", home)
+    printed("raftos service run pinned --cpu 0.1 --node n3 --min-healthy 1s --wait -- sleep 300", home)
     with browser.page() as page:
         page.goto(printed("raftos dashboard --print --endpoint n1", home))
         page.get_by_role("heading", name="Nodes").wait_for()
@@ -23,6 +24,9 @@ def test_crashed_leader(home):
         for topic in ("members.marked", "agents.marked"):
             printed(f"until raftos events --since 0 --topic {topic} | grep down; do sleep 1; done", home)
         printed("raftos kv put afterwards 1", home)
+        problems = page.get_by_label("Needs attention").locator(".alarm")
+        expect(problems.first).to_contain_text("Member n3 is down")
+        expect(problems.filter(has_text="Service pinned")).to_contain_text("Next: repair n3 first")
         for place, heading in (("overview", "Activity"), ("events", "Events")):
             page.evaluate(f"location.hash = '#/{place}'")
             page.get_by_role("heading", name=heading, exact=True).wait_for()

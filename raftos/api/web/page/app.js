@@ -1,9 +1,10 @@
 // The frame: who is signed in, which page, and the keys that lead there.
 
-import { Command, Icon, html, render, signal, useEffect, useState } from "./lib.js";
-import { may, me, signIn, signOut, start, status, streaming, trouble, useCode, via } from "./live.js";
+import { Icon, html, render, signal, useEffect } from "./lib.js";
+import { may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, via } from "./live.js";
 import { followTasks } from "./lanes.js";
 import { Palette } from "./palette.js";
+import { confirmLeaving } from "./unsaved.js";
 import { Chat } from "./pages/chat.js";
 import { Events } from "./pages/events.js";
 import { Files } from "./pages/files.js";
@@ -19,6 +20,7 @@ import { Services } from "./pages/services.js";
 import { Tasks } from "./pages/tasks.js";
 import { Tokens } from "./pages/tokens.js";
 import { Sessions } from "./pages/sessions.js";
+import { SignIn, linkProblem } from "./pages/sign-in.js";
 import { Triggers } from "./pages/triggers.js";
 import { Users } from "./pages/users.js";
 
@@ -67,13 +69,13 @@ function Frame() {
         <a href=${`#/${each}`} class=${main && "main"} aria-current=${each === name ? "page" : null}><${Icon} name=${each} /><span>${label}</span></a>`)}
       <span class="grow"></span>
       <button class="quiet main menu" aria-expanded=${menu.value}><${Icon} name="menu" /><span>Menu</span></button>
-      <button class="quiet sign-out" onClick=${signOut} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
+      <button class="quiet sign-out" onClick=${() => confirmLeaving() && signOut()} title=${me.value ? `${me.value.name}, ${me.value.role}` : ""}><${Icon} name="out" /><span>Sign out</span></button>
       <p class=${`link ${trouble.value ? "bad" : streaming.value ? "ok" : ""}`}><i></i><span>${trouble.value ? "waiting" : `live, via ${via.value}`}</span></p>
     </nav>
     <main id="main" tabindex="-1">
       ${trouble.value && html`<p class="banner" role="alert"><${Icon} name="warn" />${trouble.value}. The data may be stale; reconnecting automatically.</p>`}
       ${is?.level === "bad" && name !== "overview" && !trouble.value && html`
-        <a class="banner bad" href="#/overview" role="alert"><${Icon} name="warn" /><span><strong>${is.title}.</strong> ${is.text}</span></a>`}
+        <div role="alert"><a class="banner bad" href="#/overview"><${Icon} name="warn" /><span><strong>${is.title}.</strong> ${is.text}</span></a></div>`}
       <${View} rest=${rest} own=${OWN} />
     </main>
     ${palette.value && html`<${Palette} pages=${permitted().map(([each, { title: label }]) => [each, label])} close=${() => { palette.value = false; }} />`}`;
@@ -81,34 +83,6 @@ function Frame() {
 
 function decoded(part) {
   try { return decodeURIComponent(part); } catch { return part; }
-}
-
-let late = null; // Why an address that signs in did not.
-
-function SignIn() {
-  const [problem, setProblem] = useState(late), [byToken, setByToken] = useState(false);
-  useEffect(() => { late = null; }, []);
-  const go = async (event) => {
-    event.preventDefault();
-    const { user, password, token } = event.target.elements;
-    try {
-      await signIn(byToken ? { token: token.value } : { user: user.value, password: password.value });
-    } catch (error) {
-      setProblem(error.message);
-    }
-  };
-  return html`
-    <main class="door" id="main"><form class="card" onSubmit=${go}>
-      <img src="/page/icon.svg" alt="" width="44" height="44" />
-      <h1>Sign in</h1>
-      ${byToken ? html`<label>A token<input name="token" type="password" required autofocus autocomplete="off" /></label>` : html`
-        <label>Name<input name="user" required autofocus autocomplete="username" /></label>
-        <label>Password<input name="password" type="password" required autocomplete="current-password" /></label>`}
-      ${problem && html`<p class="problem" role="alert">${problem}</p>`}
-      <button class="button">Sign in</button>
-      <button type="button" class="quiet" onClick=${() => { setByToken(!byToken); setProblem(null); }}>${byToken ? "With a name and a password" : "With a token"}</button>
-      <p class="hint">From a terminal without either: <${Command}>raftos dashboard<//></p>
-    </form></main>`;
 }
 
 const App = () => (me.value === null ? html`<${SignIn} />` : html`<${Frame} />`);
@@ -140,7 +114,13 @@ addEventListener("keydown", (event) => {
     location.hash = `#/${found[0]}`;
   }
 });
-for (const type of ["hashchange", "popstate"]) addEventListener(type, () => { place.value = location.hash; });
+
+function followAddress() {
+  if (location.hash === place.value) return;
+  if (confirmLeaving()) place.value = location.hash;
+  else window.history.pushState(null, "", place.value);
+}
+for (const type of ["hashchange", "popstate"]) addEventListener(type, followAddress);
 
 // `#enter=CODE/place`: signed in by a terminal, or by the page of another member. The code is good once.
 const [, code, wanted] = location.hash.match(/^#enter=([^/]*)(.*)$/) ?? [];
@@ -151,8 +131,8 @@ if (code !== undefined) {
 }
 try {
   if (code) await useCode(code, resumed);
-} catch { // An existing login stays.
-  late = "This link was already used or has expired: run the command again, or sign in.";
+} catch (error) { // An existing login stays.
+  if (me.value === null) signInProblem.value = linkProblem(error);
 }
 if (me.value !== null) start();
 render(html`<${App} />`, document.getElementById("app"));

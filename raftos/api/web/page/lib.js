@@ -11,6 +11,7 @@ export { batch, computed, effect, render, signal, useEffect, useLayoutEffect, us
 // Values
 
 export const number = (value) => (value == null ? "–" : value.toLocaleString("en"));
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const percent = (value) => (value == null ? "–" : `${Math.round(value)}%`);
 
 /** A size in binary units, as the command line prints it. */

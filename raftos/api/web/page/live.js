@@ -12,12 +12,16 @@
 
 import { batch, computed, effect, signal, skew, useEffect, useState } from "./lib.js";
 import { loginFinished, withLoginLock } from "./login-lock.js";
+import { allowLeaving, hasUnsavedWork } from "./unsaved.js";
 
 const TOKEN = "raftos-token";
 const POLL_MS = 2000, HIDDEN_MS = 10_000, SILENT_MS = 5000, GATHER_MS = 300, CODE_MS = 15_000;
+/** Below the page's own timeout, so that the member can respond with the cause. */
+const LOGIN_TIMEOUT = { "Raftos-Timeout-Ms": "4000" };
 const MOST_LINES = 200, MOST_ROWS = 450;
 
 export const me = signal(localStorage.getItem(TOKEN) ? undefined : null); // undefined: not known yet, null: nobody
+export const signInProblem = signal(null);
 export const status = signal(null);
 export const trouble = signal(null); // why nothing new arrives
 export const streaming = signal(false);
@@ -55,7 +59,14 @@ export function newRequestId() {
   return `${time.slice(0, 8)}-${time.slice(8)}-7xxx-8xxx-xxxxxxxxxxxx`.replaceAll("x", () => (crypto.getRandomValues(new Uint8Array(1))[0] % 16).toString(16));
 }
 
-export const credential = () => ({ Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` });
+/** Whether the member that serves the page says that it has no quorum. This needs no login. */
+export const hasLostQuorum = () => fetch("/livez", { signal: AbortSignal.timeout(1500) }).then(saysCutOff, () => false);
+
+/** A token that was typed during an outage, when no login can be written. It is never stored. */
+let typedToken = null;
+const currentToken = () => typedToken ?? localStorage.getItem(TOKEN);
+const bearer = (token) => ({ Authorization: `Bearer ${token}` });
+export const credential = () => bearer(currentToken() ?? "");
 
 /** A task's result may have integers that a double would round. */
 const exactNumber = (_, value, { source }) => (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER ? JSON.rawJSON(source) : value);
@@ -63,7 +74,7 @@ const exactNumber = (_, value, { source }) => (typeof value === "number" && Math
 /** With `isLogin`, a rejection concerns the credentials in the request, and does not end the current login. */
 export async function ask(path, options = {}) {
   const { body, method, headers, signal: aborted, wait_ms = 5000, isLogin } = options;
-  const limit = AbortSignal.timeout(wait_ms), token = localStorage.getItem(TOKEN);
+  const limit = AbortSignal.timeout(wait_ms), token = currentToken();
   const answer = await fetch(path, {
     method: method ?? (body === undefined ? "GET" : "POST"),
     body: body === undefined ? undefined : JSON.stringify(body),
@@ -76,7 +87,7 @@ export async function ask(path, options = {}) {
   if (now && Math.abs(clusterWallMs() - wallOf(now)) > 1500) skew.value = Date.now() - wallOf(now);
   if (answer.status === 401 && !isLogin) {
     await loginFinished(); // Another tab may have replaced the cookie while this request was in flight.
-    if (![token, null].includes(localStorage.getItem(TOKEN))) return ask(path, options);
+    if (![token, null].includes(currentToken())) return ask(path, options);
     forget();
   }
   const text = await answer.text(), value = JSON.parse(text);
@@ -121,15 +132,49 @@ export function useAnswer(name, fields, topic, version) {
 // Who is signed in
 
 async function enter(path, body) {
-  localStorage.setItem(TOKEN, (await ask(path, { body: { ...body, cookie: true }, isLogin: true })).token);
-  me.value = undefined;
+  const login = await ask(path, { body: { ...body, cookie: true }, headers: LOGIN_TIMEOUT, isLogin: true });
+  localStorage.setItem(TOKEN, login.token);
+  // A typed token has the same identity as its login, so the open forms can stay.
+  if (!typedToken) me.value = undefined;
+  typedToken = null;
 }
 
-/** With a name and a password, or with a token, which is exchanged for a login of this page's own. */
+const askWithToken = (path, token, body) => ask(path, { body, headers: { ...bearer(token), ...LOGIN_TIMEOUT }, isLogin: true });
+
+async function exchangeToken(token) {
+  const { code } = await askWithToken("/v1/login/code", token, {});
+  await useCode(code);
+}
+
+async function signInWithToken(token) {
+  const who = await askWithToken("/v1/whoami", token);
+  try {
+    if (!(await hasLostQuorum())) return await exchangeToken(token);
+  } catch (error) {
+    if (!["no_quorum", "outcome_unknown"].includes(error.code)) throw error;
+  }
+  typedToken = token;
+  me.value = who;
+}
+
+/** With a name and a password, or with a token, which is exchanged for a login as soon as there is a quorum. */
 export async function signIn({ user, password, token }) {
-  if (token) await useCode((await ask("/v1/login/code", { body: {}, headers: { Authorization: `Bearer ${token.trim()}` }, isLogin: true })).code);
+  if (token) await signInWithToken(token.trim());
   else await withLoginLock(() => enter("/v1/login", { user, password }));
   start();
+}
+
+let pendingExchange = null;
+
+/** A denial is final, as for a JWT. After any other error, the next poll tries again. */
+async function exchangeTypedToken() {
+  try {
+    await exchangeToken(typedToken);
+  } catch (error) {
+    if (error.status !== 403) return;
+    signInProblem.value = error.message;
+    forget();
+  }
 }
 
 const identityOf = (who) => `${who?.role}:${who?.name}`;
@@ -139,7 +184,9 @@ let loadedFor = null;
 effect(() => {
   if (!me.value) return;
   loadedFor ??= identityOf(me.value);
-  if (loadedFor !== identityOf(me.value)) location.reload();
+  if (loadedFor === identityOf(me.value)) return;
+  allowLeaving();
+  location.reload();
 });
 
 /** Exchange a code for a login. After a failover of the identity `resumed`, another tab's login is used if it is the same. */
@@ -152,16 +199,24 @@ export const useCode = (code, resumed) => withLoginLock(async () => {
 // Another tab has signed in or out.
 addEventListener("storage", ({ key, newValue }) => {
   if (key !== TOKEN) return;
+  typedToken = null;
   me.value = newValue ? undefined : null;
   if (newValue) start();
   else stop();
 });
 
 export async function signOut() {
-  try { await command("logout", {}); } finally { forget(); }
+  await pendingExchange;
+  try {
+    // A logout would revoke the typed token itself, which the user's other clients need.
+    if (!typedToken) await command("logout", {});
+  } finally {
+    forget();
+  }
 }
 
 function forget() {
+  typedToken = null;
   localStorage.removeItem(TOKEN);
   me.value = null;
   stop();
@@ -223,6 +278,10 @@ async function poll(aborted) {
         document.hidden || query("history", { since_ms, consistency: null }).then((past) => { history.value = longer(history.value, past); }),
         me.value || ask("/v1/whoami").then((who) => { me.value = who; }),
       ]);
+      if (typedToken && !isCutOff) {
+        pendingExchange = exchangeTypedToken();
+        await pendingExchange;
+      }
       await renewCode(status.value);
       if (isCutOff && wasCutOff) await moveToMajority(); // One such response may come from an election.
       wasCutOff = isCutOff;
@@ -278,7 +337,7 @@ addEventListener("input", ({ target }) => {
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
 function mayLeave(problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (!outbox.value.length && ![...editedFields].some(isUnsaved)) return true;
+  if (!outbox.value.length && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
   staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
   if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
@@ -291,7 +350,9 @@ function otherEndpoints() {
 }
 
 function moveTo(endpoint, problem) {
-  if (mayLeave(problem)) location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`);
+  if (!mayLeave(problem)) return;
+  allowLeaving();
+  location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`);
 }
 
 /** The endpoint of the first other member that reports a quorum, or null. */

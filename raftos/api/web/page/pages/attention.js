@@ -26,6 +26,26 @@ function alarmProblem({ alarm, node, message }) {
   };
 }
 
+const isLostMember = ({ role, state }) => role !== "agent" && ["down", "unreachable"].includes(state);
+
+function memberProblem({ name, state }, hasQuorum) {
+  const ifGone = hasQuorum
+    ? `If its host is gone, add another and run \`raftos node remove ${name}\``
+    : "If most members are permanently lost, see “Disaster recovery” in the manual";
+  return {
+    subject: html`Member ${link(name, "nodes", name)}`,
+    cause: `is ${state}`,
+    next: withCode(`repair it first. Start it, or check its host and the network. ${ifGone}`),
+  };
+}
+
+/** A lost member may be the cause of a problem, and changing the work would then not help. */
+function afterRepair(problem, lost) {
+  if (!problem || !lost.length) return problem;
+  const names = lost.map(({ name }) => name).join(", ");
+  return { ...problem, next: `repair ${names} first. If this remains, ${problem.next}` };
+}
+
 function serviceProblem({ name, state, healthy, desired, waits_for, failure }) {
   if (healthy >= desired || (state === "updating" && !waits_for && !failure)) return null;
   const health = healthy ? `has ${healthy} of ${desired} healthy instances` : "has no healthy instance";
@@ -151,17 +171,20 @@ export function Attention({ isHeadingOk }) {
   };
   const listed = (found) => found.filter((each) => each && !dismissed.includes(each.id)).slice(0, MAX_WORK);
   const isBlocked = (task) => task.blocked && !["service", "trigger"].includes(task.kind);
+  const lost = status.value.nodes.filter(isLostMember);
   const work = [
-    ...services.map(serviceProblem),
+    ...services.map((service) => afterRepair(serviceProblem(service), lost)),
     ...triggers.map(triggerProblem),
-    ...listed(distinct(pending.filter(isBlocked)).map(waitingProblem)),
+    ...listed(distinct(pending.filter(isBlocked)).map((task) => afterRepair(waitingProblem(task), lost))),
     ...listed(useFlowProblems()),
     ...listed(unsolved.map(failureProblem)),
   ].filter(Boolean);
   const isReported = ({ alarm }) =>
     (!isHeadingOk && IN_HEADING.includes(alarm)) || work.some(({ kind }) => kind && kind === UNNAMED[alarm]);
   const alarms = alarmsOf(status.value).filter((alarm) => !isReported(alarm));
-  const problems = [...[...alarms, ...(status.value.warnings ?? [])].map(alarmProblem), ...work];
+  const hasQuorum = status.value.alarms.every(({ alarm }) => alarm !== "NO_QUORUM");
+  const members = lost.map((member) => memberProblem(member, hasQuorum));
+  const problems = [...members, ...[...alarms, ...(status.value.warnings ?? [])].map(alarmProblem), ...work];
   if (!problems.length) return null;
   return html`
     <section class="card attention" aria-label="Needs attention">

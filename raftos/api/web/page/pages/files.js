@@ -4,20 +4,15 @@ import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile
 import { command, credential, may, me, useAnswer } from "../live.js";
 import { Filter, Pager } from "../table.js";
 import { DeletedFiles } from "./deleted-files.js";
+import { DeleteFolder, RenameFile } from "./file-actions.js";
+import { contentUrl, pageOf, parentOf, under } from "./file-paths.js";
+import { Preview } from "./file-preview.js";
+import { useUploads } from "./upload-progress.js";
+import { droppedSources } from "./upload.js";
 
 const PAGE = 500;
 /** It does not exist until the first upload. */
 const home = () => `/home/${me.value?.name}`;
-const under = (folder, name) => (folder === "/" ? `/${name}` : `${folder}/${name}`);
-/** The address of a file's contents; slashes stay what they are. */
-const contents = (path) => `/v1/files/content${path.split("/").map(encodeURIComponent).join("/")}`;
-
-/** The header that keeps an upload from replacing a version that the user has not confirmed; null to skip the file. */
-async function conditionFor(path) {
-  const found = await fetch(contents(path), { method: "HEAD", headers: credential(), cache: "no-store" });
-  if (!found.ok) return { "If-None-Match": "*" };
-  return confirm(`${path} exists. Replace version ${found.headers.get("raftos-version")}?`) ? { "If-Match": found.headers.get("etag") } : null;
-}
 
 export function Files({ rest }) {
   const path = `/${rest.filter(Boolean).join("/")}`;
@@ -46,26 +41,12 @@ function Folder({ path }) {
   const { answer, problem, isMissing } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
   const items = answer?.items.filter((entry) => entry.name.startsWith(start));
   const next = answer?.next?.startsWith(start) ? answer.next : null;
-  const put = async (files) => {
+  const uploads = useUploads(path);
+  const drop = (event) => {
+    event.preventDefault();
     setOver(false);
-    let done = 0;
-    for (const file of files) {
-      const target = under(path, file.name);
-      try {
-        const condition = await conditionFor(target);
-        if (!condition) continue;
-        setSaid({ ok: `${file.name}: sending ${bytes(file.size)} …` });
-        const answered = await fetch(contents(target), { method: "PUT", body: file, headers: { ...credential(), ...condition } });
-        if (!answered.ok) throw new Error((await answered.json()).error.message);
-        done += 1;
-      } catch (error) {
-        setSaid({ bad: `${file.name}: ${error.message}` });
-        return;
-      }
-    }
-    setSaid({ ok: `${done} ${done === 1 ? "file is" : "files are"} stored on a majority of the replicas.${done < files.length ? ` ${files.length - done} skipped.` : ""}` });
+    if (may("user")) uploads.start(droppedSources(event));
   };
-  const drop = (event) => { event.preventDefault(); if (may("user")) put([...event.dataTransfer.files]); };
   const create = async (event) => {
     event.preventDefault();
     const { name } = event.target.elements;
@@ -74,17 +55,19 @@ function Folder({ path }) {
   const row = (entry) => {
     const name = entry.name.replace(/\/$/, "");
     return html`
-      <li key=${entry.name}><a href=${to("files", ...under(path, name).split("/").filter(Boolean))}>
+      <li key=${entry.name}><a href=${pageOf(under(path, name))}>
         <${Icon} name=${entry.kind} /><span>${name}</span><small>${bytes(entry.size_bytes)}</small><small>${entry.modified_ms ? ago(entry.modified_ms) : ""}</small></a></li>`;
   };
   return html`
     <section class=${over ? "card over" : "card"} onDragOver=${(event) => { event.preventDefault(); setOver(true); }} onDragLeave=${() => setOver(false)} onDrop=${drop}>
-      <header><${Trail} path=${path} />
+      <header class="wrap"><${Trail} path=${path} /><div class="actions">
+        ${path !== "/" && !isMissing && may("user") && html`<${DeleteFolder} path=${path} report=${setSaid} />`}
         ${path === "/" && may("user") && html`<a class="quiet" href=${to("files", "home", me.value.name)}>${home()}</a>`}
-        ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { put([...event.target.files]); event.target.value = ""; }} /></label>`}</header>
+        ${may("user") && html`<label class="button"><${Icon} name="plus" />Upload<input class="unseen" type="file" multiple onChange=${(event) => { uploads.start([...event.target.files]); event.target.value = ""; }} /></label>`}</div></header>
       <${Filter} label="Start of the name" value=${start} set=${(text) => { setStart(text); setPosition(null); }} />
+      ${uploads.progress}
       <${Said} said=${said} />${problem && !isMissing && html`<p class="problem">${problem}</p>`}
-      ${start && items?.length === 0 ? html`<${Empty} title=${`No name begins with “${start}”`} />` : isMissing || items?.length === 0 ? html`<${Empty} title="Nothing here">Drop files here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(items ?? []).map(row)}</ul>`}
+      ${start && items?.length === 0 ? html`<${Empty} title=${`No name begins with “${start}”`} />` : isMissing || items?.length === 0 ? html`<${Empty} title="Nothing here">Drop files or folders here, or <${Command}>${shell("raftos fs put photo.jpg", under(path, ""))}<//><//>` : html`<ul class="rows">${(items ?? []).map(row)}</ul>`}
       <${Pager} position=${position} next=${next} set=${setPosition} />
       ${may("user") && html`<form class="say" onSubmit=${create}><input name="name" required placeholder="New folder" aria-label="The name of a new folder" /><button class="quiet">Create folder</button></form>`}
     </section>
@@ -97,7 +80,7 @@ function File({ path, stat }) {
   const fetchIt = (version) => async () => {
     setSaid({ ok: "Downloading …" });
     try {
-      const answer = await fetch(`${contents(path)}${version ? `?version=${version}` : ""}`, { headers: credential() });
+      const answer = await fetch(`${contentUrl(path)}${version ? `?version=${version}` : ""}`, { headers: credential() });
       if (!answer.ok) throw new Error((await answer.json()).error.message);
       saveFile(await answer.blob(), name);
       setSaid(null);
@@ -106,16 +89,19 @@ function File({ path, stat }) {
     }
   };
   const act = (does, fields) => async () => {
-    try { await command(`files/${does}`, { path, ...fields }); setSaid(null); if (does === "remove") location.hash = to("files", ...path.split("/").slice(1, -1)); } catch (error) { setSaid({ bad: error.message }); }
+    try { await command(`files/${does}`, { path, ...fields }); setSaid(null); if (does === "remove") location.hash = pageOf(parentOf(path)); } catch (error) { setSaid({ bad: error.message }); }
   };
   const remove = () => confirm(`Delete ${path}? It can be restored only while its folder retains deleted files.`) && act("remove", { expect_version: stat.version })();
   const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no reachable member"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
   return html`
     <section class="card">
-      <header><${Trail} path=${path} /><button class="button" onClick=${fetchIt()}>Download</button></header>
+      <header class="wrap"><${Trail} path=${path} /><div class="actions">
+        ${may("user") && html`<${RenameFile} path=${path} report=${setSaid} />`}
+        <button class="button" onClick=${fetchIt()}>Download</button></div></header>
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
       <${Said} said=${said} />
     </section>
+    <${Preview} stat=${stat} />
     <section class="card"><header><h2>Versions</h2>${may("user") && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
       <ul class="rows">${(log?.items ?? []).map((each) => html`
         <li key=${each.version} class="kept"><span><b>Version ${each.version}:</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>

@@ -2,11 +2,15 @@
 
 import { Command, Empty, Icon, Back, Said, Split, bytes, clock, html, lasted, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
 import { clusterWallMs, command, may, newRequestId, on, query, useAnswer } from "../live.js";
+import { allowLeaving, useLeaveQuestion } from "../unsaved.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
 const ABSENT = { version: 0 };
 const MIN_TTL_MS = 1000, LOCKED = "lock/", MAX_LOCKS = 1000;
 const LOCK_TOPICS = ["kv.locked", "kv.unlocked", "poll"]; // A renewal has no event.
+
+/** A version restarts when its key is deleted, but a revision never repeats. */
+const unchangedSince = (known) => (known?.revision ? { expect_revision: known.revision } : { expect_version: 0 });
 
 const folderOf = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
@@ -26,21 +30,23 @@ function withEdit(before, typed) {
 
 export function Keys({ rest }) {
   const chosen = rest.length ? rest.join("/") : undefined; // Whoever types an address leaves slashes as they are.
-  const [prefix, setPrefix] = useFilter("prefix", folderOf(chosen ?? "")), [pages, setPages] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
+  const [prefix, setPrefix] = useFilter("prefix", folderOf(chosen ?? "")), [page, setPage] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
+  const [extended, setExtended] = useState(null);
+  const limit = extended?.prefix === prefix ? extended.limit : PAGE;
   const folder = folderOf(prefix), showsLocks = prefix.startsWith(LOCKED), isTyped = prefix !== folder;
   const locks = useAnswer("kv/list", { prefix: showsLocks ? prefix : LOCKED, limit: MAX_LOCKS, keys_only: !showsLocks }, LOCK_TOPICS).answer;
   useEffect(() => {
     let gone = false;
     const timer = setTimeout(async () => {
       try {
-        const first = await query("kv/list", { prefix, limit: PAGE, by_folder: true });
-        if (!gone) { setPages([{ ...first, folder }]); setProblem(null); }
+        const found = await query("kv/list", { prefix, limit, by_folder: true });
+        if (!gone) { setPage({ ...found, folder }); setProblem(null); }
       } catch (error) {
         if (!gone) setProblem(error.message);
       }
     }, isTyped ? TYPING_MS : 0);
     return () => { gone = true; clearTimeout(timer); };
-  }, [prefix, fresh]);
+  }, [prefix, limit, fresh]);
   useEffect(() => {
     let timer = null;
     const stop = on("kv.", (event) => {
@@ -48,13 +54,13 @@ export function Keys({ rest }) {
     });
     return () => { stop(); clearTimeout(timer); };
   }, [prefix]);
-  const more = async () => setPages([...pages, await query("kv/list", { prefix, limit: PAGE, cursor: pages.at(-1).cursor, by_folder: true })]);
-  const all = (field) => (pages ?? []).flatMap((page) => page[field]), cursor = pages?.at(-1).cursor;
-  const items = all("items"), folders = all("folders"), own = (key) => key.slice(pages[0].folder.length) || key;
+  const more = () => setExtended({ prefix, limit: Math.min(MOST, limit + PAGE) });
+  const { items = [], folders = [], cursor } = page ?? {};
+  const own = (key) => key.slice(page.folder.length) || key;
   const into = (path, icon, label, note) => html`
     <li key=${path}><button onClick=${() => setPrefix(path)}><${Icon} name=${icon} /><span>${label}</span><small>${note}</small></button></li>`;
   const held = !prefix && locks?.items.length > 0 && into(LOCKED, "secrets", "Locks", `${number(locks.items.length)}${locks.cursor ? "+" : ""} held`);
-  const keys = pages && !items.length && !folders.length && !held
+  const keys = page && !items.length && !folders.length && !held
     ? html`<${Empty} title=${prefix ? `No key begins with “${prefix}”` : "No keys yet"}>${!prefix && html`<${Command}>raftos kv put greeting hello<//>`}<//>` : html`
       <ul class="rows">${held}${folders.map((path) => into(path, "folder", own(path)))}${items.map((key) => html`
         <li key=${key.key}><a href=${to("keys", key.key)} aria-current=${chosen === key.key}><${Icon} name="keys" /><span>${own(key.key)}</span><small>v${number(key.version)}</small></a></li>`)}</ul>
@@ -97,6 +103,8 @@ function Key({ name, folder, fresh }) {
   const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(folder), [said, setSaid] = useState(null);
   const request = useRef(null); // A write whose outcome is unknown, with its id, so that a retry is applied once.
   const [theirs, setTheirs] = useState(null), [saving, setSaving] = useState(false); // `theirs` conflicts with the form's text.
+  const isSaved = text === (known?.value ?? "");
+  useLeaveQuestion(isSaved ? null : `Discard your unsaved edit of ${isNew ? "the new key" : name}?`);
   const current = useRef();
   current.current = { known, text, theirs };
   const read = (consistency) => query("kv/get", { key: name, consistency }).catch((error) => {
@@ -121,7 +129,7 @@ function Key({ name, folder, fresh }) {
   const verify = async (done) => {
     try {
       const found = await read("linearizable");
-      if (found.version === done.version && found.value === text) {
+      if (found.revision === done.revision) {
         adopt(found);
         setSaid({ ok: `Saved as version ${done.version}.` });
       } else setTheirs(found);
@@ -132,14 +140,16 @@ function Key({ name, folder, fresh }) {
   const save = async (event) => {
     event.preventDefault();
     const ttl_ms = known?.expires_ms ? Math.max(MIN_TTL_MS, known.expires_ms - clusterWallMs()) : null;
-    const wanted = request.current ?? { key: isNew ? key : name, value: text, expect_version: known?.version ?? 0, ttl_ms, request_id: newRequestId() };
+    const wanted = request.current ?? { key: isNew ? key : name, value: text, ...unchangedSince(known), ttl_ms, request_id: newRequestId() };
     setSaving(true);
     setSaid(null);
     try {
       const done = await command("kv/put", wanted);
       request.current = null;
-      if (isNew) location.hash = to("keys", key);
-      else await verify(done);
+      if (isNew) {
+        allowLeaving();
+        location.hash = to("keys", key);
+      } else await verify(done);
     } catch (error) {
       request.current = error.code === "outcome_unknown" ? wanted : null;
       setSaid({ bad: error.message });
@@ -149,7 +159,8 @@ function Key({ name, folder, fresh }) {
   const remove = async () => {
     if (!confirm(`Delete ${name}?`)) return;
     try {
-      await command("kv/delete", { key: name, expect_version: known.version });
+      await command("kv/delete", { key: name, ...unchangedSince(known) });
+      allowLeaving();
       location.hash = "#/keys";
     } catch (error) {
       setSaid({ bad: error.message });
@@ -157,7 +168,7 @@ function Key({ name, folder, fresh }) {
   };
   const facts = known === ABSENT ? "does not exist" : known && `version ${known.version} · revision ${number(known.revision)}${known.expires_ms ? ` · expires ${date(known.expires_ms)}` : ""}`;
   return html`
-    <form class="card pane" onSubmit=${save} data-saved=${String(text === (known?.value ?? ""))}>
+    <form class="card pane" onSubmit=${save} data-saved=${String(isSaved)}>
       <header><${Back} page="keys" /><h2>${isNew ? "A new key" : name}</h2>${known && html`<small>${facts}</small>`}</header>
       ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => { setKey(event.target.value); request.current = null; }} /></label>`}
       ${known?.value_base64 ? html`<p class="hint grow">Not text: ${bytes(Math.floor(known.value_base64.length * 0.75))}.</p>` : html`

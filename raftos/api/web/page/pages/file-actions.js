@@ -1,0 +1,38 @@
+// The buttons that rename a file and delete a folder. Both pass an error to `report`.
+
+import { bytes, counted, html } from "../lib.js";
+import { command, query } from "../live.js";
+import { pageOf, parentOf, under } from "./file-paths.js";
+
+export function RenameFile({ path, report }) {
+  const rename = async () => {
+    const name = prompt("New name, or a path that starts with /", path.split("/").at(-1));
+    if (!name) return;
+    const target = name.startsWith("/") ? name : under(parentOf(path), name);
+    if (target === path) return;
+    try {
+      await command("files/move", { path, to: target });
+      location.hash = pageOf(target);
+    } catch (error) {
+      report({ bad: error.message });
+    }
+  };
+  return html`<button class="quiet" onClick=${rename}>Rename</button>`;
+}
+
+export function DeleteFolder({ path, report }) {
+  const remove = async () => {
+    try {
+      // The listing may be stale or filtered, and the question must count everything.
+      const folder = await query("files/stat", { path, consistency: "linearizable" });
+      const contents = `${counted(folder.files, "file")} (${bytes(folder.size_bytes)})`;
+      const retention = "Files can be restored only while their folder retains deleted files.";
+      if (!confirm(`Delete ${path} with its ${contents}? ${retention}`)) return;
+      await command("files/remove", { path, recursive: true });
+      location.hash = pageOf(parentOf(path));
+    } catch (error) {
+      report({ bad: error.message });
+    }
+  };
+  return html`<button class="quiet danger" onClick=${remove}>Delete the folder</button>`;
+}

@@ -1,0 +1,26 @@
+// Asks before a navigation discards work that exists only in this page, such as an edit or an upload.
+
+import { useLayoutEffect } from "./lib.js";
+
+let question = null;
+
+/** Asks `text` before the user leaves the component. With null, the user leaves without a question. */
+export function useLeaveQuestion(text) {
+  useLayoutEffect(() => {
+    question = text;
+    return allowLeaving;
+  }, [text]);
+}
+
+export const hasUnsavedWork = () => question !== null;
+
+export const confirmLeaving = () => question === null || confirm(question);
+
+/** Call this before navigating if the work was saved, or if the user has already confirmed. */
+export function allowLeaving() {
+  question = null;
+}
+
+addEventListener("beforeunload", (event) => {
+  if (hasUnsavedWork()) event.preventDefault();
+});
