@@ -27,6 +27,7 @@ from tests.waiting import wait_until
 
 SEED = os.environ.get("PLAYBOOKS_SEED", time.strftime("%Y%m%d"))
 SITE = documented("cluster.site")
+LOGIN = documented("raftos login").replace("10.0.0.11", "db1")
 VERBOSE = "-vvv --diff"
 UNITS = {MEMBERS: "raftos", AGENTS: "raftos-agent"}
 FIRST_MEMBERS = ("db1", "db2", "db3")
@@ -70,7 +71,7 @@ class Steps:
         self.controller.install_collection(from_archive=True)
         assert "raftos_create" in self.controller.run(SITE, fails=True)
         self.controller.run(f"{documented('raftos_create')} {VERBOSE}")
-        self.controller.run(documented("raftos login"))
+        self.controller.run(LOGIN)
         self.application.sign_up(self.controller.raftos(*CREATE_TOKEN))
         self.application.store_file()
         self._assert_secret_is_saved()
@@ -95,7 +96,7 @@ class Steps:
         with self.application.computing(), self.application.writing():
             self._kill_after_a_restart(f"{SITE} {VERBOSE}")
             self.controller.run(SITE)
-            self.controller.run(documented("raftos login"))
+            self.controller.run(LOGIN)
             held = self.controller.status()
             self.controller.run(documented("raftos_enable_level"))
         assert held["level"] < LEVEL

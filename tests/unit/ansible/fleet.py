@@ -28,20 +28,21 @@ class Fleet:
         self.nodes = {}
         self.extra = {}
         self.selected = None
+        self.restore = "none"
         self.grow("db1", "db2", "db3", "w1", "w2")
         for event in filter(None, history.split("; ")):
             method, *arguments = event.split()
             getattr(self, method)(*arguments)
 
     def plan(self, playbook="site"):
-        survey = self._survey(playbook)
+        survey = self.survey(playbook)
         if playbook == "site":
             return plan_site(survey, self.saved, self.build)
         if playbook == "rotate_secret":
             return plan_rotation(survey, self.saved)
         return plan_reboot(survey) if playbook == "reboot" else plan_removal(survey)
 
-    def _survey(self, playbook):
+    def survey(self, playbook):
         voters = [node for node in self.nodes.values() if node["role"] != "agent"]
         alive = [node["name"] for node in voters if node["state"] == "alive"]
         leader = alive[0] if 2 * len(alive) > len(voters) else None
@@ -50,6 +51,7 @@ class Fleet:
             "term": 1,
             "commit_index": 1,
             "level": 11,
+            "restore": self.restore,
             "nodes": [*self.nodes.values()],
         }
         for host, facts in self.facts.items():
@@ -89,7 +91,7 @@ class Fleet:
 
     def settle(self):
         """Let every daemon run with the inventory's settings."""
-        survey = self._survey("site")
+        survey = self.survey("site")
         for host in self.inventory:
             spec = spec_of(survey, host, kind_of(host), self.build, ["old"])
             daemon = self.daemon(host)
@@ -172,6 +174,29 @@ class Fleet:
 
     def foreign(self, host):
         self.daemon(host).cluster_id = "c2"
+
+    def serve(self, host, cluster_id, endpoint, state="live"):
+        """Let an agent belong to this cluster, with one endpoint."""
+        agent = self.facts[host].agent
+        agent.data = "present"
+        agent.cluster_id = cluster_id
+        agent.endpoints = [endpoint]
+        agent.has_live_endpoint = state == "live"
+
+    def python(self, host, version):
+        self.facts[host].python = version
+
+    def abandon(self, host, build):
+        self.facts[host].abandoned_builds.append(build)
+
+    def record(self, host, old, new):
+        self.facts[host].rotation = [old, new]
+
+    def timer(self, host):
+        self.facts[host].backup_files = {"/etc/raftos/backup": "BACKUP_TARGET=/mnt/backup"}
+
+    def pause(self):
+        self.restore = "paused"
 
     def flag(self, host, name):
         setattr(self.facts[host], name, True)

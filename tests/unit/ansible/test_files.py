@@ -7,10 +7,12 @@ import pytest
 import yaml
 from packaging.requirements import Requirement
 
+from deploy.ansible.plugins.module_utils import preflight
 from deploy.ansible.plugins.module_utils.envfile import format_environment, parse_environment
 from deploy.ansible.plugins.module_utils.model import Failure
 from deploy.ansible.plugins.plugin_utils.credentials import Credentials
 from deploy.ansible.plugins.plugin_utils.package import CONSTRAINTS, pack
+from raftos.state import space
 
 OLD = "a" * 64
 NEW = "b" * 64
@@ -95,3 +97,7 @@ def test_saved_secret_may_have_a_bom_but_not_two_lines(tmp_path):
     (tmp_path / "secret").write_text(f"{OLD}\n{NEW}\n")
     with pytest.raises(Failure, match="one secret"):
         Credentials(tmp_path, vault=None).load()
+
+
+def test_collection_knows_the_members_reserve():
+    assert preflight.MAX_FLOOR_BYTES == space.MAX_FLOOR_BYTES

@@ -3,6 +3,9 @@
 import pytest
 
 from deploy.ansible.plugins.module_utils.model import Failure
+from deploy.ansible.plugins.plugin_utils.planner.maintenance import plan_reboot
+from deploy.ansible.plugins.plugin_utils.planner.types import Node
+from deploy.ansible.plugins.plugin_utils.variables import reject_misspellings
 from tests.unit.ansible.fleet import Fleet
 
 DISRUPTIVE = {
@@ -15,6 +18,7 @@ DISRUPTIVE = {
     "mask": "mask",
     "drain": "drain via",
     "remove_node": "remove via",
+    "remove_live_member": "lock and remove via",
     "enable_level": "enable via",
 }
 ROLLING = "restart db2; restart db3; restart db1"
@@ -28,8 +32,23 @@ ABANDONED = "; ".join(f"unfinished db{n} {BACKUP_ID}; flag db{n} may_bootstrap" 
 TWO_MEMBERS = "expel db3; unlist db3"
 ROTATING = "save new_secret new"
 RETIRING = f"{ROTATING}; secrets new,old; request retire_old_secret"
+FOREIGN = "serve w1 c2 other"
+DRILL = f"wipe db1 db2 db3; {RESTORE}; request restore_paused"
 
 COMPLETE = [
+    ("site", f"{FOREIGN}; expel w1", ""),
+    ("site", f"{FOREIGN}; stop w1; upgrade", f"{ROLLING}; restart w2"),
+    ("site", f"new; request create; {FOREIGN}", "bootstrap db1 db2 db3; restart w2"),
+    ("site", f"{DRILL}; {FOREIGN}", "bootstrap db1 db2 db3; restart w2"),
+    ("site", f"wipe db1 db2 db3; {RESTORE}; {FOREIGN} dead", FORMED),
+    ("site", f"wipe db1 db2 db3; {RESTORE}; serve w1 c2 db3", FORMED),
+    ("site", "serve w1 c1 alias; stop w1", "restart w1"),
+    ("site", f"{FOREIGN}; data w1 empty", "restart w1"),
+    ("site", "python db2 3.13; python w1 3.13", "restart db2; restart w1"),
+    ("remove", f"{FOREIGN}; expel w1; request remove w1", ""),
+    ("remove", f"{FOREIGN}; hang w1; request remove w1", "remove via db1"),
+    ("rotate_secret", "secrets old,new; record db2 old new", ROUND),
+    ("rotate_secret", "secrets new,old; record db2 old new; save secret; request retire_old_secret", ROUND),
     ("site", "new; request create", FORMED),
     ("site", f"{HALF_CREATED}; request create", FORMED),
     ("site", "unfinished db1 create; request create", "restart w1 w2"),
@@ -63,7 +82,7 @@ COMPLETE = [
     ("reboot", "", "reboot w1; reboot w2; reboot db2; reboot db3; reboot db1"),
     ("reboot", "unplug db3; limit w1", "reboot w1"),
     ("reboot", "encrypt db2; limit db2; request allow_key_loss", "reboot db2"),
-    ("remove", "request remove db1", "remove via db2; mask db1"),
+    ("remove", "request remove db1", "lock and remove via db2; mask db1"),
     ("remove", "unplug db3; unlist db3; request remove db3", "remove via db1"),
     ("remove", "stop db3; expel db3; request remove db3", "mask db3"),
     ("remove", "mask db3; expel db3; request remove db3", ""),
@@ -78,6 +97,7 @@ COMPLETE = [
     ("rotate_secret", "request retire_old_secret", ""),
 ]
 PARTIAL = [
+    ("reboot", f"{FOREIGN}; limit w1 w2", "reboot w2", "another cluster"),
     ("site", "unplug db3; add db4", "start db4", "db3 is unreachable"),
     ("site", "upgrade; unplug db3; limit db2", "", "db3 is unreachable"),
     ("site", "upgrade; lose_ssh db3", "", "db3 is unreachable"),
@@ -91,6 +111,12 @@ PARTIAL = [
     ("reboot", "unplug w1; limit w1 w2", "reboot w2", "w1 was not rebooted"),
 ]
 REJECTED = [
+    ("site", "lose_ssh db1; lose_ssh db2; lose_ssh db3", "no member was reached"),
+    ("site", "request restore_paused", "needs raftos_restore"),
+    ("site", f"{ABANDONED}; save cluster_id; {RESTORE}; request restore_paused", "needs empty members"),
+    ("reboot", "python w1 3.13", "site first"),
+    ("rotate_secret", "python db2 3.13", "site first"),
+    ("rotate_secret", "secrets old,other; record db2 older old", "started elsewhere"),
     ("site", "new", "raftos_create"),
     ("site", "request create", "needs empty members"),
     ("site", RESTORE, "needs empty members"),
@@ -153,6 +179,13 @@ REJECTED = [
     ("rotate_secret", f"{RETIRING}; secrets old,new db1", "round 2 is not finished"),
 ]
 ORDERS = [
+    ("site", "add db4", "check_addresses check_room install"),
+    ("site", f"{DRILL}; timer db2", "remove_timer bootstrap_member"),
+    (
+        "rotate_secret",
+        "secrets new; record db1 old new; request retire_old_secret",
+        "begin_rotation run_command forget_rotation finish_rotation",
+    ),
     ("site", ABANDONED, "forbid_bootstrap finish_request"),
     ("site", "upgrade; stop db3", "install validate start_member await_daemon restart_member prune_builds"),
     (
@@ -161,7 +194,7 @@ ORDERS = [
         "save_secret bootstrap_member forbid_bootstrap restart_agent finish_request",
     ),
     ("site", f"wipe db1 db2 db3; {RESTORE}", "await_restore forbid_bootstrap back_up install_timer"),
-    ("reboot", "limit db2", "await_members reboot await_daemon"),
+    ("reboot", "limit db2", "await_turn_to_reboot reboot await_daemon"),
     ("rotate_secret", "", "begin_rotation change_secrets"),
     (
         "rotate_secret",
@@ -274,3 +307,59 @@ def test_adoption_keeps_the_settings_that_the_inventory_does_not_name():
     assert settings.keys() & recipe.keys() == {"RAFTOS_LOG_LEVEL"}
     assert settings["RAFTOS_BOOTSTRAP"] == "false"
     assert settings["RAFTOS_HOLD_LEVEL"] == "true"
+
+
+def test_host_with_another_clusters_agent_is_not_rebooted_for_its_member():
+    survey = Fleet("serve db2 c2 other; limit db2").survey("reboot")
+    survey.request.agents["db2"] = Node()
+    assert disruptions(plan_reboot(survey)) == ""
+
+
+def test_each_other_member_resolves_a_new_address():
+    checks = arguments_of(Fleet("add db4; move db4; limit db4").plan(), "check_addresses")
+    assert checks == {host: {"addresses": {"db4": "elsewhere:4001"}} for host in ("db1", "db2", "db3")}
+
+
+def test_restart_names_the_builds_and_the_settings_but_no_value():
+    fleet = Fleet(
+        "set db2 a 1; set db2 b 1; set db2 c 1; settle; set db2 b hidden; set db2 c; set db2 d 1; upgrade"
+    )
+    details = [stage.details for stage in fleet.plan().stages if stage.action == "restart_member"]
+    reason = "replaces the build 1-py3.11 with 2-py3.11; adds RAFTOS_D; changes RAFTOS_B; removes RAFTOS_C"
+    assert details[0] == {"db2": reason}
+
+
+def test_abandoned_build_is_deleted_unless_it_is_wanted():
+    plan = Fleet("abandon db2 2-py3.11; abandon db3 1-py3.11").plan()
+    assert list(arguments_of(plan, "prune_builds")) == ["db2"]
+
+
+@pytest.mark.parametrize(
+    ("history", "has_timer"),
+    [
+        (DRILL, False),
+        ("backup db2; flag db1 was_restored_paused; pause", False),
+        ("backup db2; flag db1 was_restored_paused", True),
+        ("backup db2; pause", True),
+    ],
+)
+def test_paused_restore_writes_no_backup_until_it_resumes(history, has_timer):
+    actions = {stage.action for stage in Fleet(history).plan().stages}
+    assert ("install_timer" in actions) == has_timer
+    assert ("back_up" in actions) == has_timer
+
+
+@pytest.mark.parametrize(
+    "name", ["raftos_backups", "raftos_bakup", "raftos_bakcup", "raftos_backop", "rafto_backup"]
+)
+def test_near_miss_is_rejected_unless_the_variable_is_set(name):
+    reject_misspellings("db1", "member", [name, "raftos_backup"])
+    with pytest.raises(Failure, match=f"{name}, but not raftos_backup"):
+        reject_misspellings("db1", "member", [name])
+
+
+@pytest.mark.parametrize(
+    "name", ["raftos_backup_dir", "raftos_addresses", "raftos_creates", "raftos_agents_settings"]
+)
+def test_other_name_is_no_near_miss_for_a_member(name):
+    assert reject_misspellings("db1", "member", [name]) is None

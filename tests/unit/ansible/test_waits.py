@@ -1,13 +1,16 @@
 """The wait before a member stops."""
 
+import contextvars
 import itertools
+import json
 import os
 from contextlib import redirect_stdout
+from subprocess import CompletedProcess
 from types import SimpleNamespace
 
 import pytest
 
-from deploy.ansible.plugins.module_utils import system
+from deploy.ansible.plugins.module_utils import cluster_lock, system
 from deploy.ansible.plugins.module_utils.health import members_pending
 from deploy.ansible.plugins.module_utils.model import Failure
 
@@ -15,7 +18,10 @@ from deploy.ansible.plugins.module_utils.model import Failure
 @pytest.fixture(autouse=True)
 def virtual_clock(monkeypatch):
     pauses = []
-    monkeypatch.setattr(system, "time", SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses)))
+    clock = SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses))
+    monkeypatch.setattr(system, "time", clock)
+    monkeypatch.setattr(cluster_lock, "time", clock)
+    return clock
 
 
 def status(kind=None, message=None, role="follower"):
@@ -57,3 +63,71 @@ def test_wait_of_an_interrupted_run_never_succeeds():
         pytest.raises(Failure, match="interrupted"),
     ):
         wait(itertools.repeat(status()))
+
+
+def test_long_wait_returns_to_the_controller_once():
+    def step(shown_goals):
+        system.SHOWN_GOALS.set(shown_goals)
+        system.wait_for("health", lambda: system.Pending("db2 is down"), timeout_s=600)
+
+    with pytest.raises(system.Waiting, match="db2 is down"):
+        contextvars.copy_context().run(step, [])
+    with pytest.raises(Failure, match="no progress for 600 s"):
+        contextvars.copy_context().run(step, ["health"])
+
+
+@pytest.fixture
+def lock(monkeypatch):
+    """Record the `raftos lock` commands. They succeed unless `exit_codes` has them."""
+    lock = SimpleNamespace(commands=[], exit_codes={"show": 3})
+
+    def call(_lock, command, *_arguments, check):
+        lock.commands.append(command)
+        reply = json.dumps({"token": 7, "owner": "root@db3"})
+        return CompletedProcess([], lock.exit_codes.get(command, 0), reply, "the cause")
+
+    monkeypatch.setattr(cluster_lock, "call", call)
+    return lock
+
+
+def test_health_is_checked_again_under_the_lock(lock):
+    health = iter([None, system.Pending("db2 is down"), None, None])
+    assert cluster_lock.acquire(10, probe=lambda: next(health)).lock_token == 7
+    assert lock.commands == ["acquire", "release", "acquire"]
+
+
+@pytest.mark.parametrize("health", [None, system.Pending("db3 is down")])
+def test_waiting_for_the_holder_is_no_timeout(lock, health):
+    lock.exit_codes = {"acquire": 4}
+    with pytest.raises(system.Waiting, match="root@db3"):
+        cluster_lock.acquire(0, probe=lambda: health)
+
+
+def test_unhealthy_cluster_times_out_without_taking_the_lock(lock):
+    with pytest.raises(Failure, match="db3 is down"):
+        cluster_lock.acquire(10, probe=lambda: system.Pending("db3 is down"))
+    assert "acquire" not in lock.commands
+
+
+def test_cluster_that_rejects_writes_can_be_repaired(lock):
+    lock.exit_codes["acquire"] = 1
+    grant = cluster_lock.acquire(10)
+    assert grant.lock_token is None
+    assert "the cause" in grant.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("error", "commands"), [(Failure, ["renew", "release"]), (system.Waiting, ["renew"])]
+)
+def test_lost_lock_aborts_nothing_and_a_continuing_step_keeps_it(lock, virtual_clock, error, commands):
+    lock.exit_codes = {"renew": 4, "release": 4}
+
+    def step():
+        with cluster_lock.holding(7) as renew:
+            virtual_clock.sleep(60)
+            renew()
+            raise error("from the step")
+
+    with pytest.raises(error, match="from the step"):
+        step()
+    assert lock.commands == commands

@@ -20,7 +20,7 @@
 
 - name: Load the stages
   ansible.builtin.include_tasks: "{{ _raftos_stage.tasks }}"
-  loop: "{{ [] if ansible_check_mode else _raftos_plan.stages }}"
+  loop: "{{ _raftos_plan.stages | selectattr('is_preflight') if ansible_check_mode else _raftos_plan.stages }}"
   loop_control:
     loop_var: _raftos_stage
     label: "{{ _raftos_stage.number + 1 }}"

@@ -1,21 +1,21 @@
 """Reads the variables, calls the planner, and gives the playbook its stages without their arguments."""
 
-import json
 from dataclasses import asdict
 from pathlib import Path
 
 from ansible.plugins.action import ActionBase
 
-from ..module_utils.model import Facts, Failure, Json
+from ..module_utils.model import KINDS, Facts, Failure, Json
 from ..plugin_utils import workspace
 from ..plugin_utils.credentials import Credentials
+from ..plugin_utils.inventory import HostVariables, read_hosts
 from ..plugin_utils.package import pack
 from ..plugin_utils.planner.maintenance import plan_reboot, plan_removal
 from ..plugin_utils.planner.rotation import plan_rotation
 from ..plugin_utils.planner.site import plan_site
 from ..plugin_utils.planner.survey import Survey
 from ..plugin_utils.planner.types import CONTROLLER, GUIDE, Plan, Request, Stage
-from ..plugin_utils.variables import NAMES, Variables, read_request
+from ..plugin_utils.variables import NAMES, Variables, read_request, reject_misspellings
 
 
 class ActionModule(ActionBase):
@@ -28,15 +28,24 @@ class ActionModule(ActionBase):
         assert task_vars is not None
         playbook = self._task.args["playbook"]
         try:
-            members = _group(task_vars, "raftos_members")
-            agents = _group(task_vars, "raftos_agents")
+            is_inspection = self._task.args["phase"] == "inspection"
+            if is_inspection:
+                workspace.reset()
+            groups = {kind: task_vars["groups"].get(f"raftos_{kind}s", []) for kind in KINDS}
+            hosts = read_hosts(self._task, self._templar, [*groups["member"], *groups["agent"]])
+            for kind in KINDS:
+                for host in groups[kind]:
+                    reject_misspellings(host, kind, hosts[host].names)
+            members = {host: hosts[host].values for host in groups["member"]}
+            agents = {host: hosts[host].values for host in groups["agent"]}
             selected = list(task_vars["ansible_play_hosts"])
             extra = self._task.get_variable_manager().extra_vars
             request = read_request(playbook, members, agents, selected, extra)
-            if self._task.args["phase"] == "inspection":
-                self._warn_of_unknown_variables(task_vars, selected)
-                plan = _plan_inspection(request)
+            if is_inspection:
+                self._warn_of_unknown_variables([hosts[host] for host in selected])
+                plan = _plan_inspection(request, gather_facts=any(each.undefined for each in hosts.values()))
             else:
+                _require_defined(hosts)
                 plan = self._plan_changes(playbook, request, next(iter(members.values())))
                 self._print(plan)
         except (Failure, OSError) as error:
@@ -49,8 +58,8 @@ class ActionModule(ActionBase):
             "timeout_s": request.timeout_s,
         }
 
-    def _warn_of_unknown_variables(self, task_vars: Json, hosts: list[str]) -> None:
-        names = {name for host in hosts for name in task_vars["hostvars"][host] if name.startswith("raftos_")}
+    def _warn_of_unknown_variables(self, hosts: list[HostVariables]) -> None:
+        names = {name for host in hosts for name in host.names if name.startswith("raftos_")}
         for name in sorted(names.difference(NAMES)):
             self._display.warning(f"{name} is not a variable of raftos.cluster; see {GUIDE}#variables")
 
@@ -74,28 +83,27 @@ class ActionModule(ActionBase):
         return plan_site(survey, saved, pack(package, workspace.ARCHIVE))
 
     def _print(self, plan: Plan) -> None:
-        lines = [f"{number:3}. {_title(stage)}" for number, stage in enumerate(plan.stages, start=1)]
+        lines = []
+        for number, stage in enumerate(plan.stages, start=1):
+            lines.append(f"{number:3}. {_title(stage)}")
+            lines += [f"       {host}: {detail}" for host, detail in stage.details.items()]
         lines = ["Plan:", *lines] if lines else ["Plan: nothing to do."]
         lines += [f"Note: {note}" for note in plan.notes]
         lines += [f"Not possible now: {omission}" for omission in plan.omissions]
         self._display.display("\n".join(lines))
 
 
-def _group(task_vars: Json, group: str) -> dict[str, Variables]:
-    """Return the variables of a group's hosts as plain values, with templates and vaults resolved."""
-    found = {}
-    for host in task_vars["groups"].get(group, []):
-        variables = task_vars["hostvars"][host]
-        own = {name: variables[name] for name in (*NAMES, "inventory_file") if name in variables}
-        found[host] = json.loads(json.dumps(own, default=str))
-    return found
+def _require_defined(hosts: dict[str, HostVariables]) -> None:
+    """Raise Failure for an undefined variable, except on a host that was not inspected, and is left alone."""
+    for host, variables in hosts.items():
+        if variables.undefined and workspace.load(f"facts {host}"):
+            raise Failure("; ".join(variables.undefined.values()))
 
 
-def _plan_inspection(request: Request) -> Plan:
-    workspace.reset()
+def _plan_inspection(request: Request, *, gather_facts: bool) -> Plan:
     agents = [host for host in request.agents if host in request.selected or host == request.remove]
     plan = Plan()
-    plan.add("Inspect", "inspect", [*request.members, *agents])
+    plan.add("Inspect", "inspect", [*request.members, *agents], gather_facts=gather_facts)
     return plan
 
 
@@ -111,4 +119,10 @@ def _publish(index: int, stage: Stage, selected: list[str]) -> Json:
         actor = host if host in selected else selected[0]
         targets.setdefault(actor, []).append(actor if host == CONTROLLER else host)
     tasks = "reboot.yml" if stage.action == "reboot" else "step.yml"
-    return {"number": index, "name": _title(stage), "tasks": tasks, "targets": targets}
+    return {
+        "number": index,
+        "name": _title(stage),
+        "tasks": tasks,
+        "targets": targets,
+        "is_preflight": stage.is_preflight,
+    }

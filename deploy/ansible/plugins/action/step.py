@@ -24,12 +24,13 @@ class ActionModule(ActionBase):
             if CONTROLLER in stage.arguments:
                 self._change_credentials(stage.action, stage.arguments[CONTROLLER])
             elif stage.action == "inspect":
-                self._inspect(host, task_vars)
+                self._inspect(host, task_vars, **stage.arguments[host])
             else:
                 self._perform(host, stage, task_vars)
         except (Failure, AnsibleError, OSError) as error:
             # Also for a lost connection: Ansible would continue without an unreachable host.
-            return {"failed": True, "msg": f"{host}: {error}"}
+            prefix = "Nothing was changed: " if stage.is_preflight else ""
+            return {"failed": True, "msg": f"{prefix}{host}: {error}"}
         return {"changed": stage.is_change}
 
     def _change_credentials(self, action: str, arguments: Json) -> None:
@@ -37,8 +38,11 @@ class ActionModule(ActionBase):
         credentials = Credentials(Path(workspace.load("credentials")), vault)
         getattr(credentials, action)(**arguments)
 
-    def _inspect(self, host: str, task_vars: Json) -> None:
+    def _inspect(self, host: str, task_vars: Json, *, gather_facts: bool) -> None:
         try:
+            if gather_facts:
+                result = self._execute_module("ansible.builtin.setup", module_args={}, task_vars=task_vars)
+                workspace.store(f"ansible facts {host}", result.get("ansible_facts"))
             workspace.store(f"facts {host}", self._call("inspect", {}, task_vars)["facts"])
         except (Failure, AnsibleError) as error:
             self._display.warning(f"{host} counts as unreachable: {error}")
@@ -51,7 +55,16 @@ class ActionModule(ActionBase):
             self._transfer_file(str(workspace.ARCHIVE), arguments["archive"])
         elif stage.action == "restart_agent":
             arguments["token"] = workspace.load(f"token {host}")
+        elif "lock_token" in arguments:
+            arguments["lock_token"] = workspace.load("lock token")
         reply = self._call(stage.action, arguments, task_vars)
+        self._handle(reply)
+        if "then" in reply:
+            self._handle(self._call(reply["then"]["action"], reply["then"]["arguments"], task_vars))
+
+    def _handle(self, reply: Json) -> None:
+        if "lock_token" in reply:
+            workspace.store("lock token", reply["lock_token"])
         for agent, token in reply.get("join_tokens", {}).items():
             workspace.store(f"token {agent}", token)
         if "login" in reply:
@@ -60,8 +73,23 @@ class ActionModule(ActionBase):
             self._display.warning(warning)
 
     def _call(self, action: str, arguments: Json, task_vars: Json) -> Json:
+        """Call an action until it ends, and show each of its long waits once."""
+        shown_goals: list[str] = []
+        while True:
+            reply = self._send(
+                {"action": action, "arguments": arguments, "shown_goals": shown_goals}, task_vars
+            )
+            if "waiting" not in reply:
+                return reply
+            goal, reason = reply["waiting"]
+            if goal not in shown_goals:
+                # In a pipe, as in CI, standard output is not flushed before the next task.
+                self._display.display(f"{self._task.args['host']}: waiting for {goal}: {reason}", stderr=True)
+                shown_goals.append(goal)
+
+    def _send(self, step: Json, task_vars: Json) -> Json:
         key = secrets.token_hex(32)
-        request = json.dumps({"action": action, "arguments": arguments, "key": key})
+        request = json.dumps(step | {"key": key})
         result = self._execute_module(
             module_name="raftos.cluster.step", module_args={"request": request}, task_vars=task_vars
         )

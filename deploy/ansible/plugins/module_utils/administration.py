@@ -3,13 +3,13 @@
 import json
 import time
 
-from .client import call, fetch_status, query
+from . import cluster_lock
+from .client import EXIT_UNAVAILABLE, call, fetch_status, query
 from .health import NO_LEADER
 from .model import Failure, Json
 from .system import Pending, wait_for
 from .unit import Unit
 
-EXIT_UNAVAILABLE = 5
 ROOTS_RENEWAL_S = 120
 """Nodes and gateways look for new root certificates once a minute."""
 
@@ -71,13 +71,18 @@ def drain(name: str, timeout_s: float) -> None:
     wait_for(f"the tasks of {name} to end", probe, timeout_s)
 
 
-def remove_node(name: str, timeout_s: float, *, force: bool) -> Json:
+def remove_live_member(name: str, timeout_s: float, *, force: bool) -> Json:
+    return cluster_lock.acquire(timeout_s).then("remove_node", name=name, timeout_s=timeout_s, force=force)
+
+
+def remove_node(name: str, timeout_s: float, *, force: bool, lock_token: int | None = None) -> Json:
     command = ["node", "remove", name, "--yes", "--wait-timeout=30s"]
     if force:
         command.append("--force")
-    warnings = []
+    warnings: list[str] = []
 
     def probe() -> Pending | None:
+        renew()
         done = call(*command, check=False)
         report = done.stderr.strip()
         if done.returncode == EXIT_UNAVAILABLE:
@@ -87,7 +92,8 @@ def remove_node(name: str, timeout_s: float, *, force: bool) -> Json:
         warnings.extend(report.splitlines())
         return None
 
-    wait_for(f"the removal of {name}", probe, timeout_s)
+    with cluster_lock.holding(lock_token) as renew:
+        wait_for(f"the removal of {name}", probe, timeout_s)
     return {"warnings": warnings}
 
 

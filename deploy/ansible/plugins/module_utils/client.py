@@ -2,18 +2,17 @@
 
 import json
 import subprocess
-from pathlib import Path
+import time
 
-from .model import BUILDS_DIR, Environment, Json
-from .system import run
+from .builds import find_program
+from .model import Environment, Json
+from .system import POLL_S, run
 from .unit import Unit
 
-PROGRAMS = (f"{BUILDS_DIR}/current/bin/raftos", "/opt/raftos/bin/raftos")
-"""The second one is that of a host which is not adopted yet."""
-
-
-def find_program() -> str | None:
-    return next((each for each in PROGRAMS if Path(each).exists()), None)
+EXIT_CONFLICT = 4
+EXIT_UNAVAILABLE = 5
+STATUS_ATTEMPTS = 3
+"""Enough to outlast an election, and to see a daemon crash again."""
 
 
 def call(
@@ -35,3 +34,13 @@ def fetch_status() -> Json | None:
     """Return the cluster's status, or None if no member responds to this host's secret."""
     done = call("status", check=False)
     return None if done.returncode else dict(json.loads(done.stdout))
+
+
+def settled_status() -> Json | None:
+    """Like `fetch_status`, but wait briefly for a leader."""
+    for _ in range(STATUS_ATTEMPTS):
+        status = fetch_status()
+        if status and status["leader"]:
+            break
+        time.sleep(POLL_S)
+    return status

@@ -1,16 +1,30 @@
 """Configures, starts and stops this host's daemons.
 
-A member that serves is stopped only after `await_members`, and its files change only then. The settings file
+A member that serves is stopped only after `lock_members`, and its files change only then. The settings file
 is written last, so a process that has its stamp also has the unit and the build.
 """
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
+from . import cluster_lock
 from .builds import BUILDS, select_build
+from .client import settled_status
 from .envfile import format_environment
-from .health import await_daemon, await_members, member_pending
-from .model import BOOTSTRAP_FILE, REQUEST_FILE, SETTINGS_FILES, UNITS_DIR, Environment, Failure, Json, Kind
+from .health import lock_members, member_pending
+from .model import (
+    BOOTSTRAP_FILE,
+    PAUSED_FILE,
+    REQUEST_FILE,
+    SETTINGS_FILES,
+    UNITS_DIR,
+    Environment,
+    Failure,
+    Json,
+    Kind,
+    then,
+)
 from .system import delete_file, run, sync_directory, write_file
 from .unit import Unit
 
@@ -47,37 +61,54 @@ def _write_secrets(unit: Unit, secrets: list[str]) -> None:
     shutil.chown(unit.secret_file, "raftos")
 
 
-def start_member(spec: Json, timeout_s: float) -> None:
+def start_member(spec: Json, timeout_s: float) -> Json | None:
     """Start a member that did not serve when it was inspected."""
     unit = Unit("member")
-    if unit.pid and member_pending(unit) is None:  # It has recovered since.
-        await_members([], timeout_s)
+    if unit.pid and (settled_status() or {}).get("leader"):
+        # It has a process, which may be about to serve, as after another run has restarted it.
+        grant = cluster_lock.acquire(timeout_s)
+        if member_pending(unit) is None:  # It has recovered since.
+            cluster_lock.release(grant.lock_token)
+            return restart_member(spec, [], timeout_s)
+        return _restart_locked(grant, lambda: configure([spec]), timeout_s)
     configure([spec])
     run("systemctl", "restart", unit.name)
+    return None
 
 
-def restart_member(spec: Json, names: list[str], timeout_s: float) -> None:
-    await_members(names, timeout_s)
-    configure([spec])
-    run("systemctl", "restart", "raftos.service")
-    await_daemon("member", timeout_s)
+def restart_member(spec: Json, names: list[str], timeout_s: float) -> Json:
+    return _restart_locked(lock_members(names, timeout_s), lambda: configure([spec]), timeout_s)
 
 
-def change_secrets(secrets: list[str], names: list[str], timeout_s: float) -> None:
-    await_members(names, timeout_s)
-    _write_secrets(Unit("member"), secrets)
-    run("systemctl", "restart", "raftos.service")
-    await_daemon("member", timeout_s)
+def change_secrets(secrets: list[str], rotation: list[str], names: list[str], timeout_s: float) -> Json:
+    """Do one round. `rotation` has the old and the new secret, with which any controller can finish."""
+
+    def write_files() -> None:
+        unit = Unit("member")
+        write_file(unit.rotation_file, "\n".join(rotation) + "\n")
+        _write_secrets(unit, secrets)
+
+    return _restart_locked(lock_members(names, timeout_s), write_files, timeout_s)
 
 
-def restart_agent(spec: Json, timeout_s: float, token: str | None = None) -> None:
+def _restart_locked(grant: cluster_lock.Grant, write_files: Callable[[], None], timeout_s: float) -> Json:
+    try:
+        write_files()
+        run("systemctl", "restart", "raftos.service")
+    except (Failure, OSError):
+        cluster_lock.release(grant.lock_token)
+        raise
+    return grant.then("await_daemon", kind="member", timeout_s=timeout_s)
+
+
+def restart_agent(spec: Json, timeout_s: float, token: str | None = None) -> Json:
     configure([spec])
     unit = Unit("agent")
     if token:
         write_file(unit.variables["RAFTOS_TOKEN_FILE"], token + "\n")
     delete_file(unit.variables["RAFTOS_READY_FILE"])
     run("systemctl", "restart", unit.name)
-    await_daemon("agent", timeout_s)
+    return then("await_daemon", kind="agent", timeout_s=timeout_s)
 
 
 def mask(kind: Kind) -> None:
@@ -98,6 +129,10 @@ def bootstrap_member(spec: Json, request: str, variables: Environment, backup_di
             raise Failure(f"{backup_dir} holds no backups; mount it, or correct raftos_backup")
         run("chown", "--recursive", "-H", "raftos", backup_dir)
     write_file(REQUEST_FILE, request)
+    if "RAFTOS_RESTORE_PAUSED" in variables:
+        write_file(PAUSED_FILE, "")
+    else:
+        delete_file(PAUSED_FILE)
     write_file(BOOTSTRAP_FILE, format_environment(variables))
     configure([spec])
     running = Unit("member").running_variables() or {}
@@ -108,6 +143,10 @@ def bootstrap_member(spec: Json, request: str, variables: Environment, backup_di
 
 def forbid_bootstrap() -> None:
     delete_file(BOOTSTRAP_FILE)
+
+
+def forget_rotation() -> None:
+    delete_file(Unit("member").rotation_file)
 
 
 def finish_request() -> None:

@@ -3,8 +3,10 @@
 import re
 import shutil
 from collections.abc import Callable, Hashable
+from dataclasses import asdict
 from pathlib import Path
 
+from . import cluster_lock
 from .client import fetch_status
 from .model import VOTER_ROLES, Failure, Json, Kind
 from .mounts import nearest_existing
@@ -15,12 +17,26 @@ MAX_CRASHES = 3
 """A daemon that exits this often during one wait is not going to start."""
 PROGRESS_BYTES = 64 << 20
 """A disk that fills by this much shows that a transfer advances; logs alone take long to do that."""
+ALL_HEALTHY = "all members to be healthy"
 NO_LEADER = Pending("no member with a leader responds", "no leader")
 
 
 def await_members(names: list[str], timeout_s: float) -> None:
-    """Wait until a member may stop: all of the cluster's members are healthy, and `names` are among them."""
-    wait_for("all members to be healthy", lambda: members_pending(fetch_status(), names), timeout_s)
+    """Wait until all of the cluster's members are healthy, and `names` are among them."""
+    wait_for(ALL_HEALTHY, lambda: members_pending(fetch_status(), names), timeout_s)
+
+
+def lock_members(
+    names: list[str], timeout_s: float, lease_s: int = cluster_lock.LEASE_S
+) -> cluster_lock.Grant:
+    """Wait until a member may stop: as `await_members`, but under the lock."""
+    return cluster_lock.acquire(
+        timeout_s, ALL_HEALTHY, lambda: members_pending(fetch_status(), names), lease_s
+    )
+
+
+def await_turn_to_reboot(names: list[str], timeout_s: int) -> Json:
+    return asdict(lock_members(names, timeout_s, lease_s=timeout_s + cluster_lock.LEASE_S))
 
 
 def members_pending(status: Json | None, names: list[str]) -> Pending | None:
@@ -69,9 +85,19 @@ def _disk_position(unit: Unit) -> int:
     return shutil.disk_usage(nearest_existing(unit.folder / "data")).used // PROGRESS_BYTES
 
 
-def await_daemon(kind: Kind, timeout_s: float, *, may_crash: bool = False) -> None:
-    probe = member_pending if kind == "member" else _agent_pending
-    _watch(kind, f"this host's {kind}", probe, timeout_s, may_crash=may_crash)
+def await_daemon(
+    kind: Kind, timeout_s: float, *, may_crash: bool = False, lock_token: int | None = None
+) -> None:
+    """Wait until the daemon serves, and then release the lock that was acquired to stop it."""
+    with cluster_lock.holding(lock_token) as renew:
+
+        def probe(unit: Unit) -> Pending | None:
+            pending = member_pending(unit) if kind == "member" else _agent_pending(unit)
+            if pending:
+                renew()
+            return pending
+
+        _watch(kind, f"this host's {kind}", probe, timeout_s, may_crash=may_crash)
 
 
 def await_restore(timeout_s: float) -> None:

@@ -2,43 +2,47 @@
 
 import os
 import sqlite3
-import sys
-import time
-from contextlib import closing
+import ssl
+from contextlib import closing, suppress
 from dataclasses import asdict
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from urllib.parse import quote
 
+from .addresses import API_PORT, with_port
 from .backups import BACKUP_FILES, has_timer
-from .builds import installed_builds
-from .client import fetch_status, find_program
-from .model import BOOTSTRAP_FILE, REQUEST_FILE, STAMP, Daemon, Data, Facts, Json
+from .builds import PYTHON, abandoned_builds, find_program, installed_builds
+from .client import settled_status
+from .model import BOOTSTRAP_FILE, PAUSED_FILE, REQUEST_FILE, STAMP, Daemon, Data, Facts, Json
 from .mounts import is_locked, is_unmounted, is_volatile
-from .system import POLL_S, read_text
+from .system import read_text
 from .unit import Unit, read_environment, read_json
 
-STATUS_ATTEMPTS = 3
-"""Enough to outlast an election, and to see a daemon crash again."""
+PROBE_TIMEOUT_S = 5
 
 
 def inspect() -> Json:
     member = Unit("member")
     has_config = (member.folder / "member.json").exists()
     facts = Facts(
-        python=f"{sys.version_info.major}.{sys.version_info.minor}",
+        python=PYTHON,
         member=_inspect_daemon(member),
-        agent=_inspect_daemon(Unit("agent")),
+        agent=_inspect_agent(Unit("agent")),
         builds=installed_builds(),
+        abandoned_builds=abandoned_builds(),
+        rotation=(read_text(member.rotation_file) or "").split(),
         secrets=(read_text(member.secret_file) or "").lower().split(),
         has_unloaded_secrets=member.has_unloaded_secrets(),
         is_from_init=has_config and not (member.folder / "seat.json").exists(),
         may_bootstrap=Path(BOOTSTRAP_FILE).exists(),
         unfinished_request=read_text(REQUEST_FILE),
+        was_restored_paused=Path(PAUSED_FILE).exists(),
         backup_files={path: text for path in BACKUP_FILES if (text := read_text(path))},
         has_backup_timer=has_timer(),
     )
     if member.pid and has_config and find_program():
-        facts.status = _settled_status()
+        facts.status = settled_status()
         if Unit("member").pid != member.pid:
             facts.member.running = None
     if facts.status is None:
@@ -47,22 +51,40 @@ def inspect() -> Json:
 
 
 def stored_level(state_file: Path) -> int:
-    """Return the feature level at the state's last checkpoint, or 0. Takes no lock, and creates no file."""
+    """Return the stored feature level, or 0. The daemon itself still rejects a state of a newer level."""
+    return query_state(state_file, "SELECT value FROM tallies WHERE name = 'cluster.level'")
+
+
+def query_state(state_file: Path, query: str) -> int:
+    """Return a number from the state's last checkpoint, or 0. Takes no lock, and creates no file."""
     try:
         with closing(sqlite3.connect(f"file:{quote(str(state_file))}?mode=ro&immutable=1", uri=True)) as db:
-            row = db.execute("SELECT value FROM tallies WHERE name = 'cluster.level'").fetchone()
-    except sqlite3.Error:  # The daemon itself still rejects a state of a newer level.
+            row = db.execute(query).fetchone()
+    except sqlite3.Error:
         return 0
     return row[0] if row else 0
 
 
-def _settled_status() -> Json | None:
-    for _ in range(STATUS_ATTEMPTS):
-        status = fetch_status()
-        if status and status["leader"]:
-            break
-        time.sleep(POLL_S)
-    return status
+def _inspect_agent(unit: Unit) -> Daemon:
+    agent = _inspect_daemon(unit)
+    agent.cluster_id = read_json(unit.folder / "data/agent/output-clusters.json").get("current") or None
+    urls = unit.variables.get("RAFTOS_ENDPOINTS", "").replace(",", " ").split()
+    agent.endpoints = [url.removeprefix("https://").rstrip("/") for url in urls]
+    agent.has_live_endpoint = agent.cluster_id is not None and any(map(_is_live, agent.endpoints))
+    return agent
+
+
+def _is_live(endpoint: str) -> bool:
+    # The request has no credential, and its response can only make a run leave the agent alone.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    with suppress(OSError, HTTPException, UnicodeError):
+        address = with_port(endpoint, API_PORT)
+        with closing(HTTPSConnection(address, timeout=PROBE_TIMEOUT_S, context=context)) as connection:
+            connection.request("GET", "/livez")
+            return connection.getresponse().status == HTTPStatus.OK
+    return False
 
 
 def _inspect_daemon(unit: Unit) -> Daemon:

@@ -19,6 +19,8 @@ BOOTSTRAP_FILE = "/etc/raftos/bootstrap"
 """The variables that permit a creation or restore. It is deleted as soon as the cluster exists."""
 REQUEST_FILE = "/etc/raftos/unfinished-request"
 """Holds `create` or a backup's id until that run has ended, so that it can be repeated."""
+PAUSED_FILE = "/etc/raftos/restored-paused"
+"""Marks a cluster that was restored paused, which gets no backup timer before it resumes."""
 BACKUP_SETTINGS_FILE = "/etc/raftos/backup"
 BACKUP_SERVICE_FILE = f"{UNITS_DIR}/raftos-backup.service"
 BACKUP_TIMER_FILE = f"{UNITS_DIR}/raftos-backup.timer"
@@ -29,6 +31,11 @@ VOTER_ROLES = ("leader", "follower")
 
 class Failure(Exception):
     """Ends the run. The message names the cause and the next step."""
+
+
+def then(action: str, **arguments: Any) -> Json:
+    """Return the reply of a step that continues with another action, which may be called repeatedly."""
+    return {"then": {"action": action, "arguments": arguments}}
 
 
 @dataclass
@@ -55,6 +62,9 @@ class Daemon:
     """The `file` or `command` that gives its encryption key; None if it is not encrypted."""
     volatile_keys: list[str] = field(default_factory=list)
     """Its key files that a reboot would delete."""
+    endpoints: list[str] = field(default_factory=list)
+    """The members that an agent is set to call, each as `HOST` or `HOST:PORT`."""
+    has_live_endpoint: bool = False
 
 
 @dataclass
@@ -65,7 +75,11 @@ class Facts:
     member: Daemon = field(default_factory=Daemon)
     agent: Daemon = field(default_factory=Daemon)
     builds: list[str] = field(default_factory=list)
+    abandoned_builds: list[str] = field(default_factory=list)
+    """Those that an earlier run began to install, but did not put to use."""
     secrets: list[str] = field(default_factory=list)
+    rotation: list[str] = field(default_factory=list)
+    """The old and the new secret of an unfinished `rotate_secret`."""
     has_unloaded_secrets: bool = False
     """Whether the secret file has changed since the member started."""
     status: Json | None = None
@@ -75,6 +89,7 @@ class Facts:
     is_from_init: bool = False
     may_bootstrap: bool = False
     unfinished_request: str | None = None
+    was_restored_paused: bool = False
     backup_files: dict[str, str] = field(default_factory=dict)
     has_backup_timer: bool = False
 

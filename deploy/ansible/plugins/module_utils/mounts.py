@@ -41,5 +41,11 @@ def is_volatile(path: Path) -> bool:
     return kind in {"tmpfs", "ramfs"}
 
 
+def device_of(path: Path) -> str:
+    """Identify the filesystem of `path`. Unlike `st_dev`, this is the same for all subvolumes of btrfs."""
+    listed = run("findmnt", "--noheadings", "--output=MAJ:MIN", "--target", nearest_existing(path)).stdout
+    return listed.split()[-1]
+
+
 def nearest_existing(path: Path) -> Path:
     return next(each for each in (path, *path.parents) if each.exists())

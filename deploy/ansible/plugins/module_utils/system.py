@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Hashable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,6 +19,10 @@ BASE_ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/
 IDLE_S = 600
 """How long a command may neither read nor write. It covers a unit's stop timeout, and a compiler."""
 POLL_S = 1.0
+NOTICE_S = 20
+"""How long a wait lasts before the controller shows what it waits for."""
+SHOWN_GOALS: ContextVar[list[str] | None] = ContextVar("shown_goals", default=None)
+"""The waits of this step that the controller has shown; None outside a step."""
 ERROR_CHARACTERS = 2000
 """The end of a failed command's output that an error shows."""
 
@@ -119,16 +124,28 @@ class Pending:
     position: Hashable = None
 
 
+class Waiting(Exception):
+    """Ends a step, so that the controller shows its goal and its reason, and calls the step again.
+
+    A step therefore waits only before it changes anything that it cannot repeat.
+    """
+
+
 def wait_for(goal: str, probe: Callable[[], Pending | None], timeout_s: float) -> None:
-    """Poll until `probe` returns None. Raises Failure after `timeout_s` without progress."""
+    """Poll until `probe` returns None. Raises Failure after `timeout_s` without progress, and Waiting."""
+    shown_goals = SHOWN_GOALS.get()
+    must_show = shown_goals is not None and goal not in shown_goals
     seen = set()
-    advanced_s = time.monotonic()
+    started_s = time.monotonic()
+    advanced_s = started_s
     while pending := probe():
         if pending.position not in seen:
             seen.add(pending.position)
             advanced_s = time.monotonic()
         if time.monotonic() - advanced_s > timeout_s:
             raise Failure(f"no progress for {timeout_s:g} s while waiting for {goal}: {pending.reason}")
+        if must_show and time.monotonic() - started_s > NOTICE_S:
+            raise Waiting(goal, pending.reason)
         _require_controller()
         time.sleep(POLL_S)
     _require_controller()

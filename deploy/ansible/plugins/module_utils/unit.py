@@ -64,6 +64,11 @@ class Unit:
     def secret_file(self) -> Path:
         return Path(self.variables["RAFTOS_SECRET_FILE"])
 
+    @property
+    def rotation_file(self) -> Path:
+        """It holds secrets, so it is on the filesystem that the operator has chosen for them."""
+        return Path(f"{self.secret_file.resolve()}.rotation")
+
     def has_unloaded_secrets(self) -> bool:
         if not (self.pid and self.secret_file.exists()):
             return False

@@ -8,10 +8,10 @@ from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule
 
-from ..module_utils import administration, backups, builds, daemons, health, inspection, validation
+from ..module_utils import administration, backups, builds, daemons, health, inspection, preflight, validation
 from ..module_utils.masking import apply_mask
 from ..module_utils.model import Failure, Json
-from ..module_utils.system import IDLE_S, Pending, wait_for
+from ..module_utils.system import IDLE_S, SHOWN_GOALS, Pending, Waiting, wait_for
 
 DOCUMENTATION = """
 module: step
@@ -33,6 +33,7 @@ ACTIONS: tuple[Callable[..., Any], ...] = (
     administration.enable_level,
     administration.issue_admin_token,
     administration.issue_join_tokens,
+    administration.remove_live_member,
     administration.remove_node,
     administration.run_command,
     backups.back_up,
@@ -45,6 +46,7 @@ ACTIONS: tuple[Callable[..., Any], ...] = (
     daemons.configure,
     daemons.finish_request,
     daemons.forbid_bootstrap,
+    daemons.forget_rotation,
     daemons.mask,
     daemons.restart_agent,
     daemons.restart_member,
@@ -52,7 +54,10 @@ ACTIONS: tuple[Callable[..., Any], ...] = (
     health.await_daemon,
     health.await_members,
     health.await_restore,
+    health.await_turn_to_reboot,
     inspection.inspect,
+    preflight.check_addresses,
+    preflight.check_room,
     validation.validate,
 )
 
@@ -74,8 +79,11 @@ def lock_host() -> None:
 def perform(action: str, arguments: Json) -> Json:
     functions = {each.__name__: each for each in ACTIONS}
     try:
-        lock_host()
+        if not action.startswith("await_"):
+            lock_host()
         return functions[action](**arguments) or {}
+    except Waiting as waiting:
+        return {"waiting": waiting.args}
     except (Failure, OSError) as error:
         return {"error": str(error)}
 
@@ -85,6 +93,7 @@ def main() -> None:
     module = AnsibleModule(argument_spec=options, supports_check_mode=True)
     request = json.loads(module.params["request"])
     os.umask(0o022)  # The daemons and their tasks must be able to read a build.
+    SHOWN_GOALS.set(request["shown_goals"])
     reply = perform(request["action"], request["arguments"])
     module.exit_json(reply=apply_mask(json.dumps(reply).encode(), request["key"]).hex())
 

@@ -36,7 +36,7 @@ def pack(source: Path, archive: Path) -> Build:
             packed.write(file, file.name)
             digest.update(_content_of(file))
     version = wheels[0].name.split("-")[1]
-    return Build(f"{version}-{digest.hexdigest()[:12]}", _level_of(wheels[0]))
+    return Build(f"{version}-{digest.hexdigest()[:12]}", _level_of(wheels[0]), archive.stat().st_size)
 
 
 def _content_of(file: Path) -> bytes:

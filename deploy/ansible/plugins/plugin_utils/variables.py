@@ -16,6 +16,7 @@ SHARED = ("package", "backup", "credentials_dir", "agent_batch_size", "timeout_s
 REQUESTS = {
     "create": {"site"},
     "restore": {"site"},
+    "restore_paused": {"site"},
     "enable_level": {"site"},
     "remove": {"remove"},
     "force": {"remove"},
@@ -24,7 +25,13 @@ REQUESTS = {
     "allow_key_loss": {"reboot"},
 }
 """The variables that only `-e` may set, and the playbooks that accept each."""
-NAMES = [f"raftos_{name}" for name in (*SHARED, *REQUESTS, "address", "member_settings", "agent_settings")]
+OWN = {
+    "member": ("raftos_address", "raftos_member_settings", "raftos_install_environment"),
+    "agent": ("raftos_agent_settings", "raftos_install_environment"),
+}
+"""The variables that describe one node."""
+PER_HOST = {*OWN["member"], *OWN["agent"]}
+NAMES = [*(f"raftos_{name}" for name in (*SHARED, *REQUESTS)), *sorted(PER_HOST)]
 PATHS = {"RAFTOS_HOME", "RAFTOS_DATA_DIR", "RAFTOS_SECRET_FILE", "RAFTOS_TOKEN_FILE"}
 """Changing one would separate a node from its data or its credential."""
 RETENTION = ("keep", "keep_daily", "keep_weekly", "keep_monthly")
@@ -33,8 +40,8 @@ BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "
 
 def read_request(
     playbook: str,
-    members: dict[str, Variables],
-    agents: dict[str, Variables],
+    members: Mapping[str, Variables],
+    agents: Mapping[str, Variables],
     selected: list[str],
     extra: Collection[str],
 ) -> Request:
@@ -42,7 +49,7 @@ def read_request(
     if not members:
         raise Failure(f"the inventory has no host in the group raftos_members; see {GUIDE}")
     shared = next(iter(members.values()))
-    for host, variables in (members | agents).items():
+    for host, variables in {**members, **agents}.items():
         for name in SHARED:
             if variables.get(f"raftos_{name}") != shared.get(f"raftos_{name}"):
                 raise Failure(f"raftos_{name} differs on {host}; set it for the group `all`")
@@ -58,7 +65,30 @@ def read_request(
     )
     if request.restore and (request.create or not request.backup):
         raise Failure("raftos_restore needs raftos_backup, and cannot be combined with raftos_create")
+    if request.restore_paused and not request.restore:
+        raise Failure("raftos_restore_paused needs raftos_restore")
     return request
+
+
+def reject_misspellings(host: str, kind: Kind, names: Collection[str]) -> None:
+    """Raise Failure if one of a host's variables is one edit away from one that its node lacks."""
+    for known in (*(f"raftos_{name}" for name in SHARED), *OWN[kind]):
+        if known in names:
+            continue
+        for name in names:
+            if _is_one_edit_apart(name, known):
+                raise Failure(
+                    f"{host} has {name}, but not {known}; correct the name, or rename your variable"
+                )
+
+
+def _is_one_edit_apart(left: str, right: str) -> bool:
+    """Whether one character was added, dropped or replaced, or two neighbours were swapped."""
+    while left and left[0] == right[:1]:
+        left = left[1:]
+        right = right[1:]
+    is_swap = left[:2] == right[:2][::-1] and left[2:] == right[2:]
+    return is_swap or left[1:] in {right, right[1:]} or left == right[1:]
 
 
 def _options(playbook: str, variables: Variables) -> Json:
@@ -96,7 +126,9 @@ def _node(variables: Variables, kind: Kind) -> Node:
     address = variables.get("raftos_address")
     if address is not None:
         address = _matching("raftos_address", address, r"[\w.:\[\]-]+", "a host name or an IP address")
-    return Node(address, settings)
+    source = "raftos_install_environment"
+    given = _mapping(source, variables.get(source))
+    return Node(address, settings, {name: _text(f"{source}.{name}", value) for name, value in given.items()})
 
 
 def _backup(value: Any, members: Collection[str]) -> Backup | None:

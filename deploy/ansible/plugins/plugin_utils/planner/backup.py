@@ -63,7 +63,7 @@ def timer_files(backup: Backup, facts: Facts) -> dict[str, str]:
 def due_timer(survey: Survey) -> Backup | None:
     """Return the backup's settings if this run has to install or change its timer."""
     backup = survey.request.backup
-    if backup is None or backup.host not in survey.selected("member"):
+    if backup is None or survey.is_paused_restore() or backup.host not in survey.selected("member"):
         return None
     facts = survey.facts[backup.host]
     is_current = facts.has_backup_timer and facts.backup_files == timer_files(backup, facts)
@@ -84,6 +84,9 @@ def add_backup(plan: Plan, backup: Backup, facts: Facts) -> None:
 
 
 def add_timer(plan: Plan, survey: Survey) -> None:
+    if survey.is_paused_restore():
+        plan.notes.append("the cluster is restored paused, and gets no backup timer until it resumes")
+        return
     if due := due_timer(survey):
         facts = survey.facts[due.host]
         files = timer_files(due, facts)

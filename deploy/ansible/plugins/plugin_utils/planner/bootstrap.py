@@ -9,7 +9,9 @@ CREATE = "create"
 
 
 def requested(request: Request) -> str | None:
-    """Return `create`, the id of the backup to restore, or None."""
+    """Return `create`, the id of the backup to restore with any option, or None."""
+    if request.restore_paused:
+        return f"{request.restore} -e raftos_restore_paused=true"
     return CREATE if request.create else request.restore
 
 
@@ -68,6 +70,8 @@ def permission(survey: Survey, host: str) -> Json:
         variables["RAFTOS_SEEDS"] = ",".join(seeds)
         variables["RAFTOS_RESTORE_FROM"] = request.backup.target
         variables["RAFTOS_RESTORE_ID"] = request.restore
+        if request.restore_paused:
+            variables["RAFTOS_RESTORE_PAUSED"] = "true"
         if host == request.backup.host:
             variables |= request.backup.environment
             backup_dir = request.backup.target if request.backup.target.startswith("/") else None

@@ -1,7 +1,7 @@
 """Plans `reboot` and `remove`."""
 
 from ...module_utils.model import KINDS, STAMP, Failure, Json, Kind
-from .survey import Survey
+from .survey import FOREIGN, Survey
 from .types import Plan
 
 
@@ -11,18 +11,21 @@ def plan_reboot(survey: Survey) -> Plan:
     survey.require_one_cluster()
     survey.require_majority()
     plan = Plan(notes=survey.remarks())
-    members = survey.leader_last(survey.selected("member"))
+    foreign = [host for host in request.agents if survey.exclusion(host, "agent") == FOREIGN]
+    members = survey.leader_last([host for host in survey.selected("member") if host not in foreign])
     if members:
         survey.require_all_members()
     hosts = [host for host in survey.selected("agent") if host not in request.members] + members
     for host in request.selected:
-        if host not in hosts:
+        if host in foreign:
+            plan.omissions.append(f"{host} was not rebooted, because its agent is {FOREIGN}")
+        elif host not in hosts:
             reason = survey.exclusion(host, "member" if host in request.members else "agent")
             plan.omissions.append(f"{host} was not rebooted, because it is {reason}")
     health = {"names": survey.voter_names([]), "timeout_s": request.timeout_s}
     for host in hosts:
         if host in members:
-            plan.add("Wait until all members are healthy", "await_members", [host], **health)
+            plan.add("Wait until all members are healthy", "await_turn_to_reboot", [host], **health)
         elif survey.is_running(host, "member"):
             raise Failure(
                 f"{host} runs a member that is missing from the inventory; add it to raftos_members"
@@ -41,11 +44,13 @@ def _add_reboot(plan: Plan, survey: Survey, host: str) -> None:
         daemon = survey.daemon(host, kind)
         if not (daemon.is_enabled and STAMP in daemon.settings):
             raise Failure(f"the {kind} on {host} is not set up; run raftos.cluster.site first")
+        survey.require_same_python(host, kind)
         if daemon.volatile_keys and not request.allow_key_loss:
             raise Failure(
                 f"a reboot of {host} deletes {', '.join(daemon.volatile_keys)}; if you can put that back, "
                 "add `-e raftos_allow_key_loss=true`"
             )
+        lock = {"lock_token": None} if kind == "member" else {}  # The controller fills it in.
         plan.add(
             f"Wait for the {kind}",
             "await_daemon",
@@ -53,6 +58,7 @@ def _add_reboot(plan: Plan, survey: Survey, host: str) -> None:
             kind=kind,
             timeout_s=request.timeout_s,
             may_crash=bool(daemon.volatile_keys),
+            **lock,
         )
 
 
@@ -99,7 +105,7 @@ def _add_member_removal(plan: Plan, survey: Survey, host: str, admin: list[str])
             )
         plan.add(
             f"Remove {node['name']}",
-            "remove_node",
+            "remove_node" if node["state"] == "down" else "remove_live_member",
             admin,
             name=node["name"],
             force=request.force,
@@ -111,11 +117,14 @@ def _add_member_removal(plan: Plan, survey: Survey, host: str, admin: list[str])
 def _add_agent_removal(plan: Plan, survey: Survey, host: str, admin: list[str]) -> None:
     timeout_s = survey.request.timeout_s
     node = _own_node(survey, host, "agent")
+    is_foreign = survey.exclusion(host, "agent") == FOREIGN
+    if is_foreign:
+        plan.notes.append(f"the agent on {host} is {FOREIGN}, and is left alone")
     if node is None:
         _add_mask(plan, survey, host, "agent")
         return
     name = node["name"]
-    if survey.is_running(host, "agent") and not survey.request.force:
+    if survey.is_running(host, "agent") and not (survey.request.force or is_foreign):
         plan.add(f"Drain {name}", "drain", admin, name=name, timeout_s=timeout_s)
     _add_mask(plan, survey, host, "agent")
     plan.add(f"Wait until {name} is down", "await_agents_down", admin, names=[name], timeout_s=timeout_s)
@@ -133,5 +142,5 @@ def _add_mask(plan: Plan, survey: Survey, host: str, kind: Kind) -> None:
     daemon = survey.daemon(host, kind)
     is_used = host in survey.request.nodes(kind) or daemon.data != "empty"
     is_done = daemon.is_masked and daemon.running is None
-    if host in survey.facts and is_used and not is_done:
+    if host in survey.facts and is_used and not is_done and survey.exclusion(host, kind) != FOREIGN:
         plan.add(f"Stop and mask the {kind}", "mask", [host], kind=kind)

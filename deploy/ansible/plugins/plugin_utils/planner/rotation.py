@@ -17,21 +17,20 @@ def plan_rotation(survey: Survey, saved: Saved) -> Plan:
     _require_whole_cluster(survey)
     survey.require_own_credentials(saved)
     plan = Plan(notes=survey.remarks())
-    if saved.secret and saved.new_secret:
-        old, new = saved.secret, saved.new_secret
-    elif survey.is_rotating():
-        raise Failure(f"a rotation was started elsewhere; finish it there, or follow {ROTATION_GUIDE}")
-    elif request.retire_old_secret:
+    secrets = _begun_rotation(survey, saved)
+    if secrets is None and request.retire_old_secret:
         plan.notes.append(f"no rotation is in progress; to start one, omit {CONFIRMATION}")
         return plan
-    else:
-        old, new = survey.secrets()[0], saved.unused_secret
+    old, new = secrets or (survey.secrets()[0], saved.unused_secret)
+    if (old, new) != (saved.secret, saved.new_secret):
         plan.add("Save both secrets", "begin_rotation", [CONTROLLER], old=old, new=new)
     files = [[old], [old, new], [new, old], [new]]
     hosts = survey.leader_last(survey.running_members())
     reached = {host: _finished_round(survey, host, files) for host in hosts}
     if request.retire_old_secret and min(reached.values()) < 2:
         raise Failure(f"round 2 is not finished; first repeat the command without {CONFIRMATION}")
+    for host in hosts:
+        survey.require_same_python(host, "member")
     admin = hosts[:1]
     health = {"names": survey.voter_names([]), "timeout_s": request.timeout_s}
     for number in (3,) if request.retire_old_secret else (1, 2):
@@ -51,6 +50,7 @@ def plan_rotation(survey: Survey, saved: Saved) -> Plan:
                 "change_secrets",
                 [host],
                 secrets=files[number],
+                rotation=[old, new],
                 **health,
             )
     plan.add("Wait until all members are healthy", "await_members", admin, **health)
@@ -61,6 +61,20 @@ def plan_rotation(survey: Survey, saved: Saved) -> Plan:
             f"after round 2, replace the credentials in {ROTATION_GUIDE}, and repeat with {CONFIRMATION}"
         )
     return plan
+
+
+def _begun_rotation(survey: Survey, saved: Saved) -> list[str] | None:
+    """Return the old and the new secret of the rotation that this or another controller has begun."""
+    if saved.secret and saved.new_secret:
+        return [saved.secret, saved.new_secret]
+    members = [survey.facts[host] for host in survey.running_members()]
+    in_use = {secret for each in members for secret in each.secrets}
+    for facts in members:
+        if facts.rotation and in_use <= set(facts.rotation):
+            return facts.rotation
+    if survey.is_rotating():
+        raise Failure(f"a rotation was started elsewhere; finish it there, or follow {ROTATION_GUIDE}")
+    return None
 
 
 def _require_whole_cluster(survey: Survey) -> None:
@@ -94,8 +108,11 @@ def _finished_round(survey: Survey, host: str, files: list[list[str]]) -> int:
 
 def _add_ending(plan: Plan, survey: Survey, admin: list[str]) -> None:
     plan.add("Replace the stored keys", "run_command", admin, arguments=["secret", "rotate"])
-    if backup := survey.request.backup:
+    if survey.is_paused_restore():
+        plan.notes.append("the cluster is restored paused, so no backup is made")
+    elif backup := survey.request.backup:
         add_backup(plan, backup, survey.facts[backup.host])
     else:
         plan.notes.append("raftos_backup is not set, so make a backup after the rotation")
+    plan.add("Record that the rotation is complete", "forget_rotation", survey.running_members())
     plan.add("Make the new secret the saved one", "finish_rotation", [CONTROLLER])

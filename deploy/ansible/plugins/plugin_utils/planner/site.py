@@ -75,6 +75,7 @@ class _Site:
                 self._classify(host, spec)
         is_postponed = self._postpone_restarts()
         self._report_hosts()
+        self._check_addresses()
         installed = self._prepare_hosts()
         self._start_members()
         self._save_credentials()
@@ -83,7 +84,7 @@ class _Site:
         self._enable_level()
         if not is_postponed:
             add_timer(self.plan, self.survey)
-        self.plan.add("Delete unused builds", "prune_builds", installed)
+        self.plan.add("Delete unused builds", "prune_builds", [*installed, *self._littered_hosts()])
         unfinished = [
             host
             for host in self.specs["member"]
@@ -161,14 +162,41 @@ class _Site:
             raise Failure("no member runs; include the members in --limit")
         return hosts[:1]
 
+    def _new_addresses(self) -> dict[str, str]:
+        """Return the addresses of the members that this run creates or joins."""
+        new = [
+            host for host in self.started["member"] if self.survey.daemon(host, "member").data != "present"
+        ]
+        return {host: self.survey.address(host) for host in new}
+
+    def _check_addresses(self) -> None:
+        addresses = self._new_addresses()
+        checks = {}
+        for member in self.survey.managed("member"):
+            if others := {host: address for host, address in addresses.items() if host != member}:
+                checks[member] = {"addresses": others}
+        self.plan.add_each("Resolve the new members' addresses", "check_addresses", checks)
+
+    def _littered_hosts(self) -> list[str]:
+        """Return the hosts on which an earlier run has left a build that this run does not want."""
+        wanted = {host: spec.build for kind in KINDS for host, spec in self.specs[kind].items()}
+        return [
+            host for host, build in wanted.items() if set(self.survey.facts[host].abandoned_builds) - {build}
+        ]
+
     def _prepare_hosts(self) -> list[str]:
         """Install and validate everything that later stages use. Returns the hosts that get a new build."""
         changed = self._specs_by_host(self.started, self.restarted, self.configured)
+        nodes = self.request.agents | self.request.members
         missing = {
-            host: {"build": specs[0]["build"]}
+            host: {"build": specs[0]["build"], "environment": nodes[host].install_environment}
             for host, specs in changed.items()
             if specs[0]["build"] not in self.survey.facts[host].builds
         }
+        members = [host for host in missing if host in self.survey.managed("member")]
+        self.plan.add(
+            "Check the room for the build", "check_room", members, archive_bytes=self.build.archive_bytes
+        )
         self.plan.add_each(f"Install the build {self.build.id}", "install", missing)
         checks: dict[str, Json] = {
             host: {"specs": specs, "schedule": None} for host, specs in changed.items()
@@ -194,7 +222,12 @@ class _Site:
         for host in joining:
             self._check_predecessor(host)
         plan.add_each("Start the stopped members", "start_member", self._start_arguments("member", stopped))
-        plan.add_each("Join the new members", "start_member", self._start_arguments("member", joining))
+        plan.add_each(
+            "Join the new members",
+            "start_member",
+            self._start_arguments("member", joining),
+            self._new_addresses(),
+        )
         running = [host for host in survey.running_members() if host in self.specs["member"]]
         doubtful = [host for host in running if not survey.is_live_voter(host)]
         plan.add(
@@ -221,7 +254,13 @@ class _Site:
             host: permission(self.survey, host) | {"spec": asdict(self.specs["member"][host])}
             for host in hosts
         }
-        plan.add_each("Start the first members", "bootstrap_member", permissions)
+        if self.request.restore_paused:
+            plan.add(
+                "Remove the backup timer",
+                "remove_timer",
+                [host for host in hosts if self.survey.facts[host].backup_files],
+            )
+        plan.add_each("Start the first members", "bootstrap_member", permissions, self._new_addresses())
         if self.request.restore and self.request.backup:
             plan.add(
                 "Wait for the restore", "await_restore", [self.request.backup.host], timeout_s=self.timeout_s
@@ -253,7 +292,12 @@ class _Site:
         if restarted:
             self.survey.require_tolerance(started)
         for host, arguments in self._start_arguments("member", restarted).items():
-            self.plan.add("Restart the member", "restart_member", [host], names=names, **arguments)
+            self.plan.add_each(
+                "Restart the member",
+                "restart_member",
+                {host: arguments | {"names": names}},
+                self._restart_reasons("member", [host]),
+            )
         if (started or restarted) and not self.survey.obstacles(started):
             self.plan.add(
                 "Wait until all members are healthy",
@@ -280,7 +324,15 @@ class _Site:
             )
             self.plan.add_each("Start the agents", "restart_agent", self._start_arguments("agent", batch))
         for batch in self._batches(self.restarted["agent"]):
-            self.plan.add_each("Restart the agents", "restart_agent", self._start_arguments("agent", batch))
+            self.plan.add_each(
+                "Restart the agents",
+                "restart_agent",
+                self._start_arguments("agent", batch),
+                self._restart_reasons("agent", batch),
+            )
+
+    def _restart_reasons(self, kind: Kind, hosts: list[str]) -> dict[str, str]:
+        return {host: self.specs[kind][host].restart_reason(self.survey.daemon(host, kind)) for host in hosts}
 
     def _batches(self, hosts: list[str]) -> list[list[str]]:
         size = self.request.agent_batch_size

@@ -4,8 +4,9 @@ import hashlib
 import json
 from dataclasses import dataclass
 
+from ...module_utils.addresses import port_of
 from ...module_utils.model import BOOTSTRAP_FILE, BUILDS_DIR, STAMP, Daemon, Environment, Failure, Kind
-from .survey import Survey, port_of
+from .survey import Survey, build_of
 from .types import GUIDE, Build
 
 MANAGED = {
@@ -50,6 +51,21 @@ class Spec:
         # An edit by hand leaves the stamp as it was.
         edited = {name for name, _ in daemon.settings.items() ^ self.settings.items()} - NO_RESTART
         return all(running.get(name) == self.settings.get(name) for name in (STAMP, *edited))
+
+    def restart_reason(self, daemon: Daemon) -> str:
+        """Name the builds and the settings by which the daemon's process differs."""
+        running = daemon.running or {}
+        names = sorted((self.settings.keys() | daemon.settings.keys()) - {STAMP, *NO_RESTART})
+        differing = [name for name in names if running.get(name) != self.settings.get(name)]
+        changes = {
+            "adds": [name for name in differing if name not in running],
+            "changes": [name for name in differing if name in running and name in self.settings],
+            "removes": [name for name in differing if name not in self.settings],
+        }
+        reasons = [f"{verb} {', '.join(listed)}" for verb, listed in changes.items() if listed]
+        if build_of(daemon) != self.build:
+            reasons.insert(0, f"replaces the build {build_of(daemon) or 'in /opt/raftos'} with {self.build}")
+        return "; ".join(reasons) or "loads the files that an earlier run has written"
 
 
 def seeds_of(survey: Survey) -> list[str]:

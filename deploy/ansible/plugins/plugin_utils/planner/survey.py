@@ -1,13 +1,13 @@
 """Combines the hosts' facts into one view of the cluster, with the safety rules of all playbooks."""
 
-import ipaddress
 import re
 
-from ...module_utils.model import KINDS, VOTER_ROLES, Daemon, Facts, Failure, Json, Kind
+from ...module_utils.addresses import API_PORT, is_ip_address, port_of, with_port
+from ...module_utils.model import BUILDS_DIR, KINDS, VOTER_ROLES, Daemon, Facts, Failure, Json, Kind
 from .types import GUIDE, Request, Saved
 
 RECOVERY_GUIDE = "docs/operations/disaster-recovery.md"
-API_PORT = "4001"
+FOREIGN = "part of another cluster"
 TOLERANT_VOTERS = 3
 """The fewest voters of which one can stop."""
 
@@ -80,12 +80,21 @@ class Survey:
         daemon = self.daemon(host, kind)
         if daemon.data in {"removed", "unmounted", "locked"}:
             return daemon.data
+        if kind == "agent" and self._is_foreign(daemon):
+            return FOREIGN
         if daemon.is_masked:
             return "masked"
         is_listed = any(each["id"] == daemon.node_id for each in self.nodes(kind))
         if kind == "member" and self.leader and daemon.data == "present" and not is_listed:
             return "removed"  # While it was down.
         return None
+
+    def _is_foreign(self, agent: Daemon) -> bool:
+        """Whether it belongs to another cluster that still exists, unlike one that a restore replaces."""
+        if agent.data != "present" or agent.cluster_id in {None, self.cluster_id()}:
+            return False
+        endpoints = {with_port(each, API_PORT) for each in agent.endpoints}
+        return agent.has_live_endpoint and endpoints.isdisjoint(map(self.address, self.request.members))
 
     def managed(self, kind: Kind) -> list[str]:
         return [host for host in self.request.nodes(kind) if not self.exclusion(host, kind)]
@@ -107,9 +116,11 @@ class Survey:
         return node is not None and node["role"] in VOTER_ROLES and self.state(host, "member") == "alive"
 
     def running_members(self) -> list[str]:
-        """Return the hosts whose members run, those that are known to be alive first."""
+        """Return the hosts whose members run, first those that are known to be alive and to respond."""
         hosts = [host for host in self.managed("member") if self.is_running(host, "member")]
-        return sorted(hosts, key=lambda host: self.state(host, "member") != "alive")
+        return sorted(
+            hosts, key=lambda host: (self.state(host, "member") != "alive", not self.facts[host].status)
+        )
 
     def leader_last(self, hosts: list[str]) -> list[str]:
         return sorted(hosts, key=lambda host: self.name(host, "member") == self.leader)
@@ -153,7 +164,25 @@ class Survey:
         has_two = any(len(self.facts[host].secrets) > 1 for host in self.managed("member"))
         return has_two or self.status.get("rotation") not in {None, "none"}
 
+    def is_paused_restore(self) -> bool:
+        """Whether the cluster may be a drill's copy, which must not write to the original's backups."""
+        if self.request.restore or self.request.create:
+            return self.request.restore_paused
+        is_marked = any(each.was_restored_paused for each in self.members.values())
+        has_timer = any(each.backup_files for each in self.members.values())
+        return is_marked and not has_timer and self.status.get("restore") != "none"
+
     # Safety rules
+
+    def require_same_python(self, host: str, kind: Kind) -> None:
+        """Raise Failure if the daemon would not start again, because Python has changed under its build."""
+        build = build_of(self.daemon(host, kind))
+        python = self.facts[host].python
+        if build and not build.endswith(f"-py{python}"):
+            raise Failure(
+                f"{host} now has Python {python}, with which its {kind} cannot start; "
+                "run raftos.cluster.site first"
+            )
 
     def obstacles(self, started: list[str]) -> list[str]:
         """Return why no member may be stopped, even after the members on `started` are up."""
@@ -213,6 +242,8 @@ class Survey:
     def require_majority(self) -> None:
         """Raise Failure unless a majority of the voters may still have their data."""
         intact = [each.member for each in self.members.values() if each.member.data == "present"]
+        if not self.members:
+            raise Failure("no member was reached; the warnings above give the cause, such as SSH or sudo")
         if not intact:
             raise Failure(
                 "no reachable member has data; for a new cluster add `-e raftos_create=true`, as in "
@@ -230,6 +261,12 @@ class Survey:
             )
 
 
+def build_of(daemon: Daemon) -> str | None:
+    """Return the build that the daemon's unit starts; None if the playbooks have not set it up."""
+    found = re.search(rf"{BUILDS_DIR}/([^/]+)/", daemon.drop_in or "")
+    return found[1] if found else None
+
+
 def _freshness(status: Json) -> tuple[bool, int, int]:
     return status["leader"] is not None, status["term"], status["commit_index"]
 
@@ -240,23 +277,5 @@ def _known_addresses(member: Daemon) -> list[str]:
     return [with_port(each.strip(), port) for each in addresses if each]
 
 
-def port_of(listen: str | None) -> str:
-    return with_port(listen or "", API_PORT).rpartition(":")[2]
-
-
-def with_port(address: str, port: str) -> str:
-    if ":" in address and _is_ip_address(address):
-        return f"[{address}]:{port}"
-    return address if re.search(r":\d+$", address) else f"{address}:{port}"
-
-
 def _short_name(host: str) -> str:
-    return host if _is_ip_address(host) else host.partition(".")[0]
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+    return host if is_ip_address(host) else host.partition(".")[0]

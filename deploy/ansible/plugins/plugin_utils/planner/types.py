@@ -15,6 +15,7 @@ class Node:
 
     address: str | None = None
     settings: dict[str, str | None] = field(default_factory=dict)
+    install_environment: Environment = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -31,6 +32,7 @@ class Build:
     id: str
     """Its version and a hash of its content."""
     level: int
+    archive_bytes: int = 0
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,7 @@ class Request:
     timeout_s: int = 600
     create: bool = False
     restore: str | None = None
+    restore_paused: bool = False
     enable_level: bool = False
     remove: str | None = None
     force: bool = False
@@ -77,10 +80,17 @@ class Stage:
     title: str
     action: str
     arguments: dict[str, Json]
+    details: dict[str, str] = field(default_factory=dict)
+    """What the plan says about each host. It must not have a setting's value, which may be a secret."""
+
+    @property
+    def is_preflight(self) -> bool:
+        """Whether it precedes all changes, and also runs with `--check`."""
+        return self.action.startswith("check_")
 
     @property
     def is_change(self) -> bool:
-        return not self.action.startswith(("inspect", "validate", "await_"))
+        return not self.action.startswith(("inspect", "check_", "validate", "await_"))
 
 
 CONTROLLER = "the controller"
@@ -99,6 +109,8 @@ class Plan:
     def add(self, title: str, action: str, on: Iterable[str], /, **arguments: Any) -> None:
         self.add_each(title, action, dict.fromkeys(on, arguments))
 
-    def add_each(self, title: str, action: str, arguments: dict[str, Json]) -> None:
+    def add_each(
+        self, title: str, action: str, arguments: dict[str, Json], details: dict[str, str] | None = None
+    ) -> None:
         if arguments:
-            self.stages.append(Stage(title, action, arguments))
+            self.stages.append(Stage(title, action, arguments, details or {}))
