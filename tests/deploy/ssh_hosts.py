@@ -69,7 +69,7 @@ class Hosts:
         self._release = folder / "release"
         self._engine = Engine(folder, cache)
         self._subnet = _subnet_of(folder)
-        self._addresses = {name: f"{self._subnet}.{number}" for number, name in enumerate(NAMES, start=11)}
+        self.addresses = {name: f"{self._subnet}.{number}" for number, name in enumerate(NAMES, start=11)}
 
     def prepare(self):
         """Create the SSH key, the image of an empty host, and the network."""
@@ -79,10 +79,10 @@ class Hosts:
         self.backups.chmod(0o777)
         output("ssh-keygen", "-t", "ed25519", "-N", "", "-f", context / "key")
         aliases = "".join(
-            f"Host {name}\n    HostName {address}\n" for name, address in self._addresses.items()
+            f"Host {name}\n    HostName {address}\n" for name, address in self.addresses.items()
         )
         self.ssh_config.write_text(aliases + SSH_DEFAULTS.format(key=context / "key"))
-        names = "".join(f"{address} {name}\n" for name, address in self._addresses.items())
+        names = "".join(f"{address} {name}\n" for name, address in self.addresses.items())
         (self.folder / "hosts").write_text(names + Path("/etc/hosts").read_text())
         self._engine.import_base()
         self._build(HOST_IMAGE, context, "host")
@@ -154,11 +154,11 @@ class Hosts:
         self.discard(*names)
         options = ["--network=lab", "--dns=none", "--systemd=always", "--cap-add=SYS_ADMIN,SYS_PTRACE"]
         options += ["--restart=always", f"--volume={self.backups}:{BACKUPS}"]
-        options += [f"--add-host={name}:{address}" for name, address in self._addresses.items()]
+        options += [f"--add-host={name}:{address}" for name, address in self.addresses.items()]
         for name in names:
             # A fixed MAC address keeps the other hosts' ARP entries valid.
             addresses = (
-                f"--ip={self._addresses[name]}",
+                f"--ip={self.addresses[name]}",
                 f"--mac-address=02:00:00:00:01:{NAMES.index(name):02x}",
             )
             self._engine.podman("create", *options, *addresses, f"--name={name}", f"--hostname={name}", image)

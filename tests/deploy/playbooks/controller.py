@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -51,8 +52,6 @@ class Controller:
             "HOME": str(self.home),
             "LANG": "C.UTF-8",
             "PATH": f"{Path(sys.executable).parent}:{self._ansible}/bin:{os.environ['PATH']}",
-            # A socket's path must be short, so this one is relative to the working directory.
-            "ANSIBLE_SSH_CONTROL_PATH": "ssh-%%h-%%r",
         }
 
     def install_collection(self, *, from_archive=False):
@@ -124,13 +123,18 @@ class Controller:
 
     @contextmanager
     def _started(self, command):
-        log = self._runs / f"{len(list(self._runs.iterdir())):03}.txt"
         started_s = time.monotonic()
-        with log.open("w") as stream:
+        prefix = f"{len(list(self._runs.iterdir())):03}-"
+        with tempfile.NamedTemporaryFile(
+            suffix=".txt", prefix=prefix, dir=self._runs, delete=False
+        ) as stream:
+            log = Path(stream.name)
+            # A socket's path must be short, so this one is relative to the working directory.
+            connections = {"ANSIBLE_SSH_CONTROL_PATH": f"ssh-{log.stem}-%%h-%%r"}
             process = psutil.Popen(
                 self.hosts.on_controller("sh", "-ec", command),
                 cwd=self.home,
-                env=self.environment,
+                env=self.environment | connections,
                 stdin=subprocess.DEVNULL,
                 stdout=stream,
                 stderr=stream,
@@ -139,13 +143,16 @@ class Controller:
             yield process, log
         finally:
             _kill_tree(process)
-            self._close_connections()
+            self._close_connections(log.stem)
             print(f"{log.name} {time.monotonic() - started_s:4.0f} s  {command}", flush=True)
 
-    def _close_connections(self):
-        for socket in self.home.glob("ssh-*"):
+    def _close_connections(self, run):
+        for socket in self.home.glob(f"ssh-{run}-*"):
             command = ("ssh", "-F", "none", "-S", socket.name, "-O", "exit", "unused")
             subprocess.run(command, cwd=self.home, capture_output=True, check=False)
+
+    def has_shown(self, text):
+        return any(text in log.read_text() for log in self._runs.iterdir())
 
     def assert_not_shown(self, secrets):
         """Assert that no run has printed these secrets, or the saved ones."""

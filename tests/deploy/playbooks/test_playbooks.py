@@ -1,21 +1,11 @@
 """The commands of the Ansible guide, over SSH, against Debian containers that run systemd."""
 
-from contextlib import closing
-
 import pytest
 
 from tests.deploy.playbooks.steps import SEED, Steps
-from tests.deploy.ssh_hosts import NAMES, Hosts
+from tests.deploy.ssh_hosts import NAMES
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(5400)]
-
-
-@pytest.fixture(scope="module")
-def hosts(tmp_path_factory, request):
-    with closing(Hosts(tmp_path_factory.mktemp("ssh"), request.config.cache.mkdir("debian"))) as hosts:
-        hosts.prepare()
-        hosts.build_wheels()
-        yield hosts
 
 
 @pytest.fixture
