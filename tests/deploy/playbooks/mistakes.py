@@ -172,6 +172,7 @@ class Mistakes(Steps):
         pins = Path(__file__).parents[3] / "deploy/ansible/constraints.txt"
         download = ("-m", "pip", "wheel", "-q", "-f", index, "-w", index, "-c", pins, f"{self._wheel()}[all]")
         output(prefix / "bin/python", *download)
+        self.hosts.run("db3", f"ln -s {BACKUPS}/python/lib/python3.12 /usr/lib/")
         self.hosts.run("db3", f"ln -sf {BACKUPS}/python/bin/python3.12 /usr/bin/python3")
         assert "cluster.site first" in self.controller.run(documented("cluster.reboot"), fails=True)
         with self.application.writing(), self._at_most_one_member_down():
