@@ -205,10 +205,34 @@ def test_value_restarts_no_member(setting):
     assert after["spec"]["template"] == before["spec"]["template"]
 
 
+def token_rules(objects):
+    return {rule["resources"][0]: rule for rule in named(objects, "Role", "raftos-setup-tokens")["rules"]}
+
+
+@pytest.mark.parametrize(
+    ("settings", "resources"),
+    [
+        (("agents=true", "applications.removed=null"), {"secrets"}),
+        (("applications.shop.read={kv:}",), {"secrets", "configmaps", "jobs"}),
+        (("suspendUndeclaredApplications=true",), {"configmaps", "jobs"}),
+    ],
+)
+def test_token_job_has_only_the_rights_that_it_needs(settings, resources):
+    assert token_rules(parsed(chart(*settings))).keys() == resources
+
+
+def test_other_grants_get_another_job_which_the_config_map_names():
+    names = set()
+    for setting in ("applications.shop.read={kv:b}", "suspendUndeclaredApplications=true", "agents=false"):
+        objects = parsed(chart("applications.shop.read={kv:a}", setting))
+        name = named(objects, "ConfigMap", "raftos-setup-tokens")["data"]["job"]
+        names.add(named(objects, "Job", name)["metadata"]["name"])
+    assert len(names) == 3
+
+
 def test_token_job_may_change_only_the_declared_secrets(documented):
     objects = documented("applications:", "agents=true", "applications.removed=null")
-    (rule,) = named(objects, "Role", "raftos-setup-tokens")["rules"]
-    assert rule["resourceNames"] == ["raftos-agent-token", "raftos-app-shop"]
+    assert token_rules(objects)["secrets"]["resourceNames"] == ["raftos-agent-token", "raftos-app-shop"]
     assert named(objects, "Secret", "raftos-app-shop").keys() == {"apiVersion", "kind", "metadata"}
 
 
@@ -230,6 +254,12 @@ def test_token_job_may_change_only_the_declared_secrets(documented):
 def test_error_names_the_cause(setting, cause):
     with pytest.raises(AssertionError, match=cause):
         template(CHART, f"--set-json={setting}")
+
+
+def test_long_release_name_needs_a_shorter_override():
+    with pytest.raises(AssertionError, match="more than 52 characters"):
+        chart(release="a" * 53)
+    assert chart("fullnameOverride=store", release="a" * 53)
 
 
 def validate_beside(folder, live, *options):

@@ -1,15 +1,19 @@
-"""The chart's token Job and its test, with the real CLI and a real member. A dict stores the Secrets."""
+"""The chart's token Job and its test, with the real CLI and a real member. Dicts stand in for Kubernetes."""
 
 import base64
+import json
 import os
 import runpy
+import sys
 import time
+import uuid
 from collections import defaultdict
 
 import pytest
 
 from raftos.client import Client
 from raftos.errors import Denied
+from raftos.state.domains.access import MAX_REPLACED
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.growing import Growing
 from tests.deploy.manifests import DEPLOY
@@ -17,6 +21,8 @@ from tests.deploy.tools import HERE
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
+OWN_JOB = "raftos-setup-tokens-aaaaaa"
+OTHER_JOB = "raftos-setup-tokens-bbbbbb"
 
 
 @pytest.fixture
@@ -40,30 +46,69 @@ class Job:
     def __init__(self, endpoint):
         self._endpoint = endpoint
         self.secrets = defaultdict(dict)
+        self.jobs = {OWN_JOB}
+        self.config = {}
+        self.after = {}
+        """What happens once after a request, by its method and the kind of its object."""
         self.program = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")
         self.program["call"].__globals__["call"] = self._call
 
-    def _call(self, method, path, body=None):
-        secret = self.secrets[path.removeprefix("secrets/")]
+    def _call(self, method, path, body=None, **_options):
+        kind, _, name = path.partition("?")[0].partition("/")
+        response = self._respond(method, kind, name, body)
+        if happen := self.after.pop((method, kind), None):
+            happen()
+        return response
+
+    def _respond(self, method, kind, name, body):
+        if kind == "configmaps":
+            return {"data": self.config}
+        if kind == "jobs":
+            self.jobs.discard(name)
+            return {"items": [{"metadata": {"name": each}} for each in self.jobs]}
+        secret = self.secrets[name]
         if method == "PATCH":
             secret |= body["stringData"]
         return {"data": {key: base64.b64encode(value.encode()) for key, value in secret.items()}}
 
-    def declare(self, **grants):
+    def apply(self, job, *, suspends=False, **grants):
+        """Apply a ConfigMap and its Job, as Helm does."""
         applications = [
-            {"name": name, "secret": name, "endpoints": self._endpoint, "read": [], "write": [grant]}
+            {"name": name, "secret": name, "endpoints": self._endpoint, "read": [], "write": grant.split()}
             for name, grant in grants.items()
         ]
-        self.program["set_up_applications"](applications)
+        self.config = {
+            "job": job,
+            "applications": json.dumps(applications),
+            "suspendUndeclared": json.dumps(suspends),
+        }
+        self.jobs.add(job)
+
+    def run(self):
+        self.program["set_up_tokens"]()
+
+    def declare(self, **values):
+        self.apply(OWN_JOB, **values)
+        self.run()
+
+    def owner(self, application):
+        """Return the id of the token that owns what the application creates. It needs the grant `ledger:`."""
+        with self._client(application) as client:
+            return client.ledger.open(uuid.uuid4().hex).principal.removeprefix("token:")
+
+    def _client(self, application):
+        secret = self.secrets[application]
+        return Client([secret["endpoints"]], token=secret["token"])
 
     def put(self, application, key):
-        secret = self.secrets[application]
-        with Client([secret["endpoints"]], token=secret["token"]) as client:
+        with self._client(application) as client:
             client.kv.put(key, b"1")
 
 
 @pytest.fixture
-def job(shell):
+def job(shell, monkeypatch):
+    monkeypatch.setenv("JOB", OWN_JOB)
+    monkeypatch.setenv("INSTANCE", "raftos")
     return Job(shell.cluster.members[0].endpoint)
 
 
@@ -87,15 +132,92 @@ def test_next_run_keeps_the_token_and_refreshes_the_rest(job, admin):
         job.put("shop", "old/a")
 
 
-def test_revoked_token_and_deleted_secret_are_replaced(job, admin):
-    job.declare(shop="kv:")
-    (token,) = (each for each in admin.access.tokens() if each.name == "shop")
-    admin.access.revoke_token(token.id)
-    job.declare(shop="kv:")
+def test_revoked_token_is_replaced_by_another_owner(job, admin, capsys):
+    job.declare(shop="kv: ledger:")
+    admin.access.revoke_token(job.owner("shop"))
+    capsys.readouterr()
+    job.declare(shop="kv: ledger:")
     job.put("shop", "a")
+    assert "another owner" in capsys.readouterr().err
+
+
+def test_deleted_secret_gets_the_newest_token_of_the_application(job, admin, capfd):
+    job.declare(shop="kv: ledger:")
+    newest = admin.access.create_token("user", name="shop", policies=["shop"])
+    admin.access.create_token("user", name="shop", policies=["shop"], ttl_s=3600)
+    admin.access.create_token("operator", name="shop", policies=["shop"])
+    admin.access.create_token("user", name="other", policies=["shop"])
+    admin.access.create_token("user", name="shop")
     job.secrets.clear()
-    job.declare(shop="kv:")
-    assert job.secrets["shop"]["token"]
+    job.declare(shop="kv: ledger:")
+    assert job.owner("shop") == newest.id
+    assert job.secrets["shop"]["token"].split("_")[-1] not in "".join(capfd.readouterr())
+    job.secrets["shop"]["token"] = newest.token
+    job.put("shop", "a")
+
+
+def test_rejected_rotation_creates_another_owner(job, admin, capsys):
+    job.declare(shop="kv: ledger:")
+    first = job.owner("shop")
+    for _ in range(MAX_REPLACED):
+        admin.access.rotate_token(first, overlap_s=3600)
+    job.secrets.clear()
+    capsys.readouterr()
+    job.declare(shop="kv: ledger:")
+    assert job.owner("shop") != first
+    assert "another owner" in capsys.readouterr().err
+
+
+def test_leaked_token_is_replaced_for_the_same_owner(job, admin):
+    job.declare(shop="kv: ledger:")
+    owner = job.owner("shop")
+    leaked = job.secrets["shop"]["token"]
+    admin.access.rotate_token(owner, overlap_s=0)
+    job.declare(shop="kv: ledger:")
+    assert job.owner("shop") == owner
+    assert not job.program["is_accepted"](leaked)
+
+
+def test_undeclared_policies_are_emptied_only_on_request(job, admin):
+    admin.access.set_policy("team", write=["kv:team/"])
+    job.declare(shop="kv:", blog="kv:")
+    job.declare(blog="kv:")
+    job.put("shop", "a")
+    job.declare(blog="kv:", suspends=True)
+    with pytest.raises(Denied):
+        job.put("shop", "a")
+    job.put("blog", "a")
+    assert policy(admin, "team").write == ("kv:team/",)
+    job.declare(shop="kv:", suspends=True)
+    job.put("shop", "a")
+
+
+def test_current_job_deletes_only_the_other_token_jobs(job):
+    job.jobs |= {OTHER_JOB, "raftos-setup-revive-aaaaaa"}
+    job.declare()
+    assert job.jobs == {OWN_JOB, "raftos-setup-revive-aaaaaa"}
+
+
+@pytest.mark.parametrize(
+    "request_", [("GET", "jobs"), ("GET", "configmaps"), ("PATCH", "secrets")], ids=" ".join
+)
+def test_values_that_are_applied_during_a_run_win(job, admin, request_):
+    job.apply(OWN_JOB, shop="kv:", typo="kv:a*")
+    job.after[request_] = lambda: job.apply(OTHER_JOB, shop="kv:shop/")
+    job.run()
+    assert policy(admin, "shop").write == ("kv:shop/",)
+    assert job.jobs == {OTHER_JOB}
+
+
+def test_grants_are_not_widened_after_their_undo_lost_its_job(job, admin):
+    """A rollback finds its complete Job just before this one deletes it, and then stops this one."""
+    job.jobs.add(OTHER_JOB)
+    job.apply(OWN_JOB, shop="kv:")
+    job.after["GET", "configmaps"] = lambda: job.apply(OTHER_JOB, shop="kv:shop/")
+    job.after["PATCH", "secrets"] = sys.exit
+    with pytest.raises(SystemExit):
+        job.run()
+    assert policy(admin, "shop").write == ("kv:shop/",)
 
 
 def test_rejected_applications_change_nothing_and_block_no_other(job, admin, capsys):

@@ -41,6 +41,8 @@ updateStrategy:
 #     read: [files:/catalog]
 #     write: [kv:shop/]
 applications: {}
+# Empty the policies of applications that the chart set up and that are no longer declared. Their tokens stay.
+suspendUndeclaredApplications: false
 
 # AlwaysAllow lets a node drain evict members that are not ready, as all are without a quorum.
 unhealthyPodEvictionPolicy: ""

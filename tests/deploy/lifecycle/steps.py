@@ -97,8 +97,10 @@ class Life:
         deployment = release.documented("helm.md", "kind: Deployment", "yaml")
         values = release.documented("helm.md", "applications:", "yaml")
         (release.cluster.folder / "deployment.yaml").write_text(deployment)
-        (release.cluster.folder / "shop.yaml").write_text(values)
-        release.follow("helm.md", "-f shop.yaml")
+        self._save_values()
+        with (release.cluster.folder / "values.yaml").open("a") as file:
+            file.write(values)
+        release.follow("helm.md", "-f deployment.yaml")
         release.expect()
         release.cluster.wait("kubectl exec raftos-0 -- raftos kv get shop/greeting")
         env = container(yaml.safe_load(deployment))["env"]

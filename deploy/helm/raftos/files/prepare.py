@@ -8,7 +8,7 @@
     maxage DURATION             set the maximum age of backups
     test                        run `raftos status --check`, but accept that the first backup is not yet due
 
-`tokens` also sets the policy and fills the Secret of each of APPLICATIONS, a JSON list in base64.
+If JOB names its Job, `tokens` also sets up the applications in the ConfigMap of the release INSTANCE.
 `check` runs in the image that the members will get. TARGET_SPEC has their StatefulSet's new spec, in base64.
 The program uses only the standard library, the `raftos` command and its level, so older images can run it.
 """
@@ -48,6 +48,8 @@ GROUPS = {"jobs": "apis/batch/v1", "statefulsets": "apis/apps/v1"}
 SAME_APPLY_S = 30.0
 """A claim up to this much older than the Job was created with it, by a tool that ignores Helm's hooks."""
 AGENT_TOKEN_TTL = "3650d"  # noqa: S105 - a duration
+OVERLAP = "3650d"
+"""How long an application's previous secret stays valid, because running pods still have it."""
 AUDIT_RETENTION = "90d"
 COPY_HOMES = """
 set -e
@@ -113,7 +115,7 @@ def send(
         timeout=timeout_s,
         context=ssl.create_default_context(cafile=ACCOUNT / "ca.crt"),
     )
-    group = GROUPS.get(path.partition("/")[0], "api/v1")
+    group = GROUPS.get(urlsplit(path).path.partition("/")[0], "api/v1")
     url = f"/{group}/namespaces/{(ACCOUNT / 'namespace').read_text()}/{path}"
     headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}", **headers}
     connection.request(method, url, None if body is None else json.dumps(body), headers)
@@ -178,8 +180,6 @@ def store_tokens(*wanted: str) -> None:
                 call("PATCH", f"secrets/{name}", {"stringData": {role: created.stdout.strip()}})
                 break
             time.sleep(RETRY_S)
-    if declared := os.environ.get("APPLICATIONS"):
-        set_up_applications(json.loads(base64.b64decode(declared)))
 
 
 def request(*arguments: str) -> Any:
@@ -220,28 +220,106 @@ def set_policy(name: str, read: list[str], write: list[str]) -> None:
     request("policy", "set", name, *options)
 
 
+def obtain_token(name: str) -> str:
+    """Rotate the application's token, which keeps what it owns, or else create one. Raises RejectedError."""
+    (policy,) = (each for each in request("policy", "ls")["items"] if each["name"] == name)
+    newest_first = [
+        each["id"]
+        for each in request("token", "ls")["items"]
+        if each["name"] == name and each["role"] == "user" and not each["expires_ms"]
+        if f"token:{each['id']}" in policy["principals"]
+    ]
+    if newest_first:
+        try:
+            return str(request("token", "rotate", newest_first[0], f"--overlap={OVERLAP}")["token"])
+        except RejectedError as error:
+            sys.stderr.write(f"applications.{name}: {error}\n")
+    created = request("token", "create", "--role=user", f"--name={name}", f"--policy={name}")
+    sys.stderr.write(
+        f"applications.{name}: created the token {created['id']}. It is another owner than any earlier token "
+        "of that name, whose tasks, triggers and accounts it does not get\n"
+    )
+    return str(created["token"])
+
+
 def set_up_application(name: str, secret: str, endpoints: str, read: list[str], write: list[str]) -> None:
     """Set an application's policy and fill its Secret, in which a valid token stays. Raises RejectedError."""
     set_policy(name, read, write)
     data = {"endpoints": endpoints, "ca.pem": request("token", "ca")["authority"]}
     data["token"] = with_current_prefix(read_secret(secret, "token"))
     if not data["token"] or not is_accepted(data["token"]):
-        created = request("token", "create", "--role=user", f"--name={name}", f"--policy={name}")
-        data["token"] = created["token"]
+        data["token"] = obtain_token(name)
     call("PATCH", f"secrets/{secret}", {"stringData": data})
 
 
-def set_up_applications(applications: list[Any]) -> None:
-    """Set up every application that can be, and then fail if one was rejected."""
+def suspend_undeclared(applications: list[Any]) -> None:
+    """Empty the chart's other policies. Their tokens stay, so that a rollback restores the same owners."""
+    declared = {each["name"] for each in applications}
+    for policy in request("policy", "ls")["items"]:
+        grants = {*policy["read"], *policy["write"]}
+        if policy["name"] not in declared and CHART_GRANT in policy["read"] and grants != {CHART_GRANT}:
+            set_policy(policy["name"], read=[], write=[])
+            sys.stderr.write(f"emptied the policy {policy['name']}, whose application is not declared\n")
+
+
+def set_up_applications(applications: list[Any]) -> list[str]:
+    """Set up every application that can be, and return the errors of the others."""
     errors = []
     for application in applications:
         try:
             set_up_application(**application)
         except RejectedError as error:
             errors.append(f"applications.{application['name']}: {error}\n")
-    if errors:
-        sys.stderr.writelines(errors)
+    return errors
+
+
+def delete_job(name: str) -> None:
+    call("DELETE", f"jobs/{name}", {"propagationPolicy": "Background"}, tolerated=HTTPStatus.NOT_FOUND)
+
+
+def delete_outdated_jobs(own: str) -> Any:
+    """Delete the token Jobs except `own` and the current one. Return the ConfigMap's data from after that.
+
+    Applying earlier values again runs their Job only if it no longer exists.
+    """
+    prefix = own.rpartition("-")[0]
+    selector = f"app.kubernetes.io/instance={os.environ['INSTANCE']},app.kubernetes.io/component=setup"
+    while True:
+        # A Job is applied after its ConfigMap, so in this order a new Job never looks outdated.
+        jobs = call("GET", f"jobs?{urlencode({'labelSelector': selector})}")["items"]
+        declared = call("GET", f"configmaps/{prefix}")["data"]
+        names = {job["metadata"]["name"] for job in jobs if "deletionTimestamp" not in job["metadata"]}
+        outdated = {name for name in names if name.rpartition("-")[0] == prefix} - {own, declared["job"]}
+        if not outdated:
+            return declared
+        for name in outdated:
+            delete_job(name)
+
+
+def follow_values(own: str, wanted: tuple[str, ...]) -> None:
+    """Apply the ConfigMap until it is unchanged. It has the last values, even if this Job is outdated."""
+    applied: Any = None
+    errors = []
+    while (declared := delete_outdated_jobs(own)) != applied:
+        if declared["job"] == own:
+            store_tokens(*wanted)
+        applications = json.loads(declared["applications"])
+        errors = set_up_applications(applications)
+        if json.loads(declared["suspendUndeclared"]):
+            suspend_undeclared(applications)
+        applied = declared
+    sys.stderr.writelines(errors)
+    if applied["job"] != own:
+        delete_job(own)
+    elif errors:
         sys.exit(MALFORMED)
+
+
+def set_up_tokens(*wanted: str) -> None:
+    if own := os.environ.get("JOB"):
+        follow_values(own, wanted)
+    else:
+        store_tokens(*wanted)
 
 
 def set_max_age(duration: str) -> None:
@@ -400,8 +478,9 @@ def remove_members(members: list[str], status: Any) -> str:
 def restart_blockers(name: str, status: Any, kept: list[str], ready: set[str], stale: set[str]) -> list[str]:
     """Return the reasons not to restart `stale`, which are among the pods `kept`, in ordinal order.
 
-    Kubernetes replaces the highest pod first and waits until it is ready, whatever the state of lower ones.
-    So the change may repair the highest members, along with the links and replicas that they are missing.
+    Kubernetes before 1.37 replaces the highest pod first, whatever the state of lower ones. So the change may
+    repair the highest members, along with the links and replicas that they are missing. From 1.37, any pod
+    that is not ready goes first, but a feature gate can turn that off, so this does not rely on it.
     """
     members = members_by_pod(name, status)
     before_0_7 = [
@@ -597,9 +676,10 @@ def check_rollout(name: str, code: str) -> None:
 
 
 def revive(name: str) -> None:
-    """Without a quorum, the first updated pod never becomes ready, and Kubernetes updates no other.
+    """Without a quorum, the first updated pod is never ready, and Kubernetes before 1.37 updates no other.
 
-    This returns once any pod is ready, so a later outage cannot spread a template that does not work.
+    This returns once any pod is ready, so that it does not spread a broken template in a later outage.
+    From 1.37, Kubernetes itself does: it replaces every outdated pod that is not ready.
     """
     deadline_s = time.monotonic() + OUTAGE_S
     is_replaced = False
@@ -632,7 +712,7 @@ def reschedule(name: str) -> None:
 if __name__ == "__main__":
     steps: dict[str, Any] = {
         "secret": create_secret,
-        "tokens": store_tokens,
+        "tokens": set_up_tokens,
         "homes": copy_homes,
         "check": check_rollout,
         "revive": revive,

@@ -1,7 +1,7 @@
 {{- /*
 A Job that runs one step of files/prepare.py, with a service account of its own. Arguments, as a map: `root`,
 `args`, the account's `rules`, `hook`, the Helm hooks at which it runs, `target`, if it belongs to one rollout,
-and more `env`.
+more `env`, and `declared`, the data of a ConfigMap that also names the Job.
 */ -}}
 {{- define "raftos.job" -}}
 {{- $root := .root }}
@@ -9,7 +9,7 @@ and more `env`.
 {{- $values := set (include "raftos.setupValues" $root | fromYaml) "serviceAccount" (dict "name" $name) }}
 {{- $spec := include "raftos.jobSpec" (merge (dict "values" $values) .) | fromYaml }}
 {{- /* A Job cannot be changed or restarted, so each revision has a new one. */}}
-{{- $job := printf "%s-%s" $name (list $spec .target $root.Release.Revision | toJson | sha256sum | trunc 6) }}
+{{- $job := printf "%s-%s" $name (list $spec (.target | default .declared) $root.Release.Revision | toJson | sha256sum | trunc 6) }}
 {{- $rules := .rules }}
 {{- if eq (first .args) "secret" }}
 {{- /* This step reads the creation time of its own Job. */}}
@@ -27,6 +27,9 @@ and more `env`.
 {{- else if (($root.Values.networkPolicy).egress).enabled }}
 {{- /* A hook runs before the release's other policies exist. */}}
 {{- $objects = append $objects (include "raftos.jobPolicy" $root | fromYaml) }}
+{{- end }}
+{{- with .declared }}
+{{- $objects = append $objects (dict "apiVersion" "v1" "kind" "ConfigMap" "data" (merge (dict "job" $job) .)) }}
 {{- end }}
 {{- $objects = append $objects (dict "apiVersion" "batch/v1" "kind" "Job" "spec" $spec) }}
 {{- range $object := $objects }}
@@ -67,7 +70,7 @@ ttlSecondsAfterFinished: 600
 {{- /* `helm upgrade --wait` fails if a Job expires before the last pod is ready. */}}
 ttlSecondsAfterFinished: 86400
 {{- end }}
-{{- if and (eq (first .args) "tokens") .root.Values.applications }}
+{{- if .declared }}
 {{- /* No retry helps an application that was rejected. */}}
 podFailurePolicy:
   rules:

@@ -43,8 +43,6 @@ existing one. It also outlives `helm uninstall`, like the volumes.
 {{- $applications = append $applications (dict "name" $application "secret" $secret "endpoints" $endpoints "read" ($grants.read | default list) "write" ($grants.write | default list)) }}
 {{- end }}
 {{- end }}
-{{- $env := list }}
-{{- with $applications }}{{ $env = list (dict "name" "APPLICATIONS" "value" (toJson . | b64enc)) }}{{ end }}
 {{- range $secret := $secrets }}
 ---
 apiVersion: v1
@@ -54,9 +52,24 @@ metadata:
   labels:
     {{- include "raftos.objectLabels" (list $ "setup") | nindent 4 }}
 {{- end }}
+{{- $rules := list }}
+{{- /* A rule with no resourceNames would cover every Secret. */}}
 {{- if $secrets }}
-{{- $rule := dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get" "patch") "resourceNames" $secrets }}
-{{- include "raftos.job" (dict "root" . "args" $args "env" $env "rules" (list $rule)) }}
+{{- $rules = append $rules (dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "get" "patch") "resourceNames" $secrets) }}
+{{- end }}
+{{- $env := list }}
+{{- $declared := dict }}
+{{- $suspends := .Values.suspendUndeclaredApplications | default false }}
+{{- if or $applications $suspends }}
+{{- /* The grants are in a ConfigMap, so that a Job that starts after its values were undone does not apply them. */}}
+{{- $declared = dict "applications" (toJson $applications) "suspendUndeclared" (toJson $suspends) }}
+{{- $ownJob := dict "fieldRef" (dict "fieldPath" "metadata.labels['batch.kubernetes.io/job-name']") }}
+{{- $env = list (dict "name" "JOB" "valueFrom" $ownJob) (dict "name" "INSTANCE" "value" $name) }}
+{{- $rules = append $rules (dict "apiGroups" $core "resources" (list "configmaps") "verbs" (list "get") "resourceNames" (list (include "raftos.jobName" (list . "tokens")))) }}
+{{- $rules = append $rules (dict "apiGroups" (list "batch") "resources" (list "jobs") "verbs" (list "list" "delete")) }}
+{{- end }}
+{{- if $rules }}
+{{- include "raftos.job" (dict "root" . "args" $args "env" $env "declared" $declared "rules" $rules) }}
 {{- end }}
 
 {{- /* Agents of charts before 0.4.0 have their homes in the emptyDir `work`, which an upgrade deletes. */}}

@@ -18,6 +18,11 @@
 {{- if deepEqual $selector (merge $labels $selector) }}true{{ end }}
 {{- end }}
 
+{{- /* Kubernetes adds 11 characters to a StatefulSet's name in a label of its pods, which may have 63. */}}
+{{- if gt (len (include "raftos.name" .)) 52 }}
+{{- fail (printf "the name %s has more than 52 characters, so Kubernetes could create no member's pod; shorten the release's name, or set fullnameOverride" (include "raftos.name" .)) }}
+{{- end }}
+
 {{- $settings := include "raftos.memberSettings" . | fromYaml }}
 {{- range .Values.extraEnv }}
 {{- if hasKey $settings .name }}
