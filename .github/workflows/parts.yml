@@ -66,7 +66,7 @@ jobs:
           fetch-depth: 0 # Released versions are built from the history.
           persist-credentials: false
       # Kubernetes, Helm and other versions of Python come from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Install the part's packages and tox

@@ -33,11 +33,11 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
       - run: tools/release wheel
       - run: tools/release chart
       - run: tools/release collection
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: dist
@@ -55,7 +55,7 @@ jobs:
           persist-credentials: false
       - run: sudo apt-get update -qq && sudo apt-get install -qq -y podman
       - run: tools/release image
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.runner }}
           path: dist
@@ -72,8 +72,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: azure/setup-helm@v4
-      - uses: actions/download-artifact@v5
+      - uses: azure/setup-helm@v5
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           merge-multiple: true
