@@ -315,6 +315,12 @@ def test_host_with_another_clusters_agent_is_not_rebooted_for_its_member():
     assert disruptions(plan_reboot(survey)) == ""
 
 
+@pytest.mark.parametrize("record", ["older old", "old abandoned"])
+def test_leftover_record_does_not_replace_a_new_rotation(record):
+    plan = Fleet(f"record db3 {record}").plan("rotate_secret")
+    assert list(arguments_of(plan, "begin_rotation").values()) == [{"old": "old", "new": "new"}]
+
+
 def test_each_other_member_resolves_a_new_address():
     checks = arguments_of(Fleet("add db4; move db4; limit db4").plan(), "check_addresses")
     assert checks == {host: {"addresses": {"db4": "elsewhere:4001"}} for host in ("db1", "db2", "db3")}

@@ -67,6 +67,8 @@ def _begun_rotation(survey: Survey, saved: Saved) -> list[str] | None:
     """Return the old and the new secret of the rotation that this or another controller has begun."""
     if saved.secret and saved.new_secret:
         return [saved.secret, saved.new_secret]
+    if not (survey.is_rotating() or survey.request.retire_old_secret):
+        return None  # Any record is a leftover, as on a host that was out of the cluster at the end.
     members = [survey.facts[host] for host in survey.running_members()]
     in_use = {secret for each in members for secret in each.secrets}
     for facts in members:
