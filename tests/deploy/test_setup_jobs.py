@@ -65,7 +65,8 @@ class Job:
             return {"data": self.config}
         if kind == "jobs":
             self.jobs.discard(name)
-            return {"items": [{"metadata": {"name": each}} for each in self.jobs]}
+            spec = {"template": {"metadata": {"labels": {"app.kubernetes.io/instance": "raftos"}}}}
+            return {"items": [{"metadata": {"name": each}, "spec": spec} for each in self.jobs]}
         secret = self.secrets[name]
         if method == "PATCH":
             secret |= body["stringData"]

@@ -3,6 +3,7 @@
 import runpy
 import subprocess
 from pathlib import Path
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -43,6 +44,31 @@ def test_token_is_replaced_only_if_it_is_rejected(tmp_path, monkeypatch, codes, 
     store_tokens.__globals__.update(call=kubernetes, RETRY_S=0)
     store_tokens("agents=agent")
     assert patches == ([{"stringData": {"agent": "new"}}] if is_replaced else [])
+
+
+def test_outdated_jobs_are_found_after_argo_cd_has_replaced_their_instance_label(monkeypatch):
+    def job(name, instance):
+        labels = {"app.kubernetes.io/instance": instance, "app.kubernetes.io/component": "setup"}
+        metadata = {"name": name, "labels": labels | {"app.kubernetes.io/instance": "argo-application"}}
+        return {"metadata": metadata, "spec": {"template": {"metadata": {"labels": labels}}}}
+
+    instances = {"a-setup-tokens-new": "a", "a-setup-tokens-old": "a", "a-setup-tokens-foreign": "b"}
+    jobs = {name: job(name, instance) for name, instance in instances.items()}
+
+    def kubernetes(method, path, _body=None, **_options):
+        if method == "DELETE":
+            return jobs.pop(path.removeprefix("jobs/"))
+        if path.startswith("configmaps/"):
+            return {"data": {"job": "a-setup-tokens-new"}}
+        (selector,) = parse_qs(path.partition("?")[2])["labelSelector"]
+        wanted = dict(term.split("=") for term in selector.split(",")).items()
+        return {"items": [each for each in jobs.values() if wanted <= each["metadata"]["labels"].items()]}
+
+    monkeypatch.setenv("INSTANCE", "a")
+    delete_outdated_jobs = runpy.run_path(str(PREPARE))["delete_outdated_jobs"]
+    delete_outdated_jobs.__globals__["call"] = kubernetes
+    delete_outdated_jobs("a-setup-tokens-new")
+    assert list(jobs) == ["a-setup-tokens-new", "a-setup-tokens-foreign"]
 
 
 @pytest.mark.parametrize("file", COPIED_TO_CHART, ids=lambda file: file.name)

@@ -277,18 +277,24 @@ def delete_job(name: str) -> None:
     call("DELETE", f"jobs/{name}", {"propagationPolicy": "Background"}, tolerated=HTTPStatus.NOT_FOUND)
 
 
+def is_live_job_of_release(job: Any) -> bool:
+    # Argo CD may replace this label on the Job itself, but not in its pod template.
+    instance = job["spec"]["template"]["metadata"].get("labels", {}).get("app.kubernetes.io/instance")
+    return instance == os.environ["INSTANCE"] and "deletionTimestamp" not in job["metadata"]
+
+
 def delete_outdated_jobs(own: str) -> Any:
     """Delete the token Jobs except `own` and the current one. Return the ConfigMap's data from after that.
 
     Applying earlier values again runs their Job only if it no longer exists.
     """
     prefix = own.rpartition("-")[0]
-    selector = f"app.kubernetes.io/instance={os.environ['INSTANCE']},app.kubernetes.io/component=setup"
+    selector = "app.kubernetes.io/component=setup"
     while True:
         # A Job is applied after its ConfigMap, so in this order a new Job never looks outdated.
         jobs = call("GET", f"jobs?{urlencode({'labelSelector': selector})}")["items"]
         declared = call("GET", f"configmaps/{prefix}")["data"]
-        names = {job["metadata"]["name"] for job in jobs if "deletionTimestamp" not in job["metadata"]}
+        names = {job["metadata"]["name"] for job in jobs if is_live_job_of_release(job)}
         outdated = {name for name in names if name.rpartition("-")[0] == prefix} - {own, declared["job"]}
         if not outdated:
             return declared
