@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -118,6 +118,7 @@ class Relay:
         self._pool = Pool(endpoints, "", trust)
         self._leaving: asyncio.Task[None] | None = None
         self._trust = trust
+        self._serving: set[asyncio.Task[Any] | None] = set()
 
     async def aclose(self) -> None:
         if self._leaving is not None:
@@ -127,6 +128,8 @@ class Relay:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Forward one browser request and its response, until either side disconnects."""
         upstream: asyncio.StreamWriter | None = None
+        # When the browser disconnects, asyncio drops its reference to this task.
+        self._serving.add(asyncio.current_task())
         try:
             head = await reader.readuntil(b"\r\n\r\n")
             if not _names_loopback(head):
@@ -151,6 +154,7 @@ class Relay:
         except asyncio.CancelledError:
             pass  # Ctrl-C; asyncio would print a traceback for every open connection.
         finally:
+            self._serving.discard(asyncio.current_task())
             for each in (writer, upstream):
                 if each is not None:
                     with suppress(OSError):
