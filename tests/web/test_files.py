@@ -38,13 +38,15 @@ def test_dropped_folder_is_uploaded_and_each_failure_is_listed(page, home, tmp_p
         (local / name).parent.mkdir(parents=True, exist_ok=True)
         (local / name).write_text(name)
     (local / "tree/empty").mkdir()
+    (local / "tree/latin1-\udce9").mkdir()
     open_empty_folder(page, home, "drop")
     printed("echo file | raftos fs put - /drop/tree/blocked", home)
 
     drop(page, local / "first", local / "tree", local / "last")
     expect(page.get_by_role("status")).to_contain_text("108 files are stored", timeout=90_000)
     failures = page.get_by_label("Failed uploads").locator("li b")
-    assert sorted(failures.all_text_contents()) == [f"/drop/{name}" for name in blocked]
+    assert sorted(failures.all_text_contents()) == ["/drop/tree/", *(f"/drop/{name}" for name in blocked)]
+    expect(page.get_by_label("Failed uploads")).to_contain_text("a name in this folder is not valid UTF-8")
     check_layouts(page, tmp_path / "upload")
     printed(f"raftos fs get -r /drop {tmp_path}/back", home)
     assert [(tmp_path / "back" / name).read_text() for name in names] == names
@@ -139,3 +141,22 @@ def test_deleting_a_folder_is_confirmed(page, home):
     expect(page.locator(".rows a span")).to_have_text(["kept"])
     code, _ = console.run("raftos fs cat /parent/old/in/b", home)
     assert code == 3
+
+
+def test_deleting_a_folder_asks_again_if_it_has_changed(page, home):
+    questions = []
+
+    def respond(dialog):
+        questions.append(dialog.message)
+        if len(questions) == 1:
+            printed("echo late | raftos fs put - /busy/late", home)
+            dialog.accept()
+        else:
+            dialog.dismiss()
+
+    open_empty_folder(page, home, "busy")
+    page.on("dialog", respond)
+    with page.expect_event("dialog", lambda dialog: "its 1 file" in dialog.message):
+        page.get_by_role("button", name="Delete the folder").click()
+    assert "its 0 files" in questions[0]
+    assert printed("raftos fs cat /busy/late", home) == "late"

@@ -154,9 +154,33 @@ def test_token_opens_the_stale_view_and_becomes_a_login(cluster, tmp_path):
         expect(page.locator("form .fine")).to_contain_text("Saved")
         page.reload()
         expect(page.get_by_label("Value")).to_have_value("typed in the outage")
+        visit(page, "keys/private")
+        expect(page.locator("form .problem")).to_contain_text("missing grant")
 
         printed(f"raftos token revoke {keys.read(token).id}", cluster)
         expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
+
+
+def test_files_download_in_the_stale_view_and_changes_name_the_outage(cluster):
+    files = [{"name": f"new{number}", "mimeType": "text/plain", "buffer": b"x"} for number in range(20)]
+    methods = []
+    with outage(cluster), dashboard(cluster) as (link, _), browser.page() as page:
+        open_stale_view(page, link, printed("raftos token show", cluster))
+        visit(page, "files/team/notes.txt")
+        for button in (0, 1):  # The file's own, and that of its version.
+            with page.expect_download() as download:
+                page.get_by_role("button", name="Download").nth(button).click()
+            assert download.value.path().read_text() == "contents\n"
+
+        visit(page, "files/team")
+        page.get_by_role("button", name="Delete the folder").click()
+        expect(page.locator(".problem")).to_contain_text("no leader")
+
+        page.on("request", lambda request: methods.append(request.method))
+        page.locator("input[type=file]").set_input_files(files)
+        expect(page.locator(".upload")).to_contain_text("20 failed", timeout=30_000)
+        expect(page.get_by_label("Failed uploads")).to_contain_text("/team/new19: this member has no quorum")
+        assert methods.count("HEAD") == 2
 
 
 def test_leaving_the_stale_view_forgets_the_token_without_revoking_it(cluster):

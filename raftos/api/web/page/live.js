@@ -17,7 +17,7 @@ import { allowLeaving, hasUnsavedWork } from "./unsaved.js";
 const TOKEN = "raftos-token";
 const POLL_MS = 2000, HIDDEN_MS = 10_000, SILENT_MS = 5000, GATHER_MS = 300, CODE_MS = 15_000;
 /** Below the page's own timeout, so that the member can respond with the cause. */
-const LOGIN_TIMEOUT = { "Raftos-Timeout-Ms": "4000" };
+const MEMBER_TIMEOUT = { "Raftos-Timeout-Ms": "4000" };
 const MOST_LINES = 200, MOST_ROWS = 450;
 
 export const me = signal(localStorage.getItem(TOKEN) ? undefined : null); // undefined: not known yet, null: nobody
@@ -98,7 +98,10 @@ export async function ask(path, options = {}) {
 
 const filled = (fields) => Object.entries(fields).filter(([, value]) => value != null && value !== "");
 
-export const query = (name, fields = {}) => ask(`/v1/${name}?${new URLSearchParams(filled({ consistency: "stale", ...fields }))}`);
+export function query(name, fields = {}) {
+  const headers = fields.consistency === "linearizable" ? MEMBER_TIMEOUT : {};
+  return ask(`/v1/${name}?${new URLSearchParams(filled({ consistency: "stale", ...fields }))}`, { headers });
+}
 export const command = (name, body) => ask(`/v1/${name}`, { body, wait_ms: 15_000 });
 
 /** A query's result. It is renewed after each event of `topic`, and when `version` changes. The topic "poll" occurs every few seconds. */
@@ -132,14 +135,14 @@ export function useAnswer(name, fields, topic, version) {
 // Who is signed in
 
 async function enter(path, body) {
-  const login = await ask(path, { body: { ...body, cookie: true }, headers: LOGIN_TIMEOUT, isLogin: true });
+  const login = await ask(path, { body: { ...body, cookie: true }, headers: MEMBER_TIMEOUT, isLogin: true });
   localStorage.setItem(TOKEN, login.token);
   // A typed token has the same identity as its login, so the open forms can stay.
   if (!typedToken) me.value = undefined;
   typedToken = null;
 }
 
-const askWithToken = (path, token, body) => ask(path, { body, headers: { ...bearer(token), ...LOGIN_TIMEOUT }, isLogin: true });
+const askWithToken = (path, token, body) => ask(path, { body, headers: { ...bearer(token), ...MEMBER_TIMEOUT }, isLogin: true });
 
 async function exchangeToken(token) {
   const { code } = await askWithToken("/v1/login/code", token, {});

@@ -20,14 +20,20 @@ export function RenameFile({ path, report }) {
   return html`<button class="quiet" onClick=${rename}>Rename</button>`;
 }
 
+/** The listing may be stale or filtered, and the question must count everything. */
+async function contentsOf(path) {
+  const folder = await query("files/stat", { path, consistency: "linearizable" });
+  return `${counted(folder.files, "file")} (${bytes(folder.size_bytes)})`;
+}
+
 export function DeleteFolder({ path, report }) {
   const remove = async () => {
     try {
-      // The listing may be stale or filtered, and the question must count everything.
-      const folder = await query("files/stat", { path, consistency: "linearizable" });
-      const contents = `${counted(folder.files, "file")} (${bytes(folder.size_bytes)})`;
+      const contents = await contentsOf(path);
       const retention = "Files can be restored only while their folder retains deleted files.";
       if (!confirm(`Delete ${path} with its ${contents}? ${retention}`)) return;
+      const latest = await contentsOf(path); // The question may have been open for a long time.
+      if (latest !== contents && !confirm(`${path} has changed. Delete it with its ${latest}?`)) return;
       await command("files/remove", { path, recursive: true });
       location.hash = pageOf(parentOf(path));
     } catch (error) {

@@ -1,7 +1,7 @@
 // Files: a folder's entries, put there by dragging, fetched by a click, with their versions and where the copies are.
 
 import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState } from "../lib.js";
-import { command, credential, may, me, useAnswer } from "../live.js";
+import { command, credential, hasLostQuorum, may, me, useAnswer } from "../live.js";
 import { Filter, Pager } from "../table.js";
 import { DeletedFiles } from "./deleted-files.js";
 import { DeleteFolder, RenameFile } from "./file-actions.js";
@@ -80,7 +80,9 @@ function File({ path, stat }) {
   const fetchIt = (version) => async () => {
     setSaid({ ok: "Downloading …" });
     try {
-      const answer = await fetch(`${contentUrl(path)}${version ? `?version=${version}` : ""}`, { headers: credential() });
+      const fields = new URLSearchParams(version ? { version } : {});
+      if (await hasLostQuorum()) fields.set("consistency", "stale");
+      const answer = await fetch(`${contentUrl(path)}?${fields}`, { headers: credential() });
       if (!answer.ok) throw new Error((await answer.json()).error.message);
       saveFile(await answer.blob(), name);
       setSaid(null);

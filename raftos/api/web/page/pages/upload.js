@@ -1,13 +1,14 @@
 // Uploads files and dropped folders. A failure is recorded, and the other files continue.
 
 import { number } from "../lib.js";
-import { command, credential } from "../live.js";
+import { command, credential, hasLostQuorum } from "../live.js";
 import { contentUrl, under } from "./file-paths.js";
 
 /** Browsers allow six connections to a member, and the page needs the others to stay current. */
 const PARALLEL = 2;
 /** Well above the 30 s for which a member holds an upload without a quorum. */
 const STALL_MS = 120_000;
+const NO_QUORUM = "this member has no quorum";
 
 /** The files and folders of a drop event. Call it before the handler returns, which empties the event. */
 export const droppedSources = ({ dataTransfer }) =>
@@ -38,8 +39,7 @@ async function storedAt(path, signal) {
   });
   const { headers } = response;
   if (response.ok) return { version: headers.get("raftos-version"), etag: headers.get("etag") };
-  if (response.status === 503 && headers.get("raftos-quorum") === "lost")
-    throw new Error("this member has no quorum");
+  if (response.status === 503 && headers.get("raftos-quorum") === "lost") throw new Error(NO_QUORUM);
   return null;
 }
 
@@ -119,6 +119,8 @@ export class Upload {
   async #collect(folder, sources) {
     const items = sources.map((source) => ({ path: under(folder, source.name), source }));
     await this.#forEach(items, async ({ path, source }) => {
+      // Chromium gives such an entry no name, and reads its parent in its place.
+      if (!source.name) throw new Error("a name in this folder is not valid UTF-8");
       if (source.isDirectory) {
         const children = await childrenOf(source);
         if (!children.length) this.#emptyFolders.push({ path });
@@ -135,6 +137,8 @@ export class Upload {
     const { signal } = this.#stopped;
     const checked = [];
     await this.#forEach(this.#files, async (item) => {
+      // Without a quorum, the member would hold the request for each further file for 10 s.
+      if (this.failures.at(-1)?.message === NO_QUORUM && (await hasLostQuorum())) throw new Error(NO_QUORUM);
       const stored = await storedAt(item.path, signal);
       checked.push({ ...item, stored });
     });
