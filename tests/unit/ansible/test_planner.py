@@ -369,3 +369,11 @@ def test_near_miss_is_rejected_unless_the_variable_is_set(name):
 )
 def test_other_name_is_no_near_miss_for_a_member(name):
     assert reject_misspellings("db1", "member", [name]) is None
+
+
+@pytest.mark.parametrize("name", ["raftos_restore_pause", "raftos_restore_pasued", "raftos_restored_paused"])
+def test_near_miss_of_paused_is_rejected_only_in_a_restore(name):
+    reject_misspellings("db1", "member", [name])
+    reject_misspellings("db1", "member", [name, "raftos_restore", "raftos_restore_paused"])
+    with pytest.raises(Failure, match=f"{name}, but not raftos_restore_paused"):
+        reject_misspellings("db1", "member", [name, "raftos_restore"])

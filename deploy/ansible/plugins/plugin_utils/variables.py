@@ -72,7 +72,10 @@ def read_request(
 
 def reject_misspellings(host: str, kind: Kind, names: Collection[str]) -> None:
     """Raise Failure if one of a host's variables is one edit away from one that its node lacks."""
-    for known in (*(f"raftos_{name}" for name in SHARED), *OWN[kind]):
+    expected = [*(f"raftos_{name}" for name in SHARED), *OWN[kind]]
+    if "raftos_restore" in names:
+        expected.append("raftos_restore_paused")  # Without it, a drill writes to the original's backups.
+    for known in expected:
         if known in names:
             continue
         for name in names:
