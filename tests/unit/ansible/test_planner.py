@@ -40,6 +40,10 @@ COMPLETE = [
     ("site", f"{FOREIGN}; stop w1; upgrade", f"{ROLLING}; restart w2"),
     ("site", f"new; request create; {FOREIGN}", "bootstrap db1 db2 db3; restart w2"),
     ("site", f"{DRILL}; {FOREIGN}", "bootstrap db1 db2 db3; restart w2"),
+    ("site", f"wipe db1 db2 db3; {RESTORE}; {FOREIGN}; mask w1", "bootstrap db1 db2 db3; restart w2"),
+    ("site", f"wipe db1 db2 db3; {RESTORE}; {FOREIGN}; limit db1 db2 db3", "bootstrap db1 db2 db3"),
+    ("site", f"{FOREIGN} dead; hang w1", "restart w1"),
+    ("site", "serve w1 c2 db1; hang w1", "restart w1"),
     ("site", f"wipe db1 db2 db3; {RESTORE}; {FOREIGN} dead", FORMED),
     ("site", f"wipe db1 db2 db3; {RESTORE}; serve w1 c2 db3", FORMED),
     ("site", "serve w1 c1 alias; stop w1", "restart w1"),
@@ -97,6 +101,7 @@ COMPLETE = [
     ("rotate_secret", "request retire_old_secret", ""),
 ]
 PARTIAL = [
+    ("site", f"wipe db1 db2 db3; {RESTORE}; {FOREIGN}", "bootstrap db1 db2 db3; restart w2", "agent on w1"),
     ("reboot", f"{FOREIGN}; limit w1 w2", "reboot w2", "another cluster"),
     ("site", "unplug db3; add db4", "start db4", "db3 is unreachable"),
     ("site", "upgrade; unplug db3; limit db2", "", "db3 is unreachable"),

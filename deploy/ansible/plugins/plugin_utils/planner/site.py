@@ -2,11 +2,11 @@
 
 from dataclasses import asdict
 
-from ...module_utils.model import KINDS, Failure, Json, Kind
+from ...module_utils.model import KINDS, SETTINGS_FILES, Failure, Json, Kind
 from .backup import add_timer, due_timer
 from .bootstrap import initial_secret, must_bootstrap, permission, requested
 from .specs import Spec, spec_of
-from .survey import Survey
+from .survey import FOREIGN, Survey
 from .types import CONTROLLER, Build, Plan, Saved
 
 
@@ -75,6 +75,7 @@ class _Site:
                 self._classify(host, spec)
         is_postponed = self._postpone_restarts()
         self._report_hosts()
+        self._report_unrestored_agents()
         self._check_addresses()
         installed = self._prepare_hosts()
         self._start_members()
@@ -143,6 +144,21 @@ class _Site:
                     self.plan.notes.append(
                         f"the {kind} on {host} keeps settings that the inventory lacks: {names}"
                     )
+
+    def _report_unrestored_agents(self) -> None:
+        """Fail a restore that leaves an agent behind, unless it is a drill."""
+        if not self.request.restore or self.request.restore_paused:
+            return
+        for host in self.request.agents:
+            agent = self.survey.daemon(host, "agent")
+            is_wanted = host in self.request.selected and not agent.is_masked
+            if is_wanted and self.survey.exclusion(host, "agent") == FOREIGN:
+                self.plan.omissions.append(
+                    f"the agent on {host} was not moved to the restored cluster, because a member responds "
+                    f"at {' or '.join(agent.endpoints)}; stop the former cluster's members, or set "
+                    f"RAFTOS_ENDPOINTS in {SETTINGS_FILES['agent']} to a restored member's address, and then "
+                    "run site without raftos_restore"
+                )
 
     def _specs_by_host(self, *groups: dict[Kind, list[str]]) -> dict[str, list[Json]]:
         found: dict[str, list[Json]] = {}
