@@ -1,13 +1,15 @@
 """The files that the collection reads and writes."""
 
 import zipfile
+from contextlib import nullcontext
 from importlib.metadata import requires, version
+from types import SimpleNamespace
 
 import pytest
 import yaml
 from packaging.requirements import Requirement
 
-from deploy.ansible.plugins.module_utils import preflight
+from deploy.ansible.plugins.module_utils import mounts, preflight
 from deploy.ansible.plugins.module_utils.envfile import format_environment, parse_environment
 from deploy.ansible.plugins.module_utils.model import Failure
 from deploy.ansible.plugins.plugin_utils.credentials import Credentials
@@ -101,3 +103,19 @@ def test_saved_secret_may_have_a_bom_but_not_two_lines(tmp_path):
 
 def test_collection_knows_the_members_reserve():
     assert preflight.MAX_FLOOR_BYTES == space.MAX_FLOOR_BYTES
+
+
+@pytest.mark.parametrize("broken", [None, "du", "findmnt"])
+@pytest.mark.parametrize("error", [Failure, FileNotFoundError])
+def test_room_is_not_required_if_it_cannot_be_measured(tmp_path, monkeypatch, broken, error):
+    def run(program, *arguments, check=True):
+        if program == broken:
+            raise error(program)
+        return SimpleNamespace(stdout="1")
+
+    monkeypatch.setattr(preflight, "run", run)
+    monkeypatch.setattr(mounts, "run", run)
+    monkeypatch.setattr(preflight, "Unit", lambda kind: SimpleNamespace(folder=tmp_path))
+    monkeypatch.setattr(preflight, "unused_builds", lambda: [tmp_path])
+    with nullcontext() if broken else pytest.raises(Failure, match="a build needs"):
+        preflight.check_room(archive_bytes=1 << 60)

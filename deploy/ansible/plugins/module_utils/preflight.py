@@ -45,11 +45,14 @@ def _resolution_error(name: str) -> str | None:
 def check_room(archive_bytes: int) -> None:
     """Raise Failure if a new build would take the space that this host's member needs to accept writes."""
     data = Unit("member").folder / "data"
-    if device_of(data) != device_of(BUILDS):
-        return
-    disk = shutil.disk_usage(nearest_existing(data))
-    free_bytes = disk.free + sum(map(_used_bytes, unused_builds()))
-    reserve_bytes = min(disk.total // 8, MAX_FLOOR_BYTES) + _snapshot_bytes(data)
+    try:
+        if device_of(data) != device_of(BUILDS):
+            return
+        disk = shutil.disk_usage(nearest_existing(data))
+        free_bytes = disk.free + sum(map(_used_bytes, unused_builds()))
+        reserve_bytes = min(disk.total // 8, MAX_FLOOR_BYTES) + _snapshot_bytes(data)
+    except (Failure, OSError):
+        return  # A failed measurement does not show a lack of room.
     needed_bytes = BUILD_BYTES + 2 * archive_bytes  # The archive is uploaded, and then unpacked.
     if free_bytes < reserve_bytes + needed_bytes:
         raise Failure(
