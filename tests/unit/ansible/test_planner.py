@@ -5,7 +5,7 @@ import pytest
 from deploy.ansible.plugins.module_utils.model import Failure
 from deploy.ansible.plugins.plugin_utils.planner.maintenance import plan_reboot
 from deploy.ansible.plugins.plugin_utils.planner.types import Node
-from deploy.ansible.plugins.plugin_utils.variables import reject_misspellings
+from deploy.ansible.plugins.plugin_utils.variables import reject_misspellings, require_defined
 from tests.unit.ansible.fleet import Fleet
 
 DISRUPTIVE = {
@@ -382,3 +382,18 @@ def test_near_miss_of_paused_is_rejected_only_in_a_restore(name):
     reject_misspellings("db1", "member", [name, "raftos_restore", "raftos_restore_paused"])
     with pytest.raises(Failure, match=f"{name}, but not raftos_restore_paused"):
         reject_misspellings("db1", "member", [name, "raftos_restore"])
+
+
+@pytest.mark.parametrize(
+    ("name", "user", "other"),
+    [
+        ("raftos_address", "member", "agent"),
+        ("raftos_member_settings", "member", "agent"),
+        ("raftos_agent_settings", "agent", "member"),
+    ],
+)
+def test_variable_must_be_defined_only_for_the_node_that_uses_it(name, user, other):
+    undefined = {name: "no eth1"}
+    require_defined(other, undefined)
+    with pytest.raises(Failure, match="no eth1"):
+        require_defined(user, undefined)

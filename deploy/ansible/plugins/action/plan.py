@@ -5,7 +5,7 @@ from pathlib import Path
 
 from ansible.plugins.action import ActionBase
 
-from ..module_utils.model import KINDS, Facts, Failure, Json
+from ..module_utils.model import KINDS, Facts, Failure, Json, Kind
 from ..plugin_utils import workspace
 from ..plugin_utils.credentials import Credentials
 from ..plugin_utils.inventory import HostVariables, read_hosts
@@ -15,7 +15,7 @@ from ..plugin_utils.planner.rotation import plan_rotation
 from ..plugin_utils.planner.site import plan_site
 from ..plugin_utils.planner.survey import Survey
 from ..plugin_utils.planner.types import CONTROLLER, GUIDE, Plan, Request, Stage
-from ..plugin_utils.variables import NAMES, Variables, read_request, reject_misspellings
+from ..plugin_utils.variables import NAMES, Variables, read_request, reject_misspellings, require_defined
 
 
 class ActionModule(ActionBase):
@@ -45,7 +45,7 @@ class ActionModule(ActionBase):
                 self._warn_of_unknown_variables([hosts[host] for host in selected])
                 plan = _plan_inspection(request, gather_facts=any(each.undefined for each in hosts.values()))
             else:
-                _require_defined(hosts)
+                _require_defined(groups, hosts)
                 plan = self._plan_changes(playbook, request, next(iter(members.values())))
                 self._print(plan)
         except (Failure, OSError) as error:
@@ -93,11 +93,12 @@ class ActionModule(ActionBase):
         self._display.display("\n".join(lines))
 
 
-def _require_defined(hosts: dict[str, HostVariables]) -> None:
+def _require_defined(groups: dict[Kind, list[str]], hosts: dict[str, HostVariables]) -> None:
     """Raise Failure for an undefined variable, except on a host that was not inspected, and is left alone."""
-    for host, variables in hosts.items():
-        if variables.undefined and workspace.load(f"facts {host}"):
-            raise Failure("; ".join(variables.undefined.values()))
+    for kind in KINDS:
+        for host in groups[kind]:
+            if workspace.load(f"facts {host}"):
+                require_defined(kind, hosts[host].undefined)
 
 
 def _plan_inspection(request: Request, *, gather_facts: bool) -> Plan:

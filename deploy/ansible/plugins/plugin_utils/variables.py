@@ -85,6 +85,12 @@ def reject_misspellings(host: str, kind: Kind, names: Collection[str]) -> None:
                 )
 
 
+def require_defined(kind: Kind, undefined: Mapping[str, str]) -> None:
+    """Raise Failure if this kind of node uses a variable of `undefined`, which has the error for each."""
+    if errors := [undefined[name] for name in OWN[kind] if name in undefined]:
+        raise Failure("; ".join(errors))
+
+
 def _is_one_edit_apart(left: str, right: str) -> bool:
     """Whether one character was added, dropped or replaced, or two neighbours were swapped."""
     while left and left[0] == right[:1]:
