@@ -97,6 +97,7 @@ COMPLETE = [
     ("rotate_secret", f"{ROTATING}; secrets new,old", ""),
     ("rotate_secret", f"{ROTATING}; secrets new,old; flag db1 has_unloaded_secrets", "rotate db1"),
     ("rotate_secret", RETIRING, ROUND),
+    ("rotate_secret", f"{RETIRING}; secrets new", ""),
     ("rotate_secret", f"{RETIRING}; secrets new db2 db3", "rotate db1"),
     ("rotate_secret", "request retire_old_secret", ""),
 ]
@@ -184,6 +185,7 @@ REJECTED = [
     ("rotate_secret", f"{RETIRING}; secrets old,new db1", "round 2 is not finished"),
 ]
 ORDERS = [
+    ("rotate_secret", f"{RETIRING}; secrets new", "run_command finish_rotation"),
     ("site", "add db4", "check_addresses check_room install"),
     ("site", f"{DRILL}; timer db2", "remove_timer bootstrap_member"),
     (
