@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import time
 
 from msgspec import UNSET
 
@@ -11,6 +13,8 @@ from raftos.client.files.upload import Progress
 from raftos.common.textinput import WARNINGS
 from raftos.state.domains.files import Purge, Purged
 
+MAX_PAUSE_S = 0.1
+
 
 async def purge_path(core: Core, path: str, progress: Progress | None) -> Purged:
     """Purge a path; implements `AsyncFiles.purge`."""
@@ -18,8 +22,11 @@ async def purge_path(core: Core, path: str, progress: Progress | None) -> Purged
     released_bytes = 0
     after: str | None = ""
     while after is not None:
+        began_s = time.monotonic()
         step = await core.command(Purge(path, after), Purged)
         after = step.next
+        if after is not None:  # Other writes get at least half of the members' time.
+            await asyncio.sleep(min(time.monotonic() - began_s, MAX_PAUSE_S))
         size_bytes += step.size_bytes
         released_bytes += step.released_bytes or 0
         if progress:
