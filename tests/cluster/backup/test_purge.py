@@ -3,7 +3,7 @@
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from random import Random
 from unittest.mock import patch
 
@@ -28,7 +28,11 @@ def contents_in(directory):
     """Return the markers that occur in any file under a directory."""
     pattern = re.compile(b"|".join((KEPT, PURGED)))
     files = [each for each in directory.rglob("*") if each.is_file()]
-    return {marker for file in files for marker in pattern.findall(file.read_bytes())}
+    markers = set()
+    for file in files:
+        with suppress(FileNotFoundError):  # A running member deletes its databases' journals.
+            markers.update(pattern.findall(file.read_bytes()))
+    return markers
 
 
 def content(marker, number):
