@@ -126,6 +126,7 @@ class AccessService:
         member = self._member
         user = request.user
         await member.consensus.read_barrier(deadline)
+        left_s = deadline - time.monotonic()
         if not await self._is_password(user, request.password, address, deadline + ETCD_WAIT_S):
             raise Unauthorized("invalid user name or password")
         derived = partial(keys.shared_login, member.credentials.secrets[0], self._pin)
@@ -133,7 +134,8 @@ class AccessService:
             if (stored := member.credentials.find(token.id)) and stored.hash == keys.hashed(token):
                 return token
         token = derived(self._mint_bound().id)
-        await member.submit_own(CreateToken(token.id, keys.hashed(token), user, user=user), deadline)
+        login = CreateToken(token.id, keys.hashed(token), user, user=user)
+        await member.submit_own(login, time.monotonic() + left_s)
         return token
 
     def _mint_bound(self) -> keys.Credential:

@@ -43,13 +43,16 @@ def test_programs_behind_haproxy_outlast_each_member(site, tmp_path):
     mounted.mkdir()
     site.launch("mounting", RAFTOS, "fs", "mount", "/shared", mounted)
     wait_until("it is mounted", mounted.is_mount, 60)
+    # etcd's client drops a new lease unless it can log in again and renew it within 5 s. On a busy machine,
+    # the other programs' imports would take the CPU that the password check needs.
+    etcd = site.launch("etcd", etcd_program, ETCD, "app", PASSWORD, "key")
+    wait_for_rounds([etcd], 2)
     retrying = [
         site.launch("sdk", sys.executable, PROGRAMS, "sdk", "current"),
         site.launch("released-sdk", released_python, PROGRAMS, "sdk", "released"),
         site.launch("boto3", sys.executable, PROGRAMS, "s3", "object"),
         site.launch("mount", sys.executable, PROGRAMS, "mount", mounted),
     ]
-    etcd = site.launch("etcd", etcd_program, ETCD, "app", PASSWORD, "key")
     wait_for_rounds([*retrying, etcd], 2)
     for name in MEMBERS:
         with site.cut_off(name):

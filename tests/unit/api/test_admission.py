@@ -283,13 +283,15 @@ def test_lasting_overload_raises_an_alarm_and_names_the_principal(tmp_path):
 
 
 @pytest.mark.slow
-def test_login_that_waited_for_other_password_checks_succeeds(tmp_path):
+@pytest.mark.parametrize("is_shared", [False, True], ids=["own token", "shared token"])
+def test_login_that_waited_for_other_password_checks_succeeds(tmp_path, is_shared):
     async def scenario(api):
         user = access.PutUser("ann", password=passwords.hashed("a long password"), role="user")
         await api.member.submit_own(user, time.monotonic() + 1)
         service, api.cluster.delay_s = AccessService(api.member, keys.PLAIN), 0.1
+        log_in = service.shared_token_for if is_shared else partial(service.token_for, ttl_ms=None)
         with exhausted(api.member.admission.logins):
-            call = service.token_for(LogIn("ann", "a long password"), None, "host", time.monotonic() + 2)
+            call = log_in(LogIn("ann", "a long password"), address="host", deadline=time.monotonic() + 2)
             login = asyncio.create_task(call)
             await asyncio.sleep(3)
         assert api.member.credentials.identify(str(await login)).name == "ann"
