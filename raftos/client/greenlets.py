@@ -1,10 +1,11 @@
 """Adapts the client's threads to what gevent has patched.
 
-The client imports this module together with `threading`. It does not import gevent.
+The client imports this module together with `threading`. It imports nothing of gevent before a patch.
 """
 
 from __future__ import annotations
 
+import asyncio
 import queue
 import sys
 from concurrent.futures import ThreadPoolExecutor, thread
@@ -38,6 +39,13 @@ def check_patch_order() -> None:
         )
 
 
+def check_loop_runs_threads() -> None:
+    """Like `check_patch_order`, but accept a running loop that waits in gevent's hub, where greenlets run."""
+    selector = getattr(asyncio.get_running_loop(), "_selector", None)
+    if type(selector).__module__ != "gevent.selectors":
+        check_patch_order()
+
+
 def check_not_in_gevent_pool() -> None:
     """Raise InvalidInput if a thread that starts now would be a greenlet of a worker in gevent's pool.
 
@@ -56,10 +64,15 @@ def check_not_in_gevent_pool() -> None:
 
 
 def new_queue() -> queue.SimpleQueue[Any]:
-    """Create a queue between threads. `patch_all(thread=False)` installs one that only greenlets can use."""
+    """Create a queue that suits the kind of threads, since gevent can patch either without the other."""
     monkey = sys.modules.get("gevent.monkey")
-    if monkey is None or has_greenlet_threads():
+    if monkey is None:
         return queue.SimpleQueue()
+    if has_greenlet_threads():
+        from gevent.queue import SimpleQueue as GreenletQueue
+
+        cooperative: queue.SimpleQueue[Any] = GreenletQueue()
+        return cooperative
     original: type[queue.SimpleQueue[Any]] = monkey.get_original("queue", "SimpleQueue")
     return original()
 

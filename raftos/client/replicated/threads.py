@@ -49,7 +49,7 @@ class DaemonPool:
     def _reserve_thread(self) -> Inbox:
         with suppress(IndexError):
             return self._idle.pop()
-        greenlets.check_patch_order()
+        greenlets.check_loop_runs_threads()
         inbox: Inbox = greenlets.new_queue()
         threading.Thread(target=self._serve, args=(inbox,), name=self.THREAD_NAME, daemon=True).start()
         return inbox

@@ -150,6 +150,12 @@ def only_threads_patched():
         use_everything(client, "only")
 
 
+def queues_not_patched():
+    patch(queue=False)
+    with new_client() as client:
+        use_everything(client, "queues")
+
+
 def first_call_in_the_thread_pool():
     patch()
     import gevent
@@ -197,6 +203,21 @@ def patched_after_the_first_call():
         expect_advice(lambda: client.kv.mirror("late", on_change=print))
         expect_advice(use_files, client, "late")
         os._exit(0)  # After the patch, `threading` prints a KeyError when an older thread ends.
+
+
+def async_client_patched_after_the_import():
+    import asyncio
+
+    from raftos import AsyncClient, WorkQueueV2
+
+    async def main():
+        async with AsyncClient(timeout_s=30) as client:
+            queue = await client.replicated.open("async", WorkQueueV2)
+            await queue.put("a")
+            assert (await queue.counts()).ready == 1
+
+    patch(ssl=False)
+    asyncio.run(main())
 
 
 if __name__ == "__main__":

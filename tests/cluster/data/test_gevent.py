@@ -18,9 +18,11 @@ PROGRAMS = [
     "interrupt_in_the_loop",
     "real_threads",
     "only_threads_patched",
+    "queues_not_patched",
     "first_call_in_the_thread_pool",
     "patched_after_the_import",
     "patched_after_the_first_call",
+    "async_client_patched_after_the_import",
 ]
 
 
