@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from bench.claims import compare
 from bench.harness.etcd import Etcd
 from bench.harness.figures import Load, Row, median
 from bench.harness.raftos_cluster import Raftos
+
+ETCD_OPTIONS = ("--snapshot-count", "10000")
+"""By default, each member of etcd 3.5 keeps 100,000 entries in memory: over 6 GiB of the largest values."""
 
 
 def in_turns(rounds: int, *runs: Callable[[], Load]) -> list[list[float]]:
@@ -23,14 +28,20 @@ def in_turns(rounds: int, *runs: Callable[[], Load]) -> list[list[float]]:
 def beside_etcd(
     fresh: Callable[[], Path], rounds: int, in_flight: int, seconds: float, keys: int, size: int
 ) -> list[list[float]]:
-    """Each run has a new cluster, so that no snapshot of one run slows the next."""
+    """Each run has a new cluster, so that no snapshot of one run slows the next.
 
-    def run(cluster: Raftos | Etcd) -> Load:
-        with closing(cluster):
+    Its data is then deleted, because etcd keeps every revision, and a few runs would fill the disk.
+    """
+
+    def run(create: Callable[[Path], Raftos | Etcd]) -> Load:
+        folder = fresh()
+        with closing(create(folder)) as cluster:
             cluster.start()
-            return cluster.load("put", in_flight, seconds, keys=keys, value_bytes=size)
+            load = cluster.load("put", in_flight, seconds, keys=keys, value_bytes=size)
+        shutil.rmtree(folder)
+        return load
 
-    return in_turns(rounds, lambda: run(Raftos(fresh())), lambda: run(Etcd(fresh())))
+    return in_turns(rounds, lambda: run(Raftos), lambda: run(partial(Etcd, options=ETCD_OPTIONS)))
 
 
 def rows(fresh: Callable[[], Path], rounds: int, seconds: float) -> Iterator[Row]:

@@ -36,7 +36,10 @@ class _Status(msgspec.Struct):
 class Etcd:
     """An etcd cluster. `close()` stops every process that it started."""
 
-    def __init__(self, folder: Path, members: int = 3, network: Network | None = None) -> None:
+    def __init__(
+        self, folder: Path, members: int = 3, network: Network | None = None, options: Sequence[str] = ()
+    ) -> None:
+        self._options = options
         self._network = network
         self._folder = folder
         folder.mkdir(parents=True)
@@ -65,7 +68,7 @@ class Etcd:
         command = ["etcd", "--name", name, "--data-dir", str(self._folder / name),
                    "--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,
                    "--listen-peer-urls", self._listeners[number], "--initial-advertise-peer-urls", peer,
-                   "--quota-backend-bytes", str(8 << 30),
+                   "--quota-backend-bytes", str(8 << 30), *self._options,
                    "--initial-cluster", cluster, "--logger", "zap", "--log-level", "warn"]  # fmt: skip
         if self._network:
             command = self._network.with_slow_syncs(command)
