@@ -38,8 +38,14 @@ def test_fsck_drops_only_on_request_and_spares_a_readable_history(raftos, client
     for path in ("/history", "/lost"):
         client.files.put(path, lost)
     wait_until("all replicas exist", lambda: client.files.fsck().clean)
-    for replica in list(tmp_path.rglob(name_of(lost).hex())):
-        replica.unlink()
+
+    def destroy_replicas():
+        for replica in list(tmp_path.rglob(name_of(lost).hex())):
+            replica.unlink()
+        return client.files.fsck().missing
+
+    # A member can receive the chunk again between two deletions.
+    wait_until("no replica is left", destroy_replicas)
     assert raftos("fs", "fsck").exit_code == 1
     done = raftos("fs", "fsck", "--drop-lost")
     assert done.exit_code == 1
