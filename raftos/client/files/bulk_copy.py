@@ -13,7 +13,7 @@ import stat
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from itertools import repeat
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, NamedTuple, TypeVar
 
 from raftos.client.blocking import blocking
@@ -50,15 +50,29 @@ Outcome = int | Unavailable | None
 
 def put_all(files: BlockingFiles, pairs: Sequence[Pair]) -> Iterator[Outcome]:
     """Upload files in batches, and yield an outcome for each pair. Raises Unavailable."""
+    if not _keeps_nesting({PurePath(pair.remote): pair.local for pair in pairs}):
+        return repeat(None, len(pairs))
     return _copy_all(files, pairs, _prepare_uploads, _upload)
 
 
 def get_all(files: BlockingFiles, pairs: Sequence[Pair]) -> Iterator[Outcome]:
     """Download files in batches, and yield an outcome for each pair. Raises Unavailable."""
-    targets = {os.path.realpath(pair.local) for pair in pairs}
-    if len(targets) < len(pairs):  # Links lead to one file, so the order of the copies matters.
+    sources = {PurePath(os.path.realpath(pair.local)): PurePath(pair.remote) for pair in pairs}
+    if len(sources) < len(pairs):  # Links lead to one file, so the order of the copies matters.
+        return repeat(None, len(pairs))
+    if not _keeps_nesting(sources):
         return repeat(None, len(pairs))
     return _copy_all(files, pairs, _prepare_downloads, _download)
+
+
+def _keeps_nesting(sources: dict[PurePath, PurePath]) -> bool:
+    """Whether a target lies inside another only if their sources do. If not, the copies' order matters."""
+    return all(
+        source.is_relative_to(sources[outer])
+        for target, source in sources.items()
+        for outer in target.parents
+        if outer in sources
+    )
 
 
 def _copy_all(

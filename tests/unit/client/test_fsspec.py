@@ -193,6 +193,16 @@ def test_last_download_to_a_linked_path_wins(fs, tmp_path, points_to, alias):
     assert (tmp_path / "x/f").stat().st_size == len(b"last")
 
 
+@pytest.mark.parametrize(("inner", "error"), [("f/a", FileExistsError), ("f/a/b", NotADirectoryError)])
+def test_target_inside_an_earlier_file_fails_after_that_file_is_copied(fs, tree, tmp_path, inner, error):
+    with pytest.raises(FileExistsError):
+        fs.put([str(tree / "a"), str(tree / "sub/medium")], ["/f", f"/{inner}"])
+    assert fs.cat("/f") == b"a"
+    with pytest.raises(error):
+        fs.get(["/d/a", "/d/e/a"], [str(tmp_path / "f"), str(tmp_path / inner)])
+    assert (tmp_path / "f").read_bytes() == b"one\ntwo\n"
+
+
 def test_download_to_a_directory_name_creates_no_file(fs, tmp_path):
     with pytest.raises(IsADirectoryError):
         fs.get(["/d/a", "/d/e/a"], [f"{tmp_path}/one/", f"{tmp_path}/two/"])
