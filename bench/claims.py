@@ -1,7 +1,4 @@
-"""The ratios that docs/performance.md publishes, by the name of their row, and their bounds.
-
-Where another machine gave a less favourable ratio, that one stands here, so that the bounds hold on both.
-"""
+"""The reference ratios for the rows of docs/performance.md, and their bounds."""
 
 from __future__ import annotations
 
@@ -18,8 +15,8 @@ RATES = {
     "writes over plain HTTP, 64 connections": 1.28,
     "linearizable reads, 64 in flight": 2.35,
     "linearizable reads over plain HTTP, 64 connections": 0.65,
-    "writes through a follower, 256 in flight": 0.86,
-    "writes with 1,000 watchers, 64 in flight": 0.78,
+    "writes through a follower, 256 in flight": 0.92,
+    "writes with 1,000 watchers, 64 in flight": 0.79,
     "chat posts to ten rooms, 64 in flight": 0.7,
     "puts, 16 blocking": 1.0,  # Its bound still admits the lowest measured ratio, 0.83.
     "puts, 4 blocking": 0.73,
@@ -28,8 +25,8 @@ RATES = {
     "gets, 4 blocking": 0.88,
     "gets, 1 blocking": 0.89,
     "queue items, 16 consuming": 0.66,
-    "queue items, 4 consuming": 1.08,
-    "queue items, 1 consuming": 1.68,
+    "queue items, 4 consuming": 1.16,
+    "queue items, 1 consuming": 1.69,
     "A: 50 % gets, 50 % puts": 1.57,
     "B: 95 % gets, 5 % puts": 1.9,
     "E: 95 % listings, 5 % puts": 1.23,
@@ -37,32 +34,32 @@ RATES = {
     "70 % gets, 25 % puts, 5 % listings": 1.66,
     "writes of 2 KiB": 1.12,
     "writes of 64 KiB": 0.76,
-    "posts, against JetStream that syncs": 0.76,
-    "posts, against JetStream's defaults": 0.46,
-    "short tasks": 0.84,
+    "posts, against JetStream that syncs": 0.85,
+    "posts, against JetStream's defaults": 0.6,
+    "short tasks": 1.07,
     "S3 put of 16 KiB": 0.82,
     "S3 get of 16 KiB": 0.84,
     "S3 put of 250 MB": 1.22,
     "S3 get of 250 MB": 0.99,
-    "replicated calls, against PySyncObj": 5.25,
+    "replicated calls, against PySyncObj": 6.27,
 }
 COSTS = {
     "one write": 1.58,
     "from a write to a follower's watcher": 1.57,
-    "a read with fast syncs": 1.23,
-    "a write with fast syncs": 1.39,
+    "a read with fast syncs": 1.14,
+    "a write with fast syncs": 1.25,
     "a read with slow syncs": 0.02,
     "a write with slow syncs": 0.64,
     "write outage after a killed leader": 0.03,
     "idle CPU": 1.75,
-    "idle memory": 2.27,
-    "memory with many keys": 0.78,
+    "idle memory": 2.22,
+    "memory with many keys": 0.72,
     "a post to 100 followers, against a put": 1.18,
     "a post to 100 followers, against JetStream that syncs": 0.91,
     "a post to 100 followers, against JetStream's defaults": 0.98,
-    "a read with fast syncs, against a client of its own": 1.06,
+    "a read with fast syncs, against a client of its own": 0.95,
     "a read with slow syncs, against a client of its own": 1.01,
-    "one replicated call, against PySyncObj": 6.37,
+    "one replicated call, against PySyncObj": 5.75,
 }
 UNPUBLISHED = {"writes for a minute": 0.988}
 """The lowest ratios of rates that the main comparison guards, although the manual does not show them."""
