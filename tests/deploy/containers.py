@@ -21,10 +21,10 @@ from tests.deploy.manifests import DEPLOY
 from tests.deploy.tools import locked, output, program
 
 ROOT = DEPLOY.parent
-IMAGE = "raftos:0.11.0"
+IMAGE = "raftos:0.12.0"
 REGISTRY = "registry.example/raftos"
-LAST_RELEASE = "0.10.0"
-RELEASES = {"0.3.0": "69f7414", "0.6.0": "b8464b4", LAST_RELEASE: "ca15d87"}
+LAST_RELEASE = "0.11.0"
+RELEASES = {"0.3.0": "69f7414", "0.6.0": "b8464b4", LAST_RELEASE: "dc82a79"}
 SOURCES = (
     "LICENSE",
     "README.md",

@@ -64,7 +64,7 @@ def test_upgrade_from_the_last_release(cluster):
     assert [each["version"] for each in members(cluster).values()] == [LAST_RELEASE] * 3
     with writing(cluster, "--mixed", "upgrade"):
         follow(cluster, "safeRollout.enabled=true --set", READY)
-    assert [each["version"] for each in members(cluster).values()] == ["0.11.0"] * 3
+    assert [each["version"] for each in members(cluster).values()] == ["0.12.0"] * 3
     assert "name: raftos-setup-homes" not in cluster.run("helm get hooks raftos")
 
 
