@@ -31,9 +31,7 @@ DISABLING_VARIABLES = (
 def try_fast_get(arguments: Sequence[str]) -> bool:
     """Try the fast path and return whether it printed the value. If not, the full CLI must run."""
     match arguments:
-        case ["kv", "get", key] if not key.startswith("-") and not any(
-            map(os.environ.get, DISABLING_VARIABLES)
-        ):
+        case ["kv", "get", key] if _is_plain(key) and not any(map(os.environ.get, DISABLING_VARIABLES)):
             try:
                 sys.stdout.buffer.write(_value_of(key) + b"\n")
                 sys.stdout.flush()
@@ -41,6 +39,11 @@ def try_fast_get(arguments: Sequence[str]) -> bool:
                 return False
             return True
     return False
+
+
+def _is_plain(key: str) -> bool:
+    """Return whether the full CLI takes this word as a key too, and not as an option or a mistake."""
+    return key[:1].isalnum() or key.startswith(("/", ".", "_"))
 
 
 def _value_of(key: str) -> bytes:

@@ -16,6 +16,7 @@ from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.show import add_show
 from raftos_cli.common.sizes import counted
+from raftos_cli.common.words import FreeText
 from raftos_cli.kv.values import text_or_base64
 
 INPUT_FILE = click.Path(exists=True, dir_okay=False, allow_dash=True)
@@ -42,7 +43,7 @@ secret = Group(
     """,
 )
 @click.argument("name", type=Text())
-@click.argument("value", required=False)
+@click.argument("value", type=FreeText(), required=False)
 @click.option("--file", metavar="FILE", type=INPUT_FILE, help="Store FILE byte for byte; - for stdin.")
 @pass_invocation
 def set_secret(run: Invocation, name: str, value: str | None, file: str | None) -> None:

@@ -118,7 +118,6 @@ def test_txn_if(cluster, client):
 @pytest.mark.parametrize(
     ("key", "arguments", "warning"),
     [
-        ("a", ["del", "--prefix", ""], "--all"),
         ("lock/a", ["del", "lock/a"], "holder"),
         ("lock/a", ["del", "--prefix", "lock/"], "holder"),
         ("lock/a", ["txn", "--del", "lock/a"], "holder"),
@@ -135,8 +134,8 @@ def test_risky_delete_warns_in_scripts(cluster, client, key, arguments, warning)
 @pytest.mark.nightly
 @pytest.mark.parametrize(("answer", "flags", "code"), [(b"n\n", [], 1), (b"y\n", [], 0), (b"", ["--yes"], 0)])
 def test_risky_delete_asks_on_a_terminal(cluster, client, answer, flags, code):
-    client.kv.put("a", "1")
-    command = [CURRENT.bin / "raftos", "kv", "del", "--prefix", "", *flags]
+    client.kv.put("lock/a", "1")
+    command = [CURRENT.bin / "raftos", "kv", "del", "--prefix", "lock/", *flags]
     outer, inner = pty.openpty()
     with os.fdopen(outer, "wb", 0) as keyboard, os.fdopen(inner) as terminal, cluster.environment():
         keyboard.write(answer)

@@ -27,6 +27,7 @@ from raftos_cli.common.grammar import aliases_of, creating
 from raftos_cli.common.hints import hint_for, suggest_command
 from raftos_cli.common.output import FORMATS, Output, report_error
 from raftos_cli.common.wait_notice import waiting
+from raftos_cli.common.words import check_words
 
 if TYPE_CHECKING:
     from click import ParamType as ParamType
@@ -353,7 +354,10 @@ def expand_options(params: Sequence[click.Parameter]) -> list[click.Parameter]:
 
 
 class Command(click.Command):
-    """A command with the common options and examples. `waits`, or a --wait flag, adds --wait-timeout."""
+    """A command with the common options and examples. `waits`, or a --wait flag, adds --wait-timeout.
+
+    `clears` names the parameters whose stored value `""` removes; see `words.py`.
+    """
 
     @property
     def params(self) -> list[click.Parameter]:
@@ -364,7 +368,10 @@ class Command(click.Command):
     def params(self, params: list[click.Parameter]) -> None:
         self._params = params
 
-    def __init__(self, *args: Any, examples: str = "", waits: bool = False, **settings: Any) -> None:
+    def __init__(
+        self, *args: Any, examples: str = "", waits: bool = False, clears: Sequence[str] = (), **settings: Any
+    ) -> None:
+        self.clears = clears
         settings.setdefault("context_settings", {}).setdefault("help_option_names", ["-h", "--help"])
         self.common = common_options()
         self.examples = cleandoc(examples).splitlines()
@@ -373,6 +380,11 @@ class Command(click.Command):
             own = [*own, _wait_timeout_option()]
         settings["params"] = [*own, *self.common]
         super().__init__(*args, **settings)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not ctx.resilient_parsing:
+            check_words(ctx, args, clears=self.clears)
+        return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         run = ctx.ensure_object(Invocation)

@@ -26,6 +26,7 @@ from raftos_cli.common.confirm import yes_option
 from raftos_cli.common.current_context import cluster_of
 from raftos_cli.common.names import keys
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.words import FreeText
 from raftos_cli.kv import compat
 from raftos_cli.kv.values import entry_value, preview
 
@@ -70,7 +71,7 @@ expect_revision_option = click.option(
     """,
 )
 @click.argument("key", type=Text(), shell_complete=keys)
-@click.argument("value", required=False, metavar="VALUE")
+@click.argument("value", type=FreeText(), required=False, metavar="VALUE")
 @click.option("--file", type=click.File("rb"), metavar="F", help="Take the value from a file.")
 @click.option(
     "--ttl", type=Duration(), metavar="DURATION", help="Delete the key after this time, like 30s or 24h."
@@ -162,7 +163,7 @@ def delete(
 ) -> None:
     """Delete KEY. Exits 3 if it does not exist, 4 on a version or revision mismatch.
 
-    Deleting under lock/ or with an empty prefix prints a warning, and asks first on a terminal.
+    Deleting under lock/ prints a warning, and asks first on a terminal.
     """
     if key is None and every:
         key = ""
@@ -175,8 +176,6 @@ def delete(
         raise click.UsageError(
             "--prefix and --all cannot be combined with --expect-version or --expect-revision."
         )
-    if prefix and not key and not every:
-        compat.confirm_empty_prefix(run, yes=yes)
     compat.confirm_lock_deletion(run, [key], yes=yes)
     with run.client() as client:
         if prefix:

@@ -38,7 +38,7 @@ format_option = click.option(
     default="dir",
     help="A file per key, or one JSON Lines file (- is stdin or stdout).  [default: dir]",
 )
-folder_argument = click.argument("folder", metavar="PATH", type=click.Path(path_type=Path))
+folder_argument = click.argument("folder", metavar="PATH", type=click.Path(path_type=Path, allow_dash=True))
 prefix_option = click.option(
     "--prefix", type=Text(), default="", shell_complete=keys, metavar="P", help="Key prefix."
 )
@@ -85,6 +85,7 @@ def import_(
         with click.open_file(folder, "rb") as stream:
             values = _validate(jsonl.decode(stream, prefix))
     else:
+        _require_directory(folder)
         values = _validate(_values(folder, prefix, exclude))
         if not values:
             raise InvalidInput(f"there is no file in {folder}, so there is nothing to import")
@@ -137,6 +138,8 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
     directory are kept. If a key is not a valid file name, nothing is written: use --format jsonl, which
     holds every key and its remaining time to live.
     """
+    if form != "jsonl":
+        _require_directory(folder)
     with run.client() as client:
         items = client.kv.read_all(prefix).items
     if form == "jsonl":
@@ -155,6 +158,11 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
     sync_paths({*filter(Path.is_file, changed), *(file.parent for file in changed)})
     run.output.data({"files": [str(file) for file in files]}, lambda: "\n".join(map(str, changed)) or None)
     run.output.say(f"{len(changed)} written, {len(files) - len(changed)} unchanged.")
+
+
+def _require_directory(folder: Path) -> None:
+    if str(folder) == "-":
+        raise click.UsageError("A directory cannot be stdin or stdout; add --format jsonl, or give a path.")
 
 
 def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: bool) -> None:

@@ -46,8 +46,9 @@ MIN_PIPE_BYTES = 4096
         raftos kv watch app --initial -- sh -c 'cat >new && [ -s new ] && mv new app'
     """,
 )
-@click.argument("key", type=Text(), shell_complete=keys)
+@click.argument("key", type=Text(), required=False, shell_complete=keys)
 @click.option("--prefix", is_flag=True, help="Watch every key that starts with KEY.")
+@click.option("--all", "every", is_flag=True, help="Watch all keys.")
 @click.option(
     "--since",
     type=Revision(),
@@ -63,10 +64,11 @@ MIN_PIPE_BYTES = 4096
 def watch(
     ctx: click.Context,
     run: Invocation,
-    key: str,
+    key: str | None,
     prefix: bool,
     since: int | Time | None,
     *,
+    every: bool = False,
     initial: bool = False,
     keep_trying: bool = False,
 ) -> None:
@@ -81,11 +83,13 @@ def watch(
     completes a revision, or the initial values, and otherwise false. If CMD fails, that is reported and the
     watch continues.
     """
+    if every == (key is not None):
+        raise click.UsageError("Give either KEY, or --all to watch every key.")
     if initial and since is not None:
         raise click.UsageError("Give either --initial or --since.")
     words = words_of(ctx)
     with run.client() as client, run.outlasting(has_begun=keep_trying):
-        source = _Changes(run, client.kv, key, is_prefix=prefix)
+        source = _Changes(run, client.kv, key or "", is_prefix=prefix or every)
         for change in source.from_current() if initial else source.since(since):
             if words:
                 _run(run, words, change, is_last=source.is_last(change))

@@ -19,6 +19,7 @@ from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumbe
 from raftos_cli.common.documents import decode_document
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.signals import unwind_on_termination
+from raftos_cli.common.words import FreeText
 from raftos_cli.ledger import accounts, contracts
 from raftos_cli.ledger.common import id_option, load_wallet, post, print_accounts, wallet_option
 
@@ -40,7 +41,7 @@ for _group in (accounts.account, accounts.wallet, contracts.contract):
     ledger.add_command(_group)
 
 memo_option = click.option(
-    "--memo", type=Text(), default="", metavar="TEXT", help="A note of up to 256 bytes."
+    "--memo", type=FreeText(), default="", metavar="TEXT", help="A note of up to 256 bytes."
 )
 
 

@@ -97,6 +97,7 @@ def create(ctx: click.Context, run: Invocation, /, name: str, wait: bool, **opti
 @service.command(
     "update",
     cls=Wrapping,
+    clears=("routes", "volumes", "secret_file", "before", "check_host", "inputs", "extras", "groups"),
     examples="""
         raftos service update web --wait -- /opt/web-2
         raftos service update web --env LOG=debug --memory 1GiB

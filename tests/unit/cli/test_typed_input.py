@@ -15,7 +15,6 @@ from raftos.client.services.definition import parse_check
 from raftos.errors import Denied
 from raftos_cli.common.hints import hint_for
 from tests.trees import write
-from tests.unit.cli.terminal import RAFTOS, Terminal
 
 LATIN_1 = "caf\udce9"
 ENTRY_POINT = (sys.executable, "-c", "from raftos_cli.entry import main; main()")
@@ -83,10 +82,8 @@ def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
 @pytest.mark.parametrize(
     ("line", "stdin", "warning"),
     [
-        ("fs|set|/|--keep|5", None, "5 seconds"),
         ("fs|set|/|--keep|5s", None, None),
         ("fs|set|/|--keep|0", None, None),
-        ("chat|create|r|--keep|10", None, "--keep-messages"),
         ("task|submit|--each|-|--|echo|{}", b"a \nb\n", "1 of 2 lines end with white space"),
         ("audit|--since|2026", None, "2026 seconds"),
         ("trigger|preview|0 */36 * * *", None, "at most 24"),
@@ -98,13 +95,6 @@ def test_probable_mistake_works_with_one_warning(raftos, cluster, line, stdin, w
     assert ran.exit_code == 0
     assert ran.stderr.count("Warning:") == bool(warning)
     assert (warning or "") in ran.stderr
-
-
-def test_terminal_is_asked_about_a_bare_keep(home):
-    with Terminal([*RAFTOS, "fs", "set", "/d", "--keep", "5"]) as terminal:
-        terminal.wait_for("only 5 seconds? [y/N]")
-        terminal.type("\n")
-        terminal.wait_for("nothing was changed")
 
 
 def test_retention_is_shown_as_it_is_typed(raftos, cluster):
