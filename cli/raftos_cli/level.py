@@ -54,7 +54,7 @@ def _print(run: Invocation, status: LevelStatus) -> None:
 
 
 def next_level(status: LevelStatus) -> Iterator[str]:
-    """Yield messages that say what a level that is not enabled waits for, and what it will cost."""
+    """Yield messages that say what a level that is not enabled waits for."""
     if status.migrating:
         yield f"the state is being migrated on {', '.join(status.migrating)}"
     elif status.enabled < status.newest:
@@ -65,9 +65,3 @@ def next_level(status: LevelStatus) -> Iterator[str]:
         ):
             if names:
                 yield f"level {status.newest} {reason} {', '.join(names)}"
-        if status.rewritten_rows:
-            yield f"enabling it pauses writes while {status.rewritten_rows:,} etcd values are moved"
-        if status.indexed_files:
-            yield f"enabling it pauses writes while {status.indexed_files:,} file versions are indexed"
-        if status.indexed_messages:
-            yield f"afterwards, {status.indexed_messages:,} chat messages are indexed again in the background"

@@ -45,7 +45,7 @@ class OutputNames:
         return self._clusters.current
 
     def switch_to(self, cluster_id: str) -> None:
-        """Use this cluster's names. Older members send an empty id."""
+        """Use this cluster's names. An empty id changes nothing."""
         if cluster_id not in {"", self._clusters.current}:
             self._clusters = _Clusters(self._clusters.first or cluster_id, cluster_id)
             self._unsaved.set()

@@ -23,7 +23,7 @@ from raftos.backup.results import Backup, DamagedBackup, Progress, TargetError
 from raftos.backup.scratch import scratch_file
 from raftos.chunks.content import CHUNK_BYTES, Content, name_of
 from raftos.common.progress import Phase
-from raftos.errors import Conflict, Denied, NotEnabled, NotFound
+from raftos.errors import Conflict, Denied
 from raftos.rpc.chunks import MAX_BATCH_BYTES
 from raftos.rpc.secrets import StoreKeys
 from raftos.state.domains.files import MAX_CHUNKS
@@ -75,8 +75,8 @@ def create(repository: Repository, source: Source, progress: Progress) -> Backup
             raise
         if gone := {*index.packs, *writer.written} - repository.packs().keys():
             raise Conflict(
-                f"{min(gone)} was deleted from {repository.target} during the backup, perhaps by the "
-                "prune of an older version; no backup was added, so repeat it"
+                f"{min(gone)} was deleted from {repository.target} during the backup, perhaps by another "
+                "program; no backup was added, so repeat it"
             )
         repository.write_manifest(manifest)
         finish_repair(repository, index, repairing)
@@ -130,9 +130,9 @@ def _copy(
 
 
 def _output_keys(repository: Repository, source: Source) -> StoreKeys:
-    """The keys of a cluster without secrets. An old cluster exports none, and none goes to a JWT."""
+    """The keys of a cluster without secrets. None goes to a JWT."""
     if repository.cipher.encrypts:
-        with suppress(NotEnabled, NotFound, Denied):
+        with suppress(Denied):
             return StoreKeys({}, [], source.store_keys().output_keys)
     return StoreKeys({}, [])
 

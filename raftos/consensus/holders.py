@@ -58,7 +58,7 @@ def read_holders(data: Path) -> HoldersFile:
 
 
 def boot_of(about: About) -> str:
-    """Identify a process. Up to version 0.5.0, only its address does."""
+    """Identify a process by its claim, or else by its address."""
     return about.claim.boot if about.claim else about.address
 
 

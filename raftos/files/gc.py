@@ -188,7 +188,8 @@ class GarbageCollector:
             needed = await self._needed(marked)
             deletable = marked - needed.keys()
             deletable |= await self._held_by_others(needed)
-            if deletable and not is_fenced and await self._groups.fence():
+            if deletable and not is_fenced:
+                await self._groups.fence()
                 self._fenced_writes = writes
                 deletable -= {name for name, _ in (await self._needed(marked)).items() - needed.items()}
             if deletable:

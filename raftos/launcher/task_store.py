@@ -58,7 +58,7 @@ class TaskStore:
             self.delete_spare()
         if self._newest == path and not keep_spare:
             spare = self._path(self._attempt, layout.SPARE_FILE)
-            with suppress(JobError):  # The quota is full, or a member before 0.9.0 denies it.
+            with suppress(JobError):  # The quota is full.
                 self._api.command("files/copy", path=path, to=spare)
                 self._spares.append(spare)
         self.with_room(lambda: self._api.upload(path, archive))

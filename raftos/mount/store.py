@@ -19,7 +19,7 @@ from raftos.client.core import Core
 from raftos.client.files.download import read_range
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import INLINE_BYTES, Source, file_source, stage
-from raftos.errors import Denied, InvalidInput, NotFound
+from raftos.errors import Denied
 from raftos.mount.layout import Block, cut
 from raftos.rpc.access import WHOAMI, WhoAmI
 from raftos.rpc.chunks import MAX_BATCH_BYTES
@@ -53,8 +53,6 @@ def source_of(file: FileIO, size_bytes: int) -> Source:
 
 
 class Store:
-    has_inodes = True
-
     def __init__(self, core: Core) -> None:
         self.core = core
         self._sender = Sender(core)
@@ -70,7 +68,7 @@ class Store:
     async def require_writable(self, path: str) -> None:
         """Raises Denied if the cluster would reject a commit, by grants that are up to GRANTS_TTL_S old."""
         if time.monotonic() > self._grants_until_s:
-            with suppress(Denied, InvalidInput, NotFound):  # Members before 0.4 do not report grants.
+            with suppress(Denied):
                 self._role = (await self.core.ask(WHOAMI, WhoAmI())).role
                 own = await self.core.ask(GRANTS, GetGrants())
                 self._grants = Grants(own.restricted, write=compile_grants(own.write, None))

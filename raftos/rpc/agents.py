@@ -30,8 +30,8 @@ with a change to report sends another heartbeat, which releases the pending resp
 attempts has no lease to lose, so it sends heartbeats less often. A heartbeat that gets no response within its
 RPC's `attempt_timeout_s` is sent to another member.
 
-**Levels.** Each response states the cluster's enabled feature level, and the agent sends no field above it.
-The agent reports its own level in `about`, and is sent no spec above that.
+**Levels.** Each response states the cluster's enabled feature level. The agent reports its own level in
+`about`, and is sent no spec above that. An agent below the floor keeps its attempts, and gets no new ones.
 """
 
 from __future__ import annotations
@@ -43,21 +43,12 @@ import msgspec
 
 from raftos.common.redaction import Confidential
 from raftos.errors import Conflict, Denied, ErrorBody, InvalidInput, NoQuorum, NotFound, OutcomeUnknown
-from raftos.levels import (
-    AGENT_HOLDERS_SINCE,
-    FAILING_JOBS_SINCE,
-    GPU_LOAD_SINCE,
-    SERVICES_SINCE,
-    TASKS_SINCE,
-    VOLUMES_SINCE,
-)
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.access import Origin
 from raftos.state.domains.agents import Address, Level
 from raftos.state.domains.tasks import Spec, Usage
 from raftos.state.domains.tasks.instance import ImageDigests, InstanceOptions, SessionOptions
-from raftos.state.features import since
 
 MAX_GPUS = 64
 MAX_WAIT_MS = 1_500
@@ -99,8 +90,8 @@ class Load(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
     cpu: Annotated[float, described("The share of all cores in use, 0 to 1.")] = 0.0
     memory: Annotated[float, described("The share of the memory in use, 0 to 1.")] = 0.0
-    gpus: Annotated[tuple[GpuLoad, ...], msgspec.Meta(max_length=MAX_GPUS), since(GPU_LOAD_SINCE)] = ()
-    failing_jobs: Annotated[tuple[JobName, ...], msgspec.Meta(max_length=64), since(FAILING_JOBS_SINCE)] = ()
+    gpus: Annotated[tuple[GpuLoad, ...], msgspec.Meta(max_length=MAX_GPUS)] = ()
+    failing_jobs: Annotated[tuple[JobName, ...], msgspec.Meta(max_length=64)] = ()
 
 
 class Attempt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, order=True):
@@ -175,20 +166,16 @@ class Sync(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     wait_ms: Annotated[
         int, described("How long to long-poll for updates.", minimum=0, maximum=MAX_WAIT_MS)
     ] = 0
-    instances: Annotated[
-        tuple[InstanceReport, ...], msgspec.Meta(max_length=MAX_HELD), since(SERVICES_SINCE)
-    ] = ()
+    instances: Annotated[tuple[InstanceReport, ...], msgspec.Meta(max_length=MAX_HELD)] = ()
     deleted_volumes: Annotated[
         tuple[str, ...],
         described("The directories of `delete_volumes` that no longer exist.", maxItems=MAX_HELD),
-        since(VOLUMES_SINCE),
     ] = ()
     holder: Annotated[
         str,
         msgspec.Meta(max_length=64, description="Differs between copies of an agent; only one is served."),
-        since(AGENT_HOLDERS_SINCE),
     ] = ""
-    is_copy: Annotated[bool, described("As in the last response."), since(AGENT_HOLDERS_SINCE)] = False
+    is_copy: Annotated[bool, described("As in the last response.")] = False
 
 
 class Assigned(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -277,8 +264,8 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     noted: Annotated[tuple[Attempt, ...], described("Finished attempts that have been recorded.")] = ()
     errands: tuple[Errand, ...] = ()
     next_ms: Annotated[int, described("When to sync again at the latest, counted from this response.")] = 0
-    level: Annotated[int, described("The feature level that the cluster has enabled.")] = TASKS_SINCE
-    cluster_id: Annotated[str, described("The cluster's id; empty from members before 0.4.0.")] = ""
+    level: Annotated[int, described("The feature level that the cluster has enabled.")] = 0
+    cluster_id: Annotated[str, described("The cluster's id.")] = ""
     delete_volumes: Annotated[tuple[str, ...], described("The directories of removed volumes.")] = ()
     is_copy: Annotated[bool, described("It is rejected, and has run beside the holder of its id.")] = False
     secret_ids: Annotated[tuple[str, ...], described("Names the member's cluster secrets, in order.")] = ()

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from functools import cached_property
 
+from raftos.levels import MIN_LEVEL
 from raftos.scheduler.fit import count_fitting
 from raftos.scheduler.nodes import Node, has_labels
 from raftos.scheduler.search import Search
@@ -94,7 +95,8 @@ class Fleet:
         if outdated:
             more = f" and {len(outdated) - MAX_NAMED} more" if len(outdated) > MAX_NAMED else ""
             return (
-                f"a node with feature level {demand.level}; upgrade {', '.join(sorted(outdated)[:MAX_NAMED])}"
+                f"a node with feature level {max(demand.level, MIN_LEVEL)}; "
+                f"upgrade {', '.join(sorted(outdated)[:MAX_NAMED])}"
                 f"{more} (an upgraded node gains the level once it is idle)"
             )
         if slots:

@@ -47,7 +47,7 @@ class Holders:
 
     def contend(self, heartbeat: Heartbeat, agent: Agent | None, now_s: float, *, is_vacant: bool) -> None:
         """Make the sender the holder of a vacant id, or else remember it."""
-        # An agent omits its holder until it knows the cluster's level, and does not long-poll until then.
+        # An agent may omit its holder until its first response, and does not long-poll until then.
         if heartbeat.about is None or not (heartbeat.holder or heartbeat.wait_ms):
             return
         contenders = self._contenders.setdefault(heartbeat.agent, {})

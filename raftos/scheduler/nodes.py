@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
 
-from raftos.levels import TASKS_SINCE
+from raftos.levels import MIN_LEVEL, MIN_VERSION
+from raftos.member.health.alarms import OUTDATED_NODE
+from raftos.rpc.cluster import Alarm
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room, count_fitting
 from raftos.scheduler.forecast import Forecaster
 from raftos.state.domains.agents import SHUTTING_DOWN, Agent
@@ -133,7 +135,7 @@ class Node(msgspec.Struct):
     capacity: dict[str, int] = {}
     free: dict[str, int] = {}
     labels: dict[str, str] = {}
-    level: int = TASKS_SINCE
+    level: int = 0
     tasks: set[int] = set()
     ends: dict[tuple[float, int], int] = {}
     """How many of its tasks have a time limit, by their latest end and their submission."""
@@ -179,3 +181,14 @@ def can_take(node: Node, demand: Demand) -> bool:
     return (
         node.level >= demand.level and has_labels(node, demand) and count_fitting(node.capacity, demand) > 0
     )
+
+
+def outdated_warnings(nodes: Iterable[Node]) -> Iterator[Alarm]:
+    """Yield a warning for each live node that gets no new tasks because it is below the floor."""
+    for node in nodes:
+        if node.alive and node.level < MIN_LEVEL:
+            text = (
+                f"its daemon or its supervisor is older than {MIN_VERSION}, so it gets no new tasks; upgrade "
+                f"the daemon, run `raftos node drain {node.name}`, and undrain the node once it is idle"
+            )
+            yield Alarm(OUTDATED_NODE, text, node.name)

@@ -1,8 +1,8 @@
 """Takes back the attempts that are assigned to a node, but cannot start there now.
 
-A task with ports is assigned before it may start, and leaders before 0.6.0 also queued long tasks on busy
-nodes. The next round places a recalled task by the usual rules. If its node requests the start concurrently,
-the first command in the log wins. A node returns prefetched short tasks itself (`agent/attempts.py`).
+A task with ports is assigned before it may start. The next round places a recalled task by the usual rules.
+If its node requests the start concurrently, the first command in the log wins. A node returns prefetched
+short tasks itself (`agent/attempts.py`).
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ class GatewayController:
             self._refresh_secrets()
 
     def _warn_of_hidden_services(self) -> None:
-        with suppress(RaftosError):  # Older members cannot list grants, and routing does not need them.
+        with suppress(RaftosError):  # Routing does not need the grants.
             grants = self._access.grants()
             if grants.restricted and "service:" not in grants.read + grants.write:
                 self._output.warn(

@@ -163,7 +163,7 @@ def show(run: Invocation, name: str) -> None:
         stats = []
         try:
             versions, stats = client.services.history(name).items, list(client.services.stats(name))
-        except RaftosError as error:  # Members before 0.5.0 have neither.
+        except RaftosError as error:
             run.output.say(f"Changes, CPU and memory are unavailable: {error.message}")
     value = {**msgspec.structs.asdict(found), "last_lines": lines, "stats": stats}
     run.output.record(value, name, lambda: display.print_service(found, lines, versions, stats))

@@ -24,7 +24,7 @@ from raftos.client.files.download import read_range
 from raftos.client.files.modes import FileExists, FileNotFound
 from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Upload, Uploaded
-from raftos.errors import Conflict, InvalidInput, NotEnabled, NotFound
+from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     Attributes,
@@ -81,10 +81,10 @@ class AsyncReading:
         try:
             content = await read_range(self._core, opened, self._at, count)
         except (Conflict, NotFound) as error:
-            try:  # The file has left its path. From level 6, its contents can be read by id.
+            try:  # The file has left its path. Its contents can be read by id.
                 by_id = msgspec.structs.replace(opened, version=0)
                 content = await read_range(self._core, by_id, self._at, count)
-            except (InvalidInput, NotEnabled, NotFound):
+            except NotFound:
                 raise error from None
         self._at += len(content)
         return content
@@ -246,7 +246,9 @@ class AsyncWriting:
         self._has_gap = True
         content = memoryview(self._buffer[:CHUNK_BYTES])
         if len(content) == CHUNK_BYTES:
-            self._chunker = self._chunker or Chunker(await self._sender.prepare(self._path))
+            if self._chunker is None:
+                await self._sender.prepare(self._path)
+                self._chunker = Chunker()
             content = self._chunker.cut(content)
         del self._buffer[: len(content)]
         self._sha256.update(content)

@@ -72,7 +72,7 @@ class Endpoint:
         """Why the last attempt could not connect; empty if it could."""
         self.failed_at = -math.inf
         self.has_quorum = True
-        """False if its last response said so. Members before 0.9.0 never do."""
+        """False if its last response said so."""
         self.was_dismissed = False
         """Whether a member without a quorum has closed a connection, and no better one has responded."""
         self.probe: asyncio.Task[None] | None = None

@@ -267,7 +267,7 @@ async def _fetch_successor(host: str, port: int, pins: frozenset[str]) -> str:
         raise ConnectionError("it is starting, and cannot show yet that it belongs to this cluster")
     try:
         listed = msgspec.json.decode(response.partition(b"\r\n\r\n")[2], type=links.Links)
-    except UNDECODABLE:  # It is an older member, or none.
+    except UNDECODABLE:  # It is no member.
         return ""
     return links.follow(pins, listed.items)
 

@@ -189,7 +189,7 @@ class OutputReader:
 
 
 def _is_silent_job(task: TaskDetail) -> bool:
-    """Whether a job printed nothing. Other tasks may run on older agents, which do not count output."""
+    """Whether a job printed nothing. The stored records of other tasks may have no count of their output."""
     return (
         task.argv[:1] == (PROGRAM,)
         and task.state == "succeeded"

@@ -189,7 +189,7 @@ class Removed(Message, frozen=True, tag=20):
 
 
 class Gossip(Message, frozen=True, tag=21):
-    """Not a Raft message, and never sent to version 0.5.0. See `consensus/takeover.py`."""
+    """Not a Raft message. See `consensus/takeover.py`."""
 
     position: tuple[Number, Number]
     linked: dict[str, str]

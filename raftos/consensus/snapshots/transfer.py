@@ -57,7 +57,7 @@ RENEW_S = 15.0
 INSTALLED_BYTES_PER_S = 10 * 2**20
 """The slowest expected rate at which a follower verifies and extracts a downloaded snapshot.
 
-A follower before 0.8.0 sends no requests meanwhile, so the leader extends its idle timeout accordingly.
+The leader extends its idle timeout accordingly.
 """
 
 Work = Callable[[Callable[[], Any], Callable[[Any], None]], None]

@@ -40,7 +40,7 @@ class _Permit(NamedTuple):
 async def request_permit(member: Member, request: RequestRepair) -> RepairPermit:
     """Request the leader's permit to repair a member.
 
-    Raises Busy, Conflict, NotFound, Unavailable, and InvalidInput if the leader runs an older version.
+    Raises Busy, Conflict, NotFound, Unavailable.
     """
     leader_id = member.roster.leader().id
     body = msgspec.msgpack.encode(request)

@@ -2,7 +2,7 @@
 
 Nothing enters the log. The initiator picks an index that no member has passed: the last one in an idle
 cluster, otherwise one that the current load will soon reach. Each member opens a view of its state there,
-hashes it on a thread, and includes the digest in its reports (`reports.py`). Older versions take no part.
+hashes it on a thread, and includes the digest in its reports (`reports.py`).
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class ContentCheck:
             return (
                 await self._consensus.ask(peer, b"%s %d" % (REQUEST, index), REQUEST_TIMEOUT_S) != _TOO_LATE
             )
-        except (RaftosError, TimeoutError):  # Unreachable, or an older version.
+        except (RaftosError, TimeoutError):
             return True
 
     async def receive(self, _peer_id: str, content: bytes) -> bytes:

@@ -2,7 +2,7 @@
 
 The leader starts each **round**, at its last log index. Its request travels ahead of all later entries, so a
 member has rarely passed that index. Members whose snapshots are due together share one round, and hash only
-their copies. Nothing enters the log, and older versions take no part.
+their copies. Nothing enters the log.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class Witness:
     async def request_round(self) -> None:
         """Request a hashing round from the leader.
 
-        Raises RaftosError without a leader, or if the leader runs an older version.
+        Raises RaftosError without a leader.
         """
         status = self._consensus.status()
         seen = b"%d" % self._index

@@ -25,7 +25,7 @@ ATTEMPT = "attempt"
 RENEWED = "renewed"
 """The attempt started with an old credential, and its agent provides a new one."""
 UNRENEWABLE = "unrenewable"
-"""An agent before 0.8.0 started the attempt."""
+"""The attempt has run since before an upgrade, and has no file in which to renew its credential."""
 
 MAX_ENTRIES = 20_000
 

@@ -607,7 +607,7 @@ class _Round:
             if failure.count > 2 and self._now_ms < failure.at_ms + 2 * MAX_BACKOFF_MS:
                 failing_node = failure.node
         if self._record.target in self._service.unpinned and self._record.rollout.state == "running":
-            # One instance goes first, so that the others get its image. An older node never reports one.
+            # One instance goes first, so that the others get its image.
             phases = {instance.phase for instance in self._service.instances if self._is_current(instance)}
             if "healthy" not in phases:
                 has_first = "starting" in phases or self._launches > 0

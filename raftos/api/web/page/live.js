@@ -402,7 +402,6 @@ export function on(topic, heard) {
 const isOldBookmark = (message) => message.event === "bookmark" && JSON.parse(message.data).age_ms > SILENT_MS;
 
 async function stream(aborted) {
-  let asksForMessages = true;
   while (!aborted.aborted) {
     const silence = new AbortController();
     let timer;
@@ -412,15 +411,13 @@ async function stream(aborted) {
     };
     try {
       alive();
-      const answer = await fetch(`/v1/events?consistency=stale&since=${last ?? -40}${asksForMessages ? "&messages=true" : ""}`, {
+      const answer = await fetch(`/v1/events?consistency=stale&since=${last ?? -40}&messages=true`, {
         headers: credential(), signal: AbortSignal.any([aborted, silence.signal]),
       });
       if (answer.status === 410) { // What followed is kept no more: everybody asks anew.
         last = null;
         for (const [topic, heard] of listeners) heard({ type: topic, missed: true });
       }
-      // Behind a proxy, the stream may reach a member before 0.9.0, which rejects the parameter.
-      asksForMessages = answer.status !== 400;
       if (!answer.ok) throw new Error(answer.status);
       streaming.value = true;
       for await (const messages of read(answer)) {

@@ -37,7 +37,7 @@ async function cancel(run, steps) {
   }
 }
 
-/** Only a login can restart a task, which keeps its checkpoints. Below level 8 it ignores dependencies. */
+/** Only a login can restart a task, which keeps its checkpoints. */
 async function retry(run, steps) {
   const retried = [];
   for (const { task: id, after } of steps.filter((step) => step.row && canRetry(step))) {
