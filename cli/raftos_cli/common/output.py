@@ -30,7 +30,7 @@ STYLES: dict[str, dict[str, Any]] = {
 FORMATS = ("table", "json", "jsonl", "name")
 """Values of `-o`: a table, one JSON document, one JSON line per item, or one name per item."""
 AS_JSON = ("json", "jsonl")
-NAMES = ("name", "key", "reader", "sequence", "room", "id", "file", "version", "action")
+NAMES = ("name", "key", "reader", "sequence", "room", "id", "file", "version", "action", "path")
 """The fields from which `-o name` takes an item's name, in order of preference."""
 GAP = 2
 
