@@ -453,19 +453,8 @@ class DevCluster:
         """
         added = Partition(_names(group), None if other is None else _names(other))
         added.validate(self.names)
-        self.check_partitionable()
         self._set_partitions(list(dict.fromkeys([*partitions.load(self.directory), added])))
         return added
-
-    def check_partitionable(self) -> None:
-        """Raise Conflict if a running daemon would ignore a partition."""
-        for node in self.machines:
-            with contextlib.suppress(psutil.NoSuchProcess):
-                if (daemon := self.process(node)) and (words := daemon.cmdline()) and DAEMON not in words:
-                    raise Conflict(
-                        f"{node.name} was started by an older version, which has no partitions; run "
-                        f"`raftos dev restart {node.number}` first"
-                    )
 
     def heal(self) -> None:
         """End all partitions."""
