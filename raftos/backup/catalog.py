@@ -22,7 +22,7 @@ from raftos.common.progress import OnPhase, Phase, ignore_phase
 from raftos.consensus.snapshots.files import write_to
 from raftos.consensus.snapshots.format import MAX_CHUNK_BYTES, Header
 from raftos.errors import InvalidInput, NotFound
-from raftos.levels import BACKUP_VIEWS_SINCE, FIRST_LEVEL, FORMAT, SECRETS_SINCE, unreadable
+from raftos.levels import BACKUP_VIEWS_SINCE, FIRST_LEVEL, FORMAT, LEVEL, MIN_LEVEL, SECRETS_SINCE, unreadable
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import chat, files, kv
 from raftos.state.domains.chat.queries import history
@@ -31,6 +31,7 @@ from raftos.state.domains.files.buckets import all_rules
 from raftos.state.domains.files.contents import hashes_in
 from raftos.state.domains.files.losses import versions_with
 from raftos.state.domains.files.spec import check_path
+from raftos.state.domains.files.unreachable import drop_unreachable
 from raftos.state.domains.kv.queries import list_keys
 from raftos.state.domains.secrets.domain import wrapped_keys
 from raftos.state.tally import SCHEDULING, enabled_level
@@ -175,6 +176,26 @@ class Catalog:
         self._db.execute(
             "REPLACE INTO tallies (name, value, most, since) VALUES (?, 0, 0, ?)", (SCHEDULING, FIRST_LEVEL)
         )
+        self._write(output, on_phase)
+
+    def drop_unreachable(self, snapshot: IO[bytes], on_phase: OnPhase = ignore_phase) -> None:
+        """Delete unfinished uploads and expired contents from this state, and from its `snapshot`.
+
+        A state of another level than this version serves stays as it is.
+        """
+        if self.header.state_format > FORMAT or not MIN_LEVEL <= enabled_level(self._db) <= LEVEL:
+            return
+        on_phase(Phase("leaving out unfinished uploads"))
+        self._db.execute("PRAGMA secure_delete = ON")
+        self._db.execute("BEGIN")
+        has_changed = drop_unreachable(self._db, self.header.time_ms, self.header.revision)
+        self._db.execute("COMMIT")
+        if has_changed:
+            snapshot.seek(0)
+            snapshot.truncate()
+            self._write(snapshot, on_phase)
+
+    def _write(self, output: IO[bytes], on_phase: OnPhase) -> None:
         header = msgspec.structs.replace(self.header, raw_bytes=self._file.seek(0, 2))
         self._file.seek(0)
 

@@ -93,6 +93,7 @@ def _copy(
                 created_s = time.time()
                 if source.stale:
                     _refuse_older(repository, catalog)
+                catalog.drop_unreachable(snapshot, source.report)
                 wanted = catalog.store_key_ids if repository.cipher.encrypts else set()
                 exported = source.store_keys() if wanted else _output_keys(repository, source)
                 _copy_chunks(catalog, index, writer, source, progress)

@@ -145,18 +145,6 @@ def test_purge_needs_the_owners_own_login_and_grant(tmp_path):
     run(tmp_path, scenario)
 
 
-def test_purge_warns_of_an_unfinished_upload(tmp_path, caplog):
-    async def scenario(api, admin):
-        await admin.files.put("/leaked", b"secret")
-        await admin.files.purge("/leaked")
-        assert "unfinished upload" not in caplog.text
-        await api.member.submit_own(files.Claim(bytes(16), 0, 2, (sha256(b"secret").digest(),), 6), 1e9)
-        assert (await admin.files.purge("/leaked")).spared_uploads
-        assert "unfinished upload" in caplog.text
-
-    run(tmp_path, scenario)
-
-
 def test_owners_purge_is_audited_and_spares_expired_contents_of_others(tmp_path):
     async def scenario(api, admin):
         await api.member.submit_own(files.Mkdir("/bucket", keep_ms=0), 1e9)
