@@ -35,13 +35,12 @@ from raftos_cli.fs.paths import remote, remote_paths
 @click.option("--cache-size", type=Size(), default="1GiB", show_default=True, help="Limit the disk cache.")
 @click.option("--cache-missing", is_flag=True, help="Cache missing names. Others' new files appear later.")
 @click.option("--local-locks", is_flag=True, help="Lock files only against programs on this mount.")
-@click.option("--cache", is_flag=True, help="On unmount, exit 1 if any write was not stored.")
 @pass_invocation
-def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options: Any) -> None:
+def mount(run: Invocation, /, path: str, directory: Path, **options: Any) -> None:
     """Mount a folder on an empty local directory.
 
     Needs Linux and FUSE 3, and runs until Ctrl-C or SIGTERM. Writes are buffered in RAFTOS_HOME, and are
-    durable when close or fsync returns.
+    durable when close or fsync returns. Exits 1 if a write was not stored.
     """
     if sys.platform == "linux":
         import asyncio
@@ -72,13 +71,11 @@ def mount(run: Invocation, /, path: str, directory: Path, cache: bool, **options
         mounted = partial(run.output.say, f"Mounted {path} on {directory}. Ctrl-C unmounts it.")
         try:
             with asyncio.Runner(loop_factory=new_client_loop) as runner:
-                lost = runner.run(
-                    fuse.serve(core, path, directory, fuse.Options(**options), buffers, mounted, warn)
-                )
+                runner.run(fuse.serve(core, path, directory, fuse.Options(**options), buffers, mounted, warn))
         finally:
             unsent = buffers.close()
             _report_unsent(unsent, warn)
-        if unsent and (lost or cache):
+        if unsent:
             raise RaftosError(f"files not stored: {len(unsent)}; their contents are in {buffers.path}")
     else:
         raise InvalidInput("`fs mount` needs Linux; here, use rclone with `raftos token show --s3`")

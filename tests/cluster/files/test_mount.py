@@ -71,7 +71,7 @@ def test_standard_tools_work(cluster, files, tmp_path):
     (source / "big ü+%.bin").write_bytes(random.Random(1).randbytes(40_000_000))
     (source / "empty").touch()
     files.put(f"{ROOT}/sdk", source / "big ü+%.bin")
-    with mounted(cluster, ROOT, directory, "--cache"):
+    with mounted(cluster, ROOT, directory):
         subprocess.run(["cp", "-r", source, directory], check=True)
         subprocess.run(["cmp", source / "big ü+%.bin", directory / "sdk"], check=True)
         script = "echo a > s; echo b >> s; chmod 755 s; sed -i s/a/c/ s; ln -s s link; touch new"
@@ -243,10 +243,9 @@ def test_edit_sends_only_changed_chunks(cluster, mount, files):
     assert 0 < stored_bytes() - before <= 8 << 20
 
 
-@pytest.mark.parametrize(("options", "code"), [((), 0), (("--cache",), 1)])
-def test_rejected_write_fails_at_close_and_is_kept(cluster, files, tmp_path, options, code):
+def test_rejected_write_fails_at_close_and_is_kept(cluster, files, tmp_path):
     files.set(ROOT, quota_bytes=1)
-    with mounted(cluster, ROOT, tmp_path / "mount", *options, code=code) as process, fails_with(errno.EDQUOT):
+    with mounted(cluster, ROOT, tmp_path / "mount", code=1) as process, fails_with(errno.EDQUOT):
         (tmp_path / "mount/file").write_text("too long")
     kept = unsent_file(process)
     assert kept.read_text() == "too long"
