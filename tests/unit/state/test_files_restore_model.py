@@ -36,6 +36,8 @@ class Model:
         self.live = {}
         self.trash = {}
         """For each path, its deleted files in order, and whether each was deleted singly."""
+        self.continued = {}
+        """By a file's `id`, those of the files in deleted folders whose history it continues."""
 
     def tree(self):
         return {path: file[-1][1] for path, file in self.live.items()}
@@ -47,6 +49,9 @@ class Model:
         if path not in self.live:
             earlier = self.trash.get(path)
             self.live[path] = earlier.pop()[0] if earlier and earlier[-1][1] else []
+            if earlier and not self.live[path]:
+                last = id(earlier[-1][0])
+                self.continued[id(self.live[path])] = {last, *self.continued.get(last, ())}
         self.live[path].append((self.cluster.now_ms, content))
 
     def remove(self, top):
@@ -59,6 +64,14 @@ class Model:
         self.remove(to)
         for path in [each for each in self.live if is_under(each, top)]:
             self.live[to + path.removeprefix(top)] = self.live.pop(path)
+
+    def deleted(self):
+        """Yield the path of each deleted file whose history no file at that path continues."""
+        for path, earlier in self.trash.items():
+            trashed = [id(file) for file, _ in earlier]
+            here = [*trashed, id(self.live.get(path))]
+            hidden = {each for file in here for each in self.continued.get(file, ())}
+            yield from (path for file in trashed if file not in hidden)
 
     def tree_before(self, at_ms):
         tree = {}
@@ -147,9 +160,8 @@ def test_restores_as_of_random_times_follow_the_model(cluster, seed, with_moves)
         assert with_moves or model.tree_before(at_ms) == snapshots[at_ms]
         check_restore(cluster, model, random, at_ms)
         top = any_path(random, (0, 1))
-        gone = [path for path, earlier in model.trash.items() if earlier and path not in model.live]
         listed = [each.path for each in deleted(cluster, top, random.choice([1, 3, 1000]))]
-        assert listed == sorted(path for path in gone if is_under(path, top))
+        assert listed == sorted(path for path in model.deleted() if is_under(path, top))
 
 
 def stored_tree(cluster):

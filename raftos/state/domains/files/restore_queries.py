@@ -18,6 +18,7 @@ from raftos.errors import InvalidInput, NotFound, TooLarge
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.domains.files.contents import VERSION
 from raftos.state.domains.files.gaps import NOT_RETAINED, version_before
+from raftos.state.domains.files.history import predecessors
 from raftos.state.domains.files.move_queries import merged_into, path_before
 from raftos.state.domains.files.moves import Moment
 from raftos.state.domains.files.occupants import Deletion, Occupant, occupants, queued_expiry
@@ -82,9 +83,9 @@ def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequenc
     paths, cursor = _page(found, query.limit)
     items = []
     for path, candidates in paths.items():
-        if path.endswith("/") or find(db, path).file is not None:
+        if path.endswith("/"):
             continue
-        for deletion, file in reversed(candidates):
+        for deletion, file in _last_of_each_history(db, path, candidates):
             if row := db.execute(_NEWEST, (file,)).fetchone():
                 version, size_bytes = row
                 times = (deletion.time_ms, _expiry_ms(db, path, deletion, version))
@@ -100,8 +101,24 @@ def list_deleted_under(db: sqlite3.Connection, query: ListDeleted, tops: Sequenc
                         subject=file,
                     )
                 )
-                break
     return DeletedFiles(items, cursor)
+
+
+def _last_of_each_history(db: sqlite3.Connection, path: str, candidates: Candidates) -> Candidates:
+    """Return a path's deleted files, latest first, except those whose history a later file continues.
+
+    A file that was moved to the path has its own history, so it hides none.
+    """
+    found = []
+    continued: set[int] = set()
+    if candidates and (live := find(db, path).file) is not None:
+        continued.update(earlier for earlier, _ in predecessors(db, live))
+    for deletion, file in reversed(candidates):
+        if file not in continued:
+            found.append((deletion, file))
+            if len(candidates) > 1:
+                continued.update(earlier for earlier, _ in predecessors(db, file))
+    return found
 
 
 def _expiry_ms(db: sqlite3.Connection, path: str, deletion: Deletion, version: int) -> int:

@@ -70,8 +70,8 @@ class RestoreOutcomes(msgspec.Struct, frozen=True):
 class ListDeleted(Query, frozen=True, tag="files.deleted"):
     """List the restorable deleted files at or under a path, which need not exist, by path.
 
-    Each path has its latest deletion, and is omitted if it has a file again. Continue until `next` is null,
-    even after an empty page.
+    A path's latest deletion comes first. A file is omitted if a later one at its path continues its history.
+    Continue until `next` is null, even after an empty page.
     """
 
     min_level: ClassVar[int] = RESTORE_AT_SINCE
