@@ -225,6 +225,8 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return list(self.expand_path(path)) if is_pattern else [path]
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        if "" in (path if isinstance(path, list | tuple | set) else [path]):
+            raise InvalidInput("a path is empty, so nothing was deleted; use / for the root folder")
         is_limited = recursive and maxdepth is not None
         paths = (
             self.expand_path(path, recursive=True, maxdepth=maxdepth) if is_limited else self._matches(path)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from fnmatch import fnmatchcase
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from raftos.common.patterns import expand, folders_before_globstar, has_wildcard
 from raftos.errors import Conflict, Denied, InvalidInput, NotFound
 from raftos_cli.common.names import MAX_COMPLETIONS, from_cluster, local_paths
 
@@ -17,9 +17,8 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
     from raftos.client import Client
+    from raftos.state.domains.files import Entry
     from raftos_cli.common.base import Invocation
-
-_MAGIC = re.compile(r"[*?\[]")
 
 
 def remote(text: str) -> str:
@@ -32,23 +31,84 @@ def name_of(path: str) -> str:
     return path.rstrip("/").rpartition("/")[2]
 
 
+def parents_of(path: str) -> Iterator[str]:
+    """Yield the folders above a path, nearest first, without the root."""
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
 def matching(
-    client: Client, texts: tuple[str, ...], *, with_deleted: bool = False, stale: bool = False
+    client: Client, texts: Sequence[str], *, with_deleted: bool = False, stale: bool = False
 ) -> list[str]:
-    """Expand glob patterns. An existing path, or a pattern's existing leading folders, are literal.
+    """Expand patterns. As in a shell, one that matches nothing stands for itself.
 
     With `with_deleted`, a deleted file or folder that is still retained counts as existing.
+    A final `**` selects only what is in a folder, so that the folder keeps its place and its policy.
     """
     found: list[str] = []
-    for path in map(remote, texts):
-        if not _MAGIC.search(path) or _exists(client, path, with_deleted, stale):
-            found.append(path)
-            continue
-        parent = path.rpartition("/")[0]
-        while parent and not _exists(client, parent, False, stale):
-            parent = parent.rpartition("/")[0]
-        found += sorted(set(_matching(client, parent, path[len(parent) + 1 :].split("/"), stale))) or [path]
+    for text in texts:
+        is_literal = not is_pattern(client, text, with_deleted=with_deleted, stale=stale)
+        found += [remote(text)] if is_literal else _matches(client, text, stale) or [_unmatched(text)]
     return list(dict.fromkeys(found))
+
+
+def _unmatched(text: str) -> str:
+    """Return the path for a pattern without a match. Raises NotFound if a file could have that path."""
+    if text.endswith("/"):
+        raise NotFound(f"no folder matches {text!r}")
+    return remote(text)
+
+
+def is_pattern(client: Client, text: str, *, with_deleted: bool = False, stale: bool = False) -> bool:
+    """Return whether an argument has a wildcard, and does not exist as written."""
+    if not has_wildcard(text):
+        return False
+    if text.endswith("/") and _exists(client, remote(text), False, stale):
+        return not is_folder(client, remote(text), stale=stale)
+    return not _exists(client, remote(text), with_deleted, stale)
+
+
+def matching_entries(client: Client, text: str, *, stale: bool = False) -> dict[str, Entry]:
+    """Return all that Bash would select for a pattern, by path and sorted. Raises NotFound."""
+    found = _matches(client, text, stale)
+    if start := folders_before_globstar(remote(text)):
+        if is_pattern(client, start, stale=stale):
+            found |= _matches(client, start, stale)
+        elif is_folder(client, remote(start), stale=stale):
+            found[remote(start)] = entry_at(client, remote(start), stale=stale)
+    if not found:
+        raise NotFound(f"there is no file or folder that matches {text!r}")
+    return {path: found[path] for path in sorted(found)}
+
+
+def entry_at(client: Client, path: str, *, stale: bool) -> Entry:
+    """Return the listing entry of one file or folder. Raises NotFound."""
+    from raftos.state.domains.files import Entry
+
+    known = client.files.status(path, stale=stale)
+    return Entry(name_of(path), known.kind, known.size_bytes, known.version, known.modified_ms)
+
+
+def _matches(client: Client, text: str, stale: bool) -> dict[str, Entry]:
+    """Expand one pattern. Its leading folders are literal as far as they exist."""
+    path = remote(text)
+    base = next((folder for folder in parents_of(path) if _exists(client, folder, False, stale)), "") + "/"
+    pattern = path.removeprefix(base) + ("/" if text.endswith("/") else "")
+    return expand(base, pattern, partial(_entries, client, stale=stale), dot_files=True)
+
+
+def _entries(client: Client, folder: str, *, stale: bool) -> list[Entry]:
+    """List a folder whose path ends in a slash. One that is gone, or is a file, has no entries."""
+    try:
+        return list(client.files.ls(folder.removesuffix("/") or "/", stale=stale))
+    except (NotFound, Conflict):
+        return []
+
+
+def outermost(paths: Sequence[str]) -> list[str]:
+    """Drop the paths that lie inside another of them, for a command that takes a folder with its contents."""
+    given = set(paths)
+    return [path for path in paths if given.isdisjoint(parents_of(path))]
 
 
 def _exists(client: Client, path: str, with_deleted: bool, stale: bool) -> bool:
@@ -60,28 +120,6 @@ def _exists(client: Client, path: str, with_deleted: bool, stale: bool) -> bool:
                 lookup(path, stale=stale)
             return True
     return False
-
-
-def _matching(client: Client, parent: str, parts: list[str], stale: bool) -> Iterator[str]:
-    """Yield the remote paths below `parent` that match the components of a glob pattern."""
-    part, *rest = parts
-    if part == "**":
-        tree = client.files.tree(parent or "/", stale=stale)
-        folders = [found.path for found in tree if found.entry.kind == "folder"]
-        for folder in (parent, *folders):
-            yield from _matching(client, folder, rest or ["*"], stale)
-        return
-    try:
-        entries = list(client.files.ls(parent or "/", stale=stale))
-    except (NotFound, Conflict):
-        return
-    for entry in entries:
-        if fnmatchcase(entry.name, part):
-            path = f"{parent}/{entry.name}"
-            if not rest:
-                yield path
-            elif entry.kind == "folder":
-                yield from _matching(client, path, rest, stale)
 
 
 def is_folder(client: Client, path: str, *, stale: bool = False) -> bool:

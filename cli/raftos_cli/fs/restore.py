@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import click
@@ -11,11 +13,14 @@ from raftos_cli.common.base import Command, Invocation, Moment, WholeNumber, pas
 from raftos_cli.common.follow import exact_time, timestamp
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import counted, readable_size
+from raftos_cli.fs.destinations import lasting_parents
+from raftos_cli.fs.listing import print_items
 from raftos_cli.fs.paths import remote, remote_paths, report_age
 
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.client.files import RestoredFiles
+    from raftos.state.domains.files import DeletedFile
 
 REASONS = {
     "not_retained": "its version of that time has expired or was purged",
@@ -31,8 +36,15 @@ SHOWN_MOVES = 5
 def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
     """Print the deleted files that are retained at or under a path."""
     with run.client() as client:
-        found = list(client.files.deleted(path, stale=stale))
+        count = print_items(
+            run, client.files.deleted(path, stale=stale), _print_deleted, name=attrgetter("path")
+        )
         report_age(run, client, [path] if stale else [])
+    if not count:
+        run.output.say(f"No deleted files are retained at or under {path!r}.")
+
+
+def _print_deleted(found: Sequence[DeletedFile]) -> None:
     columns = [
         Column("PATH"),
         Column("SIZE", number=True),
@@ -50,10 +62,7 @@ def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
         )
         for each in found
     )
-    items = [each.path for each in found] if run.format == "name" else found
-    run.output.data({"items": items}, lambda: print_table(columns, list(rows)))
-    if not found:
-        run.output.say(f"No deleted files are retained at or under {path!r}.")
+    print_table(columns, list(rows))
 
 
 @click.command(
@@ -100,14 +109,12 @@ def restore(
             raise click.UsageError("--dry-run needs --at")
         if follow_moves:
             raise click.UsageError("--follow-moves needs --at")
-        with run.client() as client:
+        with run.client() as client, lasting_parents(client, [destination or remote(path)]):
             known = client.files.restore(remote(path), version=version, to=destination)
         run.output.data(known, lambda: f"{known.path} is back, {readable_size(known.size_bytes)}")
         return
     if version is not None:
         raise click.UsageError("specify either --at or --version")
-    if "" in {path, to}:
-        raise click.UsageError("a path is empty; use / for the root folder")
     run.output.say(f"{'Comparing' if dry_run else 'Restoring'} {remote(path)} as of {exact_time(at)}.")
     with run.client() as client:
         restored = client.files.restore_at(

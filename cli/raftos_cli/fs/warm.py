@@ -6,7 +6,7 @@ import click
 
 from raftos_cli.common.base import Command, Invocation, pass_invocation
 from raftos_cli.common.sizes import counted, readable_size
-from raftos_cli.fs.paths import remote, remote_paths
+from raftos_cli.fs.paths import matching, outermost, remote, remote_paths
 
 STEP_TIMEOUT_S = 60.0
 
@@ -19,8 +19,11 @@ def warm(run: Invocation, path: str) -> None:
 
     Acts on every live replica, and returns when the contents have moved.
     """
+    from raftos.client.files import Warmed
+
     with run.client(run.chosen_timeout_s or STEP_TIMEOUT_S) as client:
-        done = client.files.warm(remote(path))
+        warmed = [client.files.warm(each) for each in outermost(matching(client, [path]))]
+    done = Warmed(remote(path), sum(each.files for each in warmed), sum(each.moved_bytes for each in warmed))
     run.output.data(
         done, lambda: f"{counted(done.files, 'file')} warmed, {readable_size(done.moved_bytes)} moved"
     )

@@ -23,6 +23,7 @@ from raftos.client.options.keys import command_of, flag_of, match_keys, parse_va
 from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import options_of, to_arguments
 from raftos.common.documents import parse_toml
+from raftos.common.patterns import expand_local
 from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import STEPS_FOLDER
@@ -254,7 +255,7 @@ def _package(
     items = step.each
     if isinstance(items, str):
         inputs = (*inputs, "{}")
-        items = tuple(sorted(glob.glob(items, root_dir=file.parent, recursive=True)))  # noqa: PTH207
+        items = tuple(expand_local(items, file.parent))
         if not items:
             raise InvalidInput(f"`each` matches no file: {step.each!r}")
     elif isinstance(items, dict):  # It stands for the items until they are known.

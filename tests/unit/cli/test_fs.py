@@ -12,7 +12,8 @@ import pytest
 
 from raftos import Client
 from raftos.errors import InvalidInput
-from raftos.levels import LEVEL
+from raftos.fsspec import RaftosFileSystem
+from tests.trees import read
 from tests.unit.cli.conftest import Raftos
 
 pytestmark = pytest.mark.usefixtures("file_cluster")
@@ -40,8 +41,8 @@ def test_put_and_get_resolve_destinations_like_cp(raftos: Raftos, folder: Path) 
     assert raftos("fs", "put", "site", "/").exit_code == 2
     assert raftos("fs", "put", "-r", "site", "/www").exit_code == 0
     assert names(raftos) == ["docs", "www", "x.md"]
-    assert names(raftos, "/docs/*.md") == ["a.md", "b.md"]
-    assert names(raftos, "/**/l*o") == ["logo"]
+    assert names(raftos, "/docs/*.md") == ["/docs/a.md", "/docs/b.md"]
+    assert names(raftos, "/**/l*o") == ["/www/img/logo"]
     assert raftos("fs", "get", "-r", "/www", "back").exit_code == 0
     assert (folder / "back" / "img" / "logo").read_text() == "site/img/logo"
     assert raftos("fs", "get", "/docs/*", "both/").exit_code == 0
@@ -107,12 +108,14 @@ def test_existing_path_is_not_a_pattern(raftos, folder):
     for path, source in {"/g/r1": "a.md", "/g/r[1]": "b.md", "/[g]/x": "b.md"}.items():
         raftos("fs", "put", source, path)
     assert raftos("fs", "cat", "/g/r[1]").stdout == "b.md"
-    assert names(raftos, "/[g]/*") == names(raftos, "/[g]") == ["x"]
+    assert names(raftos, "/[g]/*") == ["/[g]/x"]
+    assert names(raftos, "/[g]") == ["x"]
     assert raftos("fs", "rm", "/g/r[1]").exit_code == 0
     assert raftos("fs", "rm", "-r", "/[g]").exit_code == 0
     for deleted in ("/g/r[1]", "/[g]"):
         assert "there is no file" in raftos("fs", "rm", "-r", deleted).stderr
-    assert names(raftos, "/g") == names(raftos, "/g/r[0-9]") == ["r1"]
+    assert names(raftos, "/g") == ["r1"]
+    assert names(raftos, "/g/r[0-9]") == ["/g/r1"]
     assert raftos("fs", "cat", "/g/r[1]", "--version", "1").stdout == "b.md"
 
 
@@ -126,7 +129,7 @@ def test_skipped_entries_are_named_and_not_deleted(raftos, folder):
         done = raftos("fs", *command)
         assert done.exit_code == 1
         assert all(f"site/{name}" in done.stderr for name in ("img", "index.html", "pipe"))
-    assert sorted(names(raftos, "/www/**")) == ["img", "index.html", "logo"]
+    assert names(raftos, "/www/**/*") == ["/www/img", "/www/img/logo", "/www/index.html"]
 
 
 def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
@@ -142,18 +145,35 @@ def test_sync_delete_makes_trees_equal_when_kinds_change(raftos, folder):
         (site / name).write_text(name)
     assert raftos("fs", "sync", "site", "/www").exit_code == 4
     assert raftos("fs", "sync", "site", "/www", "--delete").exit_code == 0
-    assert raftos("fs", "tree", "/www").stdout.split() == ["emptied/", "img", "index.html/", "y"]
+    assert raftos("fs", "tree", "/www").stdout.split() == [
+        "/www/emptied/",
+        "/www/img",
+        "/www/index.html/",
+        "/www/index.html/y",
+    ]
 
 
-def test_set_warns_of_an_empty_path(raftos, folder):
-    done = raftos("fs", "set", "", "--keep", "1s")
-    assert done.exit_code == 0
-    assert "an empty path means /" in done.stderr
-
-
-def test_sync_warns_before_deleting_under_an_empty_destination(raftos, folder):
-    assert "an empty destination means /" in raftos("fs", "sync", "site", "", "--delete").stderr
-    assert "empty destination" not in raftos("fs", "sync", "site", "/", "--delete").stderr
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("set", "", "--keep", "1s"),
+        ("set", "/", "--keep", "5"),
+        ("sync", "site", "", "--delete"),
+        ("put", "-r", "", "/upl"),
+        ("put", "a.md", "-"),
+        ("put", "a.md", "-", "/docs/"),
+        ("get", "-", "here"),
+        ("purge", "", "--yes"),
+        ("restore", "", "--at", "1m"),
+        ("rm", "/kept", "\u2014context", "staging"),
+        ("mv", "/kept", "/b", "\u2014force"),
+    ],
+)
+def test_mistaken_arguments_change_nothing(raftos, folder, command):
+    raftos("fs", "put", "a.md", "/kept")
+    assert raftos("fs", *command).exit_code == 2
+    assert names(raftos) == ["kept"]
+    assert json.loads(raftos("fs", "stat", "/", "-o", "json").stdout)["keep_ms"] is None
 
 
 def attributes(root):
@@ -211,24 +231,42 @@ def test_sync_down_replaces_other_kinds_but_never_follows_links(raftos, folder):
 
 @pytest.mark.parametrize("arguments", [("/site", "copy"), ("/site/img", "copy/site")])
 def test_get_keeps_the_modes_of_directories_behind_a_link(raftos, folder, arguments):
-    for name in ("site/img/sub", "private/sub", "copy/site"):
+    private = folder / "copy/site/private"
+    for name in ("site/img/sub", private / "sub"):
         Path(name).mkdir(parents=True)
     for name in (".", "sub"):
         Path("site/img", name).chmod(0o777)
-        Path("private", name).chmod(0o700)
-    Path("copy/site/img").symlink_to(folder / "private")
+        (private / name).chmod(0o700)
+    Path("copy/site/img").symlink_to(private)
     assert raftos("fs", "sync", "site", "/site").exit_code == 0
     assert raftos("fs", "get", "-r", *arguments).exit_code == 0
-    assert Path("private/logo").read_text() == "site/img/logo"
-    assert [Path("private", name).stat().st_mode & 0o777 for name in (".", "sub")] == [0o700, 0o700]
+    assert (private / "logo").read_text() == "site/img/logo"
+    assert [(private / name).stat().st_mode & 0o777 for name in (".", "sub")] == [0o700, 0o700]
 
 
-@pytest.mark.parametrize("paths", [("", "/site"), ("site", "")])
-def test_sdk_rejects_an_empty_path_in_a_download(raftos, folder, paths):
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda files: files.sync("", "/site", down=True, delete=True),
+        lambda files: files.sync("site", "", down=True, delete=True),
+        lambda files: files.sync("site", "", delete=True),
+        lambda files: files.sync("", "/site", delete=True),
+        lambda files: files.put_tree("/site", ""),
+        lambda files: files.put_tree("", "site"),
+        lambda files: files.get_tree("/site", ""),
+        lambda files: files.cp_tree("/site", ""),
+        lambda files: files.rm("", recursive=True),
+        lambda files: files.purge(""),
+        lambda _: RaftosFileSystem(skip_instance_cache=True).rm("", recursive=True, maxdepth=5),
+        lambda _: RaftosFileSystem(skip_instance_cache=True).rm(["/site/index.html", ""]),
+    ],
+)
+def test_sdk_rejects_an_empty_path(raftos, folder, call):
     assert raftos("fs", "sync", "site", "/site").exit_code == 0
+    before = (names(raftos, "/**"), read(folder))
     with Client() as client, pytest.raises(InvalidInput):
-        client.files.sync(*paths, down=True, delete=True)
-    assert Path("site/index.html").exists()
+        call(client.files)
+    assert (names(raftos, "/**"), read(folder)) == before
 
 
 @pytest.mark.parametrize("verb", ["cp", "mv"])
@@ -265,7 +303,7 @@ def test_paths_that_a_move_made_too_long_are_reported_and_the_rest_is_copied(
         assert len(list(folder.glob(f"copy{number}/**/{moved}/zz"))) == 1
     listed = raftos("fs", "tree", "/top")
     assert listed.exit_code == 2
-    assert listed.stdout.split()[-1] == "zz"
+    assert listed.stdout.split()[-1].endswith("m/zz")
     assert raftos("fs", "sync", "site", "/top", "--delete").exit_code == 1
 
 
@@ -344,16 +382,21 @@ def test_following_moves_needs_grants_on_both_paths() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sides", [("empty", "/www"), ("--down", "/empty", "site")])
-def test_sync_warns_of_an_empty_source_and_limits_deletions(
+def test_an_empty_source_deletes_only_with_a_limit(
     raftos: Raftos, folder: Path, sides: tuple[str, ...]
 ) -> None:
     raftos("fs", "sync", "site", "/www")
     raftos("fs", "mkdir", "/empty")
     (folder / "empty").mkdir()
-    assert "no files" not in raftos("fs", "sync", *sides).stderr
+    assert raftos("fs", "sync", *sides).exit_code == 0
+    before = (names(raftos, "/**"), read(folder))
+    for preview in ((), ("--dry-run",)):
+        refused = raftos("fs", "sync", *sides, "--delete", *preview)
+        assert refused.exit_code == 2
+        assert "--max-delete 3" in refused.stderr
+    assert (names(raftos, "/**"), read(folder)) == before
     for limit, remaining in ((0, 3), (1, 2), (2, 0)):
         result = raftos("fs", "sync", *sides, "--delete", f"--max-delete={limit}", "-o", "json")
-        assert "no files" in result.stderr
         assert json.loads(result.stdout)["over_limit"] == remaining
         assert result.exit_code == (1 if remaining else 0)
 
@@ -366,14 +409,112 @@ def test_sync_sends_the_rest_if_the_limit_spares_an_obstacle(raftos: Raftos, fol
     assert raftos("fs", "cat", "/www/img", "/www/index.html").stdout == "a.mdsite/index.html"
 
 
-def test_purge_warns_unless_it_is_complete(raftos: Raftos, monkeypatch: pytest.MonkeyPatch) -> None:
-    def purge() -> str:
-        raftos("fs", "put", "-", "/d/f", stdin=b"secret")
-        raftos("fs", "rm", "-r", "/d")
-        purged = raftos("fs", "purge", "/d", "--yes", "-o", "json")
-        assert json.loads(purged.stdout) == {"path": "/d", "size_bytes": 6, "next": None}
-        return purged.stderr
+@pytest.mark.parametrize(
+    ("creation", "emptied"),
+    [
+        (("put", "a.md", "/in/box/first"), "/in/box"),
+        (("put", "a.md", "b.md", "/in/box"), "/in/box"),
+        (("put", "-r", "site", "/in/box"), "/in/box/img"),
+        (("sync", "site", "/in/box"), "/in/box/img"),
+        (("cp", "/source", "/in/box/"), "/in/box"),
+        (("mv", "/source", "/in/box/"), "/in/box"),
+        (("restore", "/source", "--version", "1", "--to", "/in/box/first"), "/in/box"),
+    ],
+)
+def test_created_folders_stay_when_their_last_file_leaves(raftos, folder, creation, emptied):
+    raftos("fs", "put", "a.md", "/source")
+    assert raftos("fs", *creation).exit_code == 0
+    assert raftos("fs", "rm", f"{emptied}/*").exit_code == 0
+    for name in ("a.md", "b.md"):
+        raftos("fs", "put", name, emptied)
+    assert names(raftos, emptied) == ["a.md", "b.md"]
+    assert raftos("fs", "rm", "-r", "/in/box").exit_code == 0
+    assert raftos("fs", "ls", "/in").exit_code == 0
 
-    assert "may still add" not in purge()
-    monkeypatch.setattr("raftos.state.domains.files.purge.COMPLETE_PURGE_SINCE", LEVEL + 1)
-    assert "may still add" in purge()
+
+def test_implicit_folders_still_vanish_and_a_failed_command_leaves_none(raftos, folder):
+    with Client() as client:
+        client.files.put("/implicit/a", b"a")
+    assert raftos("fs", "put", "a.md", "/implicit").exit_code == 0
+    assert raftos("fs", "rm", "/implicit/*").exit_code == 0
+    assert raftos("fs", "put", "missing", "/new/a").exit_code != 0
+    assert raftos("fs", "mv", "/missing", "/new/a").exit_code == 3
+    assert names(raftos) == []
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("mv", "--force", "/cam/*/*.jpg", "/cam/all/"),
+        ("mv", "/cam/*/*.jpg", "/cam/all/"),
+        ("mv", "/cam/*/raw", "/cam/all/"),
+        ("cp", "/cam/*/*.jpg", "/cam/all/"),
+        ("cp", "-r", "/cam/*/raw", "/cam/all/"),
+        ("cp", "-r", "/cam/*/mixed", "/cam/all/"),
+    ],
+)
+def test_cp_and_mv_refuse_a_collision_before_the_first_write(raftos, command):
+    paths = ["mon/a.jpg", "mon/img.jpg", "tue/img.jpg", "mon/raw/x", "tue/raw/x", "mon/mixed", "tue/mixed/y"]
+    with Client() as client:
+        client.files.put_many([(f"/cam/{path}", path.encode()) for path in paths])
+    before = names(raftos, "/**")
+    refused = raftos("fs", *command)
+    assert refused.exit_code == 2
+    assert "would become /cam/all/" in refused.stderr
+    assert names(raftos, "/**") == before
+
+
+def test_cp_merges_folders_whose_files_differ(raftos):
+    for path in ("/mon/raw/a", "/tue/raw/b"):
+        raftos("fs", "put", "-", path, stdin=b"x")
+    assert raftos("fs", "cp", "-r", "/*/raw", "/all/").exit_code == 0
+    assert names(raftos, "/all/raw") == ["a", "b"]
+
+
+def deleted(raftos):
+    listed = json.loads(raftos("fs", "ls", "/h", "--deleted", "-o", "json").stdout)["items"]
+    return [(each["path"], each["version"]) for each in listed]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("rm", "/h/a"), ("mv", "/new/a", "/h/a")],
+        [("mv", "--force", "/new/a", "/h/a")],
+        [("rm", "-r", "/h"), ("mv", "/new/a", "/h/a")],
+    ],
+)
+def test_a_move_onto_a_deleted_file_leaves_it_restorable(raftos, commands):
+    raftos("fs", "put", "-", "/h/a", stdin=b"first")
+    raftos("fs", "put", "-", "/new/a", stdin=b"second")
+    for command in commands:
+        assert raftos("fs", *command).exit_code == 0
+    assert deleted(raftos) == [("/h/a", 1)]
+    assert raftos("fs", "restore", "/h/a", "--to", "/latest").exit_code == 0
+    assert raftos("fs", "restore", "/h/a", "--version", "1", "--to", "/latest").exit_code == 4
+    assert raftos("fs", "rm", "/h/a").exit_code == 0
+    assert len(deleted(raftos)) == 2
+    assert raftos("fs", "restore", "/h/a", "--version", "1", "--to", "/numbered").exit_code == 0
+    assert raftos("fs", "restore", "/h/a").exit_code == 0
+    assert raftos("fs", "cat", "/latest", "/numbered", "/h/a").stdout == "firstfirstsecond"
+    assert raftos("fs", "restore", "/h/a", "--version", "1").exit_code == 0
+    assert raftos("fs", "cat", "/h/a").stdout == "first"
+
+
+def test_a_version_that_two_files_had_is_chosen_by_time(raftos):
+    for path, content in (("/h/a", b"first"), ("/h/b", b"old"), ("/h/b", b"second")):
+        raftos("fs", "put", "-", path, stdin=content)
+    raftos("fs", "mv", "--force", "/h/b", "/h/a")
+    assert raftos("fs", "restore", "/h/a", "--version", "1").exit_code == 4
+    time = raftos("fs", "ls", "/h", "--deleted").stdout.split()[-2]
+    assert raftos("fs", "restore", "/h/a", "--at", time, "--to", "/back").exit_code == 0
+    assert raftos("fs", "cat", "/back", "/h/a").stdout == "firstsecond"
+
+
+@pytest.mark.parametrize("removed", ["/h/a", "/h"])
+def test_a_file_whose_history_continues_is_not_listed_as_deleted(raftos, removed):
+    for _ in range(2):
+        raftos("fs", "put", "-", "/h/a", stdin=b"x")
+        assert deleted(raftos) == []
+        raftos("fs", "rm", "-r", removed)
+        assert len(deleted(raftos)) == 1

@@ -201,15 +201,30 @@ def test_unchanged_tree_is_not_read_again(raftos, monkeypatch):
 
 
 @pytest.mark.parametrize("source", [("/tree", "back"), ("/tree/*", "back/tree")])
-@pytest.mark.parametrize("refuses", [False, True])
-def test_get_names_or_refuses_links_that_lead_outside(raftos, source, refuses):
+@pytest.mark.parametrize("links", [False, True])
+def test_get_never_writes_through_links_that_lead_outside(raftos, source, links):
     write({"tree/inner/c": "c", "outside/a": "mine", "outside/b": "mine", "back/tree/real/c": ""})
     sync(raftos, "tree", "/tree")
     for name, target in {"a": "../../outside/a", "sub": "../../outside", "inner": "real"}.items():
         Path("back/tree", name).symlink_to(target)
-    options = ["--confine"] if refuses else []
-    done = raftos("fs", "get", "-r", *source, *options)
-    assert done.exit_code == int(refuses)
-    assert done.stderr.count("outside the destination") == 2
-    assert [Path("outside", name).read_text() for name in "ab"] == (["mine"] * 2 if refuses else ["a", "b"])
-    assert Path("back/tree/real/c").read_text() == "c"
+    done = raftos("fs", "get", "-r", *source, *(["--links"] if links else []))
+    assert done.exit_code == (0 if links else 1)
+    assert done.stderr.count("links outside the tree") == (0 if links else 2)
+    assert read("outside") == {"a": "mine", "b": "mine"}
+    assert Path("back/tree/a").read_text() == ("a" if links else "mine")
+    assert Path("back/tree/inner/c").read_text() == "c"
+
+
+@pytest.mark.parametrize("upload", [("put", "-r", "tree", "/"), ("sync", "--delete", "tree", "/tree")])
+def test_upload_skips_and_names_a_link_that_leaves_the_tree(raftos, upload):
+    write({"secret": "password"})
+    Path("tree/leak").symlink_to("../secret")
+    Path("tree/indirect").symlink_to("leak")
+    Path("tree/inside").symlink_to("sub/b")
+    raftos("fs", "put", "-", "/tree/leak", stdin=b"stored")
+    done = raftos("fs", *upload)
+    assert done.exit_code == 1
+    assert "tree/leak" in done.stderr
+    assert "tree/indirect" in done.stderr
+    assert raftos("fs", "cat", "/tree/**/[ilb]*").stdout == "bstoredb"
+    assert raftos("fs", "put", "tree/leak", "/named").exit_code == 0

@@ -314,11 +314,18 @@ def test_temporary_download_names_do_not_collide(tmp_path: Path) -> None:
     assert [(tmp_path / name).read_bytes() for name in "ab"] == [b"first", b"2nd"]
 
 
-def test_sync_sends_other_files_when_one_is_unreadable(tmp_path: Path) -> None:
+def test_sync_sends_other_files_when_one_is_unreadable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def open_or_fail(path: Path, *arguments, **options):  # No mode stops root.
+        return opened(Path("/proc/self/mem") if path.name == "bad" else path, *arguments, **options)
+
+    opened = Path.open
     folder = tmp_path / "mine"
     folder.mkdir()
-    (folder / "bad").symlink_to("/proc/self/mem")
+    (folder / "bad").touch()
     (folder / "good").write_text("good")
+    monkeypatch.setattr(Path, "open", open_or_fail)
     with Client() as client:
         client.files.put("/f/bad", b"")
         with pytest.raises(RaftosError, match="bad"):
