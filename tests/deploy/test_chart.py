@@ -369,6 +369,22 @@ def test_another_image_renames_every_job():
     assert container(job)["args"][-1:] == role["rules"][-1]["resourceNames"] == [job["metadata"]["name"]]
 
 
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ("replicas=3", {"floor"}),
+        ("replicas=0", set()),
+        ("safeRollout.enabled=false", set()),
+        ("safeRollout.enabled=true", {"check", "revive"}),
+    ],
+)
+def test_upgrade_without_roles_still_checks_the_floor(values, expected):
+    options = ("--is-upgrade", "--set", f"existingSecret=own,{values}")
+    text = output(program("helm"), "template", "raftos", CHART, *options)
+    assert jobs(text).keys() == expected
+    assert ("kind: Role" in text) == ("check" in expected)
+
+
 def test_jobs_of_an_upgrade_expire():
     for job in jobs(template("--is-upgrade")).values():
         is_hook = "helm.sh/hook" in job["metadata"]["annotations"]
@@ -376,7 +392,7 @@ def test_jobs_of_an_upgrade_expire():
     assert "ttlSecondsAfterFinished" not in jobs(template())["revive"]["spec"]
 
 
-def test_only_a_version_and_not_its_build_metadata_restarts_members(tmp_path):
+def test_charts_version_alone_restarts_no_member(tmp_path):
     file = shutil.copytree(CHART, tmp_path / "raftos") / "Chart.yaml"
 
     def pod(version):
@@ -384,7 +400,7 @@ def test_only_a_version_and_not_its_build_metadata_restarts_members(tmp_path):
         objects = parsed(output(program("helm"), "template", "raftos", file.parent))
         return named(objects, "StatefulSet", "raftos")["spec"]["template"]
 
-    assert pod("1.0.0+aaa") == pod("1.0.0+bbb") != pod("1.0.1+bbb")
+    assert pod("1.0.0+aaa") == pod("1.0.1+bbb")
 
 
 @pytest.mark.parametrize(("given", "expected"), [(0, None), (60, 60), ("null", 21600)])

@@ -48,7 +48,7 @@ def pods(objects):
 
 @pytest.mark.parametrize("settings", [(), EVERYTHING])
 def test_released_values_render_the_same_objects(settings, tmp_path):
-    """The version changes the checksum, and the Jobs and the test have a new program."""
+    """The checksum differs, and the Jobs and the test have a new program."""
 
     def comparable(folder):
         objects = template(folder, "--set", ",".join(("image.tag=same", *settings)))

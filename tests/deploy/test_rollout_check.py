@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from raftos.levels import LEVEL
+from raftos.levels import LEVEL, MIN_LEVEL
 from tests.deploy.manifests import DEPLOY
 
 PROGRAM = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")
@@ -69,12 +69,6 @@ def test_missing_report_allows_no_restart(refilling, silent):
     found["blockers"] = [{"kind": kind, "node": f"n{each}", "message": ""} for each, kind in kinds.items()]
     every = pods("012")
     assert PROGRAM["restart_blockers"]("db", found, every, {*every}, {*every})
-
-
-@pytest.mark.parametrize(("down", "reasons"), [("", []), ("0", ["n0: it is down"])])
-def test_older_image_reports_the_members_that_are_down(down, reasons):
-    every = pods("012")
-    assert PROGRAM["restart_blockers"]("db", status("012", down), every, {*every}, {*every}) == reasons
 
 
 @pytest.mark.parametrize(
@@ -262,6 +256,7 @@ def guard(tmp_path, monkeypatch):
         found[name] = stored({})
         found[name]["status"] = {"conditions": [{"type": "Ready", "status": str(name != "db-0")}]}
     report = status("012", down="0")
+    report["blockers"] = [{"kind": "member", "node": "n0", "message": "it is down"}]
     (tmp_path / "namespace").write_text("shop")
     check = runpy.run_path(DEPLOY / "helm/raftos/files/prepare.py")["check_rollout"]
     check.__globals__.update(
@@ -270,7 +265,7 @@ def guard(tmp_path, monkeypatch):
         call=lambda *_, **__: None,
         member_pods=lambda _: found,
         read_status=lambda: report,
-        remove_members=lambda members, _: ",".join(members),
+        remove_members=",".join,
     )
 
     def run(checksum, strategy="RollingUpdate", replicas=3, level=LEVEL):
@@ -295,6 +290,19 @@ def test_on_delete_skips_only_the_check_of_restarts(guard):
     assert guard("b", "OnDelete") is None
     assert "feature level" in guard("b", "OnDelete", level=LEVEL + 1)
     assert guard("b", "OnDelete", replicas=1).startswith("n2,n1")
+
+
+@pytest.mark.parametrize("strategy", ["RollingUpdate", "OnDelete"])
+def test_upgrade_that_skips_a_release_is_rejected_before_any_removal(guard, strategy):
+    error = guard("b", strategy, replicas=1, level=MIN_LEVEL - 1)
+    assert "`raftos level enable`" in error
+    assert "upgrade.md#from-older-versions" in error
+    assert "safeRollout.override" not in error
+
+
+@pytest.mark.parametrize("found", [None, {"level": 0}, {"level": MIN_LEVEL}, {"level": LEVEL}])
+def test_stopped_new_or_recent_cluster_skips_no_release(found):
+    assert PROGRAM["skipped_release"](found) == ""
 
 
 def test_restart_can_be_assumed_for_every_change_but_a_repair(guard, monkeypatch):

@@ -44,7 +44,7 @@ spec:
                   fieldPath: spec.nodeName
             - name: RAFTOS_DRAIN_TIMEOUT_S
               value: "60"
-          # The image sets this variable. Agents of older images, which do not, always count as ready.
+          # The image sets this variable. In an image that does not, an agent always counts as ready.
           readinessProbe:
             exec:
               command: [sh, -c, 'test -e "${RAFTOS_READY_FILE:-/}"']

@@ -130,7 +130,8 @@ class Fleet:
         self.request("backup", {"host": host, "target": "/mnt/backup", "environment": {"KEY": "k"}})
 
     def upgrade(self, level=12):
-        self.build = Build("2", int(level))
+        """Choose a build whose floor is the level before its own."""
+        self.build = Build("2", int(level), min_level=int(level) - 1)
 
     def save(self, name, value=None):
         self.saved = replace(self.saved, **{name: value})

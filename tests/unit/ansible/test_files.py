@@ -14,6 +14,7 @@ from deploy.ansible.plugins.module_utils.envfile import format_environment, pars
 from deploy.ansible.plugins.module_utils.model import Failure
 from deploy.ansible.plugins.plugin_utils.credentials import Credentials
 from deploy.ansible.plugins.plugin_utils.package import CONSTRAINTS, pack
+from raftos.levels import LEVEL, MIN_LEVEL
 from raftos.state import space
 
 OLD = "a" * 64
@@ -43,7 +44,7 @@ def test_value_survives_an_environment_file(value):
     assert parse_environment(format_environment(variables)) == variables
 
 
-def build_of(folder, *, source="", generator="1", level=11):
+def build_of(folder, *, source="", generator="1", level=LEVEL):
     file = folder / "raftos_cluster-0.10.0-py3-none-any.whl"
     with zipfile.ZipFile(file, "w") as wheel:
         wheel.writestr("raftos/levels.py", f"FIRST_LEVEL = 1\nLEVEL = {level}\n{source}")
@@ -56,11 +57,16 @@ def test_build_depends_on_the_source_but_not_on_the_build_tool(tmp_path):
     assert build_of(tmp_path) != build_of(tmp_path, source="# changed")
 
 
+def test_build_has_the_floor_of_its_wheel(tmp_path):
+    assert build_of(tmp_path, source=f"MIN_LEVEL = {MIN_LEVEL}").min_level == MIN_LEVEL
+    assert build_of(tmp_path, level=MIN_LEVEL).min_level == 0
+
+
 def test_old_or_missing_package_is_rejected(tmp_path):
     with pytest.raises(Failure, match="has 0"):
         pack(tmp_path, tmp_path / "build.zip")
     with pytest.raises(Failure, match="too old"):
-        build_of(tmp_path, level=9)
+        build_of(tmp_path, level=MIN_LEVEL - 1)
 
 
 def test_collection_has_the_version_and_pins_every_dependency():

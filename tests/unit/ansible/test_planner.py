@@ -10,6 +10,7 @@ from tests.unit.ansible.fleet import Fleet
 
 DISRUPTIVE = {
     "bootstrap_member": "bootstrap",
+    "stop_member": "stop",
     "start_member": "start",
     "restart_member": "restart",
     "restart_agent": "restart",
@@ -34,8 +35,17 @@ ROTATING = "save new_secret new"
 RETIRING = f"{ROTATING}; secrets new,old; request retire_old_secret"
 FOREIGN = "serve w1 c2 other"
 DRILL = f"wipe db1 db2 db3; {RESTORE}; request restore_paused"
+FULL_STOP = "upgrade 13; request allow_full_stop"
+ALL_TOGETHER = "stop db1 db2 db3; start db1 db2 db3; restart w1 w2"
 
 COMPLETE = [
+    ("site", FULL_STOP, ALL_TOGETHER),
+    ("site", f"{FULL_STOP}; stop db3", ALL_TOGETHER),
+    ("site", f"{FULL_STOP}; stop db1 db2 db3", ALL_TOGETHER),
+    ("site", f"{FULL_STOP}; request enable_level", f"{ALL_TOGETHER}; enable via db1"),
+    ("site", f"{FULL_STOP}; unplug db3; limit db1 db2", "stop db1 db2; start db1 db2"),
+    ("site", f"{FULL_STOP}; {TWO_MEMBERS}", "stop db1 db2; start db1 db2; restart w1 w2"),
+    ("site", "upgrade; request allow_full_stop", f"{ROLLING}; restart w1 w2"),
     ("site", f"{FOREIGN}; expel w1", ""),
     ("site", f"{FOREIGN}; stop w1; upgrade", f"{ROLLING}; restart w2"),
     ("site", f"new; request create; {FOREIGN}", "bootstrap db1 db2 db3; restart w2"),
@@ -147,6 +157,15 @@ REJECTED = [
     ("site", "flag db1 is_from_init", "cannot be adopted"),
     ("site", "stop db1 db2 db3; upgrade 10", "level 11"),
     ("site", "upgrade 10", "level 11"),
+    ("site", "upgrade 13", "`raftos level enable`.*raftos_allow_full_stop"),
+    ("site", "upgrade 13; limit w1", "raftos_allow_full_stop"),
+    ("site", "upgrade 13; request allow_downtime", "raftos_allow_full_stop"),
+    ("site", "upgrade 13; stop db1 db2 db3", "raftos_allow_full_stop"),
+    ("site", f"{FULL_STOP}; limit db1 db2", "cannot stop db3"),
+    ("site", f"{FULL_STOP}; lose_ssh db3", "cannot stop db3"),
+    ("site", f"{FULL_STOP}; unlist db3", "cannot stop db3"),
+    ("site", f"{FULL_STOP}; unplug db2; unplug db3", "no majority"),
+    ("site", f"{FULL_STOP}; secrets old,new", "rotation is in progress"),
     ("site", "set db2 name other", "change the name"),
     ("site", "set w1 name other", "change the name"),
     ("site", "set db2 cluster other", "change the cluster name"),
@@ -185,6 +204,7 @@ REJECTED = [
     ("rotate_secret", f"{RETIRING}; secrets old,new db1", "round 2 is not finished"),
 ]
 ORDERS = [
+    ("site", FULL_STOP, "install validate stop_member start_member await_level restart_agent"),
     ("rotate_secret", f"{RETIRING}; secrets new", "run_command finish_rotation"),
     ("site", "add db4", "check_addresses check_room install"),
     ("site", f"{DRILL}; timer db2", "remove_timer bootstrap_member"),

@@ -1,7 +1,7 @@
 """Configures, starts and stops this host's daemons.
 
-A member that serves is stopped only after `lock_members`, and its files change only then. The settings file
-is written last, so a process that has its stamp also has the unit and the build.
+Except in a full stop, a member that serves is stopped only after `lock_members`, and its files change only
+then. The settings file is written last, so a process that has its stamp also has the unit and the build.
 """
 
 import shutil
@@ -74,6 +74,10 @@ def start_member(spec: Json, timeout_s: float) -> Json | None:
     configure([spec])
     run("systemctl", "restart", unit.name)
     return None
+
+
+def stop_member() -> None:
+    run("systemctl", "stop", Unit("member").name)
 
 
 def restart_member(spec: Json, names: list[str], timeout_s: float) -> Json:

@@ -26,6 +26,18 @@ def await_members(names: list[str], timeout_s: float) -> None:
     wait_for(ALL_HEALTHY, lambda: members_pending(fetch_status(), names), timeout_s)
 
 
+def await_level(level: int, timeout_s: float) -> None:
+    """Wait until the members have migrated their state to at least this feature level."""
+
+    def probe() -> Pending | None:
+        status = fetch_status()
+        if status and status["level"] >= level:
+            return None
+        return Pending("the members are migrating their state", _disk_position(Unit("member")))
+
+    wait_for(f"level {level}", probe, timeout_s)
+
+
 def lock_members(
     names: list[str], timeout_s: float, lease_s: int = cluster_lock.LEASE_S
 ) -> cluster_lock.Grant:

@@ -11,21 +11,6 @@ from .system import read_text, run, write_file
 from .unit import Unit
 
 USERS = {"member": "raftos", "agent": "root"}
-CHECK_WITH_0_9 = """
-import json, pathlib, sys
-from raftos import config, errors
-from raftos.config import env
-file = pathlib.Path(sys.argv[1])
-found = []
-try:
-    env.read_overrides()
-    if file.exists():
-        env.apply_overrides(config.load_agent(file) or config.load(file))
-except errors.RaftosError as error:
-    found.append(error.message)
-print(json.dumps({"errors": found, "unknown": []}))
-"""
-"""Stands in for `raftos start --check`, which that version lacks."""
 
 
 def validate(specs: list[Json], schedule: str | None) -> None:
@@ -50,11 +35,8 @@ def validate(specs: list[Json], schedule: str | None) -> None:
 
 
 def _check(unit: Unit, build: str, variables: Environment) -> Json:
-    programs = BUILDS / build / "bin"
-    command: list[str | Path] = [programs / "raftos", "start", "--check", "-o", "json"]
-    if build.startswith("0.9."):
-        command = [programs / "python", "-c", CHECK_WITH_0_9, unit.folder / "member.json"]
-    elif unit.kind == "agent":
+    command: list[str | Path] = [BUILDS / build / "bin/raftos", "start", "--check", "-o", "json"]
+    if unit.kind == "agent":
         command.append("--agent")
     done = run(*command, environment=variables, user=USERS[unit.kind], check=False)
     if not done.stdout:

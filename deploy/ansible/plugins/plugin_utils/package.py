@@ -15,8 +15,8 @@ from .planner.types import Build
 CONSTRAINTS = Path(__file__).parents[2] / "constraints.txt"
 WHEEL = "raftos_cluster-*.whl"
 BUILD_TIMEOUT_S = 600
-MIN_LEVEL = 10
-"""That of version 0.9.0."""
+MIN_LEVEL = 12
+"""That of the previous release, which a rollback installs."""
 
 
 def pack(source: Path, archive: Path) -> Build:
@@ -36,7 +36,15 @@ def pack(source: Path, archive: Path) -> Build:
             packed.write(file, file.name)
             digest.update(_content_of(file))
     version = wheels[0].name.split("-")[1]
-    return Build(f"{version}-{digest.hexdigest()[:12]}", _level_of(wheels[0]), archive.stat().st_size)
+    level = _level_of(wheels[0], "LEVEL")
+    if level < MIN_LEVEL:
+        raise Failure(f"{wheels[0].name} is too old for this collection; install the one of its own version")
+    return Build(
+        id=f"{version}-{digest.hexdigest()[:12]}",
+        level=level,
+        archive_bytes=archive.stat().st_size,
+        min_level=_level_of(wheels[0], "MIN_LEVEL"),
+    )
 
 
 def _content_of(file: Path) -> bytes:
@@ -52,13 +60,12 @@ def _content_of(file: Path) -> bytes:
     return repr(sorted(each for each in entries if not each[0].endswith(generated))).encode()
 
 
-def _level_of(file: Path) -> int:
+def _level_of(file: Path, constant: str) -> int:
+    """Return a constant of the wheel's `raftos.levels`, or 0 if it has none."""
     with zipfile.ZipFile(file) as wheel:
         levels = wheel.read("raftos/levels.py") if "raftos/levels.py" in wheel.namelist() else b""
-    found = re.search(rb"^LEVEL = (\d+)", levels, re.MULTILINE)
-    if found is None or int(found[1]) < MIN_LEVEL:
-        raise Failure(f"{file.name} is too old; raftos_package must be version 0.9.0 or later")
-    return int(found[1])
+    found = re.search(rf"^{constant} = (\d+)", levels.decode(), re.MULTILINE)
+    return int(found[1]) if found else 0
 
 
 def _build_wheel(clone: Path, scratch: Path) -> list[Path]:

@@ -22,6 +22,7 @@ REQUESTS = {
     "force": {"remove"},
     "retire_old_secret": {"rotate_secret"},
     "allow_downtime": {"site", "reboot", "rotate_secret", "remove"},
+    "allow_full_stop": {"site"},
     "allow_key_loss": {"reboot"},
 }
 """The variables that only `-e` may set, and the playbooks that accept each."""

@@ -2,7 +2,7 @@
 # The label `node` names the affected member, and docs/operations/alarms.md has the remedies.
 #
 # Every rule keeps the label `namespace` of targets that have one, because Alertmanager routes by it.
-# `or on (...)` covers alarms without a node, and members before 0.9.0, which export no names.
+# `or on (...)` covers alarms without a node.
 # `unless ... ALERTS` omits a symptom while its cause alerts. The cause's rule must come first, in the same group.
 groups:
   - name: raftos

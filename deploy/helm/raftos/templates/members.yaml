@@ -163,14 +163,9 @@ spec:
     {{- end }}
 {{- end }}
 
-{{- /*
-The checksum shows the Job in rollout.yaml which pods an upgrade would restart. It covers the chart's version,
-because a rollback runs the older chart's Job, and that of 0.6.0 rejects five members to three only with a restart.
-Build metadata is left out, because Flux can put each commit there.
-*/}}
-{{- $version := .Chart.Version | splitList "+" | first }}
+{{- /* The checksum shows the Job in rollout.yaml which pods an upgrade would restart. */}}
 {{- $members := include "raftos.members" . | fromYaml }}
 {{- with $members.Error }}{{ fail . }}{{ end }}
 {{- $template := $members.spec.template }}
-{{- $_ := merge $template.metadata (dict "annotations" (dict "checksum/raftos" (list $template $version | toJson | sha256sum | trunc 10))) }}
+{{- $_ := merge $template.metadata (dict "annotations" (dict "checksum/raftos" (toJson $template | sha256sum | trunc 10))) }}
 {{- toYaml $members }}

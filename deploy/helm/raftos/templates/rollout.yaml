@@ -40,4 +40,7 @@ metadata:
   name: {{ include "raftos.jobName" (list . "revive") }}
   labels:
     {{- include "raftos.objectLabels" (list . "setup") | nindent 4 }}
+{{- else if and $replicas .Release.IsUpgrade (not (kindIs "bool" $safe.enabled)) }}
+{{- /* This part of the check needs no Role, so only `safeRollout.enabled=false` turns it off. */}}
+{{- include "raftos.job" (dict "root" . "args" (list "floor") "hook" "pre-upgrade") }}
 {{- end }}

@@ -5,6 +5,7 @@ from dataclasses import asdict
 from ...module_utils.model import KINDS, SETTINGS_FILES, Failure, Json, Kind
 from .backup import add_timer, due_timer
 from .bootstrap import initial_secret, must_bootstrap, permission, requested
+from .full_stop import must_stop_all
 from .specs import Spec, spec_of
 from .survey import FOREIGN, Survey
 from .types import CONTROLLER, Build, Plan, Saved
@@ -60,6 +61,7 @@ class _Site:
         self.build = build
         self.secrets = secrets
         self.is_forming = is_forming
+        self.stops_all = not is_forming and must_stop_all(survey, build)
         self.plan = Plan(notes=survey.remarks())
         self.specs = {
             kind: {host: spec_of(survey, host, kind, build, secrets) for host in survey.selected(kind)}
@@ -78,6 +80,7 @@ class _Site:
         self._report_unrestored_agents()
         self._check_addresses()
         installed = self._prepare_hosts()
+        self._stop_members()
         self._start_members()
         self._save_credentials()
         self._restart_members()
@@ -113,6 +116,8 @@ class _Site:
         """Whether the daemon does not serve, so that starting it again takes nothing from the cluster."""
         survey = self.survey
         if self.is_forming or not survey.is_running(host, spec.kind):
+            return True
+        if self.stops_all and spec.kind == "member":
             return True
         state = survey.state(host, spec.kind)
         if spec.kind == "agent":
@@ -224,6 +229,15 @@ class _Site:
         self.plan.add_each("Update files without a restart", "configure", updates)
         return list(missing)
 
+    def _stop_members(self) -> None:
+        if not self.stops_all:
+            return
+        self.plan.add("Stop all members", "stop_member", self.started["member"])
+        self.plan.notes.append(
+            f"this upgrade enables level {self.build.min_level}, and cannot be rolled back; afterwards, "
+            "follow docs/operations/upgrade.md#restart-old-supervisors"
+        )
+
     def _start_members(self) -> None:
         plan = self.plan
         survey = self.survey
@@ -253,6 +267,9 @@ class _Site:
             kind="member",
             timeout_s=self.timeout_s,
         )
+        if self.stops_all:
+            level = self.build.min_level
+            plan.add(f"Wait for level {level}", "await_level", stopped, level=level, timeout_s=self.timeout_s)
 
     def _check_predecessor(self, host: str) -> None:
         node = self.survey.node(host, "member")

@@ -33,6 +33,8 @@ class Build:
     """Its version and a hash of its content."""
     level: int
     archive_bytes: int = 0
+    min_level: int = 0
+    """The lowest level at which its members serve."""
 
 
 @dataclass(frozen=True)
@@ -67,6 +69,7 @@ class Request:
     force: bool = False
     retire_old_secret: bool = False
     allow_downtime: bool = False
+    allow_full_stop: bool = False
     allow_key_loss: bool = False
 
     def nodes(self, kind: Kind) -> dict[str, Node]:
