@@ -6,15 +6,10 @@ Broken links and pages missing from `NAVIGATION`, the sidebar, fail the build.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[1]
-
-
-def _newest_first(pages: Iterable[Path]) -> list[Path]:
-    return sorted(pages, key=lambda page: [int(part) for part in page.stem.split(".")], reverse=True)
 
 
 NAVIGATION = {
@@ -22,7 +17,6 @@ NAVIGATION = {
     "Guides": sorted(f"docs/howto/{page.stem}" for page in ROOT.glob("docs/howto/*.md")),
     "Operations": [
         "docs/troubleshooting",
-        "docs/operations",
         *sorted(f"docs/operations/{page.stem}" for page in ROOT.glob("docs/operations/*.md")),
     ],
     "Reference": [
@@ -39,11 +33,7 @@ NAVIGATION = {
         "docs/performance",
         "docs/compatibility",
     ],
-    "Releases": [
-        "CHANGELOG",
-        *(f"docs/changelog/{page.stem}" for page in _newest_first(ROOT.glob("docs/changelog/[0-9]*.md"))),
-        "docs/changelog/before-0.6.0",
-    ],
+    "Releases": ["CHANGELOG"],
     "For contributors": [
         "CONTRIBUTING",
         "docs/architecture",

@@ -24,7 +24,7 @@ ROOT = DEPLOY.parent
 IMAGE = "raftos:0.12.0"
 REGISTRY = "registry.example/raftos"
 LAST_RELEASE = "0.11.0"
-RELEASES = {"0.3.0": "69f7414", "0.6.0": "b8464b4", LAST_RELEASE: "dc82a79"}
+RELEASES = {"0.3.0": "69f7414", "0.9.0": "dc556d9", LAST_RELEASE: "dc82a79"}
 SOURCES = (
     "LICENSE",
     "README.md",

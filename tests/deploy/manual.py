@@ -29,6 +29,8 @@ IN_FLIGHT = 16
 MEMBERS = "app.kubernetes.io/component=member"
 READY = "kubectl rollout status --timeout=240s statefulset raftos"
 AGENTS_READY = "kubectl rollout status --timeout=300s daemonset raftos-agent"
+FULL_STOP = "--reuse-values --set replicas=0 &&"
+"""Marks the upgrade guide's commands for an older release."""
 DIAGNOSIS = """
 kubectl get pods -A -o wide
 kubectl get events --field-selector=type=Warning

@@ -8,6 +8,7 @@ All state is in one folder, so the hosts can outlive a process:
     python -m tests.deploy.ssh_hosts FOLDER close
 """
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -118,12 +119,13 @@ class Hosts:
             "buildah", "run", *self._engine.build_options(), *volumes, builder, "sh", "-ec", script
         )
 
-    def build_release(self):
-        """Build the image of a host that has done step 1 of the last release's recipe."""
+    def build_release(self, version=LAST_RELEASE):
+        """Build the image of a host that has done step 1 of a release's recipe."""
         archive = self.folder / "release.tar"
         paths = (*SOURCES, "deploy/systemd", "docs/operations/install.md")
-        output("git", "-C", ROOT, "archive", f"--output={archive}", RELEASES[LAST_RELEASE], *paths)
-        self._release.mkdir(exist_ok=True)
+        output("git", "-C", ROOT, "archive", f"--output={archive}", RELEASES[version], *paths)
+        shutil.rmtree(self._release, ignore_errors=True)
+        self._release.mkdir()
         output("tar", "-C", self._release, "-xf", archive)
         (self._release / "install.sh").write_text(self._recipe()[0])
         self._build(RELEASE_IMAGE, self._release, "release")
@@ -132,7 +134,7 @@ class Hosts:
         return recipe_blocks("install.md", "Three hosts with systemd", self._release)
 
     def follow_recipe(self, *agents):
-        """Install the last release by its own manual: members on db1 to db3, and agents on these hosts."""
+        """Install the built release by its own manual: members on db1 to db3, and agents on these hosts."""
         members = NAMES[:3]
         secret, start_member, check, add_agent, defaults = self._recipe()[1:6]
         variables = check.splitlines(keepends=True)[0]

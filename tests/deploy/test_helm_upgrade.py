@@ -1,4 +1,4 @@
-"""Upgrades, restarts and reinstalls a Helm release, starting from 0.3.0, whose agents lose their homes."""
+"""Upgrades, restarts and reinstalls a Helm release, starting from 0.3.0, whose homes must be copied."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from tests.deploy.kubernetes import Kubernetes
 from tests.deploy.manual import (
     AGENTS_READY,
     DIAGNOSIS,
+    FULL_STOP,
     READY,
     REGISTRY,
     SMALL,
-    documented_block,
     follow,
     nodes,
     writing,
@@ -23,11 +23,6 @@ from tests.deploy.manual import (
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
 SECRET = "kubectl get secret raftos -o jsonpath={.data.secret}"
 ON_EACH_NODE = """for node in m1 m2 m3; do raftos task submit --wait --label node=$node -- sh -c '{}'; done"""
-MARK_AGENT_NOT_READY = """
-pod=$(kubectl get pods -l app.kubernetes.io/component=agent -o name | head -n 1)
-kubectl patch $pod --subresource=status -p '{"status":{"conditions":[{"type":"Ready","status":"False"}]}}'
-"""
-"""What Kubernetes does to the running pods of a node that is briefly not ready."""
 INSTALL_RELEASED = f"""
 kubectl create namespace raftos && kubectl config set-context --current --namespace raftos
 kubectl create secret generic raftos --from-literal=secret=$(openssl rand -hex 32)
@@ -50,36 +45,14 @@ def machines(
 
 @pytest.fixture(scope="module")
 def cluster(machines: Kubernetes) -> Kubernetes:
-    """A release with a file in a home on each node, upgraded under writes."""
+    """A release with a file in a home on each node, upgraded with all members stopped."""
     follow(machines, None, INSTALL_RELEASED)
     follow(machines, None, ON_EACH_NODE.format("echo $RAFTOS_TASK_NODE > $HOME/kept"))
     secret = machines.run(SECRET)
-    check_unreachable_agent_stops_upgrade(machines)
-    with writing(machines):
-        machines.run(MARK_AGENT_NOT_READY)
-        follow(machines, "safeRollout.enabled=true --set", f"{READY}\n{AGENTS_READY}")
+    follow(machines, "cp -a --remove-destination /var/tmp/.")
+    follow(machines, FULL_STOP, f"{READY}\n{AGENTS_READY}")
     assert machines.run(SECRET) == secret
     return machines
-
-
-def check_unreachable_agent_stops_upgrade(cluster: Kubernetes) -> None:
-    """The API server cannot reach one kubelet, so that agent's homes cannot be copied."""
-    templates = "kubectl get statefulset,daemonset -o jsonpath={..spec.template}"
-    before = cluster.run(templates)
-    address = cluster.run(
-        "kubectl get node m1 -o jsonpath='{..addresses[?(@.type==\"InternalIP\")].address}'"
-    )
-    rule = f"OUTPUT -p tcp -d {address} --dport 10250 -j REJECT --reject-with tcp-reset"
-    cluster.run(f"iptables -A {rule}")
-    done = cluster.tried(documented_block("safeRollout.enabled=true --set"), cluster.folder)
-    cluster.run(f"iptables -D {rule}")
-    assert done.returncode != 0
-    assert cluster.run(templates) == before
-    agent = cluster.run(
-        "kubectl get pods -l app.kubernetes.io/component=agent --field-selector spec.nodeName=m1 -o name"
-    )
-    messages = cluster.run("kubectl get pods -l job-name=raftos-setup-homes -o jsonpath={..message}")
-    assert f"kubectl delete pod --force {agent.strip().removeprefix('pod/')}" in messages
 
 
 def check_homes(cluster: Kubernetes) -> None:

@@ -1,7 +1,6 @@
 """What platform teams do to a Helm release, in a namespace that enforces the Pod Security level `baseline`.
 
-Revision 1 has the chart and image of 0.6.0, and revision 2 those of the last release. From there on, a client
-writes keys and files throughout.
+It starts with the chart and image of the last release. A client writes keys and files throughout.
 """
 
 import json
@@ -27,8 +26,7 @@ RELEASED_OPTIONS = f"--wait --timeout 10m --set image.repository={REGISTRY},shar
 INSTALL_RELEASED = f"""
 kubectl create namespace raftos && kubectl config set-context --current --namespace raftos
 kubectl label namespace raftos pod-security.kubernetes.io/enforce=baseline
-helm install raftos ./released/0.6.0 {RELEASED_OPTIONS}
-helm upgrade raftos ./released/{LAST_RELEASE} {RELEASED_OPTIONS}
+helm install raftos ./released/{LAST_RELEASE} {RELEASED_OPTIONS}
 """
 MAY_STOP = f"{ALIAS}\nraftos status --check-members"
 THREE = ["raftos-0", "raftos-1", "raftos-2"]
@@ -37,7 +35,7 @@ THREE = ["raftos-0", "raftos-1", "raftos-2"]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, request):
     kept = request.config.cache.mkdir("debian")
-    with nodes(tmp_path_factory.mktemp("platform"), kept, releases=["0.6.0", LAST_RELEASE]) as made:
+    with nodes(tmp_path_factory.mktemp("platform"), kept, releases=[LAST_RELEASE]) as made:
         follow(made, None, INSTALL_RELEASED)
         yield made
         print(made.tried(DIAGNOSIS).stdout)
@@ -65,7 +63,6 @@ def test_upgrade_from_the_last_release(cluster):
     with writing(cluster, "--mixed", "upgrade"):
         follow(cluster, "safeRollout.enabled=true --set", READY)
     assert [each["version"] for each in members(cluster).values()] == ["0.12.0"] * 3
-    assert "name: raftos-setup-homes" not in cluster.run("helm get hooks raftos")
 
 
 def test_rollback_from_five_to_three_then_drain(cluster):
@@ -73,11 +70,7 @@ def test_rollback_from_five_to_three_then_drain(cluster):
     with writing(cluster, "--mixed", "rollback"):
         follow(cluster, None, f"{UPGRADE} --set replicas=5")
         cluster.wait(MAY_STOP, 240)
-        five = revision(cluster)
         assert len(members(cluster)) == 5
-        # The hook of 0.6.0 removes no member, so it must reject this.
-        assert "would end the quorum" in cluster.tried("helm rollback raftos 1").stderr
-        cluster.run(f"helm rollback raftos {five}")
         cluster.run(f"helm rollback raftos {three} --wait")
         assert sorted(members(cluster)) == THREE
         cluster.wait(f"kubectl wait --for=delete pod/raftos-3 pod/raftos-4\n{MAY_STOP}", 240)

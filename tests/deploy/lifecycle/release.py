@@ -43,8 +43,6 @@ class Release:
     def documented(self, page, text, language="sh"):
         """Return the page's first code block that contains the text, or else its first such inline code."""
         file = self._pages / page
-        if page == "secret-rotation.md" and not file.exists():  # The manual of a release before 0.10.0
-            file = self._pages / "access-control.md"
         codes = [block.text for block in blocks(file, language)] + re.findall(
             r"`([^`\n]+)`", file.read_text()
         )

@@ -168,9 +168,9 @@ class Life:
         release.expect(version=VERSION)
 
     def _rollback_script(self, number):
-        is_old = self._release.history[number].has_released_chart
-        script = self._release.documented("kubernetes.md", "input.level <= 9")
-        return (script if is_old else script.splitlines()[-1]).replace("REVISION", str(number))
+        return self._release.documented("kubernetes.md", "helm rollback raftos").replace(
+            "REVISION", str(number)
+        )
 
     def _released_revisions(self):
         return [number for number, each in self._release.history.items() if each.version == LAST_RELEASE]
@@ -199,8 +199,8 @@ class Life:
         reason = f"has enabled feature level {LEVEL}"
         assert reason in release.rejected(f"{UPGRADE} --set image.tag={LAST_RELEASE}")
         by_chart = {release.history[each].has_released_chart: each for each in self._released_revisions()}
-        for is_old, number in by_chart.items():
-            assert ("\nfalse\n" if is_old else reason) in release.rejected(self._rollback_script(number))
+        for number in by_chart.values():
+            assert reason in release.rejected(self._rollback_script(number))
 
     def _scale(self, replicas, broken):
         script = self._release.documented("membership.md", "--set replicas=5")
@@ -226,8 +226,7 @@ class Life:
         for pod in release.pods():
             claim = release.read(f"kubectl get pvc data-{pod}")
             assert claim["spec"]["resources"]["requests"]["storage"] == "80Gi"
-        reason = "Forbidden" if release.history[before].has_released_chart else "has other volumes"
-        assert reason in release.rejected(self._rollback_script(before))
+        assert "has other volumes" in release.rejected(self._rollback_script(before))
 
     def add_cold_disks(self, broken=None):
         release = self._release

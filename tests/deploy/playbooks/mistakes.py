@@ -83,7 +83,7 @@ class Mistakes(Steps):
         assert "hunter" not in shown
 
     def read_hostvars(self):
-        """A guard keeps its default, as in 0.10.0, where an inventory could not read `hostvars`."""
+        """A guard on `hostvars` keeps its default."""
         file = self.controller.home / "odd.yml"
         command = f"{SITE} --check -e level=debug -e @{file}"
         guarded = {"log_level": "{{ hostvars[inventory_hostname].level | default(none) }}"}

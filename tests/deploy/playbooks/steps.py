@@ -204,7 +204,7 @@ class Steps:
     def stop_all_members(self):
         """Their files show the level, so an older build is rejected. The right one starts them."""
         self._on_each("systemctl stop raftos", MEMBERS)
-        older = self.controller.home / "raftos_cluster-0.9.0-py3-none-any.whl"
+        older = self.controller.home / "raftos_cluster-0.11.0-py3-none-any.whl"
         with zipfile.ZipFile(older, "w") as wheel:
             wheel.writestr("raftos/levels.py", f"LEVEL = {LEVEL - 1}")
         shown = self.controller.run(f"{SITE} -e raftos_package={older}", fails=True)
