@@ -210,7 +210,7 @@ def run_raftos(scenario: Scenario, folder: Path, given: argparse.Namespace) -> R
         holder = stack.enter_context(Client(endpoints, token=token))
         observer = stack.enter_context(Client(endpoints, token=token, timeout_s=60))
         wait_until_quiet(observer)
-        lock = stack.enter_context(holder.lock("bystander"))
+        lock = holder.lock("bystander").acquire()  # Its loss is a result, so it must not raise.
         term = observer.status().term
         scenario.load(stage)
         time.sleep(RECOVERY_S)

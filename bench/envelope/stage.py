@@ -129,7 +129,7 @@ async def new_stage(logs: Path | None) -> AsyncIterator[Stage]:
         team = await stack.enter_async_context(users(admin, OWNERS))
         # The blocking client renews on its own thread, so a busy event loop here cannot lose the lock.
         lock = stack.enter_context(Client()).lock("bystander", ttl_s=LOCK_TTL_S)
-        await asyncio.to_thread(stack.enter_context, lock)
+        await asyncio.to_thread(lock.acquire)  # Its loss is a result, so it must not raise.
         stage = Stage(folder, cluster, admin, core, team, stack, lambda: lock.lost)
         stack.callback(stage.kill_agents)
         await stage.start_agent()

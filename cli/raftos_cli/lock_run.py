@@ -75,10 +75,13 @@ def hold(
                 lock = await _acquire(run, client, name, ttl_s, wait_s, owner)
             run.is_served = True
             try:
-                return await _run(lock, words, run, ttl_s)
+                code = await _run(lock, words, run, ttl_s)
             finally:
                 with suppress(RaftosError):  # A failed release is harmless, because the lock's lease expires.
                     await lock.release()
+            if code == 0 and lock.lost:  # Only the release has noticed it.
+                raise Conflict(f"lock {name!r} was lost, so another holder may have run beside the command")
+            return code
 
     try:
         with waiting(run, run.timeout_s):

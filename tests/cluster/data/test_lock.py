@@ -137,7 +137,7 @@ def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
             sleeper.send_signal(signal.SIGCONT)
             out, err = sleeper.communicate("go on\n", timeout=END_S)
             assert out == "refused, lost\n"
-            assert err == ""
+            assert "Expired: lock 'sleeper' was lost" in err
             assert client.kv.get("protected").value == b"while it was held"
             assert client.lock.show("sleeper").token == held.token
 
@@ -308,6 +308,14 @@ def test_signals_are_forwarded_and_lock_is_held_until_exit(shared: Cluster, numb
         assert not is_free(shared, "job")
         assert process.wait(END_S) == 3
     assert is_free(shared, "job")
+
+
+@pytest.mark.nightly
+def test_loss_that_only_the_release_notices_fails_the_command(shared: Cluster) -> None:
+    lose = (sys.executable, "-c", "import raftos; raftos.Client().kv.delete('lock/job')")
+    ran = shared.cli("lock", "acquire", "job", "--ttl", "5m", "--", *lose)
+    assert ran.exit_code == 125
+    assert "was lost" in ran.stderr
 
 
 @pytest.mark.nightly

@@ -86,6 +86,10 @@ class Locks(Workload):
         self._holders, self._token = {}, 0
 
     async def step(self, client, name):
+        with suppress(Expired):
+            await self._hold(client, name)
+
+    async def _hold(self, client, name):
         async with client.lock("lock", ttl_s=self.random.choice((1, 3)), owner=name) as lock:
             if not lock.lost:
                 self.require(lock.token > self._token, f"token {lock.token} follows {self._token}")

@@ -12,16 +12,19 @@ import math
 import os
 import socket
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
 
-from raftos.client import AsyncClient
+from raftos.client import AsyncClient, Client
 from raftos.client.lock import AsyncLock
 from raftos.client.lock.acquire import now_s
 from raftos.client.lock.leases import Leases
 from raftos.consensus.memory import MemoryCluster
 from raftos.errors import (
     Conflict,
+    Expired,
     InvalidInput,
     NoQuorum,
     NotFound,
@@ -49,6 +52,49 @@ async def is_free(client: AsyncClient, key: str = KEY) -> bool:
 async def force_release(client: AsyncClient) -> None:
     """Forcibly release the lock `a`, as an operator would."""
     await client.lock.release("a", (await client.lock.show("a")).token)
+
+
+@asynccontextmanager
+async def losing(lock: AsyncLock) -> AsyncIterator[AsyncLock]:
+    """Hold a lock that the block loses."""
+    with pytest.raises(Expired):
+        async with lock:
+            yield lock
+
+
+# Leaving a block.
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+async def test_leaving_a_block_whose_lock_was_lost_raises(is_noticed: bool) -> None:
+    async def work(client: AsyncClient) -> None:
+        async with client.lock("a", ttl_s=1 if is_noticed else 60) as held:
+            await force_release(client)
+            await client.lock.acquire("a", owner="successor")
+            if is_noticed:
+                await held.until_lost()
+
+    async with AsyncClient() as client:
+        with pytest.raises(Expired):
+            await work(client)
+        assert (await client.lock.show("a")).owner == "successor"
+
+
+def test_blocking_block_raises_for_a_lost_lock_unless_it_has_raised() -> None:
+    def lose(error: Exception | None) -> None:
+        with lock:
+            client.kv.delete(KEY)
+            if error:
+                raise error
+
+    with Client() as client:
+        lock = client.lock("a")
+        with pytest.raises(Expired):
+            lose(None)
+        with pytest.raises(KeyError):
+            lose(KeyError())
+        with lock:
+            assert lock.release()
 
 
 # Acquiring and releasing.
@@ -204,7 +250,7 @@ async def test_a_held_lock_is_renewed_and_keeps_its_token() -> None:
 
 async def test_loss_is_detected_and_next_holder_is_unaffected() -> None:
     async with AsyncClient() as client:
-        async with client.lock("a", ttl_s=1) as held:
+        async with losing(client.lock("a", ttl_s=1)) as held:
             await force_release(client)
             other = await client.lock.acquire("a", owner="other")
             reason = await asyncio.wait_for(held.until_lost(), 5)
@@ -214,7 +260,7 @@ async def test_loss_is_detected_and_next_holder_is_unaffected() -> None:
 
 
 async def test_lease_expires_locally_without_quorum(memory_cluster: MemoryCluster) -> None:
-    async with AsyncClient(timeout_s=0.5) as client, client.lock("a", ttl_s=2) as held:
+    async with AsyncClient(timeout_s=0.5) as client, losing(client.lock("a", ttl_s=2)) as held:
         began = now_s()
         memory_cluster.delay_s = 1_000
         reason = await asyncio.wait_for(held.until_lost(), 5)
@@ -236,7 +282,7 @@ async def test_lock_survives_an_outage_shorter_than_its_lease(memory_cluster: Me
 async def test_lock_is_lost_after_event_loop_blocks_past_its_lease() -> None:
     """`lost` is true before the renewal task runs, and the expired lease is not renewed."""
     async with AsyncClient() as client:
-        async with client.lock("a", ttl_s=1) as held:
+        async with losing(client.lock("a", ttl_s=1)) as held:
             before = await client.kv.get(KEY)
             time.sleep(1.2)  # noqa: ASYNC251 - blocking the loop is the point
             assert held.lost
@@ -246,7 +292,7 @@ async def test_lock_is_lost_after_event_loop_blocks_past_its_lease() -> None:
 
 
 async def test_expired_lock_stays_lost_during_its_release() -> None:
-    async with AsyncClient() as client, client.lock("a", ttl_s=1) as held:
+    async with AsyncClient() as client, losing(client.lock("a", ttl_s=1)) as held:
         time.sleep(1.2)  # noqa: ASYNC251 - the renewal task must not notice the expiry
         seen = []
         asyncio.get_running_loop().call_soon(lambda: seen.append(held.lost))
@@ -254,7 +300,7 @@ async def test_expired_lock_stays_lost_during_its_release() -> None:
 
 
 async def test_fenced_write_of_former_holder_is_rejected() -> None:
-    async with AsyncClient() as client, client.lock("a") as held:
+    async with AsyncClient() as client, losing(client.lock("a")) as held:
         fence = [Compare(KEY, revision=held.token)]
         await client.kv.txn(compare=fence, writes=[TxnPut("data", b"first")])
         await force_release(client)
@@ -463,7 +509,7 @@ async def test_a_short_prefix_skips_locks() -> None:
     async with AsyncClient() as client, client.lock("a") as held:
         await client.kv.put("b", "1")
         assert [item.key async for item in client.kv.list()] == ["b"]
-        assert await client.kv.delete_prefix("") == 1
+        assert await client.kv.delete_all() == 1
         assert (await client.lock.show("a")).token == held.token
 
 
@@ -523,8 +569,9 @@ def late(monkeypatch):
 @pytest.mark.parametrize("late_s", [400, 600])
 async def test_late_grant_is_renewed_before_it_is_returned(late, late_s) -> None:
     late("take", late_s, late_s)
-    async with AsyncClient() as client, client.lock("a", ttl_s=500, wait_s=0) as held:
-        assert not held.lost
+    async with AsyncClient() as client:
+        async with client.lock("a", ttl_s=500, wait_s=0) as held:
+            assert not held.lost
         assert (await client.lock.acquire("b", ttl_s=500)).expires_in_s > 400
 
 

@@ -92,11 +92,11 @@ def test_lock_is_renewed_while_the_block_sleeps(cluster: list[str]) -> None:
 @pytest.mark.usefixtures("virtual_timers")
 def test_until_lost_wakes_a_thread_on_loss_or_release(cluster: list[str]) -> None:
     with Client() as client, ThreadPoolExecutor(1) as pool:
-        with client.lock("a", ttl_s=1) as held:
-            losing = pool.submit(held.until_lost)
-            client.lock.release("a", held.token)
-            assert "not held with token" in (losing.result(5) or "")
-            assert held.lost
+        held = client.lock("a", ttl_s=1).acquire()
+        losing = pool.submit(held.until_lost)
+        client.lock.release("a", held.token)
+        assert "not held with token" in (losing.result(5) or "")
+        assert held.lost
         with client.lock("a") as held:
             keeping = pool.submit(held.until_lost)
         assert keeping.result(5) is None
