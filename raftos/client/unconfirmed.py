@@ -22,7 +22,7 @@ from raftos.errors import NotFound
 from raftos.rpc.cluster import MEMBERS, ShowMembers
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains.agents import Agent, Agents, list_all
-from raftos.state.domains.services import ListServices, Services
+from raftos.state.domains.services import ListLostInstances, LostInstances
 from raftos.state.domains.tasks import List, Page, Show, State, Task, TaskDetail
 from raftos.state.domains.tasks.causes import ended_without_report
 from raftos.state.domains.volumes import ListVolumes, Volume, Volumes
@@ -83,7 +83,7 @@ async def find(
             if task.node in down_since_ms or _is_among(task.id, stopped):
                 tasks[task.id] = task
     if kind in {None, "instance"} and down_since_ms:  # Second, so that one that is lost meanwhile is found.
-        async for task in _lost_instances(core, down_since_ms):
+        for task in await _lost_instances(core, down_since_ms):
             tasks[task.id] = task
     volumes = {volume.directory: volume for volume in deleted if volume.node and volume.node not in nodes}
     if kind in {None, "volume"}:
@@ -111,15 +111,21 @@ def _item_of(subject: Task | Volume, nodes: Mapping[str, Agent]) -> Unconfirmed:
     )
 
 
-async def _lost_instances(core: Core, down_since_ms: Mapping[str, int]) -> AsyncIterator[Task]:
+async def _lost_instances(core: Core, down_since_ms: Mapping[str, int]) -> list[Task]:
+    """Return the instances that may still run on these nodes, whoever started them."""
+    try:
+        found = (await core.query(ListLostInstances(), LostInstances)).items
+    except NotFound:  # A member of 0.11.0, during a rolling upgrade.
+        return [task async for task in _lost_among_visible_tasks(core, down_since_ms)]
+    return [task for task in found if task.node in down_since_ms]
+
+
+async def _lost_among_visible_tasks(core: Core, down_since_ms: Mapping[str, int]) -> AsyncIterator[Task]:
     """Yield the instances that the cluster has ended since their node went down, and that had no lease."""
-    # Members before 0.11.0 do not report a lease, so singletons are also recognized by their service.
-    services = (await core.query(ListServices(), Services)).items
-    singletons = {service.name for service in services if service.settings.mode == "singleton"}
     for state in _LOST_STATES:
         async for task in _tasks(core, List(state=state, kind="service", limit=MAX_ROWS)):
             since_ms = down_since_ms.get(task.node or "")
-            if since_ms is None or task.since_ms < since_ms or task.name in singletons:
+            if since_ms is None or task.since_ms < since_ms:
                 continue
             if ended_without_report(task.exit_code, task.reason) and not await _had_lease(core, task):
                 yield task

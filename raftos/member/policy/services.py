@@ -9,10 +9,13 @@ from raftos.rpc.base import Identity
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.services import (
     Catalog,
+    ListLostInstances,
     ListServices,
+    LostInstances,
     ReadCatalog,
     ServiceCommand,
     Services,
+    lost,
     queries,
 )
 from raftos.state.domains.transfers import ListTransfers, StartTransfer, Transfers
@@ -30,6 +33,12 @@ def check_launch(who: Identity, command: ServiceCommand) -> None:
 def list_services(db: sqlite3.Connection, who: Identity, query: ListServices) -> Services:
     found = queries.list_services(db, query).items
     return Services([each for each in found if who.grants.allows("read", "service", each.name)])
+
+
+def list_lost(db: sqlite3.Connection, who: Identity, query: ListLostInstances) -> LostInstances:
+    """Filter by the grant on each service, because an instance may belong to the service's former owner."""
+    found = lost.list_lost(db, query).items
+    return LostInstances([each for each in found if who.grants.allows("read", "service", each.name)])
 
 
 def read_catalog(db: sqlite3.Connection, who: Identity, query: ReadCatalog) -> Catalog:

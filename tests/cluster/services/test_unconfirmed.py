@@ -6,6 +6,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from raftos.client import contexts
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root
 from tests.cluster.services.instances import one_member
 from tests.trees import write
@@ -86,6 +87,32 @@ def test_stop_succeeds_only_once_the_node_has_confirmed_it(cluster):
         cluster.kill(member)
         wait_for_state(client, node, "down")
         assert cluster.cli("service", "stop", "worker", "--wait").exit_code == 0
+
+
+def test_new_restricted_owner_learns_of_the_former_owners_instances(cluster):
+    cluster.wait_registered()
+    member, other = cluster.followers()
+    with cluster.client() as admin:
+        processes = {
+            "api": start(admin, "api", member.name)[0],
+            "api-lost": start(admin, "api-lost", member.name, replace_after_s=1)[0],
+        }
+        start(admin, "hidden", member.name)
+        admin.access.set_policy("api", write=["service:api", "tasks"])
+        token = admin.access.create_token("user", name="deploy", policies=["api"])
+        cluster.kill(member)
+        wait_for_state(admin, member.name, "down")
+        wait_until("an instance is lost", lambda: admin.services.show("api-lost").previous, 60)
+        for name in processes:
+            assert cluster.cli("service", "chown", name, f"token:{token.id}").exit_code == 0
+    with cluster.environment():
+        contexts.put("deploy", contexts.Context((other.endpoint,), token.token, "deploy"), use=False)
+    for name, process in processes.items():
+        stopped = cluster.cli("service", "stop", name, "--wait", "--context", "deploy")
+        assert stopped.exit_code == 5, stopped.output
+        assert process.is_running()
+    with client_of_token(cluster, token.token) as client:
+        assert {item.name for item in client.machines.unconfirmed()} == set(processes)
 
 
 def test_teardown_works_without_the_node_and_lists_what_remains(cluster):

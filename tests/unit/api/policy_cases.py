@@ -254,7 +254,7 @@ CASES = [
     Case("transfers.start", {"kind": "move", "volume": "hidden", "path": "", "node": "n1"}, 404),
     Case("volumes.remove", {"name": "hidden"}, 404),
     denied("services.scale", name="own-hidden", replicas=2),
-    *(filtered(f"services.{verb}") for verb in ("list", "catalog", "prometheus", "traefik")),
+    *(filtered(f"services.{verb}") for verb in ("list", "lost", "catalog", "prometheus", "traefik")),
     denied("services.sign_client", public_key=""),
     # Tasks
     *(absent(f"tasks.{verb}", id=TASK) for verb in ("show", "definition", "logs", "cancel", "retry")),

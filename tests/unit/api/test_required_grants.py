@@ -6,6 +6,7 @@ from functools import partial
 from itertools import product
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from raftos.errors import Denied, NotFound
@@ -295,6 +296,14 @@ def test_lists_show_only_readable_or_own_items(db):
     assert_needs(db, files.Parts(upload.content), "files:/a", "")
 
 
+def test_lost_instances_are_those_of_readable_services(db, monkeypatch):
+    instance = send(db, user(write="tasks"), tasks.List()).items[0]
+    found = services.LostInstances([msgspec.structs.replace(instance, name=name) for name in "ab"])
+    monkeypatch.setattr("raftos.state.domains.services.lost.list_lost", lambda *_: found)
+    heir = user("service:a", name="new")
+    assert [each.name for each in send(db, heir, services.ListLostInstances()).items] == ["a"]
+
+
 def test_contents_and_purges_need_their_path(db):
     path = "/top/a/file"
     content = send(db, user("files:/top"), inodes.LookupInode(path)).inode.content
@@ -306,7 +315,7 @@ def test_contents_and_purges_need_their_path(db):
         assert passes(send, db, operator, files.Purge(path)) == expected
 
 
-def test_every_request_with_a_rule_has_a_case(db):
+def test_every_request_with_a_rule_has_a_case(db, monkeypatch):
     sent.clear()
     for row in ONE_RESOURCE:
         test_request_for_one_resource(db, *row)
@@ -315,6 +324,7 @@ def test_every_request_with_a_rule_has_a_case(db):
     test_lease_without_keys_needs_any_etcd_write_grant(db)
     test_tasks_sessions_and_volumes_need_their_owner(db)
     test_lists_show_only_readable_or_own_items(db)
+    test_lost_instances_are_those_of_readable_services(db, monkeypatch)
     test_contents_and_purges_need_their_path(db)
     assert {name for name, request in table.REQUESTS.items() if any(request.rule)} - sent == set()
 

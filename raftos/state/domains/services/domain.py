@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from raftos.levels import SERVICES_SINCE
 from raftos.state.domain import Domain
-from raftos.state.domains.services import apply, queries, records, types
+from raftos.state.domains.services import apply, lost, queries, records, types
 from raftos.state.domains.services.settings import KEPT_VERSIONS, MAX_SERVICES, SERVICES
 from raftos.state.domains.services.steps import STEPS, apply_step
 from raftos.state.tally import ROW_BYTES, Tally
@@ -64,6 +64,7 @@ DOMAIN = Domain(
         types.ReadCatalog: queries.read_catalog,
         types.ShowService: queries.show_service,
         types.FindInstances: queries.find_instances,
+        types.ListLostInstances: lost.list_lost,
     },
     answers={**types.ANSWERS, **dict.fromkeys(STEPS, types.ServiceChange)},
     events=(types.ServiceChanged,),

@@ -38,6 +38,7 @@ from raftos.state.domains.services.settings import (
 )
 from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, check_spec
 from raftos.state.domains.tasks.spec import check_mount_path
+from raftos.state.domains.tasks.types import Task
 from raftos.state.domains.volumes import MAX_VOLUMES_PER_SERVICE, check_volume_name
 from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text
@@ -264,6 +265,16 @@ class ShowService(Query, frozen=True, tag="services.show"):
         check_label("service name", self.name)
 
 
+class ListLostInstances(Query, frozen=True, tag="services.lost"):
+    """The instances that may still run on nodes that are down, including those of removed services."""
+
+    min_level: ClassVar[int] = SERVICES_SINCE
+
+
+class LostInstances(msgspec.Struct, frozen=True):
+    items: Annotated[list[Task], described("Their tasks, each with the name of its service.")]
+
+
 class FindInstances(Query, frozen=True, omit_defaults=True, tag="services.instances"):
     """The healthy instances of a service, nearest first. `not_found` if there is no such service.
 
@@ -439,4 +450,5 @@ ANSWERS: Answers = {
     ReadCatalog: Catalog,
     ShowService: ServiceDetail,
     FindInstances: ServiceInstances,
+    ListLostInstances: LostInstances,
 }
