@@ -23,6 +23,7 @@ from raftos_cli.common.connect import (
     token_option,
 )
 from raftos_cli.common.current_context import announcing_context
+from raftos_cli.common.revocation import revoking
 from raftos_cli.removal import Removal, revoke_created_option
 from raftos_cli.token import until
 
@@ -199,7 +200,7 @@ def logout(run: Invocation, *, revoke_created: bool = False) -> None:
     endpoints = target.endpoints if target.context == name else run.endpoints
     with Client(list(endpoints) or None, context=name, timeout_s=run.timeout_s) as client:
         me = client.access.whoami()
-        with Removal(run, client, revoke_created=revoke_created) as ending:
+        with revoking(run, client), Removal(run, client, revoke_created=revoke_created) as ending:
             client.access.logout()
     with announcing_context(run):
         contexts.remove(name)

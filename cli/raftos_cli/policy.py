@@ -10,6 +10,7 @@ import click
 from raftos.errors import Denied
 from raftos_cli.common.base import Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.revocation import revoking
 from raftos_cli.common.show import add_show
 from raftos_cli.policy_limits import limit, limits_text
 
@@ -59,7 +60,8 @@ def set_policy(
     """
     with run.client() as client:
         before = next((each for each in client.access.policies().items if each.name == name), None)
-        saved = client.access.set_policy(name, read=read, write=write, rate=rate)
+        with revoking(run, client, applies=before is not None):
+            saved = client.access.set_policy(name, read=read, write=write, rate=rate)
     run.output.data(saved, lambda: None)
     run.output.say(f"Saved the policy {name}.")
     if before and (removed := _removed_options(before, saved)):
@@ -120,7 +122,7 @@ def update(
         raise click.UsageError("Give either --rate or --no-rate.")
     if not (read or write or remove or rate or no_rate):
         raise click.UsageError("Give --read, --write, --remove, --rate or --no-rate.")
-    with run.client() as client:
+    with run.client() as client, revoking(run, client, applies=bool(remove or read)):
         saved = client.access.update_policy(
             name, read=read, write=write, remove=remove, rate=0 if no_rate else rate
         )
@@ -139,7 +141,8 @@ def attach(run: Invocation, name: str, principal: str) -> None:
     """
     with run.client() as client:
         before = client.access.policies()
-        attached = client.access.attach_policy(name, principal)
+        with revoking(run, client, applies=principal in before.with_default):
+            attached = client.access.attach_policy(name, principal)
     run.output.data(attached, lambda: None)
     run.output.say(f"Policies of {principal}: {', '.join(attached.policies)}.")
     if principal in before.with_default and before.default not in attached.policies:
@@ -160,7 +163,7 @@ def detach(run: Invocation, name: str, principal: str) -> None:
 
     Detaching the last policy leaves no access. Attach `unrestricted` to lift the restrictions.
     """
-    with run.client() as client:
+    with run.client() as client, revoking(run, client):
         attached = client.access.detach_policy(name, principal)
     run.output.data(attached, lambda: None)
     run.output.say(f"Policies of {principal}: {', '.join(attached.policies) or 'none, so it has no grants'}.")
@@ -180,7 +183,7 @@ def default(run: Invocation, name: str | None) -> None:
 
     It applies to the users and tokens that never had a policy attached, and starts as `unrestricted`.
     """
-    with run.client() as client:
+    with run.client() as client, revoking(run, client, applies=name is not None):
         current = (
             client.access.policies().default if name is None else client.access.set_default_policy(name).name
         )

@@ -14,6 +14,7 @@ from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm, yes_option
 from raftos_cli.common.follow import timestamp
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.revocation import revoking
 from raftos_cli.common.show import add_show
 from raftos_cli.common.sizes import counted
 from raftos_cli.common.words import FreeText
@@ -191,7 +192,7 @@ def secret_scope(run: Invocation, scope: str | None) -> None:
     With `all`, the default, they have their owner's secret grants. With `named`, they only read the secrets
     that were named with --secret.
     """
-    with run.client() as client:
+    with run.client() as client, revoking(run, client, applies=scope == "named"):
         if scope is not None:
             client.access.set_secret_scope("named" if scope == "named" else "all")
         current = scope or ("named" if client.access.policies().named_secrets else "all")

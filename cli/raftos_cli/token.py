@@ -14,6 +14,7 @@ from raftos_cli import client_certificate, removal
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.follow import local_time
 from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.revocation import revoking
 from raftos_cli.common.show import facts_text
 from raftos_cli.policy import OPERATOR_NOTE
 from raftos_cli.task.display import age_text
@@ -236,7 +237,8 @@ def rotate(
             raise click.UsageError("A node's token has neither S3 keys nor a certificate.")
         if certificate:
             client_certificate.prepare(client, certificate)
-        made = client.access.rotate_token(id, overlap_s=overlap, ttl_s=ttl, personal=personal)
+        with revoking(run, client):
+            made = client.access.rotate_token(id, overlap_s=overlap, ttl_s=ttl, personal=personal)
         if certificate:
             client_certificate.write(run, client, made, certificate, is_new=False)
     _print_secret(run, made, certificate, s3=s3)
@@ -306,6 +308,7 @@ def revoke(run: Invocation, id: str, *, personal: bool = False, revoke_created: 
     """
     with (
         run.client() as client,
+        revoking(run, client),
         removal.Removal(run, client, token=id, revoke_created=revoke_created) as ending,
     ):
         try:

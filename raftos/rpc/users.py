@@ -67,6 +67,17 @@ class PasswordHash(msgspec.Struct, frozen=True):
     hash: str
 
 
+class CheckPassword(Confidential, frozen=True, forbid_unknown_fields=True):
+    """Find out whether this is a user's password. Store a changed one with `logout` in `access.put_user`."""
+
+    name: Name
+    password: Annotated[str, described("The password.", minLength=1, maxLength=MAX_PASSWORD_LENGTH)]
+
+
+class PasswordCheck(msgspec.Struct, frozen=True):
+    is_current: Annotated[bool, described("False too for an unknown user, or one without a password.")]
+
+
 class GetBelongings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """List what a current or removed user owns, and the data under the user's `{user}` write grants."""
 
@@ -172,5 +183,22 @@ DRAFT_TOKEN = Verb(name="login.draft_token", request=DraftToken, answer=TokenDra
 HASH_PASSWORD = Verb(
     name="access.hash_password", request=HashPassword, answer=PasswordHash, attempt_timeout_s=PASSWORD_CHECK_S
 )
+CHECK_PASSWORD = Verb(
+    name="access.check_password",
+    request=CheckPassword,
+    answer=PasswordCheck,
+    attempt_timeout_s=PASSWORD_CHECK_S,
+    raises=(NoQuorum,),
+)
 
-VERBS = (GRANTS, OWN_TOKENS, PASSWORD, BELONGINGS, DEPENDENTS, PLAN_HANDOVER, DRAFT_TOKEN, HASH_PASSWORD)
+VERBS = (
+    GRANTS,
+    OWN_TOKENS,
+    PASSWORD,
+    BELONGINGS,
+    DEPENDENTS,
+    PLAN_HANDOVER,
+    DRAFT_TOKEN,
+    HASH_PASSWORD,
+    CHECK_PASSWORD,
+)

@@ -1,6 +1,6 @@
 """Password hashing (Argon2id, RFC 9106). Each hash costs 64 MiB and about 0.2 s.
 
-The client that sets a password sends only its hash; a member verifies logins against it.
+Only the hash enters the log; a member verifies logins against it.
 """
 
 from __future__ import annotations

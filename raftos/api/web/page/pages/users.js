@@ -21,12 +21,14 @@ export function Users({ rest: [chosen] }) {
         throw new Error(`The user ${name} exists. Open it to change it.`);
     }
     const wanted = entriesOf(values.policies, ",");
+    const isChanged =
+      Boolean(password) && !(await command("access/check_password", { name, password })).is_current;
     await command("access/put_user", {
       name,
       role,
-      password: password ? (await command("access/hash_password", { password })).hash : null,
+      password: isChanged ? (await command("access/hash_password", { password })).hash : null,
       policies: wanted.join() === attachedTo(name).join() ? undefined : wanted,
-      logout: logout ? true : undefined,
+      logout: logout || isChanged ? true : undefined,
     });
     location.hash = to("users");
     return `Saved the user ${name}.`;
@@ -57,7 +59,7 @@ export function Users({ rest: [chosen] }) {
         <${Field} label="Name" name="name" required autocomplete="username" readonly=${Boolean(user)} defaultValue=${user?.name} />
         <${RoleField} role=${user?.role} />
         <${Field} label="Password" name="password" type="password" autocomplete="new-password" required=${!user}
-          hint=${user && "Leave it empty to keep the current one."} />
+          hint=${user && "A new one ends the user's logins and tokens. Leave it empty to keep the current one."} />
         <${Field} label="Policies" name="policies" defaultValue=${user ? attachedTo(chosen).join(", ") : ""}
           hint="Separated by commas. A user who never had one gets the default policy." />
         ${user && html`<${Field} label="End the user's logins and tokens" name="logout" type="checkbox" />`}
