@@ -277,7 +277,7 @@ class DevCluster:
 
     def start_agent(self, agent: Member) -> None:
         """Configure an agent with the current endpoints, start it and record it. Raises StartupError."""
-        user = _own_user()
+        user = own_user()
         context = self.context()
         access = contexts.Target(context.endpoints, context.token, authority=context.authority)
         config = self.home(agent).configure_agent(agent.name, self.record.cluster, access, task_user=user)
@@ -308,7 +308,7 @@ class DevCluster:
                 cluster_id=self.record.cluster_id,
                 voters=tuple(each.voter() for each in self._initial_voters(member)),
                 joined=member.joined,
-                task_user=_own_user(),
+                task_user=own_user(),
             )
 
     def _initial_voters(self, member: Member) -> list[Member]:
@@ -595,7 +595,7 @@ def _is_left_over(file: Path) -> bool:
     return file.name == f"{RECORD}{DRAFT}" and file.is_file()
 
 
-def _own_user() -> str | None:
+def own_user() -> str | None:
     """None for a uid without a passwd entry, as in many containers. Tasks then run under that uid too."""
     with contextlib.suppress(KeyError):
         return pwd.getpwuid(os.geteuid()).pw_name

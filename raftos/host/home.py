@@ -403,7 +403,7 @@ class Home:
         if plan is not None and plan.name != name:
             write_json(self.folder / PLAN, msgspec.structs.replace(plan, name=name))
 
-    def finish(self, client: Client) -> Config:
+    def finish(self, client: Client, *, task_user: str | None = None) -> Config:
         """Start or resume the planned join. The caller then calls `discard_plan`. Raises RaftosError.
 
         If the cluster rejects a first join, the plan is deleted so that a new one can be made.
@@ -416,7 +416,7 @@ class Home:
         if plan.replaces is not None:
             self.stop_tasks()
         try:
-            return self._join(client, self._with_ports(plan))
+            return self._join(client, self._with_ports(plan), task_user)
         except (Conflict, InvalidInput, LimitReached) as error:
             if isinstance(error, Busy | NotEnabled):
                 raise
@@ -425,7 +425,8 @@ class Home:
             if plan.replaces is None or any(each.name == plan.name for each in client.members.show().items):
                 raise
         # The new id of an interrupted rejoin was removed before it ever ran.
-        return self._join(client, self._with_ports(msgspec.structs.replace(plan, id=secrets.token_hex(8))))
+        renewed = msgspec.structs.replace(plan, id=secrets.token_hex(8))
+        return self._join(client, self._with_ports(renewed), task_user)
 
     def discard_plan(self) -> None:
         """Delete `joining.json`, once the caller has recorded the new member or the join was rejected."""
@@ -477,7 +478,7 @@ class Home:
 
         _call(access, timeout_s, ask)
 
-    def _join(self, client: Client, plan: Plan) -> Config:
+    def _join(self, client: Client, plan: Plan, task_user: str | None) -> Config:
         joined = client.members.add(
             plan.id,
             plan.name,
@@ -499,6 +500,7 @@ class Home:
             cluster_id=joined.cluster_id,
             voters=retained.peers_of(joined, plan.id),
             joined=True,
+            task_user=task_user,
         )
 
     def change_port(self, port: int, config: Config) -> Config:

@@ -550,6 +550,22 @@ def _says(stream: IO[bytes], words: bytes) -> bool:
     return words in stream.readline()
 
 
+def test_added_member_runs_tasks_as_the_same_user(terminal: Terminal) -> None:
+    terminal.ok("dev", "start", "--nodes", "1", "--detach")
+    terminal.ok("dev", "add")
+    for node in ("n1", "n2"):
+        assert int(terminal.ok("task", "submit", "--wait", "--node", node, "--", "id", "-u")) == os.geteuid()
+
+
+def test_revocation_names_a_member_that_is_cut_off(terminal: Terminal) -> None:
+    terminal.ok("dev", "start", "--detach")
+    token = json.loads(terminal.ok("token", "create", "--role", "user", "-o", "json"))["id"]
+    terminal.ok("dev", "partition", "n2")
+    revoked = terminal.run("token", "revoke", token, "--endpoint", "n1", "--timeout", "30s")
+    assert revoked.returncode == 0
+    assert b"n2 has not confirmed this" in revoked.stderr
+
+
 def test_status_lists_the_etcd_endpoints(terminal: Terminal) -> None:
     terminal.ok("dev", "start", "--nodes", "1", "--etcd", "--detach")
     [node] = terminal.nodes()

@@ -102,7 +102,7 @@ def test_doctor_prints_no_token_for_a_dead_cluster(raftos, dead_context):
 
 def test_dev_cluster_needs_no_passwd_entry(monkeypatch):
     monkeypatch.setattr("os.geteuid", lambda: 1_999_999_123)
-    assert dev_cluster._own_user() is None
+    assert dev_cluster.own_user() is None
 
 
 def test_create_rejects_options_that_replace(raftos, cluster):
