@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftos_cli.common.base import Command, Invocation, Moment, pass_invocation
 from raftos_cli.common.follow import local_time
+from raftos_cli.common.lists import print_values
 from raftos_cli.common.sanitizer import one_line
 
 if TYPE_CHECKING:
+    from raftos.client import Client
     from raftos.state.domains.audit import Entry
 
 PAGE_SIZE = 1_000
@@ -42,21 +46,26 @@ def audit(run: Invocation, since: int | None, follow: bool) -> None:
     Rejected requests and repeated failures are counted: first after a minute, then once an hour.
     """
     since_ms = int((time.time() - 24 * 3600) * 1000) if since is None else since
-    entries: list[Entry] = []
-    after = 0
     with run.client() as client, run.outlasting(has_begun=False) if follow else nullcontext():
-        while True:
-            page = client.access.audit(after=after, since_ms=max(0, since_ms), limit=PAGE_SIZE)
-            after = page[-1].number if page else after
-            if follow:
-                for entry in page:
-                    run.output.line(_value(entry), lambda entry=entry: _line(entry))  # type: ignore[misc]
-            entries += page
-            if len(page) < PAGE_SIZE:
-                if not follow:
-                    break
-                time.sleep(POLL_INTERVAL_S)
-    run.output.data([_value(entry) for entry in entries], lambda: "\n".join(map(_line, entries)) or None)
+        entries = _entries(client, max(0, since_ms), follow=follow)
+        if follow or run.format == "table":
+            for entry in entries:
+                run.output.line(_value(entry), partial(_line, entry))
+        else:
+            print_values(run.output, map(_value, entries), is_bare=True)
+
+
+def _entries(client: Client, since_ms: int, *, follow: bool) -> Iterator[Entry]:
+    """Yield the entries from this time on; with `follow`, also those that are added."""
+    after = 0
+    while True:
+        page = client.access.audit(after=after, since_ms=since_ms, limit=PAGE_SIZE)
+        yield from page
+        after = page[-1].number if page else after
+        if len(page) < PAGE_SIZE:
+            if not follow:
+                return
+            time.sleep(POLL_INTERVAL_S)
 
 
 def _value(entry: Entry) -> dict[str, Any]:

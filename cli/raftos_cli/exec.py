@@ -44,6 +44,7 @@ READ_BYTES = 64 * 1024
 @click.argument("node", type=Text(), shell_complete=machines)
 @click.option("--env", type=Pair(), multiple=True, metavar="K=V", help="Set an environment variable.")
 @click.option("--cwd", metavar="DIR", help="Working directory.  [default: /]")
+@click.option("-n", "--no-stdin", is_flag=True, help="Do not read stdin, as in a `while read` loop.")
 @pass_invocation
 @click.pass_context
 def exec(ctx: click.Context, run: Invocation, /, node: str, cwd: str | None, **options: Any) -> int:
@@ -58,20 +59,27 @@ def exec(ctx: click.Context, run: Invocation, /, node: str, cwd: str | None, **o
         raise click.UsageError("Write the command after --, like: raftos exec n2 -- hostname", ctx)
     env = read_env_files(options["env_file"]) | dict(options["env"])
     try:
-        return asyncio.run(_execute(run, node, words, env, cwd))
+        return asyncio.run(_execute(run, node, words, env, cwd, reads_stdin=not options["no_stdin"]))
     except RaftosError as error:
         run.report(error)
         return FAILED
 
 
 async def _execute(
-    run: Invocation, node: str, words: Sequence[str], env: dict[str, str], cwd: str | None
+    run: Invocation,
+    node: str,
+    words: Sequence[str],
+    env: dict[str, str],
+    cwd: str | None,
+    *,
+    reads_stdin: bool,
 ) -> int:
     """Run a command on a node with this process's streams, and return its exit code."""
     from raftos.client import AsyncClient
 
     async with AsyncClient(list(run.endpoints) or None, run.context, timeout_s=run.timeout_s) as client:
-        pages = client.machines.execute(node, words, env=env, cwd=cwd, input=read_input(run))
+        stdin = read_input(run) if reads_stdin else None
+        pages = client.machines.execute(node, words, env=env, cwd=cwd, input=stdin)
         return await write_output(run, pages)
 
 
@@ -96,18 +104,12 @@ async def read_input(run: Invocation) -> AsyncIterator[bytes]:
     """Yield stdin as it arrives. A terminal is not read, because the user would not send EOF."""
     if sys.stdin is None or sys.stdin.isatty():
         return
+    if run.shell is not None:
+        return  # Inside `raftos shell`, stdin carries the script's next commands.
     if not _is_stdin_pollable():
-        is_script = run.shell is not None
         while data := await asyncio.to_thread(sys.stdin.buffer.read, READ_BYTES):
-            if is_script:
-                run.output.warn(
-                    "the rest of the script is input to `exec`; pipe the script in to run it instead"
-                )
-                is_script = False
             yield data
         return
-    if run.shell is not None:
-        return  # Do not read stdin: inside `raftos shell`, the pipe carries the script's next commands.
     if sys.platform == "win32":  # The Windows event loop cannot wait for an inherited pipe.
         while data := await read_on_thread(READ_BYTES):
             yield data

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos_cli.common.base import Command, Duration, Invocation, Text, WholeNumber, pass_invocation
+from raftos_cli.common.base import Command, Duration, Invocation, Text, pass_invocation
+from raftos_cli.common.lists import limit_for, limit_option
 from raftos_cli.common.names import machines
 from raftos_cli.common.output import Column, print_table, table_lines
 from raftos_cli.common.sizes import listed, readable_size
@@ -30,6 +31,8 @@ COLUMNS = (
 )
 MAX_PROCESSES = 10_000
 """The most that a node reports."""
+SHOWN_PROCESSES = 20
+"""The busiest ones, on one screen."""
 BAR = 20
 CLEAR = "\x1b[2J"
 HOME = "\x1b[H"
@@ -57,28 +60,29 @@ sort_option = click.option(
 )
 @node_option
 @sort_option
-@click.option(
-    "--limit",
-    type=WholeNumber(1, MAX_PROCESSES),
-    default=20,
-    metavar="N",
-    help="Maximum number of processes.  [default: 20]",
-)
+@limit_option("processes", on_terminal=SHOWN_PROCESSES, maximum=MAX_PROCESSES)
 @pass_invocation
-def ps(run: Invocation, node: str | None, sort: str, limit: int) -> None:
+def ps(run: Invocation, node: str | None, sort: str, limit: int | None) -> None:
     """List processes on all nodes, busiest first."""
+    limit = limit_for(run.output, limit, on_terminal=SHOWN_PROCESSES)
+    fetched = MAX_PROCESSES if limit is None else min(limit + 1, MAX_PROCESSES)
     with run.client() as client:
-        found = client.machines.processes(node, sort=sort, limit=min(limit + 1, MAX_PROCESSES))
+        found = client.machines.processes(node, sort=sort, limit=fetched)
     items = in_order(found.items, sort)[:limit]
     run.output.data(
         {"items": items, "silent": found.silent}, lambda: print_table(COLUMNS, [_row(each) for each in items])
     )
-    if len(items) == MAX_PROCESSES:
-        run.output.warn(f"processes after the first {MAX_PROCESSES} are not shown")
-    elif len(found.items) > limit:
+    if len(found.items) > len(items):
         run.output.warn(f"more processes are not shown; raise --limit above {limit}")
+    else:
+        _warn_of_full_nodes(run, found)
     if found.silent:
         run.output.warn(f"no response from {listed(found.silent)}")
+
+
+def _warn_of_full_nodes(run: Invocation, found: Processes) -> None:
+    if MAX_PROCESSES in Counter(each.node for each in found.items).values():
+        run.output.warn(f"processes after the first {MAX_PROCESSES} of a node are not shown")
 
 
 def in_order(items: Sequence[Process], sort: str) -> list[Process]:
@@ -122,13 +126,12 @@ def top(run: Invocation, node: str | None, sort: str, every: float) -> None:
     with run.client() as client:
         while True:
             size = get_terminal_size()
-            found = client.machines.processes(node, sort=sort, limit=size.lines)
+            found = client.machines.processes(node, sort=sort, limit=size.lines if live else MAX_PROCESSES)
             status = client.status()
             lines = [*_bars(status, node), "", *_busiest(found, sort)]
             if not live:
                 click.echo("\n".join(lines))
-                if size.lines in Counter(each.node for each in found.items).values():
-                    run.output.warn(f"processes after the first {size.lines} of a node are not shown")
+                _warn_of_full_nodes(run, found)
                 return
             shown = "\x1b[K\n".join(lines[: size.lines - 1])
             click.echo(f"{HOME}{shown}{REST}", nl=False)

@@ -57,13 +57,16 @@ def normalize_zone(name: str) -> str:
     return {each.lower(): each for each in available_timezones()}.get(name.strip().lower(), name)
 
 
-def step_warnings(expression: str) -> Iterator[str]:
-    """Yield a warning for each field with a step beyond its range, such as `*/90` for minutes."""
+def check_steps(expression: str) -> None:
+    """Raise InvalidInput for a step beyond its field's range, such as `*/90` for minutes.
+
+    `Schedule` accepts these, because stored triggers may have them.
+    """
     for field, (name, size) in zip(reversed(expression.split()), _FIELD_SIZES.items(), strict=False):
         if any(float(step) > size for step in re.findall("/([0-9]+)", field)):
-            yield (
+            raise InvalidInput(
                 f"in the cron expression {expression!r}, {field} matches only its first {name}: a step does "
-                f"not carry over into the next field, so it can be at most {size}"
+                f"not carry over into the next field, so it can be at most {size}; list the times instead"
             )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
+import unicodedata
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -36,12 +37,25 @@ def parse_toml(text: str) -> dict[str, Any]:
             if abs(number) >= _MAX_INTEGER:
                 raise InvalidInput(f"`{'.'.join(filter(None, path))}` has more than {MAX_DIGITS:,} digits")
     except tomllib.TOMLDecodeError as error:
-        raise InvalidInput(f"invalid TOML: {error}") from error
+        raise InvalidInput(f"invalid TOML: {error}{_odd_character(text, str(error))}") from error
     except RecursionError:
         raise InvalidInput(_TOO_DEEP) from None
     except ValueError:
         raise InvalidInput(f"invalid TOML: a number has more than {MAX_DIGITS:,} digits") from None
     return document
+
+
+def _odd_character(text: str, message: str) -> str:
+    """Name the character at an error's position, if it is not ASCII: it may be invisible, or look right."""
+    position = re.search(r"\(at line (\d+), column (\d+)\)$", message)
+    if position is None:
+        return ""
+    line, column = map(int, position.groups())
+    character = text.split("\n")[line - 1][column - 1 : column]
+    if character.isascii():
+        return ""
+    name = unicodedata.name(character, "character").lower()
+    return f"; replace the {name} (U+{ord(character):04X}) there"
 
 
 def _integers(value: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], int]]:

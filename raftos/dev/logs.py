@@ -25,12 +25,14 @@ def last_lines(file: Path, count: int) -> list[str]:
         return []
     with file.open("rb") as log:
         position = log.seek(0, 2)
-        tail = b""
-        while position > 0 and tail.count(b"\n") <= count:
+        blocks = []
+        line_ends = 0
+        while position > 0 and line_ends <= count:
             step = min(BLOCK_BYTES, position)
             position = log.seek(position - step)
-            tail = log.read(step) + tail
-    return tail.decode(errors="replace").splitlines()[-count:]
+            blocks.append(log.read(step))
+            line_ends += blocks[-1].count(b"\n")
+    return b"".join(reversed(blocks)).decode(errors="replace").splitlines()[-count:]
 
 
 class Follower:

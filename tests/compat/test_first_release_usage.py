@@ -35,7 +35,7 @@ def cluster(tmp_path_factory):
 def client(cluster):
     with Client(cluster.dev.endpoints, token=cluster.dev.secret().hex()) as made:
         yield made
-        made.kv.delete_prefix("")
+        made.kv.delete_all()
         made.kv.delete_prefix("lock/")
 
 
@@ -115,22 +115,6 @@ def test_txn_if(cluster, client):
     assert "--if " not in cluster.cli("kv", "txn", "--help").stdout
 
 
-@pytest.mark.parametrize(
-    ("key", "arguments", "warning"),
-    [
-        ("lock/a", ["del", "lock/a"], "holder"),
-        ("lock/a", ["del", "--prefix", "lock/"], "holder"),
-        ("lock/a", ["txn", "--del", "lock/a"], "holder"),
-    ],
-)
-def test_risky_delete_warns_in_scripts(cluster, client, key, arguments, warning):
-    client.kv.put(key, "1")
-    done = cluster.cli("kv", *arguments)
-    assert done.exit_code == 0
-    assert warning in done.stderr
-    assert client.kv.get(key, default=None) is None
-
-
 @pytest.mark.nightly
 @pytest.mark.parametrize(("answer", "flags", "code"), [(b"n\n", [], 1), (b"y\n", [], 0), (b"", ["--yes"], 0)])
 def test_risky_delete_asks_on_a_terminal(cluster, client, answer, flags, code):
@@ -140,7 +124,7 @@ def test_risky_delete_asks_on_a_terminal(cluster, client, answer, flags, code):
     with os.fdopen(outer, "wb", 0) as keyboard, os.fdopen(inner) as terminal, cluster.environment():
         keyboard.write(answer)
         done = subprocess.run(command, stdin=terminal, stderr=terminal, check=False, timeout=30)
-    assert (done.returncode, len(list(client.kv.list()))) == (code, code)
+    assert (done.returncode, len(list(client.kv.list("lock/")))) == (code, code)
 
 
 def test_domain_takes_validators_and_plain_limits():

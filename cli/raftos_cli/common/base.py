@@ -234,12 +234,9 @@ class Moment(Parsed):
         super().__init__(lambda text: parsers().parse_time_ms(text, bare_seconds=bare_seconds))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        time_ms = super().convert(value, param, ctx)
-        if ctx and not ctx.resilient_parsing and re.fullmatch("20[0-9]{2}(0[1-9]|1[0-2])?", str(value)):
-            ctx.ensure_object(Invocation).warn_once(
-                f"{value} means {value} seconds ago; write {value}s, or a date like {value[:4]}-01-01"
-            )
-        return time_ms
+        if re.fullmatch("20[0-9]{2}(0[1-9]|1[0-2])?", str(value)):
+            self.fail(f"write a date like {value[:4]}-01-01, or {value}s for seconds ago", param, ctx)
+        return super().convert(value, param, ctx)
 
 
 class Pair(Parsed):

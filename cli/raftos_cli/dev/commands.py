@@ -23,6 +23,7 @@ from raftos.dev.place import LEADER, MAX_MEMBERS, check_not_running
 from raftos.errors import InvalidInput, NotFound, StartupError
 from raftos_cli.common.base import Group, Invocation, WholeNumber, pass_invocation
 from raftos_cli.common.current_context import announcing_context
+from raftos_cli.common.lists import limit_for
 from raftos_cli.common.output import Column, echo, print_table
 from raftos_cli.common.phases import phases
 from raftos_cli.dev.location import locked_cluster, place_of
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
     from raftos.dev.record import Member
 
 START_TIMEOUT_S = 30.0
+
+SHOWN_LINES = 50
+"""About a screenful."""
 
 dev = Group(
     "dev",
@@ -274,10 +278,13 @@ def restart(run: Invocation, number: Node) -> None:
 )
 @click.option("-f", "--follow", is_flag=True, help="Follow new entries until Ctrl-C.")
 @click.option(
-    "--lines", type=WholeNumber(0), metavar="N", default=50, help="Show the last N lines.  [default: 50]"
+    "--lines",
+    type=WholeNumber(0),
+    metavar="N",
+    help=f"Show the last N lines.  [default: all; {SHOWN_LINES} on a terminal or with -f]",
 )
 @pass_invocation
-def logs(run: Invocation, number: Node | None, follow: bool, lines: int) -> None:
+def logs(run: Invocation, number: Node | None, follow: bool, lines: int | None) -> None:
     """Print the log of node N, or of all nodes in order of time.
 
     -o json prints raw records.
@@ -287,6 +294,8 @@ def logs(run: Invocation, number: Node | None, follow: bool, lines: int) -> None
     cluster = place_of(run).current()
     nodes = cluster.machines if number is None else [find_node(run, cluster, number)]
     files = {node.name: cluster.home(node).log_file for node in nodes}
+    if lines is None:
+        lines = SHOWN_LINES if follow else limit_for(run.output, None, on_terminal=SHOWN_LINES) or sys.maxsize
     for name, line in logs.tail(files, lines, follow=follow):
         prefix = f"{name} " if number is None else ""
         echo(line if run.output.as_json else prefix + logs.readable(line))

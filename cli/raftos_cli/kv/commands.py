@@ -24,10 +24,11 @@ from raftos_cli.common.base import (
 )
 from raftos_cli.common.confirm import yes_option
 from raftos_cli.common.current_context import cluster_of
+from raftos_cli.common.lists import Limited, batches, print_rows, print_values
 from raftos_cli.common.names import keys
-from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.output import Column, echo
 from raftos_cli.common.words import FreeText
-from raftos_cli.kv import compat
+from raftos_cli.kv.lock_keys import confirm_lock_deletion
 from raftos_cli.kv.values import entry_value, preview
 
 kv = Group(
@@ -163,7 +164,7 @@ def delete(
 ) -> None:
     """Delete KEY. Exits 3 if it does not exist, 4 on a version or revision mismatch.
 
-    Deleting under lock/ prints a warning, and asks first on a terminal.
+    Deleting under lock/ asks first on a terminal, and needs --yes in a script.
     """
     if key is None and every:
         key = ""
@@ -176,11 +177,11 @@ def delete(
         raise click.UsageError(
             "--prefix and --all cannot be combined with --expect-version or --expect-revision."
         )
-    compat.confirm_lock_deletion(run, [key], yes=yes)
+    confirm_lock_deletion(run, [key], yes=yes)
     with run.client() as client:
         if prefix:
             run.output.remark(f"Deleting from {cluster_of(run)}.")
-            count = client.kv.delete_prefix(key)
+            count = client.kv.delete_all() if every else client.kv.delete_prefix(key)
             run.output.data({"deleted": count}, lambda: f"{count} deleted")
         else:
             deleted = client.kv.delete(key, expect_version=expect_version, expect_revision=expect_revision)
@@ -204,19 +205,17 @@ def ls(run: Invocation, prefix: str, keys_only: bool, limit: int | None, stale: 
     """List the keys that start with PREFIX, or all, in order."""
     fetched = None if limit is None else limit + 1
     with run.client() as client:
-        found = list(client.kv.list(prefix, limit=fetched, keys_only=keys_only, stale=stale))
-    items = found[:limit]
-
-    def table() -> str | None:
-        if keys_only:
-            return "\n".join(item.key for item in items) or None
-        columns = [Column("KEY", wraps=True), Column("VERSION", number=True), Column("REVISION", number=True)]
-        rows = [[item.key, item.version, item.revision, preview(item.value)] for item in items]
-        print_table([*columns, Column("VALUE")], rows)
-        return None
-
-    run.output.data({"items": [entry_value(item, with_value=not keys_only) for item in items]}, table)
-    if len(found) > len(items):
+        items = Limited(client.kv.list(prefix, limit=fetched, keys_only=keys_only, stale=stale), limit)
+        if run.format != "table":
+            print_values(run.output, (entry_value(item, with_value=not keys_only) for item in items))
+        elif keys_only:
+            for batch in batches(items):
+                echo("\n".join(item.key for item in batch))
+        else:
+            numbers = [Column("VERSION", number=True), Column("REVISION", number=True)]
+            rows = ([item.key, item.version, item.revision, preview(item.value)] for item in items)
+            print_rows([Column("KEY", wraps=True), *numbers, Column("VALUE")], rows)
+    if items.is_cut:
         run.output.warn(f"more keys are not shown; raise --limit above {limit}")
 
 

@@ -18,7 +18,7 @@ from raftos.common.durable import sync_paths, write_file
 from raftos.common.textinput import read_bytes
 from raftos.errors import Conflict, InvalidInput, TooLarge
 from raftos_cli.common.base import Command, Invocation, Text, pass_invocation
-from raftos_cli.common.confirm import warn_and_confirm, yes_option
+from raftos_cli.common.confirm import confirm_unusual, yes_option
 from raftos_cli.common.names import keys
 from raftos_cli.kv import jsonl
 
@@ -90,14 +90,12 @@ def import_(
         if not values:
             raise InvalidInput(f"there is no file in {folder}, so there is nothing to import")
         if prefix[-1:].isalnum():
-            run.output.warn(
-                f"the prefix has no trailing slash, so keys look like {next(iter(values))!r}; "
-                f"did you mean --prefix {prefix}/ ?"
-            )
+            problem = f"the prefix has no trailing slash, which makes keys like {next(iter(values))!r}"
+            confirm_unusual(run, problem, f"write --prefix {prefix}/", yes=yes)
         parts = {part for key in values for part in key.removeprefix(prefix).split("/")}
         for name in sorted(parts & VERSION_CONTROL):
-            warning = f"the import includes {name}, which may hold credentials; --exclude {name} skips it"
-            warn_and_confirm(run, warning, "Import it anyway?", yes=yes)
+            problem = f"the import includes {name}, which may hold credentials"
+            confirm_unusual(run, problem, f"add --exclude {name}", yes=yes)
     with run.client() as client:
         changed = dict(values)
         for item in client.kv.list(prefix):
@@ -147,8 +145,6 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
         run.output.say(f"{len(items)} exported.")
         return
     files = _files(folder, prefix, items)
-    if folder.suffix in {".json", ".jsonl"} and not folder.is_dir():
-        run.output.warn(f"{folder} is taken as a directory; to write one file, add --format jsonl")
     changed = {file: value for file, value in files.items() if not _has_content(file, value)}
     if not overwrite and (taken := next((file for file in changed if file.exists()), None)):
         raise Conflict(f"{taken} has different content; --overwrite replaces it")
@@ -163,6 +159,8 @@ def export(run: Invocation, folder: Path, prefix: str, form: str, overwrite: boo
 def _require_directory(folder: Path) -> None:
     if str(folder) == "-":
         raise click.UsageError("A directory cannot be stdin or stdout; add --format jsonl, or give a path.")
+    if folder.suffix in {".json", ".jsonl"} and not folder.is_dir():
+        raise click.UsageError(f"{folder} is not a directory; for one file, add --format jsonl.")
 
 
 def _export_jsonl(run: Invocation, file: Path, content: bytes, *, overwrite: bool) -> None:

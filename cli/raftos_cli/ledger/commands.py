@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from decimal import Decimal
-from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
@@ -17,7 +16,8 @@ from raftos.common.textinput import name_of, read_lines, read_text
 from raftos.errors import UNDECODABLE, InvalidInput
 from raftos_cli.common.base import Duration, Group, Invocation, Text, WholeNumber, pass_invocation
 from raftos_cli.common.documents import decode_document
-from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.lists import Limited, limit_for, limit_option, print_rows, print_values
+from raftos_cli.common.output import Column
 from raftos_cli.common.signals import unwind_on_termination
 from raftos_cli.common.words import FreeText
 from raftos_cli.ledger import accounts, contracts
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from raftos.state.domains.ledger import Posting, Transfer
 
 MAX_GROUP_BYTES = 1 << 20
+SHOWN_ENTRIES = 50
+"""About a screenful."""
 
 ledger = Group(
     "ledger",
@@ -186,27 +188,26 @@ def _open_holds(name: str, newest_first: Iterable[Posting]) -> Iterator[Posting]
             yield posting
 
 
-@ledger.command("history", examples="raftos ledger history lab --limit 1000 -o jsonl")
+@ledger.command("history", examples="raftos ledger history lab -o jsonl")
 @click.argument("name", type=Text())
-@click.option(
-    "--limit", type=WholeNumber(1, 10**9), default=50, metavar="N", help="Entries to show.  [default: 50]"
-)
+@limit_option("entries", on_terminal=SHOWN_ENTRIES)
 @click.option("--held", is_flag=True, help="Only the open holds on this account.")
 @pass_invocation
-def history(run: Invocation, name: str, limit: int, held: bool = False) -> None:
+def history(run: Invocation, name: str, limit: int | None, held: bool = False) -> None:
     """List the entries of an account, newest first."""
+    limit = limit_for(run.output, limit, on_terminal=SHOWN_ENTRIES)
     with run.client() as client:
         postings = client.ledger.history(name)
-        found = list(islice(_open_holds(name, postings) if held else postings, limit + 1))
-    titles = ("BLOCK", "TIME", "KIND", "ACCOUNT", "AMOUNT", "BALANCE", "ID", "MEMO")
-    columns = [Column(title, number=title in {"BLOCK", "AMOUNT", "BALANCE"}) for title in titles]
-    items = (
-        [each.entry.id for each in found[:limit] if each.entry.id] if run.format == "name" else found[:limit]
-    )
-    run.output.data(
-        {"items": items}, lambda: print_table(columns, [_row(name, each) for each in found[:limit]])
-    )
-    if len(found) > limit:
+        found = Limited(_open_holds(name, postings) if held else postings, limit)
+        if run.format == "table":
+            titles = ("BLOCK", "TIME", "KIND", "ACCOUNT", "AMOUNT", "BALANCE", "ID", "MEMO")
+            columns = [Column(title, number=title in {"BLOCK", "AMOUNT", "BALANCE"}) for title in titles]
+            print_rows(columns, (_row(name, each) for each in found))
+        elif run.format == "name":
+            print_values(run.output, (each.entry.id for each in found if each.entry.id))
+        else:
+            print_values(run.output, found)
+    if found.is_cut:
         run.output.warn(f"older entries are not shown; raise --limit above {limit}")
 
 

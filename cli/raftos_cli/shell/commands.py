@@ -2,8 +2,7 @@
 
 On a terminal it is a prompt with history and completion. An error never ends it, and Ctrl-C stops only the
 current command. Otherwise stdin is a script, which continues after errors and exits with the last non-zero
-code. As in other shells, a command that reads stdin consumes the rest of the script; `exec` does so only if
-the script is a file, not a pipe.
+code. As in other shells, a command that reads stdin consumes the rest of the script; `exec` reads none.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -18,7 +19,8 @@ from raftos.launcher.layout import (
     TOO_BUSY_FILE,
     V5_LABEL,
 )
-from raftos_cli.common.output import Column, print_table
+from raftos_cli.common.lists import BATCH, batches, print_rows
+from raftos_cli.common.output import Column
 from raftos_cli.common.sanitizer import one_line, sanitize_json
 from raftos_cli.common.sizes import amount_text, readable_size
 
@@ -40,25 +42,37 @@ COLUMNS = (
 )
 
 
-def print_tasks(tasks: Sequence[Task], items: Mapping[str, str | None]) -> None:
-    """Print a table; it has the columns ITEM and REASON if any task has one."""
+def print_tasks(tasks: Iterable[Task]) -> None:
+    """Print a table; it has the columns ITEM and REASON if any task has one, or a later batch may."""
     now_ms = time.time() * 1000
+    pages = batches(tasks)
+    first = next(pages, [])
+    optional = {
+        title: value_of
+        for title, value_of in {"ITEM": _item, "REASON": _reason}.items()
+        if len(first) == BATCH or any(map(value_of, first))
+    }
+    rows = (
+        [*_row(each, now_ms), *(value_of(each) for value_of in optional.values())]
+        for batch in chain([first], pages)
+        for each in _grouped_by_service(batch)
+    )
+    print_rows([*COLUMNS, *(Column(title, wraps=True) for title in optional)], rows)
+
+
+def _grouped_by_service(tasks: Sequence[Task]) -> list[Task]:
     groups = dict[str, list["Task"]]()
     for each in tasks:
         groups.setdefault(f"service {each.name}" if each.kind == "service" else each.id, []).append(each)
-    tasks = [each for group in groups.values() for each in group]
-    columns, rows = list(COLUMNS), [_row(each, now_ms) for each in tasks]
-    optional = {
-        "ITEM": [items.get(each.id) for each in tasks],
-        "REASON": [
-            f"waits for {each.waits_for}" if each.waits_for else each.reason or None for each in tasks
-        ],
-    }
-    for title, values in optional.items():
-        if any(values):
-            columns.append(Column(title, wraps=True))
-            rows = [[*row, value] for row, value in zip(rows, values, strict=True)]
-    print_table(columns, rows)
+    return [each for group in groups.values() for each in group]
+
+
+def _item(task: Task) -> str | None:
+    return task.item
+
+
+def _reason(task: Task) -> str | None:
+    return f"waits for {task.waits_for}" if task.waits_for else task.reason or None
 
 
 def outcome_line(done: TaskDetail) -> str:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos_cli.common.base import Group, Invocation, Parsed, Text, WholeNumber, parsers, pass_invocation
-from raftos_cli.common.confirm import warn_and_confirm
 from raftos_cli.common.names import from_cluster
 from raftos_cli.common.passthrough import Wrapping, words_of
 from raftos_cli.trigger import display
@@ -53,13 +52,9 @@ name_argument = click.argument("name", type=Text(), shell_complete=trigger_names
 @click.pass_context
 def add(ctx: click.Context, run: Invocation, /, name: str, replace: bool, **options: Any) -> None:
     """Create the trigger NAME, which submits CMD as a task. Exits 4 if it exists."""
-    from raftos.common.cron import step_warnings
-
     if not (words_of(ctx) or any(options[name] for name in ("script", "module", "image", "flow"))):
         raise click.UsageError("Write the command after --, or give --script or --flow.", ctx)
     arguments = trigger_arguments(options)
-    for warning in step_warnings(options["cron"] or ""):
-        warn_and_confirm(run, warning, "Add the trigger anyway?")
     with run.client() as client:
         (client.triggers.apply if replace else client.triggers.add)(name, words_of(ctx), **arguments)
         found = client.triggers.show(name)

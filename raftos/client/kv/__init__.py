@@ -205,8 +205,18 @@ class AsyncKv:
     async def delete_prefix(self, prefix: str) -> int:
         """Delete every key that starts with `prefix` and return the count.
 
-        Deletes in batches of at most 1,000 keys; each batch is atomic.
+        Deletes in batches of at most 1,000 keys; each batch is atomic. Raises InvalidInput for an empty
+        prefix.
         """
+        if not prefix:
+            raise InvalidInput("the prefix is empty, so nothing was deleted; `delete_all` deletes every key")
+        return await self._delete_in_batches(prefix)
+
+    async def delete_all(self) -> int:
+        """Delete every key except locks, in batches like `delete_prefix`, and return the count."""
+        return await self._delete_in_batches("")
+
+    async def _delete_in_batches(self, prefix: str) -> int:
         deleted = 0
         more = True
         while more:
@@ -335,6 +345,7 @@ class BlockingKv(Blocking):
     delete = blocking(AsyncKv.delete)
     touch = blocking(AsyncKv.touch)
     delete_prefix = blocking(AsyncKv.delete_prefix)
+    delete_all = blocking(AsyncKv.delete_all)
     txn = blocking(AsyncKv.txn)
     watch = following(AsyncKv.watch)
     read_all = blocking(AsyncKv.read_all)

@@ -28,6 +28,7 @@ def test_remote_command_behaves_like_a_local_one(shared: Cluster) -> None:
             assert ran.stdout == "hi\n"
             assert ran.stderr == "no\n"
     assert shared.cli("exec", "n1", "--", "wc", "-c", stdin=b"12345").stdout.strip() == "5"
+    assert shared.cli("exec", "-n", "n1", "--", "wc", "-c", stdin=b"12345").stdout.strip() == "0"
     slower_first = "sleep 0.$((4 - {})); echo {}"
     ran = shared.cli(
         "task", "submit", "--wait", "--each", "-", "--", "sh", "-c", slower_first, stdin=b"1\n2\n3"

@@ -16,7 +16,7 @@ def test_deleted_prefix_tree_and_room_are_named(tmp_path):
         await admin.kv.put("a", b"x")
         await admin.kv.delete("a")
         await admin.kv.delete_prefix("config/")
-        await admin.kv.delete_prefix("")
+        await admin.kv.delete_all()
         await admin.chat.create("general")
         await admin.chat.delete("general")
         for step in (etcd.Remove(b"a"), etcd.Remove(b"a/", b"a0")):

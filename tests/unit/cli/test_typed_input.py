@@ -14,7 +14,6 @@ from raftos.client.options.values import parse_duration, parse_time
 from raftos.client.services.definition import parse_check
 from raftos.errors import Denied
 from raftos_cli.common.hints import hint_for
-from tests.trees import write
 
 LATIN_1 = "caf\udce9"
 ENTRY_POINT = (sys.executable, "-c", "from raftos_cli.entry import main; main()")
@@ -63,6 +62,12 @@ def test_weekday_range_may_wrap(days, same):
     assert found == triggers.preview(f"0 0 * * {same}", zone="Europe/Berlin", after=after, count=9)
 
 
+@pytest.mark.parametrize(("day", "days"), [("*/2", [11, 25, 1]), ("2,3", [2, 3, 4])])
+def test_day_that_starts_with_a_star_must_match_with_the_weekday(day, days):
+    found = triggers.preview(f"0 0 {day} * 1", after=datetime(2027, 1, 1, tzinfo=UTC), count=3)
+    assert [each.day for each in found] == days
+
+
 def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
     def source(*options):
         ran = raftos("trigger", "add", "t", "--replace", *options, "-o", "json", "--", "true")
@@ -72,11 +77,7 @@ def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
     assert stored["cron"] == "*/60 0 * * SAT-7"
     assert stored["zone"] == "Europe/Berlin"
     assert warnings == ""
-    assert "at most 60" in json.loads(source("--cron", "*/90 * * * *")[1])["warning"]
     assert source("--event", "files.written", "--prefix", "inbox/")[0]["prefix"] == "/inbox/"
-    stored, warnings = source("--event", "kv,files", "--prefix", "inbox/")
-    assert stored["prefix"] == "inbox/"
-    assert "matches no file" in warnings
 
 
 @pytest.mark.parametrize(
@@ -85,9 +86,6 @@ def test_triggers_are_stored_as_every_version_reads_them(raftos, cluster):
         ("fs|set|/|--keep|5s", None, None),
         ("fs|set|/|--keep|0", None, None),
         ("task|submit|--each|-|--|echo|{}", b"a \nb\n", "1 of 2 lines end with white space"),
-        ("audit|--since|2026", None, "2026 seconds"),
-        ("trigger|preview|0 */36 * * *", None, "at most 24"),
-        ("apply|-f|-", b'[trigger.t]\ncron = "*/90 * * * *"\ncommand = ["sleep", 1]', "at most 60"),
     ],
 )
 def test_probable_mistake_works_with_one_warning(raftos, cluster, line, stdin, warning):
@@ -114,16 +112,6 @@ def test_closed_stream_is_bad_input(raftos, cluster, redirection, cause):
 @pytest.mark.parametrize("verb", ["set", "rm", "history", "edit", "redact"])
 def test_only_changing_a_message_suggests_another_sender(verb):
     assert ("--as" in hint_for(Denied("denied"), f"raftos chat {verb}")) == (verb in {"edit", "redact"})
-
-
-def test_import_warns_about_version_control(raftos, cluster, tmp_path):
-    write({str(tmp_path / "src" / name): "x" for name in ("app", ".git/config", "sub/.git/HEAD")})
-    skipped = raftos("kv", "import", str(tmp_path / "src"), "--exclude", ".git")
-    assert skipped.stdout == "app: written\n"
-    assert "Warning" not in skipped.stderr
-    whole = raftos("kv", "import", str(tmp_path / "src"))
-    assert whole.stdout == ".git/config: written\nsub/.git/HEAD: written\n"
-    assert "--exclude .git" in whole.stderr
 
 
 def test_blank_lines_are_not_items(raftos, cluster):

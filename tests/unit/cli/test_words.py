@@ -14,6 +14,7 @@ CONTENT = {
     "chat edit text",
     "ledger transfer --memo",
     "ledger hold --memo",
+    "flow drive --retry-except",
 }
 CLEARED = {
     f"service update --{name}"

@@ -44,6 +44,15 @@ def test_bad_delay_changes_nothing(queue, delay_s):
     assert queue.counts() == before
 
 
+def test_every_failure_is_listed_unless_limited(queue):
+    for number in range(150):
+        queue.put(number, max_attempts=1)
+        queue.release(queue.take().id)
+    assert [each.item for each in queue.failures()] == list(range(150))
+    assert len(queue.failed()) == 150
+    assert len(queue.failures(limit=7)) == 7
+
+
 def test_failed_item_has_a_reason_and_can_be_retried(queue):
     item_id = queue.put("a", max_attempts=1)
     queue.release(queue.take().id, delay_s=60, reason="refusé")

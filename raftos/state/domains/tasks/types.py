@@ -67,6 +67,8 @@ from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number
 
 MAX_NAME_BYTES = 64
+MAX_COMMAND_CHARACTERS = 200
+"""A listing shortens commands and items to this length."""
 MAX_SHOWN_ATTEMPTS = 100
 """The maximum number of a task's latest attempts that `tasks.show` returns."""
 

@@ -1,11 +1,11 @@
-"""Forms of `raftos kv` from the first release: `txn --if`, and deleting locks or by an empty prefix."""
+"""Guards the keys of locks against `kv del` and `kv txn`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from raftos_cli.common.base import Invocation
-from raftos_cli.common.confirm import warn_before_deleting
+from raftos_cli.common.confirm import confirm_unusual
 
 
 def confirm_lock_deletion(run: Invocation, keys: Iterable[str], *, yes: bool) -> None:
@@ -13,6 +13,5 @@ def confirm_lock_deletion(run: Invocation, keys: Iterable[str], *, yes: bool) ->
     from raftos.state.domains.kv import LOCKED
 
     if any(key.startswith(LOCKED) for key in keys):
-        warn_before_deleting(
-            run, f"deleting a key under {LOCKED} frees a lock whose holder may still be running", yes=yes
-        )
+        problem = f"deleting a key under {LOCKED} frees a lock whose holder may still be running"
+        confirm_unusual(run, problem, "use `raftos lock release`", yes=yes)
