@@ -68,6 +68,16 @@ def is_pattern(client: Client, text: str, *, with_deleted: bool = False, stale: 
     return not _exists(client, remote(text), with_deleted, stale)
 
 
+def reject_pattern(client: Client, text: str, *, stale: bool = False) -> None:
+    """Raise InvalidInput for a pattern, where finding nothing at its literal path would look like success."""
+    if is_pattern(client, text, with_deleted=True, stale=stale) and not any(
+        client.files.deleted(remote(text), stale=stale)
+    ):
+        raise InvalidInput(
+            f"this command takes no pattern, and nothing is at {text!r}; name a file or folder"
+        )
+
+
 def matching_entries(client: Client, text: str, *, stale: bool = False) -> dict[str, Entry]:
     """Return all that Bash would select for a pattern, by path and sorted. Raises NotFound."""
     found = _matches(client, text, stale)

@@ -15,7 +15,7 @@ from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.sizes import counted, readable_size
 from raftos_cli.fs.destinations import lasting_parents
 from raftos_cli.fs.listing import print_items
-from raftos_cli.fs.paths import remote, remote_paths, report_age
+from raftos_cli.fs.paths import reject_pattern, remote, remote_paths, report_age
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -36,6 +36,7 @@ SHOWN_MOVES = 5
 def list_deleted(run: Invocation, path: str, *, stale: bool) -> None:
     """Print the deleted files that are retained at or under a path."""
     with run.client() as client:
+        reject_pattern(client, path, stale=stale)
         count = print_items(
             run, client.files.deleted(path, stale=stale), _print_deleted, name=attrgetter("path")
         )

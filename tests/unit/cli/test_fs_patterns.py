@@ -162,6 +162,14 @@ class TestCommands:
         assert raftos("fs", "rm", "-r", pattern).exit_code == code
         assert listed(raftos, "ls", "/x") == ["*", "a"]
 
+    @pytest.mark.parametrize("command", [("purge", "--yes"), ("ls", "--deleted")])
+    def test_commands_for_deleted_files_reject_a_pattern(self, raftos, command):
+        store("/x[1]/a")
+        raftos("fs", "rm", "/x[1]/a")
+        assert raftos("fs", *command, "/x*").exit_code == 2
+        assert listed(raftos, "ls", "--deleted") == ["/x[1]/a"]
+        assert raftos("fs", *command, "/x[1]").exit_code == 0
+
     def test_mv_takes_a_folder_with_its_contents_once(self, raftos):
         store("/x/a", "/x/sub/a")
         assert raftos("fs", "mv", "/x/**", "/y/").exit_code == 0
