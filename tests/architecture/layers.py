@@ -6,7 +6,7 @@ FOUNDATION = {
     "common.cold_record", "common.cron", "common.documents", "config", "config.env", "common.durable",
     "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
-    "common.mounts", "common.part_files", "common.local_cluster", "common.disconnects",
+    "common.mounts", "common.part_files", "common.local_cluster", "common.disconnects", "common.patterns",
 }  # fmt: skip
 SHARED = {"common.limits", "common.progress", "common.background", "common.backoff", "common.wording"}
 """Every part may import these."""
@@ -148,6 +148,7 @@ MAY_IMPORT = {
     "common.portable": {"errors"},
     "common.sqlite_features": {"errors"},
     "common.cron": {"errors"},
+    "common.patterns": {"errors"},
     "common.documents": {"common.textinput", "errors"},
     "common.textinput": {"errors"},
     "bundled": {"launcher.api"},

@@ -49,7 +49,7 @@ DOMAIN_FILES = (
     "rotation_types", "creators", "activity", "rotation", "former_tokens", "users",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
     "move_queries", "retention", "empty_folders",
-    "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
+    "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
     "apply_multipart", "apply_restores", "retry", "preemption", "expiry",

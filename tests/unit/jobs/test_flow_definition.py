@@ -42,6 +42,14 @@ def test_step_accepts_the_keys_of_apply(keys, same):
     assert plan(A + keys) == plan(A + same) != plan(A)
 
 
+@pytest.mark.parametrize(
+    ("pattern", "items"), [("in/[^k]*", '["in/t1"]'), ("in/*[[:digit:]]", '["in/k1", "in/t1"]')]
+)
+def test_each_is_a_shell_pattern_that_skips_dot_files(pattern, items):
+    write({"in/k1": "", "in/t1": "", "in/.env1": ""})
+    assert plan(f'{A}each = "{pattern}"') == plan(f'{A}each = {items}\ninput = "{{}}"')
+
+
 def test_after_may_name_one_step():
     assert plan(f'{A}after = "b"{B}') == plan(f'{A}after = ["b"]{B}')
 

@@ -57,7 +57,7 @@ function Listing({ path }) {
   if (problem) return html`<p class="problem">${problem}</p>`;
   if (!answer || (isEmpty && answer.next)) return html`<${Loading} />`;
   const row = (file) => html`
-    <li key=${file.path} class="deleted">
+    <li key=${file.subject} class="deleted">
       <span>${file.path}</span>
       <small>${bytes(file.size_bytes)}, deleted ${date(file.deleted_ms)}, retained until ${date(file.expires_ms)}</small>
       ${may("user") && html`<button class="quiet" onClick=${() => restore(file).then(setSaid)}>Restore</button>`}
