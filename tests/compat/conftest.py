@@ -7,7 +7,7 @@ from tests.cluster.harness import disks
 
 @pytest.fixture
 def home_in_memory(tmp_path, monkeypatch):
-    """`RAFTOS_HOME` on a tmpfs. Releases before 0.5.0 lose tasks if another test slows the disk down."""
+    """`RAFTOS_HOME` on a tmpfs. Another test that slows the disk down would cost tasks their leases."""
     if not disks.may_mount():
         pytest.skip("needs the right to mount a disk")
     home = tmp_path / "home"

@@ -1,6 +1,7 @@
 """Record a release's stored data, logs and public surface: `python -m tests.compat.record COMMIT`.
 
 Everything is written by the commit's own code. A record is never made again.
+Only the newest release keeps its `surface.txt`.
 """
 
 import json
@@ -10,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from tests.compat import stored_data
-from tests.compat.releases import RECORDS, SECOND, build
+from tests.compat.releases import RECORDS, build
 
 HERE = Path(__file__).parent
 
@@ -26,8 +27,7 @@ def record(commit, scratch, output):
         release.cli("dev", "stop", home=home, check=False)
     stored_data.pack(home, output / "home.tar.xz")
     (output / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
-    # Later levels hash only error codes. The texts of the first release are checked by its logs.
-    given = json.dumps({**served, "with_errors": commit == SECOND}).encode()
+    given = json.dumps(served).encode()
     (output / "surface.txt").write_bytes(
         release.run("python", HERE / "surface.py", home=home, stdin=given).stdout
     )

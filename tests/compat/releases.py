@@ -25,8 +25,11 @@ RELEASED = (
     "26b0ab0",
     "dc556d9",
     "ca15d87",
+    "dc82a79",
 )
 """The other records are of earlier commits at the same levels."""
+PREVIOUS = RELEASED[-1]
+"""The release whose programs keep working, and from which a rolling upgrade starts."""
 VARIABLES = {}
 """Settings for every program that an installation runs; tests patch it."""
 

@@ -206,5 +206,4 @@ def lines(openapi, metrics):
 
 if __name__ == "__main__":
     given = json.load(sys.stdin)
-    errors = error_lines() if given.pop("with_errors") else ()
-    print(*sorted({*python_lines(), *lines(**given), *errors}), sep="\n")
+    print(*sorted({*python_lines(), *lines(**given)}), sep="\n")

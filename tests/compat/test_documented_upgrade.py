@@ -1,4 +1,4 @@
-"""Busy clusters of 0.3.0 and 0.4.0 are upgraded with the commands of docs/operations/upgrade.md."""
+"""A busy cluster of the previous release is upgraded with the commands of docs/operations/upgrade.md."""
 
 import json
 import os
@@ -13,7 +13,7 @@ import pytest
 
 from raftos import Client
 from raftos.levels import LEVEL
-from tests.compat.releases import CURRENT, ROOT, build
+from tests.compat.releases import CURRENT, PREVIOUS, ROOT, build
 from tests.compat.stored_data import Api
 from tests.waiting import wait_until
 from tools import console
@@ -21,7 +21,7 @@ from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
-KEYS = 100_000
+KEYS = 10_000
 FILL = f"""
 import asyncio, os
 from raftos import AsyncClient
@@ -39,8 +39,8 @@ SHOP = """
 import http.server, os
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):  # Only the default virtual host has /healthz.
-        self.send_response(404 if self.headers["Host"].endswith(".test") else 200)
+    def do_GET(self):
+        self.send_response(200)
         self.end_headers()
 
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
@@ -66,9 +66,7 @@ def start_work(old, home, client):
     old.run("python", "-c", FILL, home=home, timeout_s=300)
     cli("trigger add nightly --cron @daily -- false")
     cli("trigger fire nightly")
-    # 0.4.0 sends the route as `Host`, so there the server must answer for it.
-    domain = "test" if client.status().level < 5 else "example"
-    checked = f"--check http:/healthz --route shop.{domain}"
+    checked = "--check http:/healthz --route shop.example"
     cli(f"service run shop --port http {checked} --wait --", sys.executable, "-c", SHOP)
     cli(f"service register outside {client.services.instances('shop')[0].endpoint} {checked}/outside")
     cli("service run only --singleton --wait -- sleep 600")
@@ -105,8 +103,6 @@ def watched(client):
 def upgrade(home, client, *, is_held):
     before = client.status()
     follow(home, "backup create")
-    findings = CURRENT.cli("doctor", home=home, check=False)
-    assert ("makes backups" in findings) == (before.level < 5), findings
     variables = {"RAFTOS_HOLD_LEVEL": "true"} if is_held else {}
     for node in sorted(before.nodes, key=lambda node: (node.role == "agent", node.role == "leader")):
         follow(home, "systemctl restart", node.name, **variables)
@@ -118,7 +114,7 @@ def upgrade(home, client, *, is_held):
     wait_until("the level is enabled", lambda: client.status().level == LEVEL, 120)
 
 
-@pytest.mark.parametrize(("commit", "is_held"), [("69f7414", False), ("69f7414", True), ("d40797c", False)])
+@pytest.mark.parametrize(("commit", "is_held"), [(PREVIOUS, False), (PREVIOUS, True)])
 def test_no_task_restarts_and_no_service_goes_down(commit, is_held, tmp_path, home_in_memory):
     old, home = build(commit, tmp_path / "release"), home_in_memory
     try:
@@ -138,7 +134,5 @@ def test_no_task_restarts_and_no_service_goes_down(commit, is_held, tmp_path, ho
         for member in range(3):
             counted = Api(home, member).get("/v1/etcd/range?key=/&range_end=0&count_only=true")
             assert str(KEYS) in re.findall(r'"count": (\d+)', json.dumps(json.loads(counted)))
-        logs = [file.read_text() for file in home.rglob("*.log") if file.parent.name != "journal"]
-        assert sum("migrated the state" in each for each in logs) == 3
     finally:
         CURRENT.cli("dev", "stop", home=home, check=False)

@@ -5,16 +5,14 @@ import json
 import pytest
 
 from tests.compat import enumerations
-from tests.compat.releases import RELEASED, build
+from tests.compat.releases import PREVIOUS, build
 
 pytestmark = pytest.mark.nightly
-DOCUMENTED = {"b8464b4": {"tasks.returned.why": {"preempted"}}}
-"""The changed results that docs/changelog lists."""
 
 
-@pytest.mark.parametrize("commit", RELEASED[RELEASED.index("b8464b4") :])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_events_gain_no_enumerated_value(commit, tmp_path):
     printed = build(commit, tmp_path).run("python", enumerations.__file__, home=tmp_path).stdout
     current = enumerations.of_events()
     gained = {field: {*current[field]} - {*values} for field, values in json.loads(printed).items()}
-    assert {field: values for field, values in gained.items() if values} == DOCUMENTED.get(commit, {})
+    assert {field: values for field, values in gained.items() if values} == {}

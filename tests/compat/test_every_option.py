@@ -1,4 +1,4 @@
-"""Each released SDK and CLI against a cluster that uses every row of the option table."""
+"""The previous release's SDK and CLI against a cluster that uses every row of the option table."""
 
 import json
 from contextlib import suppress
@@ -10,7 +10,7 @@ from raftos.client.options.spec import build_spec
 from raftos.client.options.table import options_of, to_arguments
 from raftos.errors import InvalidInput
 from raftos.state.domains.tasks import Spec
-from tests.compat.releases import CURRENT, FIRST, RELEASED, VARIABLES, build
+from tests.compat.releases import CURRENT, PREVIOUS, VARIABLES, build
 from tests.compat.upgraded_clusters import upgraded
 from tools import console
 
@@ -52,8 +52,8 @@ def cases(kind, **known):
 
 
 @pytest.fixture(scope="module")
-def releases(tmp_path_factory):
-    return {commit: build(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASED}
+def release(tmp_path_factory):
+    return build(PREVIOUS, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture(scope="module")
@@ -66,9 +66,8 @@ def home():
 
 
 @pytest.fixture(scope="module")
-def client(releases, home):
-    """The first release creates the context, so that every release can use it."""
-    with upgraded(releases[FIRST], home, "--nodes", "1") as client:
+def client(release, home):
+    with upgraded(release, home, "--nodes", "1") as client:
         client.secrets.set("password", "x")
         client.tasks.set_defaults(on_disconnect="pause")
         client.files.put("/data", b"x" * 100_000)
@@ -98,28 +97,15 @@ def definitions(client):
     return {name: (v.spec, v.env, v.volumes, v.before, v.check_host) for name, v in versions.items()}
 
 
-@pytest.mark.parametrize("commit", RELEASED)
-def test_released_client_reads_everything_and_drops_nothing(commit, releases, client, home):
+def test_released_client_reads_everything_and_drops_nothing(release, client, home):
     before = definitions(client)
-    releases[commit].run("python", Path(__file__).with_name("released_client.py"), home=home, timeout_s=280)
+    release.run("python", Path(__file__).with_name("released_client.py"), home=home, timeout_s=280)
     assert definitions(client) == before
 
 
-@pytest.mark.parametrize(("commit", "removed"), [("69f7414", []), ("d40797c", ["stop_signal"])])
-def test_replacing_a_definition_removes_only_known_options(commit, removed, releases, client, home):
-    client.triggers.apply("replaced", ["true"], cron="@yearly", stop_signal="INT")
-    program = """from raftos import Client
-print(*(each.field for each in Client().triggers.apply("replaced", ["false"], cron="@yearly").changes))"""
-    assert releases[commit].run("python", "-c", program, home=home).stdout.decode().split() == [
-        "argv",
-        *removed,
-    ]
-    assert client.triggers.show("replaced").spec.stop_signal == (None if removed else "INT")
-
-
-def test_backup_by_0_4_0_restores_whole(releases, client, home, tmp_path):
+def test_backup_by_the_released_client_restores_whole(release, client, home, tmp_path):
     for action in ("create", "create", "prune --keep 1", "verify"):
-        releases["d40797c"].cli("backup", *action.split(), tmp_path / "backup", home=home)
+        release.cli("backup", *action.split(), tmp_path / "backup", home=home)
     try:
         CURRENT.cli("backup", "restore", tmp_path / "backup", "--nodes", "1", "--detach", home=tmp_path)
         assert CURRENT.cli("fs", "cat", "/data", home=tmp_path) == "x" * 100_000

@@ -1,4 +1,4 @@
-"""Calls and command lines of the first release, made with this version."""
+"""Locks as keys, and what the first release's contexts and stored events need."""
 
 import os
 import pty
@@ -9,15 +9,10 @@ import pytest
 
 from raftos import Client
 from raftos.api.http.sse import Filter
-from raftos.client.events import Arrivals
 from raftos.client.following import Bookmark
-from raftos.errors import Conflict, InvalidInput, Unauthorized
+from raftos.errors import Conflict, Unauthorized
 from raftos.levels import LEVEL
 from raftos.member.auth.credentials import Credentials
-from raftos.state.command import Command
-from raftos.state.domain import Domain, limits_of
-from raftos.state.domains import kv
-from raftos.state.domains.table import DOMAINS
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat.releases import CURRENT
 from tests.waiting import wait_until
@@ -108,13 +103,6 @@ def test_ordinary_key_is_a_lock_without_owner_or_expiry(cluster, client):
         client.lock.acquire("a", wait_s=0)
 
 
-def test_txn_if(cluster, client):
-    revision = client.kv.put("a=@", "1").revision
-    codes = {"a=@=1": 0, "a=@=2": 4, f"a=@@{revision}": 0, f"a=@@{revision + 1}": 4, "a=x": 2}
-    assert {each: cluster.cli("kv", "txn", "--if", each, "--put", "b=1").exit_code for each in codes} == codes
-    assert "--if " not in cluster.cli("kv", "txn", "--help").stdout
-
-
 @pytest.mark.nightly
 @pytest.mark.parametrize(("answer", "flags", "code"), [(b"n\n", [], 1), (b"y\n", [], 0), (b"", ["--yes"], 0)])
 def test_risky_delete_asks_on_a_terminal(cluster, client, answer, flags, code):
@@ -125,27 +113,3 @@ def test_risky_delete_asks_on_a_terminal(cluster, client, answer, flags, code):
         keyboard.write(answer)
         done = subprocess.run(command, stdin=terminal, stderr=terminal, check=False, timeout=30)
     assert (done.returncode, len(list(client.kv.list("lock/")))) == (code, code)
-
-
-def test_domain_takes_validators_and_plain_limits():
-    class Add(Command, frozen=True, tag="sample.add"):
-        name: str
-
-    def reject(command):
-        raise InvalidInput(command.name)
-
-    empty = {"schema": "", "commands": {}, "queries": {}, "answers": {}, "check": lambda _: ()}
-    domain = Domain(name="sample", validate={Add: reject}, tallies={"sample.rows": 5}, **empty)
-    assert domain.tallies["sample.rows"].most == 5
-    with pytest.raises(InvalidInput, match="bad"):
-        Add("bad").validate()
-
-
-def test_helpers_keep_their_first_names():
-    arrivals, item = Arrivals(), kv.Written("a", 1, 7)
-    arrivals.add([Bookmark(revision=5, member="n1", age_ms=0), item])
-    assert arrivals.revision == 5
-    assert arrivals.take() == item
-    assert arrivals.revision == 7
-    with pytest.raises(InvalidInput):
-        limits_of(DOMAINS)[kv.Put](kv.Put("", b""))

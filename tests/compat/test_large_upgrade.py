@@ -1,4 +1,4 @@
-"""A 0.5.0 cluster with 1 GB of mixed values is upgraded under writes, and a member dies while they move."""
+"""A 0.5.0 cluster with 1 GB of mixed values is upgraded. While they move, clients write and a member dies."""
 
 import asyncio
 import random
@@ -64,12 +64,12 @@ def test_no_value_and_no_short_lock_is_lost(tmp_path, monkeypatch):
     try:
         old.cli("dev", "start", "--detach", home=home)
         asyncio.run(fill())
+        old.cli("dev", "stop", home=home)
+        CURRENT.cli("dev", "start", "--detach", "--timeout", "120", home=home, timeout_s=150)
         with Client(timeout_s=60) as client, ThreadPoolExecutor() as pool:
             writing = pool.submit(keep_writing, versions, done)
             try:
                 with client.lock("short", ttl_s=5) as held:
-                    for node in sorted(client.status().nodes, key=lambda node: node.role == "leader"):
-                        restart(node.name)
                     wait_until("the level is enabled", lambda: client.status().level == LEVEL, 120)
                     done.wait(10)
                     assert select(home, "SELECT count(*) FROM kv_unmoved") == [1, 1, 1]

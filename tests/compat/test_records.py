@@ -4,7 +4,7 @@ import json
 import shutil
 import sqlite3
 from contextlib import closing
-from functools import cache
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -17,7 +17,7 @@ from raftos.state.machine import Machine
 from raftos.state.tally import enabled_level
 from tests.cluster.harness.daemons import running_cluster
 from tests.compat import logs, stored_data, surface
-from tests.compat.releases import CURRENT, FIRST, RECORDED, RECORDS, RELEASED, SECOND
+from tests.compat.releases import CURRENT, FIRST, PREVIOUS, RECORDED, RECORDS, RELEASED, SECOND
 from tests.compat.upgraded_clusters import assert_contents, started
 from tests.waiting import wait_until
 
@@ -35,7 +35,7 @@ def home(commit, tmp_path):
     return tmp_path / "home"
 
 
-@each_release_nightly_except(FIRST, RELEASED[-1])
+@each_release_nightly_except(FIRST, PREVIOUS)
 def test_data_directories_open_by_a_plain_start(commit, home, tmp_path):
     with started(home, "dev", "start"):
         for member in range(3):
@@ -72,10 +72,7 @@ def test_kept_output_is_read_without_the_nodes_copy(home):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(
-    "commit",
-    [each for each in RECORDED if "/v1/replicated/" in (RECORDS / each / "surface.txt").read_text()],
-)
+@pytest.mark.parametrize("commit", RELEASED[RELEASED.index("dc556d9") :])
 def test_replicated_instance_continues_from_its_snapshot_and_log(home):
     with started(home, "dev", "start"):
         booked = CURRENT.run("python", "-c", stored_data.BOOK_SEATS, "2A", "2B", home=home)
@@ -101,7 +98,7 @@ def replay_marks(commit):
     """`tox` replays the first and the last release, and CI also those in between."""
     if commit not in RELEASED:
         return [pytest.mark.nightly]
-    return [] if commit in {FIRST, RELEASED[-1]} else [pytest.mark.slow]
+    return [] if commit in {FIRST, PREVIOUS} else [pytest.mark.slow]
 
 
 @pytest.mark.timeout(300)
@@ -140,6 +137,11 @@ def test_logs_contain_every_command_of_level_2():
     } - found == set()
 
 
+def test_error_texts_that_level_2_hashes_are_unchanged():
+    recorded = (RECORDS / SECOND / "errors.txt").read_text().splitlines()
+    assert set(recorded) - set(surface.error_lines()) == set()
+
+
 @pytest.fixture(scope="module")
 def current_surface(tmp_path_factory):
     with running_cluster(tmp_path_factory.mktemp("surface"), 1) as cluster:
@@ -151,12 +153,11 @@ def current_surface(tmp_path_factory):
         bodies = [
             cluster.request(cluster.members[0], path).body.decode() for path in ("/openapi.json", "/metrics")
         ]
-    return {*surface.lines(*bodies), *surface.error_lines()}
+    return surface.lines(*bodies)
 
 
-@cache
 def has_python_name(line):
-    """Whether a recorded name still accepts its recorded parameters. Releases share most of their lines."""
+    """Whether a recorded name still accepts its recorded parameters."""
     _, name, *parameters = line.split()
     value = surface.resolve(name)
     if not parameters and surface.signature(value)[:1] == ["self"]:
@@ -164,10 +165,12 @@ def has_python_name(line):
     return value is not surface.MISSING and surface.accepts(surface.signature(value), parameters)
 
 
-@each_release
-def test_public_surface_only_grows(commit, current_surface):
+def test_public_surface_loses_only_what_was_removed_on_purpose(current_surface):
+    """Each line of `removed.txt` needs an upgrade step in the changelog."""
+
     def holds(line):
         return has_python_name(line) if line.startswith("python ") else line in current_surface
 
-    broken = [line for line in (RECORDS / commit / "surface.txt").read_text().splitlines() if not holds(line)]
-    assert not broken, "\n".join(broken)
+    recorded = (RECORDS / PREVIOUS / "surface.txt").read_text().splitlines()
+    removed = Path(__file__).with_name("removed.txt").read_text().splitlines()
+    assert [line for line in recorded if not holds(line)] == removed

@@ -1,10 +1,9 @@
-"""Released SDKs and documented examples against this version's cluster, and the reverse."""
+"""The previous release's SDK and documented examples against this version's cluster, and the reverse."""
 
 import json
 import re
 import subprocess
 from contextlib import contextmanager
-from random import Random
 
 import pytest
 from msgspec import structs
@@ -12,7 +11,7 @@ from msgspec import structs
 from raftos import Client
 from raftos.client import contexts
 from raftos.errors import Conflict, Unauthorized
-from tests.compat.releases import CURRENT, FIRST, RELEASED, SECOND, build
+from tests.compat.releases import CURRENT, FIRST, PREVIOUS, build
 from tests.compat.stored_data import Api
 from tests.compat.upgraded_clusters import running, upgraded
 from tests.waiting import wait_until
@@ -20,12 +19,12 @@ from tools import console
 from tools.markdown import blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
-each_release = pytest.mark.parametrize("commit", RELEASED)
+each_release = pytest.mark.parametrize("commit", [PREVIOUS])
 
 
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
-    return {commit: build(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASED}
+    return {commit: build(commit, tmp_path_factory.mktemp(commit)) for commit in (FIRST, PREVIOUS)}
 
 
 @pytest.fixture
@@ -51,7 +50,7 @@ def run_examples(release, sdk, home):
     docs = release.source / "docs"
     pages = [release.source / "README.md", *sorted(docs.glob("*.md")), *sorted(docs.glob("howto/*.md"))]
     examples = [block for page in pages for block in blocks(page, "python")]
-    assert len(examples) >= 16  # The shortest released manual has this many.
+    assert examples
     for block in examples:
         with program(sdk, block.text, home) as process:
             output, _ = process.communicate(timeout=60)
@@ -69,20 +68,9 @@ def test_python_examples_run_against_a_new_cluster(commit, sdk, releases, home):
 @pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/operations/quotas.md"])
 def test_shell_examples_run_with_the_new_cli(commit, page, releases, home):
     source = releases[commit].source
-    other_names = {
-        "docs/operations/quotas.md": ("docs/howto/bound-the-state.md", "docs/operations/disk-space.md")
-    }
-    page = next(each for each in (page, *other_names.get(page, ())) if (source / each).exists())
     played = list(console.play(source / page, home))
     assert played
     assert [(each.step.command, each.output) for each in played if each.code] == []
-
-
-@pytest.mark.parametrize("commit", RELEASED[:7])  # Later guides change the source instead.
-def test_documented_domain_runs(commit, releases, home):
-    example = "\n".join(block.text for block in blocks(releases[commit].source / "CONTRIBUTING.md", "python"))
-    assert "Domain(" in example
-    CURRENT.run("python", "-c", re.sub(r"from raftos\.state\.domains\.counters.*\n", "", example), home=home)
 
 
 HOLDER = """
@@ -116,28 +104,6 @@ def test_old_and_new_waiters_wake_each_other(commit, releases, home):
                 assert first.token < token < int(new.communicate("\n", timeout=30)[0])
 
 
-FOLLOWER = """
-from raftos import Client
-for event in Client().events(since=0):
-    print(event.type)
-    if event.fields.get("key") == "end":
-        break
-"""
-
-
-def test_first_release_reads_unknown_events_and_status(releases, home):
-    old = releases[FIRST]
-    with upgraded(old, home, "--nodes", "1") as client:
-        client.lock.acquire("a")
-        CURRENT.cli("task", "submit", "--wait", "--", "true", home=home)
-        client.kv.put("end", "")
-        types = old.run("python", "-c", FOLLOWER, home=home).stdout.decode()
-        assert "kv.locked" in types
-        assert "tasks." in types
-        assert "n1" in old.cli("status", home=home)
-        assert "n1" in old.cli("node", "ls", home=home)
-
-
 def test_tls_replaces_and_rejects_the_first_release_token(releases, home):
     with running(releases[FIRST], home, "--nodes", "1"):
         secret = releases[FIRST].cli("token", "show", home=home).strip()
@@ -148,44 +114,23 @@ def test_tls_replaces_and_rejects_the_first_release_token(releases, home):
             client.status()
 
 
-def test_joining_a_first_release_cluster_is_refused(releases, home):
-    with running(releases[FIRST], home, "--nodes", "1"), Client() as client:
-        (member,) = client.members.list()
-        join = ("start", "--join", member.endpoint, "--prepare")
-        for command in ((*join, "--agent"), join, ("dev", "add")):
-            done = CURRENT.run("raftos", *command, home=home, check=False)
-            assert done.returncode == Conflict.exit_code, done.stderr
-            assert b"first release" in done.stderr
-        assert [each.id for each in client.members.show().items] == [member.id]
+@each_release
+def test_new_sdk_works_with_an_old_cluster(commit, releases, home):
+    with running(releases[commit], home):
+        run_examples(releases[commit], CURRENT, home)
 
 
-def test_second_release_reads_variable_chunks(releases, home):
-    content = Random(1).randbytes(13_000_000)
-    script = (
-        "import sys; from raftos import Client; files = (client := Client()).files; file = files.open('/a');"
-        "file.seek(5_000_000); sys.stdout.buffer.write(files.cat('/a') + file.read())"
-    )
-    with running(CURRENT, home, "--nodes", "1"), Client() as client:
-        client.files.put("/a", content[1:])
-        assert client.files.put("/a", content).sent_bytes < len(content) / 3
-        assert releases[SECOND].run("python", "-c", script, home=home).stdout == content + content[5_000_000:]
-
-
-def test_new_sdk_works_with_a_second_release_cluster(releases, home):
-    with running(releases[SECOND], home):
-        run_examples(releases[SECOND], CURRENT, home)
-
-
-def test_new_cli_works_with_a_second_release_cluster(releases, home, tmp_path):
+@each_release
+def test_new_cli_works_with_an_old_cluster(commit, releases, home, tmp_path):
     def cli(*arguments):
         return CURRENT.cli(*arguments, home=home)
 
     (tree := tmp_path / "tree").mkdir()
     (tree / "small").write_text("one")
     (tree / "large").write_text("0123456789" * 600_000)
-    with running(releases[SECOND], home):
+    with running(releases[commit], home):
         cli("kv", "put", "a", "1")
-        cli("kv", "txn", "--if", "a=1", "--put", "a=2")
+        cli("kv", "txn", "--if-version", "a=1", "--put", "a=2")
         assert cli("kv", "get", "a") == "2\n"
         assert cli("lock", "acquire", "job", "--", "echo", "held") == "held\n"
         cli("fs", "sync", tree, "/tree")

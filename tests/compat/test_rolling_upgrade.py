@@ -1,4 +1,4 @@
-"""A TLS cluster of the second release is upgraded member by member, under writes and with running tasks."""
+"""A TLS cluster of the previous release is upgraded member by member, under writes and with running tasks."""
 
 import json
 import threading
@@ -9,9 +9,8 @@ import psutil
 import pytest
 
 from raftos import Client
-from raftos.errors import NotEnabled
-from raftos.levels import LEVEL
-from tests.compat.releases import CURRENT, SECOND, build
+from raftos.levels import LEVEL, MIN_LEVEL
+from tests.compat.releases import CURRENT, PREVIOUS, build
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
@@ -36,7 +35,7 @@ class Cluster:
 
     def restart(self, name, release):
         release.cli("dev", "restart", name[1:], home=self.home)
-        expected = ("alive", LEVEL if release is CURRENT else 2)
+        expected = ("alive", LEVEL if release is CURRENT else MIN_LEVEL)
         wait_until(f"{name} is back", lambda: ((node := self.nodes()[name]).state, node.level) == expected)
 
     def submit(self, node, *argv, **options):
@@ -45,18 +44,12 @@ class Cluster:
     def wait_for(self, task, state):
         wait_until(f"{task} is {state}", lambda: self.client.tasks.show(task).state == state)
 
-    def wait_for_upgrade_hint(self, task, node):
-        wait_until(
-            f"{task} waits for {node}",
-            lambda: f"upgrade {node}" in (self.client.tasks.show(task).waits_for or ""),
-        )
-
     def lease_renewers(self):
         """How many of the old release's lease renewers have connected to their supervisors."""
         count = 0
         for process in psutil.process_iter(["cmdline", "cwd"], ad_value=""):
             is_own = (process.info["cwd"] or "").startswith(str(self.home))
-            if is_own and "raftos.agent.standin" in process.info["cmdline"]:
+            if is_own and "raftos.agent.lease_renewer" in process.info["cmdline"]:
                 count += bool(process.net_connections("unix"))
         return count
 
@@ -69,26 +62,10 @@ class Cluster:
                 == "hi\n"
             )
 
-    def check_not_enabled(self, names):
-        def names_old_members():
-            with Client([self.nodes()["n1"].endpoint]) as client, pytest.raises(NotEnabled) as raised:
-                client.kv.put("lock/x", b"x")
-            return raised.value.message.endswith(f"upgrade {names}")
 
-        wait_until(f"the error names {names}", names_old_members)
-        with Client([self.nodes()["n3"].endpoint]) as old:
-            for request in (
-                lambda: old.secrets.set("s", "v"),
-                old.secrets.list,
-                lambda: old.secrets.remove("s"),
-            ):
-                with pytest.raises(NotEnabled):
-                    request()
-
-
-@pytest.fixture
-def cluster(tmp_path, home_in_memory):
-    old, home = build(SECOND, tmp_path / "release"), home_in_memory
+@pytest.fixture(params=[PREVIOUS])
+def cluster(request, tmp_path, home_in_memory):
+    old, home = build(request.param, tmp_path / "release"), home_in_memory
     try:
         old.cli("dev", "start", "--detach", "--tls", home=home)
         old.cli("dev", "add", "--agent", home=home)
@@ -103,8 +80,8 @@ def content(number):
 
 
 @contextmanager
-def under_load():
-    """Write keys and files without retrying, then read all of them back."""
+def under_load(old, home):
+    """Write keys and files without retrying, also with the old CLI, then read all of them back."""
     done = threading.Event()
 
     def repeat(write, pause_s):
@@ -117,11 +94,13 @@ def under_load():
     with Client() as client, ThreadPoolExecutor() as pool:
         keys = pool.submit(repeat, lambda n: client.kv.put(f"key/{n}", b"%d" % n), 0.02)
         files = pool.submit(repeat, lambda n: client.files.put(f"/files/{n}", content(n)), 0.1)
+        commands = pool.submit(repeat, lambda n: old.cli("kv", "put", f"old/{n}", n, home=home), 0.5)
         try:
             yield
         finally:
             done.set()
-        assert min(keys.result(), files.result()) > 0
+        assert min(keys.result(), files.result(), commands.result()) > 0
+        assert len(list(client.kv.list("old/"))) == commands.result()
         for number in range(keys.result()):
             item = client.kv.get(f"key/{number}")
             assert item.value == b"%d" % number
@@ -138,37 +117,23 @@ def test_rolling_upgrade(cluster):
     # Until then, a daemon that takes longer than a lease to restart loses its task.
     wait_until("the lease renewers are ready", lambda: cluster.lease_renewers() == len(running))
 
-    with under_load():
-        for name, release, behind in (
-            ("n1", CURRENT, "n2, n3"),
-            ("n2", CURRENT, "n3"),
-            ("n2", cluster.old, "n2, n3"),
-            ("n2", CURRENT, "n3"),
-        ):
+    with under_load(cluster.old, cluster.home):
+        for name, release in (("n1", CURRENT), ("n2", CURRENT), ("n2", cluster.old), ("n2", CURRENT)):
             cluster.restart(name, release)
-            cluster.check_not_enabled(behind)
+            assert cluster.client.status().level == MIN_LEVEL
             cluster.check_wait_works()
             wait_until("no alarm is raised", lambda: not cluster.client.status().alarms)
         cluster.restart("n3", CURRENT)
         wait_until("the new level is enabled", lambda: cluster.client.status().level == LEVEL)
-        cluster.client.kv.put("lock/x", b"x")
         cluster.check_wait_works()
 
-    # Neither the old agent nor the old supervisor that runs n1's task is given a new field.
-    waiting = {
-        node: cluster.submit(node, "echo", "hi", output_limit_bytes=1 << 30) for node in ("n1", cluster.agent)
-    }
-    for node, task in waiting.items():
-        cluster.wait_for_upgrade_hint(task, node)
-    assert {(task.state, task.attempt) for task in map(tasks.show, running.values())} == {("running", 1)}
-    for task in running.values():
-        tasks.cancel(task)
-        cluster.wait_for(task, "cancelled")
-    cluster.wait_for(waiting["n1"], "succeeded")
+    # The old agent and the old supervisors still get new tasks.
+    for node in running:
+        assert cluster.cli(*WAIT, "--node", node, "--", "echo", "hi") == "hi\n"
     cluster.restart(cluster.agent, CURRENT)
-    cluster.wait_for(waiting[cluster.agent], "succeeded")
-    for node in waiting:
-        assert len(cluster.cli(*WAIT, "--node", node, *LARGE)) == 30_000_000
+    assert len(cluster.cli(*WAIT, "--node", cluster.agent, *LARGE)) == 30_000_000
+    assert {(task.state, task.attempt) for task in map(tasks.show, running.values())} == {("running", 1)}
+    assert cluster.client.status().warnings == []
 
     # The released client decodes answers that have the new fields.
     assert cluster.old.cli(*WAIT, "--", "echo", "hi", home=cluster.home) == "hi\n"

@@ -33,6 +33,8 @@ def test_rotation_continues_across_the_upgrade(tmp_path):
         old = secret_file.read_text().strip()
         new = secrets.token_hex(32)
         restart(release, "123", old, new)
+        release.cli("dev", "stop", home=home)
+        CURRENT.cli("dev", "start", "--detach", "--timeout", "100", home=home)
         restart(CURRENT, "123", new, old)
         wait_until("nothing needs the old secret", lambda: succeeds("status", "--check-rotation"), 120)
         status = json.loads(CURRENT.cli("status", "-o", "json", home=home))
@@ -40,6 +42,6 @@ def test_rotation_continues_across_the_upgrade(tmp_path):
         assert "leaves no link" in str(status["warnings"])
         restart(CURRENT, "123", new)
         CURRENT.cli("secret", "rotate", home=home)
-        assert release.cli("secret", "get", "password", home=home).strip() == "kept"
+        assert CURRENT.cli("secret", "get", "password", home=home).strip() == "kept"
     finally:
         CURRENT.cli("dev", "stop", home=home, check=False)

@@ -32,7 +32,7 @@ def status_has(client, condition):
     return False
 
 
-def test_stuck_cluster_recovers_member_by_member(tmp_path, monkeypatch):
+def test_stuck_cluster_recovers_when_all_members_are_upgraded(tmp_path, monkeypatch):
     old, home = build("719f4e1", tmp_path / "release"), tmp_path / "home"
     monkeypatch.setenv("RAFTOS_HOME", str(home))
     try:
@@ -48,8 +48,9 @@ def test_stuck_cluster_recovers_member_by_member(tmp_path, monkeypatch):
                 "three leaders have stalled", lambda: status_has(client, lambda s: s.term > term + 2), 180
             )
 
-            for number in "123":  # A member cannot become ready while the leaders are stuck.
-                CURRENT.cli("dev", "restart", number, home=home, check=False)
+            for number in "123":
+                CURRENT.cli("dev", "kill", number, home=home)
+            CURRENT.cli("dev", "start", "--detach", "--timeout", "120", home=home, timeout_s=150)
             wait_until("the new level", lambda: status_has(client, lambda s: s.level == LEVEL), 120)
             wait_until("no task is queued on a node", lambda: not list(client.tasks.list(state="assigned")))
             time.sleep(10)  # Attempts whose leases ended during the stalls are replaced.

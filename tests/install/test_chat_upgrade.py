@@ -25,13 +25,11 @@ def test_old_messages_are_found_by_the_new_rules(installed, clone, tmp_path, mon
             for _ in range(20):
                 for text, _, _ in CASES:
                     client.chat.send("r", text, sender="ann")
-            with client.chat.follow("r") as messages:
-                assert not client.chat.search("车站").items
-                monkeypatch.setattr(releases, "VARIABLES", {"RAFTOS_SCAN_INTERVAL_MS": "1000"})
-                for number, installation in enumerate((newest, CURRENT, newest), 1):
-                    installation.cli("dev", "restart", number, home=home)
-                    assert client.chat.send("r", f"step {number}", sender="ann").sequence
-                    assert next(messages).text == f"step {number}"
+            assert not client.chat.search("车站").items
+            old.cli("dev", "stop", home=home)
+            monkeypatch.setattr(releases, "VARIABLES", {"RAFTOS_SCAN_INTERVAL_MS": "1000"})
+            newest.cli("dev", "start", "--detach", home=home)
+            CURRENT.cli("dev", "restart", 2, home=home)
             wait_until("the new level is enabled", lambda: client.status().level == LEVEL)
             # Each member removes from its index what the others' Python may have added.
             for sequence in range(1, len(CASES) + 1):

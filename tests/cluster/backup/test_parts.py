@@ -91,7 +91,7 @@ def test_keys_and_messages_return_from_an_encrypted_s3_target(cluster, tmp_path,
 
 
 @pytest.mark.parametrize("commit", RELEASED[2:])
-def test_backup_of_every_release_is_read(commit, tmp_path):
+def test_backup_of_every_release_is_read_and_restored(commit, tmp_path):
     """The first two releases make no backups."""
     release = build(commit, tmp_path / "release")
     target = tmp_path / "target"
@@ -117,3 +117,10 @@ def test_backup_of_every_release_is_read(commit, tmp_path):
     assert json.loads(read("messages", "room"))["text"] == "hello"
     read("get", "/d", tmp_path / "out", "--links")
     assert (tmp_path / "out/sub/file").read_bytes() == content
+    try:
+        read("restore", "--nodes", "1", "--detach")
+        assert CURRENT.run("raftos", "fs", "cat", "/d/sub/file", home=tmp_path / "new").stdout == content
+        assert CURRENT.cli("kv", "get", "app/a", home=tmp_path / "new") == "1\n"
+        assert "hello" in CURRENT.cli("chat", "history", "room", home=tmp_path / "new")
+    finally:
+        CURRENT.cli("dev", "stop", home=tmp_path / "new", check=False)

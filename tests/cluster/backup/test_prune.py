@@ -20,7 +20,7 @@ from raftos.backup.target import DirectoryTarget
 from raftos.chunks.content import name_of
 from tests.cluster.backup.places import use_s3
 from tests.cluster.harness.daemons import running_cluster
-from tests.compat.releases import RELEASED, build
+from tests.compat.releases import PREVIOUS, build
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
@@ -85,7 +85,7 @@ def test_small_files_that_stay_do_not_retain_their_packs(client, target, tmp_pat
     assert_restorable(client, target, tmp_path / "out")
 
 
-@pytest.mark.parametrize("commit", RELEASED[-3:])
+@pytest.mark.parametrize("commit", [PREVIOUS])
 def test_released_version_reads_a_pruned_target(client, target, tmp_path, commit):
     client.backup.prune(target, keep=1)
     release = build(commit, tmp_path / "release")

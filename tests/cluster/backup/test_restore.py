@@ -1,9 +1,7 @@
 """What a restored or recovered cluster continues with, and backups from damaged or lone members."""
 
 import os
-import sqlite3
 import time
-from contextlib import closing
 
 import pytest
 
@@ -13,7 +11,6 @@ from raftos.errors import Compacted, InvalidInput
 from tests.cluster.backup.places import other_home
 from tests.cluster.harness.growing import Growing
 from tests.cluster.services.instances import QUICK, WEB, settle
-from tests.compat.releases import build
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
@@ -138,30 +135,3 @@ def test_prune_reads_the_newer_backup_before_deleting_the_older(cluster, tmp_pat
         with pytest.raises(DamagedBackup):
             client.backup.prune(target, keep=1)
         assert client.backup.verify(target).restorable == [good.id]
-
-
-def test_damaged_state_of_an_old_member_is_fetched_from_another(tmp_path, monkeypatch):
-    old, home = build("69f7414", tmp_path / "release"), tmp_path / "home"
-    monkeypatch.setenv("RAFTOS_HOME", str(home))
-    try:
-        old.cli("dev", "start", "--detach", home=home)
-        with Client() as client:
-            client.chat.create("room")
-            endpoints = [node.endpoint for node in sorted(client.status().nodes, key=lambda node: node.name)]
-        old.cli("dev", "stop", home=home)
-        [state] = home.glob("dev/data/n1/data/state/*.sqlite3")
-        with closing(sqlite3.connect(state)) as db:
-            [(page,)] = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'ledger_entries'")
-        with state.open("r+b") as file:
-            file.seek((page - 1) * 4096)
-            file.write(bytes(4096))
-        old.cli("dev", "start", "--detach", home=home)
-        with Client(endpoints[:1]) as alone, pytest.raises(DamagedBackup):
-            alone.backup.create(tmp_path / "target")
-        with Client(endpoints) as client:
-            assert client.snapshot.save(tmp_path / "snapshot").endpoint != endpoints[0]
-        with Client(endpoints) as client:
-            made = client.backup.create(tmp_path / "target")
-            assert client.backup.verify(tmp_path / "target").restorable == [made.id]
-    finally:
-        old.cli("dev", "stop", home=home, check=False)

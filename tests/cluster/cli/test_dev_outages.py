@@ -15,11 +15,10 @@ import pytest
 from raftos.errors import NotFound
 from raftos.testing import Cluster
 from tests.cluster.harness.dev_nodes import client_of, processes_in
-from tests.compat.releases import CURRENT, build
+from tests.compat.releases import CURRENT, PREVIOUS, build
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
-WITHOUT_PARTITIONS = "5eec7b5"
 CALLER = """
 import json, os, pathlib, socket, ssl, sys, time
 
@@ -130,15 +129,14 @@ def test_partition_holds_for_paused_restarted_and_added_nodes():
         assert re.search(r"(?m)^n2 .* new leader +leader=n4", raftos("dev", "logs", "--lines", "500"))
 
 
-def test_commands_on_a_cluster_of_an_older_version(tmp_path, monkeypatch):
+def test_commands_on_a_cluster_of_the_previous_release(tmp_path, monkeypatch):
     def status():
         return json.loads(raftos("dev", "status", "-o", "json"))
 
     home = tmp_path / "home"
     monkeypatch.setenv("RAFTOS_HOME", str(home))
-    build(WITHOUT_PARTITIONS, tmp_path / "old").cli("dev", "start", "--detach", home=home)
+    build(PREVIOUS, tmp_path / "old").cli("dev", "start", "--detach", home=home)
     try:
-        assert "dev restart 1" in raftos("dev", "partition", "1", code=4)
         for number in "123":
             raftos("dev", "restart", number)
         for groups in (["9"], ["1,x"], [""], ["1", "2,n1"], ["1,2,3"], ["leader", "1,2,3"]):

@@ -13,10 +13,11 @@ import psutil
 import pytest
 
 from raftos.agent.teardown import stop_tasks
+from raftos.levels import VERSION
 from tests.cluster.compute.agent_nodes import AS_ROOT, Node, kill
 from tests.cluster.harness.agents import needs_root, new_token
 from tests.cluster.harness.daemons import running_cluster
-from tests.compat.releases import CURRENT, build
+from tests.compat.releases import CURRENT, PREVIOUS, build
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240), needs_root]
@@ -70,19 +71,25 @@ def test_first_task_survives_a_restart_although_the_renewer_starts_slowly(node):
     node.check_ran_once(task)
 
 
-def test_task_of_version_5_survives_an_upgrade_a_restart_and_a_downgrade(node):
-    """Its supervisor and lease renewer stay those of the old version, which names no holder."""
-    old = build("719f4e1", node.folder / "old")
+def test_task_survives_an_upgrade_a_restart_and_a_downgrade(node):
+    """Its supervisor and lease renewer stay those of the previous release."""
+
+    def wait_for_version(is_current):
+        wait_until(
+            "it is back", lambda: (node.client.machines.show(node.name).version == VERSION) == is_current
+        )
+
+    old = build(PREVIOUS, node.folder / "old")
     daemon, task = node.start(release=old), node.submit(UNTIL_GO)
     node.wait_for("runs")
     time.sleep(5)  # The old lease renewer starts late.
     kill(daemon)
     daemon = node.start()
-    wait_until("it is upgraded", lambda: bool(node.client.machines.show(node.name).holder))
+    wait_for_version(is_current=True)
     kill(daemon)
     time.sleep(5)
     node.start(release=old)
-    wait_until("it is downgraded", lambda: not node.client.machines.show(node.name).holder)
+    wait_for_version(is_current=False)
     node.check_ran_once(task, node.submit("true"))
 
 

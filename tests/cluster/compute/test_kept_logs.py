@@ -10,7 +10,6 @@ from raftos.errors import Denied, NotFound
 from raftos.security import keys
 from tests.cluster.compute.agent_nodes import Spot, cluster, kill
 from tests.cluster.harness.agents import client_of_token, needs_root, new_token
-from tests.compat.releases import build
 from tests.waiting import wait_until
 
 __all__ = ["cluster"]  # Imported fixtures.
@@ -206,21 +205,6 @@ def test_lost_quorum_fails_no_task_and_the_copy_is_completed_later(cluster, spot
     )
     spot.remove()
     assert output(spot.client, task) == b"before\nduring\n"
-
-
-def test_released_agent_runs_jobs_and_tasks_with_the_default(cluster, tmp_path):
-    (tmp_path / "job.sh").write_text("echo old")
-    with ExitStack() as stack:
-        spot = Spot(cluster, tmp_path, stack, release=build("b8464b4", tmp_path / "old"))
-        spot.client.tasks.set_defaults(keep_logs=True)
-        task = spot.run("echo old")
-        spot.client.tasks.set_defaults(keep_logs=False)
-        job = spot.client.jobs.submit(tmp_path / "job.sh", keep_logs=True, where={"node": spot.name}).id
-        for each in (task, job):
-            assert spot.client.tasks.wait(each).state == "succeeded"
-            assert output(spot.client, each) == b"old\n"
-        spot.remove()
-        assert f"/.jobs/admin/runs/{job}/{job}/1/stdout" in cluster.cli("logs", job).stderr
 
 
 def test_job_can_store_only_the_encrypted_copy(cluster, spot, tmp_path):

@@ -12,7 +12,7 @@ import pytest
 from raftos import Client
 from raftos.config import next_port
 from tests.cluster.harness.hosts import Hosts
-from tests.compat.releases import build
+from tests.compat.releases import PREVIOUS, build
 from tests.ports import free_port
 from tests.waiting import wait_until
 
@@ -158,9 +158,9 @@ def test_whole_copy_that_starts_first_runs_apart(hosts, tmp_path):
         assert not list(client.kv.list("copy/"))
 
 
-def test_upgrade_from_the_release_without_boot_ids(tmp_path):
-    """Nothing can connect to the address that n2 advertises, as behind NAT. Copies have no `holders.json`."""
-    old, hidden = build("719f4e1", tmp_path / "release").bin / "raftos", f"127.0.0.1:{free_port()}"
+def test_copies_are_rejected_during_an_upgrade(tmp_path):
+    """Nothing can connect to the address that n2 advertises, as behind NAT."""
+    old, hidden = build(PREVIOUS, tmp_path / "release").bin / "raftos", f"127.0.0.1:{free_port()}"
     with Hosts(tmp_path / "original", 3) as hosts:
         start_all(hosts, program=old)
         with writing(hosts), hosts.copy(tmp_path / "copy") as copies:

@@ -11,17 +11,14 @@ import subprocess
 import threading
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 
 import raftos.gateways
-from raftos.levels import INODES_SINCE
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.mounts import fails_with, mounted, needs_fuse
-from tests.compat.releases import CURRENT, build
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180), *needs_fuse]
@@ -29,20 +26,10 @@ ROOT = "/My Docs/sub"
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 
 
-@pytest.fixture(scope="module", params=[INODES_SINCE, INODES_SINCE - 1])
-def level(request):
-    return request.param
-
-
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, level):
+def cluster(tmp_path_factory):
     with running_cluster(tmp_path_factory.mktemp("mount"), 1) as found:
-        release = build("d40797c", tmp_path_factory.mktemp("release")) if level < INODES_SINCE else CURRENT
-        with (
-            patch("sys.executable", str(release.bin / "python")),
-            patch("raftos.dev.cluster.DAEMON", "raftos"),  # The release has no separate dev daemon.
-        ):
-            found.start()
+        found.start()
         yield found
 
 
@@ -192,18 +179,15 @@ def test_later_writer_fails_and_its_contents_are_kept(cluster, mount, files, tmp
             (tmp_path / "other/lock").touch(exist_ok=False)
 
 
-def test_writer_does_not_replace_another_file_with_its_version_number(mount, files, level):
+def test_writer_does_not_replace_another_file_with_its_version_number(mount, files):
     path = f"{ROOT}/rotated"
     files.put(path, b"old")
     with (mount / "rotated").open("ab", buffering=0) as log:
         log.write(b" mine")
         files.mv(path, f"{path}.1")
         assert files.put(path, b"theirs").version == 1
-        with fails_with(errno.ESTALE) if level < INODES_SINCE else nullcontext():
-            log.close()
-    [kept] = mount.glob("rotated.conflict-*") if level < INODES_SINCE else [mount / "rotated.1"]
     assert files.cat(path) == b"theirs"
-    assert kept.read_bytes() == b"old mine"
+    assert (mount / "rotated.1").read_bytes() == b"old mine"
 
 
 def test_open_file_is_written_after_it_replaced_another(mount, files):

@@ -22,12 +22,10 @@ from tests.cluster.crossing.old_credentials import OldCredentials
 from tests.cluster.harness.daemons import running_cluster
 from tests.cluster.harness.outside_clients import OutsideClients
 from tests.company_ca import CompanyCa
-from tests.compat.releases import CURRENT, build
+from tests.compat.releases import CURRENT, PREVIOUS, build
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
-
-WITHOUT_LINKS = "26b0ab0"
 
 
 def start(cluster, **settings):
@@ -109,7 +107,7 @@ def assert_not_stored(cluster, *used):
 
 def test_outside_clients_outlast_two_rotations_and_a_restore(tmp_path):
     company = CompanyCa(tmp_path)
-    released = build(WITHOUT_LINKS, tmp_path / "release")
+    released = build(PREVIOUS, tmp_path / "release")
     with running_cluster(tmp_path, 5) as cluster:
         start(cluster, **company.settings)
         *others, forgotten = cluster.members
@@ -126,7 +124,6 @@ def test_outside_clients_outlast_two_rotations_and_a_restore(tmp_path):
         do_round(cluster, cluster.members, second, first)
         clients.check()
         clients.run_with_token(released, clients.token)
-        assert "shop" in warnings(cluster, "OLD_CLIENT")
         wait_for(cluster, "--check-rotation")
         do_round(cluster, others, second)
         run(cluster, "secret", "rotate")

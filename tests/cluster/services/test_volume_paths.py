@@ -4,6 +4,7 @@ import os
 import shlex
 import shutil
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -55,9 +56,10 @@ def test_mariadb_moves_there_and_back_and_is_restored(team, tmp_path, monkeypatc
         path = sql(ann, "CREATE TABLE t (n INT); INSERT t VALUES (1); SELECT @@log_bin_basename").strip()
         if release:  # New InnoDB files survive a kill only after their first shutdown.
             ann.services.wait("ann--db", version=ann.services.restart("ann--db").version)
-        for name in "bca" if release else "":
-            team.kill(name)
-            team.start(name)
+            for name in "bca":
+                team.kill(name)
+            with ThreadPoolExecutor() as pool:  # None serves before a second has started.
+                list(pool.map(team.start, "bca"))
         team.wait_for_nodes()
         for node in "ba":
             assert "path" not in team.run("ann", f"volume move db {node} --wait").stderr

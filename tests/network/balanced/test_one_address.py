@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness.hosts import RAFTOS
-from tests.compat.releases import build
+from tests.compat.releases import PREVIOUS, build
 from tests.network.balanced.hosts import CLIENTS, ETCD, PASSWORD, balanced_site, count, wait_for_rounds
 from tests.network.sites import MEMBERS
 from tests.waiting import wait_until
@@ -36,7 +36,7 @@ def build_etcd_program(folder):
 
 @pytest.mark.parametrize("site", [True, False], indirect=True, ids=["recipe", "readiness only"])
 def test_programs_behind_haproxy_outlast_each_member(site, tmp_path):
-    released_python = build("dc556d9", tmp_path / "release").bin / "python"
+    released_python = build(PREVIOUS, tmp_path / "release").bin / "python"
     etcd_program = build_etcd_program(tmp_path)
     site.prepare_s3()
     mounted = tmp_path / "mounted"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness.hosts import RAFTOS
-from tests.compat.releases import build
+from tests.compat.releases import PREVIOUS, build
 from tests.network.balanced.hosts import API, balanced_site, count, wait_for_rounds
 from tests.trees import read, write
 from tests.waiting import wait_until
@@ -20,7 +20,7 @@ FILES = 300
 
 
 def test_recipe_serves_stale_reads_and_a_sync_outlasts_the_outage(tmp_path):
-    pythons = {commit: build(commit, tmp_path / commit).bin / "python" for commit in ("dc556d9", "ca15d87")}
+    pythons = {"released": build(PREVIOUS, tmp_path / "release").bin / "python"}
     pythons["current"] = sys.executable
     write({str(tmp_path / "sent" / str(number)): f"{number}\n" * 5_000 for number in range(FILES)})
     aws = ("aws", "--endpoint-url", API, "s3", "sync", "--no-progress")
