@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 _PACKAGE = Path(__file__).parents[1]
 _LIBRARIES = (
@@ -24,6 +24,8 @@ class BundledJob(NamedTuple):
     task_count: int | None = None
     group_port: str | None = None
     """If set, the tasks start together and get a port with this name."""
+    access: Literal["user"] | None = None
+    """The role of the token that it needs."""
 
     @property
     def file(self) -> Path:
@@ -39,7 +41,7 @@ JOBS = {
     for job in (
         BundledJob("analytics.forecast", "FILE.csv", "Forecast a time series (statsforecast)"),
         BundledJob("analytics.anomalies", "FILE.csv", "Find unusual rows (river)"),
-        BundledJob("analytics.tune", "FILE.csv", "Tune a model across nodes (Optuna)", 2),
+        BundledJob("analytics.tune", "FILE.csv", "Tune a model across nodes (Optuna)", 2, access="user"),
         BundledJob("analytics.train", "FILE.csv", "Train across nodes (LightGBM, Dask)", 2, "dask"),
         BundledJob("quantum.bell", "[QUBITS]", "Measure entangled qubits (Qiskit Aer)"),
         BundledJob("quantum.grover", "BITS", "Search for a bit string (Qiskit Aer)"),

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from raftos.client.core import Core
 from raftos.client.options.spec import finished
 from raftos.client.volumes import warn_of_namesakes
+from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput
 from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
 from raftos.state.domains.services import PutService
@@ -50,7 +51,9 @@ async def staged(
     if not (script or argv or "module" in given or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
     replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
-    spec = await AsyncJobs(core, AsyncFiles(core), AsyncTasks(core), definition=definition).stage(
+    is_array = bool(options.get("count"))
+    jobs = AsyncJobs(core, AsyncFiles(core), AsyncTasks(core), definition=definition, is_array=is_array)
+    spec = await jobs.stage(
         script,
         argv,
         expires=False,
@@ -70,6 +73,8 @@ async def apply_definition(
     planned = await staged(core, command, argv, options, upload=False)
     planned.validate()
     difference = await core.ask(COMPARE, CompareDefinition(planned))
+    if options.get("access") is None:
+        _warn_of_lost_access(command, difference)
     if dry_run or not difference.changes:
         return difference
     if command.if_revision not in {None, difference.revision}:
@@ -79,3 +84,13 @@ async def apply_definition(
     if getattr(command, "volumes", None):
         await warn_of_namesakes(core, written["revision"])
     return replace(difference, version=written.get("version", 0))
+
+
+def _warn_of_lost_access(command: PutService | PutTrigger, difference: Difference) -> None:
+    """Warn if a definition without `access` replaces one that gives its program a token."""
+    for change in difference.changes:
+        if change.field == "access" and change.old and not change.new:
+            warn(
+                f"this definition takes the access `{change.old}` away from {_qualified_name(command)}; "
+                f'if its program calls raftos, add `access = "{change.old}"`'
+            )

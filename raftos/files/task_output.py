@@ -126,7 +126,8 @@ class TaskOutput:
             page = await from_node()
         except (NotFound, NodeDown) as error:
             if not (kept.keeps_logs or self._exists(folder.rpartition("/")[0])):
-                raise type(error)(f"{error.message}; {self._advice(request, kept.owner)}") from error
+                advice = "output outlives its node only with --keep-logs, and room in its owner's quota"
+                raise type(error)(f"{error.message}; {advice}") from error
             page = await self._page(request, self._member.read_now(listing))
             if not (page.pieces or page.ended):
                 if parts:  # The task does not count as lost yet.
@@ -140,13 +141,6 @@ class TaskOutput:
     def _exists(self, path: str) -> bool:
         spot = self._member.read_now(lambda db: find(db, path))
         return bool(spot.file or spot.folder)
-
-    def _advice(self, request: ReadLogs, owner: str) -> str:
-        """Return the next step for a user whose task's output is unavailable."""
-        path = f"{layout.task_folder(layout.user_folder(owner), request.id)}/{request.attempt}/stdout"
-        if self._exists(path):  # The launcher of an older node stored it.
-            return f"`raftos fs cat {path}` prints its stdout"
-        return "output outlives its node only with --keep-logs, and room in its owner's quota"
 
     async def _page(self, request: ReadLogs, parts: list[_Part]) -> Logs:
         """Read a page of an attempt's output from the stored parts.

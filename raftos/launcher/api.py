@@ -55,13 +55,13 @@ class UnreachableError(JobError):
 class Api(threading.local):
     """Each thread has its own connection. All methods raise JobError."""
 
-    def __init__(self, token: str | None = None, retry_s: float = 0.0) -> None:
+    def __init__(self, token: str | None = None) -> None:
         self._token = token or os.environ.get(ACCESS_VARIABLE, "")
         self._token_file = Path(renewed_token_file(TOKEN_VARIABLE if token else ACCESS_VARIABLE))
         if not self._token:
             raise JobError("the task has no credential; submit it with --access user")
         self._endpoints = os.environ["RAFTOS_ENDPOINTS"].split(",")
-        self._retry_s = retry_s or RETRY_S + float(os.environ.get(LEASE_VARIABLE, "0"))
+        self._retry_s = RETRY_S + float(os.environ.get(LEASE_VARIABLE, "0"))
         self._connection: HTTPConnection | None = None
 
     def query(self, name: str, /, **fields: object) -> Any:

@@ -238,14 +238,9 @@ def _install(entry: Path, work: Path) -> None:
     options = json.loads(file.read_bytes()) if (file := entry / UV_OPTIONS_FILE).exists() else []
     if (entry / "uv.lock").exists():
         _uv(venv, work, "sync", "--frozen", "--active", "--no-install-local", *options)
-    elif (requirements := entry / "requirements.txt").exists():
-        try:
-            _uv(venv, work, "venv", "--clear", str(venv), *options)
-        except JobError as error:
-            raise JobError(str(error), "no_python") from error
-        _install_requirements(venv, work, requirements)
     else:
-        _uv(venv, work, "sync", "--active", "--no-install-local")
+        _uv(venv, work, "venv", "--clear", str(venv), *options)
+        _install_requirements(venv, work, entry / "requirements.txt")
     for site in venv.glob("lib/*/site-packages"):
         (site / "raftos-project.pth").write_text(_SITE_HOOK)
 

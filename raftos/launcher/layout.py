@@ -5,7 +5,7 @@ SHA-256, and the manifest names every other file by its SHA-256, so the command 
 
     /.jobs/USER/staged/SHA256                     manifests, scripts, locks and inputs that expire
     /.jobs/USER/pinned-ID/SHA256                  the same, kept while a trigger or service uses them
-    /.jobs/USER/runs/SUBMISSION/TASK/ATTEMPT/     output/, output.json, checkpoint/, logs and result.json
+    /.jobs/USER/runs/SUBMISSION/TASK/ATTEMPT/     output/, output.json, checkpoint/ and result.json
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ LAUNCHER_LABEL = "launcher"
 V2_LABEL = "launcher_v2"
 """The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
 V3_LABEL = "launcher_v3"
-"""The launcher knows a manifest's `directory`, `is_install_optional` and UV_OPTIONS_FILE."""
+"""The launcher knows a manifest's `directory` and UV_OPTIONS_FILE."""
 V4_LABEL = "launcher_v4"
 """The launcher knows RESUME_OUTPUTS_VARIABLE."""
 V5_LABEL = "launcher_v5"
@@ -52,8 +52,6 @@ CRASH_SAFE_VARIABLE = "RAFTOS_CRASH_SAFE"
 """If `true`, the program survives being killed at any moment, so every state of its checkpoint is stored."""
 ORDER_VARIABLE = "RAFTOS_JOB_ORDER"
 """The hash of the job's Order."""
-PLAIN_LOGS_VARIABLE = "RAFTOS_PLAIN_LOGS"
-"""If `false`, `keep_logs` stores only the agent's encrypted copy."""
 UV_VARIABLE = "RAFTOS_JOB_UV"
 AFTER_VARIABLE = "RAFTOS_FLOW_AFTER"
 REUSED_VARIABLE = "RAFTOS_FLOW_REUSED"
@@ -144,10 +142,6 @@ class Project(TypedDict):
     """Arguments with which `uv pip install` installs the packages in the tree."""
     versions: NotRequired[dict[str, str]]
     """For those of `packages` whose version comes from git."""
-    is_install_optional: NotRequired[bool]
-    """If uv fails, the job runs with the node's libraries, as a Poetry project did in version 0.4."""
-    is_python_optional: NotRequired[bool]
-    """If the node lacks Poetry's Python, the libraries come from `[project]`, as they did in version 0.4."""
 
 
 class Manifest(TypedDict):

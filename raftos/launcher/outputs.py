@@ -59,14 +59,6 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
         )
 
 
-def store_logs(api: Api, directory: Path, folder: str, *, follow_links: bool) -> None:
-    """Like `store_tree`, but only warns."""
-    try:
-        store_tree(api, directory, folder, follow_links=follow_links)
-    except (JobError, OSError) as error:
-        sys.stderr.write(f"{layout.PROGRAM}: warning: stdout or stderr is not stored in {folder}: {error}\n")
-
-
 def warn_about_leftovers(work: Path, before: Listing) -> None:
     names = [name for name, stamp in listing_of(work).items() if stamp and stamp != before.get(name)]
     if names := [repr(name) for name in names if not _CACHE.search(name)]:

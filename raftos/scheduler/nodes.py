@@ -9,7 +9,6 @@ from typing import NamedTuple
 import msgspec
 
 from raftos.levels import MIN_LEVEL, MIN_VERSION
-from raftos.member.health.alarms import OUTDATED_NODE
 from raftos.rpc.cluster import Alarm
 from raftos.scheduler.fit import MAX_TASKS_PER_NODE, Room, count_fitting
 from raftos.scheduler.forecast import Forecaster
@@ -191,4 +190,4 @@ def outdated_warnings(nodes: Iterable[Node]) -> Iterator[Alarm]:
                 f"its daemon or its supervisor is older than {MIN_VERSION}, so it gets no new tasks; upgrade "
                 f"the daemon, run `raftos node drain {node.name}`, and undrain the node once it is idle"
             )
-            yield Alarm(OUTDATED_NODE, text, node.name)
+            yield Alarm("OUTDATED_NODE", text, node.name)

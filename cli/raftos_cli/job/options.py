@@ -18,8 +18,7 @@ JOB_OPTIONS = ("project", "package", "extras", "groups", "module", "inputs", "ex
 keep_logs_option = click.option(
     "--keep-logs",
     is_flag=True,
-    help="Copy the output to the file store, so that it outlives the node. A job also stores it unencrypted, "
-    "unless it has --env RAFTOS_PLAIN_LOGS=false.",
+    help="Copy the output to the file store, so that it outlives the node.",
 )
 output_dir_option = click.option(
     "--output-dir",

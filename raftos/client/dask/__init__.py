@@ -29,7 +29,7 @@ from raftos.client.outages import Wait
 from raftos.client.tasks import AsyncTasks
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput, NotFound, RaftosError, Unavailable
-from raftos.state.domains.tasks.spec import CORE
+from raftos.state.domains.tasks.spec import CORE, Access
 from raftos.state.limits import check_number
 
 POLL_S = 0.2
@@ -60,6 +60,7 @@ class DaskOptions(TypedDict, total=False):
     needs: Mapping[str, int]
     where: Mapping[str, str]
     priority: int
+    access: Access
 
 
 @normalized
@@ -107,7 +108,15 @@ class AsyncDask:
         needs = {"cpu": threads * CORE, **given.get("needs", {})}
         for_scheduler = {name: given[name] for name in _SHARED if name in given}
         for_scheduler |= {"needs": {"cpu": 0}, "where": given.pop("scheduler_where", {}), "losses": 0}
-        given = {"retries": 3, "losses": 100, **given, "needs": needs, "ports": ["dask", "worker"]}
+        for_scheduler["access"] = "user"  # It writes its address into the lease, which the workers read.
+        given = {
+            "retries": 3,
+            "losses": 100,
+            "access": "viewer",
+            **given,
+            "needs": needs,
+            "ports": ["dask", "worker"],
+        }
         async with AsyncExitStack() as stack:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             script, helpers = await asyncio.to_thread(_write_script, directory, packages)

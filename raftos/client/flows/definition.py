@@ -7,7 +7,7 @@ import graphlib
 import hashlib
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
@@ -92,9 +92,7 @@ class PlannedFlow(NamedTuple):
     orders: dict[str, bytes]
 
 
-def plan_flow(
-    file: Path, folder: str, nodes: Sequence[dict[str, str]] = (), *, definition: str | None = None
-) -> PlannedFlow:
+def plan_flow(file: Path, folder: str, *, definition: str | None = None) -> PlannedFlow:
     """Plan a run from `folder`. Raises InvalidInput.
 
     `definition` is `trigger/NAME` for a trigger's plan, which depends only on contents.
@@ -118,7 +116,7 @@ def plan_flow(
         shared = {key: document[keys[key]] for key in _SHARED_KEYS if key in keys}
         for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
-                package = _package(step, file, hashes, projects, nodes)
+                package = _package(step, file, hashes, projects)
                 planned.append(_plan_step(name, step, package, folder, is_scheduled=is_scheduled))
                 if any(each.name == step.source and (each.count or each.source) for each in planned):
                     raise InvalidInput(
@@ -246,7 +244,6 @@ def _package(
     file: Path,
     hashes: dict[Path, str],
     projects: dict[object, Project],
-    nodes: Sequence[dict[str, str]],
 ) -> Package:
     """Package a step's script or command with its inputs. Raises InvalidInput."""
     if sum(map(bool, (step.script, step.module, step.command))) != 1 or (step.command and step.args):
@@ -275,7 +272,6 @@ def _package(
         projects=projects,
         selection=Selection(step.package, step.extra, step.group),
         task=step.options,
-        nodes=nodes,
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}
     for name in (*package.sources, *package.project_files):

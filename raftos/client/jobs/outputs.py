@@ -174,3 +174,8 @@ async def _warn_of_marked(files: AsyncFiles, attempts: Mapping[str, str], marker
     if marked:
         more = f" and {len(marked) - 1:,} more" if len(marked) > 1 else ""
         warn(f"task {marked[0]}{more}: {warning}")
+
+
+def nothing_fetched(subject: str) -> RaftosError:
+    """Return the error for a job or a flow's run that has no outputs to download."""
+    return RaftosError(f"{subject} has stored no output; a script must write its results to $RAFTOS_OUTPUT")

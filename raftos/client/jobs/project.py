@@ -38,7 +38,7 @@ POETRY_LOCK = "poetry.lock"
 _BUILD_FILES = ("setup.py", "setup.cfg", PYPROJECT)
 _UV_FILES = (LOCK, PYTHON, "uv.toml")
 _GIT_PLUGIN = re.compile(rb"[-_\"']scm\b|hatch[-_]vcs|(dynamic|git)[-_]versioning|versioningit")
-_OTHER_SOURCES = (POETRY_LOCK, "pdm.lock", "Pipfile", "environment.yml", "pixi.toml", "pylock.toml")
+_OTHER_SOURCES = ("pdm.lock", "Pipfile", "environment.yml", "pixi.toml", "pylock.toml")
 _AFFECTS_LOCK = (".toml", ".lock", ".txt", ".in", ".cfg", ".whl", "setup.py", PYTHON)
 _LOCAL = re.compile(r"(?m)^(-e )?((?:[./]|file:).*?)( ;.*)?$\n?")
 """A requirement that is a path, with its marker."""
@@ -63,10 +63,7 @@ class Selection(NamedTuple):
 
 
 class Project:
-    """`variables` are for its build backend, and some nodes lack the labels `missing`.
-
-    Raises InvalidInput, OSError.
-    """
+    """`variables` are for its build backend. Raises InvalidInput, OSError."""
 
     def __init__(
         self,
@@ -74,7 +71,6 @@ class Project:
         exclude: Sequence[str],
         selection: Selection,
         variables: dict[str, str],
-        missing: Sequence[str] = (),
     ) -> None:
         if not root.is_dir():
             raise InvalidInput(f"the project {root} is not a directory")
@@ -84,7 +80,6 @@ class Project:
         self._exclude = exclude
         self._flags = selection.flags()
         self._variables = variables
-        self._missing = missing
         self.directory = ""
         """Where the job runs, relative to the root."""
         self.environment: dict[str, bytes] = {}
@@ -107,30 +102,16 @@ class Project:
             if (self.root / name).exists() and not self._has(name):
                 warn(f"{self.root / name} is git-ignored or excluded, so the job does not use it")
         source = self.source()
-        try:
-            if source != LOCK and (source != REQUIREMENTS or self._flags):
-                if self._has(POETRY_LOCK) or (self._is_poetry() and "project" not in self._document):
-                    self._check_nodes("Poetry", [] if source else [layout.UV_LABEL, layout.V3_LABEL])
-                    self._lock(POETRY_LOCK).table["is_install_optional"] = not (source or self._flags)
-                    if source and not self._flags and layout.UV_OPTIONS_FILE in self.environment:
-                        self.table["is_python_optional"] = True
-                    return self
-                if workspace := self._workspace():
-                    if workspace is not self:
-                        self._check_nodes("the workspace", [layout.V3_LABEL])
-                    elif not source:
-                        self._check_nodes("the workspace", [layout.UV_LABEL])
-                    return workspace.lock_workspace()
-        except (InvalidInput, OSError) as error:
-            if self._flags:
-                raise
-            warn(str(error))  # Version 0.4 ran such a project without that lock.
+        if source == LOCK:
+            return self._lock(LOCK)
+        if self._has(POETRY_LOCK):
+            return self._lock(POETRY_LOCK)
+        if source != REQUIREMENTS or self._flags:
+            if self._is_poetry() and "project" not in self._document:
+                return self._lock(POETRY_LOCK)
+            if workspace := self._workspace():
+                return workspace.lock_workspace()
         return self._lock(source)
-
-    def _check_nodes(self, subject: str, labels: Sequence[str]) -> None:
-        """Raise InvalidInput if the job would lose a node on which version 0.4 ran it."""
-        if not self._flags and (label := next((each for each in labels if each in self._missing), None)):
-            raise InvalidInput(f"{subject} is ignored: a node has no {label}; add --label {label}=yes")
 
     def lock_workspace(self) -> Project:
         """Lock a uv workspace, and return it.
@@ -202,8 +183,6 @@ class Project:
     def _warn_about_unused(self, source: str | None) -> None:
         """Warn of dependency files that are ignored in favour of `source`."""
         unused = [*_OTHER_SOURCES, REQUIREMENTS, *([] if source else [PYTHON, "setup.py"])]
-        if not source and self._is_poetry():
-            unused.append(PYPROJECT)
         advice = f"; to use its versions, list them in {REQUIREMENTS}"
         if source == PYPROJECT:
             advice += f" and run `uv add --dev -r {REQUIREMENTS}`"
@@ -318,8 +297,6 @@ class Project:
             raise InvalidInput(f"--package needs a uv workspace, and {self.root} is not in one")
         if source == POETRY_LOCK:
             requirements, python = export_poetry(uv, copy, self._flags)
-            if python and self.source() and not self._flags:  # `requires-python` may allow more versions.
-                uv("python", "find", python, quiet=False)
             return "", requirements, "" if self._has(PYTHON) else python
         if source == REQUIREMENTS:
             # This also checks `requires-python`.

@@ -1,4 +1,4 @@
-"""Warns of a script's `#SBATCH` lines, which raftos does not interpret."""
+"""Reads a script's `#SBATCH` lines, which raftos does not interpret."""
 
 from __future__ import annotations
 
@@ -26,10 +26,19 @@ EQUIVALENTS = {
 """The options of `sbatch` that each option of `raftos run` replaces."""
 
 
+def _options(text: str) -> list[str]:
+    """Return the options in a script's `#SBATCH` lines, without their values."""
+    lines = re.findall(r"(?m)^#SBATCH([ \t][^#\n]*)", text)
+    return re.findall(r"\s(--[a-z-]+|-[A-Za-z])", " ".join(lines))
+
+
+def asks_for_array(text: str) -> bool:
+    return not set(EQUIVALENTS["--count"]).isdisjoint(_options(text))
+
+
 def warn_of_directives(file: Path, text: str) -> None:
     """Warn that a script's `#SBATCH` lines are ignored, and name the flags that replace them."""
-    if lines := re.findall(r"(?m)^#SBATCH([ \t][^#\n]*)", text):
-        used = re.findall(r"\s(--[a-z-]+|-[A-Za-z])", " ".join(lines))
+    if used := _options(text):
         pairs = [
             f"{ours} for {each}" for ours, theirs in EQUIVALENTS.items() for each in theirs if each in used
         ]

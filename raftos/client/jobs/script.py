@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftos.client.jobs.resolver import OLDEST_PYTHON, find_uv, resolve_once, run_uv
-from raftos.client.jobs.sbatch import warn_of_directives
+from raftos.client.jobs.sbatch import asks_for_array, warn_of_directives
 from raftos.common.documents import parse_toml
 from raftos.common.textinput import decode, read_bytes, warn, wide_encoding
 from raftos.errors import InvalidInput
@@ -36,6 +36,7 @@ class Script(NamedTuple):
     is_python: bool
     environment: dict[str, bytes]
     """The files from which uv installs the dependencies, if there are any."""
+    is_slurm_array: bool = False
 
 
 def read_script(file: Path) -> Script:
@@ -53,6 +54,11 @@ def read_script(file: Path) -> Script:
         content = re.sub(b"\r\n?", b"\n", content)
     text = content.decode(errors="replace").replace("\r\n", "\n")
     warn_of_directives(file, text)
+    return _interpreted(file, content, text)._replace(is_slurm_array=asks_for_array(text))
+
+
+def _interpreted(file: Path, content: bytes, text: str) -> Script:
+    """Choose the interpreter of a script in text form, and lock its dependencies."""
     shebang = text.partition("\n")[0][2:].strip() if text.startswith("#!") else ""
     uses_uv = "uv run" in shebang
     if not (file.suffix.lower() == ".py" or "python" in shebang or uses_uv):

@@ -14,7 +14,6 @@ from pathlib import Path
 from raftos.client.core import Core
 from raftos.client.files import AsyncFiles
 from raftos.client.files.upload import Progress
-from raftos.client.machines import AsyncMachines
 from raftos.client.tasks.output import gather
 from raftos.errors import Conflict, NotFound, RaftosError
 from raftos.launcher.layout import escape as escape
@@ -44,10 +43,6 @@ class JobStore:
     async def folder(self) -> str:
         """Return the caller's staging folder."""
         return f"{await self.root()}/staged"
-
-    async def node_labels(self) -> list[dict[str, str]]:
-        """Return each node's labels, which decide how a project is staged."""
-        return [{**each.labels, "node": each.name} for each in await AsyncMachines(self._core).list()]
 
     async def upload(
         self, folder: str, contents: Mapping[str, bytes | Path], progress: Progress | None = None

@@ -154,9 +154,6 @@ def _without_launcher(spec: Spec) -> Spec:
     added = {layout.LAUNCHER_LABEL, layout.V2_LABEL, layout.V3_LABEL, layout.UV_LABEL}
     return replace(
         spec,
-        # `none` and `viewer` were chosen by the user, and must not widen to the default of a script.
-        access=spec.access if spec.access == "viewer" else None,
-        launcher_token=spec.access is None,
         cwd=None if spec.cwd == layout.CONTAINER_INPUTS else spec.cwd,
         where={name: value for name, value in spec.where.items() if name not in added},
     )
