@@ -15,10 +15,9 @@ import pytest
 from raftos.client.jobs import tree
 from raftos.client.jobs.package import Package
 from raftos.client.jobs.project import Project, Selection
+from raftos.errors import InvalidInput
 from raftos.state.domains.tasks.spec import Spec
-from tests.cluster.harness.daemons import running_cluster
 from tests.trees import write
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("project")]
 
@@ -131,37 +130,10 @@ def test_include_pattern_does_not_undo_a_members_excludes():
     assert "key" not in uploaded("apps/web", exclude=["/key", "+ */"])
 
 
-def test_member_of_an_unresolvable_workspace_is_sent_alone(caplog):
+def test_member_of_an_unresolvable_workspace_is_rejected():
     write({**WORKSPACE, "apps/web/pyproject.toml": HEAD.format("web") + 'dependencies = ["six<1", "six>2"]'})
-    assert "launcher_v3" not in labels_of("lib")
-    assert "cannot resolve" in caplog.text
-
-
-def test_member_is_sent_alone_if_it_may_run_on_an_older_node(caplog):
-    write(WORKSPACE)
-    old = {"node": "old", "launcher_v2": "yes", "uv": "yes"}
-    nodes = [old, {**old, "node": "new", "launcher_v3": "yes"}, {"node": "runs-no-projects"}]
-    assert "launcher_v3" not in labels_of("lib", nodes=nodes)
-    assert "--label launcher_v3=yes" in caplog.text
-    assert "launcher_v3" in labels_of("lib", nodes=nodes[1:])
-    assert "launcher_v3" in labels_of("lib", nodes=nodes, task={"where": {"node": "new"}})
-    assert "launcher_v3" in labels_of("lib", nodes=nodes, selection=Selection("lib"))
-
-
-def test_poetry_project_runs_on_a_node_without_uv(tmp_path_factory, caplog):
-    write({"pyproject.toml": "[tool.poetry]\npackage-mode = false", "a.py": ""})
-    write({"flow.toml": 'steps.a = { project = ".", script = "a.py" }'})
-    assert "uv" in labels_of(".")
-    with running_cluster(tmp_path_factory.mktemp("plain"), 1) as made:
-        made.configure(made.members[0], labels={"uv": "no"})
-        made.start()
-        made.settle()
-        with made.client() as client:
-            wait_until("the node can run tasks", lambda: any(client.machines.list()))
-            assert "uv" not in client.jobs.stage("a.py", project=".").where
-            assert client.tasks.wait(client.jobs.submit("a.py", project=".").id).state == "succeeded"
-            assert client.flows.wait(client.flows.submit("flow.toml").id).state == "succeeded"
-    assert "--label uv=yes" in caplog.text
+    with pytest.raises(InvalidInput, match="cannot resolve"):
+        labels_of("lib")
 
 
 def test_package_that_only_nodes_can_build_is_sent_without_a_version(caplog):
@@ -180,11 +152,11 @@ def test_stale_workspace_lock_is_updated_for_the_job(cluster):
     assert "mdurl" not in Path("uv.lock").read_text()
 
 
-def test_member_of_an_oversized_workspace_is_sent_alone(caplog, monkeypatch):
+def test_member_of_an_oversized_workspace_is_rejected(monkeypatch):
     write(WORKSPACE)
     monkeypatch.setattr(tree, "MAX_FILES", 3)
-    assert "launcher_v3" not in labels_of("lib")
-    assert "more than 3 files" in caplog.text
+    with pytest.raises(InvalidInput, match="more than 3 files"):
+        labels_of("lib")
 
 
 @pytest.mark.parametrize("flag", ["--package", "--extra", "--group"])
@@ -280,32 +252,13 @@ def write_empty_poetry_lock():
 
 
 @pytest.mark.parametrize(("python", "files"), [("^3.99", {}), ("*", {".python-version": "3.99"})])
-def test_poetry_project_runs_without_its_python(cluster, python, files):
+def test_poetry_project_fails_without_its_python(cluster, python, files):
     text = f'[tool.poetry]\npackage-mode = false\ndependencies.python = "{python}"'
     write({"pyproject.toml": text, "a.py": "import msgspec", **files})
     write_empty_poetry_lock()
     ran = cluster.cli("run", "--project", ".", "a.py")
-    assert ran.exit_code == 0, ran.stderr
-    assert "from the node: cannot install" in ran.stderr, ran.stderr
-    ran = cluster.cli("run", "--project", ".", "a.py", "--group", "main")
     assert ran.exit_code, ran.stderr
     assert "3.99" in ran.stderr, ran.stderr
-
-
-def test_poetry_constraint_does_not_override_requires_python(cluster):
-    text = HEAD.format("app") + '[tool.poetry]\npackage-mode = false\ndependencies.python = "^3.99"'
-    write({"pyproject.toml": text, "a.py": LIST})
-    write_empty_poetry_lock()
-    ran = cluster.cli("run", "--project", ".", "a.py")
-    assert ran.exit_code == 0, ran.stderr
-    assert ran.stdout.strip() == "", ran.stderr
-    assert "3.99" in ran.stderr, ran.stderr
-
-
-def test_poetry_is_ignored_if_an_older_node_could_fail_to_install(caplog):
-    write({"pyproject.toml": "[tool.poetry]\npackage-mode = false"})
-    assert "uv" not in labels_of(".", nodes=[{"launcher_v2": "yes", "uv": "yes"}])
-    assert "--label launcher_v3=yes" in caplog.text
 
 
 def write_wheel(directory, name, version):
@@ -365,27 +318,19 @@ def test_locked_libraries_of_a_mirror_need_no_other_index(cluster, tmp_path, mon
     assert ran.stdout.replace("_", "-") == "raftos-test-tool\n", ran.stderr
 
 
-def test_poetry_project_imports_what_only_the_node_has_with_a_warning(cluster):
+def test_poetry_project_gets_only_its_locked_libraries(cluster, printed):
     text = '[tool.poetry]\npackage-mode = false\ndependencies = { python = "^3.11", packaging = "23.2" }'
-    write({"pyproject.toml": text, "a.py": "import raftos.client, packaging; print(packaging.__version__)"})
-    ran = cluster.cli("run", "--project", ".", "a.py")
-    assert ran.stdout == "23.2\n", ran.stderr
-    assert "raftos is not in poetry.lock" in ran.stderr, ran.stderr
-    assert "ModuleNotFoundError" in cluster.cli("run", "--project", ".", "a.py", "--group", "main").stderr
-    write({".python-version": "3.99"})
-    ran = cluster.cli("run", "--project", ".", "a.py")
-    assert f"packaging {ran.stdout.strip()} (locked: 23.2)" in ran.stderr
-
-
-def test_node_without_poetrys_python_uses_requires_python(cluster, monkeypatch):
-    write({"pyproject.toml": HEAD.format("app") + 'dependencies = ["six==1.16.0"]', "a.py": LIST})
-    write({"poetry.lock": ""})
-    exported = ['six==1.15.0 ; python_version >= "3.99"\n', ">=3.99"]  # From a client that has this Python.
-    monkeypatch.setattr(Project, "_resolve", lambda *_: ["", *exported])
-    for _ in ("installed", "cached"):
-        ran = cluster.cli("run", "--project", ".", "a.py")
-        assert ran.stdout == "six\n", ran.stderr
-        assert "six 1.16.0 (locked: 1.15.0)" in ran.stderr, ran.stderr
+    write(
+        {
+            "pyproject.toml": text,
+            "a.py": "import raftos",
+            "b.py": "import packaging; print(packaging.__version__)",
+        }
+    )
+    assert "ModuleNotFoundError" in cluster.cli("run", "--project", ".", "a.py").stderr
+    shell("uv tool run -q poetry lock")
+    write({"requirements.txt": "packaging==24.0"})
+    assert printed(". b.py") == "23.2"
 
 
 def test_warning_about_another_tools_lock_names_a_way_to_use_it(cluster, printed):

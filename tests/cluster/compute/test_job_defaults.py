@@ -1,5 +1,7 @@
 """What jobs, services and triggers with a script get by default, on a real daemon."""
 
+from pathlib import Path
+
 import pytest
 
 from raftos.errors import RaftosError
@@ -21,9 +23,11 @@ def test_kept_logs_have_no_unencrypted_copy(node):
     write({"job.sh": "echo confidential"})
     with node.client() as client:
         done = client.jobs.run("job.sh", keep_logs=True)
-        stored = [client.files.cat(each.path) for each in client.files.walk("/.jobs/admin")]
+        client.files.get_tree("/.jobs/admin", "stored")
     assert node.cli("logs", done.id).stdout == "confidential\n"
-    assert b"confidential\n" not in stored
+    assert b"confidential\n" not in [
+        each.read_bytes() for each in Path("stored").rglob("*") if each.is_file()
+    ]
 
 
 def test_output_directory_that_receives_nothing_is_a_failure(node):

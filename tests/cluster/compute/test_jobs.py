@@ -63,8 +63,7 @@ def test_python_imports_its_inputs_and_keeps_exit_code_and_logs(node):
     ran = node.cli("run", "src/job.py", "--input", "src", "--keep-logs", "-o", "json", "--", "{}")
     job = json.loads(ran.stdout)["id"]
     assert ran.exit_code == 7
-    with node.client() as client:
-        assert client.files.cat(f"{client.jobs.folder(job)}/{job}/1/stdout") == b"5 {}\n"
+    assert node.cli("logs", job).stdout == "5 {}\n"
 
 
 @nightly

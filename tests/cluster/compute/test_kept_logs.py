@@ -63,7 +63,6 @@ def test_output_outlives_a_removed_agent(cluster, spot, tmp_path):
     assert logs("logs", retried, "--previous") == "try 1\n"
     assert logs("logs", array).split() == ["0", *map(str, range(2, 70))]
     assert logs("run", "--attach", job) == "from the job\n"
-    assert spot.client.files.cat(f"/.jobs/admin/runs/{job}/{job}/1/stdout") == b"from the job\n"
     assert output(spot.client, large) == binary
     assert b"".join(getattr(each, "data", b"") for each in spot.client.tasks.collect(large)) == binary
     for lines in (0, 1, 3, 5_000, 10**6):
@@ -205,17 +204,3 @@ def test_lost_quorum_fails_no_task_and_the_copy_is_completed_later(cluster, spot
     )
     spot.remove()
     assert output(spot.client, task) == b"before\nduring\n"
-
-
-def test_job_can_store_only_the_encrypted_copy(cluster, spot, tmp_path):
-    (tmp_path / "job.sh").write_text("echo confidential")
-    run = ("run", str(tmp_path / "job.sh"), "--node", spot.name, "--keep-logs", "--env")
-    mistyped = cluster.cli(*run, "RAFTOS_PLAIN_LOGS=flase")
-    assert mistyped.exit_code == 125
-    assert mistyped.stdout == ""
-    job = json.loads(cluster.cli(*run, "RAFTOS_PLAIN_LOGS=false", "-d", "-o", "json").stdout)["id"]
-    assert spot.client.tasks.wait(job).state == "succeeded"
-    spot.remove()
-    assert output(spot.client, job) == b"confidential\n"
-    with pytest.raises(NotFound):
-        spot.client.files.cat(f"/.jobs/admin/runs/{job}/{job}/1/stdout")

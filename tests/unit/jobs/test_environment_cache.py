@@ -26,7 +26,7 @@ esac
 
 class NoFiles:
     def extract(self, table, directory):
-        pass
+        (directory / "uv.lock").touch()
 
 
 @pytest.fixture

@@ -62,20 +62,13 @@ def test_ignore_rules_of_the_enclosing_repository_apply(monkeypatch, how):
     assert {*package.project_files} == {"a.py"}
 
 
-def test_gitignore_without_a_repository_draws_a_warning(caplog):
-    write({".gitignore": "*.pem", "key.pem": ""})
-    assert "key.pem" in sent()
-    assert ".gitignore is not applied" in caplog.text
-
-
 def read(content):
     return content.read_bytes() if isinstance(content, Path) else content
 
 
-def test_without_a_repository_only_environments_and_caches_are_left_out(caplog):
-    write({**JUNK, "node_modules/x": "", "pkg/a.py": "", ".env": ""})
-    assert sent() == {"pkg/a.py", ".env"}
-    assert ".env" in caplog.text
+def test_without_a_repository_only_environments_and_caches_are_left_out():
+    write({**JUNK, "node_modules/x": "", "pkg/a.py": ""})
+    assert sent() == {"pkg/a.py"}
 
 
 def test_nothing_is_sent_if_git_fails():
@@ -145,8 +138,7 @@ def test_only_jobs_that_use_new_features_need_the_new_launcher():
 
 def test_inputs_draw_warnings_and_can_be_excluded(caplog):
     write({"job.py": "", ".git/HEAD": "", ".env": "", "requirements.txt": "six", "env/a": ""})
-    Package("job.py", inputs=["."])
-    assert ".env, .git" in caplog.text
+    Package("job.py", inputs=["."], exclude=[".git", ".env"])
     assert "requirements.txt are not installed" in caplog.text
     caplog.clear()
     Path("env/lib64").symlink_to(".")
@@ -190,7 +182,7 @@ def test_script_that_would_run_wrongly_is_rejected(name, text):
 )
 def test_option_of_uv_run_that_is_not_applied_draws_a_warning(caplog, options, block):
     write({"a.py": f"#!/usr/bin/env -S uv run {options}\n{block}"})
-    assert read_script(Path("a.py"))[1:] == (["python3"], True, {})
+    assert read_script(Path("a.py"))[1:4] == (["python3"], True, {})
     assert "not applied" in caplog.text
 
 
