@@ -17,7 +17,7 @@ TAKEN = GroupHolders(2, 3, ("m2", "m3", "m4"), ("m1",), 9)
     [
         (HELD, StoreReport(revision=9), "no other replica yet"),
         (TAKEN, StoreReport(revision=8), "not checked for missing"),
-        (TAKEN, StoreReport(revision=9, lacking={2: 5}), "m4 has 1 placement groups"),
+        (TAKEN, StoreReport(revision=9, unchecked=[2], lacking={2: 5}), "m4 has 1 placement groups"),
         (TAKEN, StoreReport(revision=9, unchecked=[2], capacity_bytes=10**9), "too full"),
         (TAKEN, StoreReport(revision=9, unchecked=[], failed=[2], lacking={2: 5}), "5 chunks"),
         (TAKEN, StoreReport(revision=9, unchecked=[], lacking={2: 5}), ""),

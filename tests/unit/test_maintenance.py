@@ -73,13 +73,6 @@ TABLE = {
     "more copies than stay": ({}, placed("m1", "m2", leaving=["m3"]), {}, []),
     "rebalancing adds a replica": ({"m4": store(unchecked=[2])}, placed(*FOUR), {"voters": FOUR}, []),
     "unreadable state": ({}, None, {}, [("replicas", None)]),
-    "0.6.0 with uploads": ({"m3": store(unchecked=None, lacking={2: 1}, lacking_ms=400)}, ALL, {}, []),
-    "0.6.0 falls behind": (
-        {"m3": store(unchecked=None, lacking={2: 1}, lacking_ms=4_000)}, ALL, {}, [("replicas", "m3")],
-    ),
-    "0.6.0 has just started": (
-        {"m3": store(unchecked=None, lacking={2: 1, 3: 1, 4: 1})}, ALL, {}, [("replicas", "m3")],
-    ),
 }  # fmt: skip
 
 
@@ -127,8 +120,6 @@ NEW_STORES = {
     "own cold disk is offline": ({"m1": UNMOUNTED}, ALL, "mount"),
     "all cold disks are offline": (dict.fromkeys(VOTERS, UNMOUNTED), ALL, "mount"),
     "offline beside a silent member": ({"m1": UNMOUNTED, "m2": UNMOUNTED, "m3": SILENT}, ALL, "m3"),
-    "0.8.0 has lost a chunk": ({"m2": store(failed=[2])}, ALL, None),
-    "0.8.0 is full": ({"m2": store(**FULL)}, ALL, "enlarge"),
 }
 
 

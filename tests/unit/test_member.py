@@ -26,7 +26,7 @@ from raftos.errors import (
     OutcomeUnknown,
     Unauthorized,
 )
-from raftos.levels import LEVEL
+from raftos.levels import LEVEL, MIN_LEVEL
 from raftos.member.health.reports import Verdict, compare_states, decode_report, encode_report, encode_verdict
 from raftos.member.member import Member
 from raftos.member.requests.batcher import CallBatcher
@@ -40,7 +40,7 @@ from raftos.state.command import (
     new_request_id,
 )
 from raftos.state.dedup import REJECT_AFTER_MS
-from raftos.state.domains import kv, members
+from raftos.state.domains import cluster, kv, members
 from tests.unit.api.harness import Api, run
 
 
@@ -448,7 +448,7 @@ def test_unauthenticated_requests_and_internal_commands_are_rejected(tmp_path: P
 def test_first_registration_enables_the_latest_level(tmp_path: Path) -> None:
 
     async def scenario(api: Api) -> None:
-        assert "just bootstrapped" in (api.member.not_ready() or "")
+        assert "being created" in (api.member.not_ready() or "")
         for _ in range(2):
             await api.member.register()
         assert api.member.not_ready() is None
@@ -458,20 +458,40 @@ def test_first_registration_enables_the_latest_level(tmp_path: Path) -> None:
     run(tmp_path, scenario, names=["n1", "n2", "n3"], young=True)
 
 
+def test_member_below_the_floor_only_registers_and_reports(tmp_path: Path) -> None:
+
+    async def scenario(api: Api) -> None:
+        member = api.member
+        await member.submit_own(members.Register("id-n1", "n1", "", "", "0.10.0", MIN_LEVEL - 1), soon())
+        await member.register()
+        assert member.not_ready()
+        assert member.report().level == LEVEL
+        [written] = await member.submit(MEMBER, [(None, kv.Put("a", b""))], soon())
+        assert isinstance(written, NotReady)
+        for consistency in ("linearizable", "stale"):
+            with pytest.raises(NotReady):
+                await member.query_one(MEMBER, kv.List(), soon(), consistency)
+        with pytest.raises(NotReady):
+            member.read_now(lambda _: None)
+        await member.submit_own(cluster.Enable(MIN_LEVEL, ("id-n1",)), soon())
+        assert member.not_ready() is None
+        await member.submit_own(kv.Put("a", b""), soon())
+
+    run(tmp_path, scenario, young=True)
+
+
 def test_command_above_the_enabled_level_is_rejected(tmp_path: Path) -> None:
     """The error names the members that need an upgrade."""
 
     class Later(kv.Put, frozen=True, tag="kv.later"):
-        since: ClassVar[int] = 2
+        since: ClassVar[int] = LEVEL
 
     async def scenario(api: Api) -> None:
         writes = [(None, kv.Put("a", b"")), (None, Later("a", b""))]
+        old = members.Register("id-n2", "n2", "", "", "0.1", MIN_LEVEL)
+        await api.member.submit(MEMBER, [(None, old)], soon())
         done, refused = await api.member.submit(MEMBER, writes, soon())
         assert isinstance(done, bytes)
-        assert isinstance(refused, NotReady)
-        old = members.Register("id-n2", "n2", "", "", "0.1", 1)
-        await api.member.submit(MEMBER, [(None, old)], soon())
-        [refused] = await api.member.submit(MEMBER, writes[1:], soon())
         assert isinstance(refused, NotEnabled)
         assert "upgrade n2" in refused.message
 

@@ -14,7 +14,6 @@ from raftos.client.files.chunker import Chunker
 from raftos.client.files.upload import bytes_source
 from raftos.dev.cluster import Member
 from raftos.errors import Unavailable
-from raftos.levels import LEVEL
 from tests.cluster.harness.contents import (
     FileWriters,
     content_of,
@@ -117,7 +116,7 @@ def test_removing_a_member_during_an_upload_keeps_two_replicas(idle: Cluster) ->
     content = content_of(7, 5 * CHUNK_BYTES)
     cut = 4 * CHUNK_BYTES
     split = bytes_source(content)
-    split.chunker = Chunker(LEVEL)
+    split.chunker = Chunker()
     names = [chunk.name.hex() for chunk in split.window()]
 
     def copies(member: Member) -> int:

@@ -12,9 +12,7 @@ import msgspec
 import pytest
 
 from raftos.agent.supervisor.run import boot_s
-from raftos.levels import LEVEL
 from raftos.state.domains.tasks.instance import HealthCheck, InstanceOptions
-from raftos.state.features import required_level
 from tests import daemon_logs
 from tests.unit.agent.agent_harness import agent, pid_in
 from tests.unit.agent.fake_cluster import FakeCluster
@@ -182,18 +180,6 @@ async def test_lease_is_renewed_while_regular_heartbeats_hang(tmp_path):
     cluster.submit("1", "sleep", "2.1", granted=True)
     async with agent(tmp_path, cluster):
         assert (await cluster.end("1")).exit_code == 0
-
-
-async def test_new_fields_are_sent_only_once_the_cluster_accepts_them(tmp_path):
-    cluster = FakeCluster()
-    async with agent(tmp_path, cluster):
-        cluster.submit("1", "echo", "hi")
-        await cluster.end("1")
-        assert required_level(cluster.syncs) <= 2
-        cluster.level = LEVEL
-        cluster.submit("2", "echo", "hi")
-        assert (await cluster.end("2")).usage.output_bytes == 3
-        assert [sync.about.level for sync in cluster.syncs if sync.about][-1] == LEVEL
 
 
 async def test_exec_left_by_a_dead_supervisor_does_not_stop_the_agent(tmp_path):

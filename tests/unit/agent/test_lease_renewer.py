@@ -113,8 +113,8 @@ async def test_node_stays_alive_after_its_last_task_has_ended(script):
         away=True, say=msgspec.json.encode(RenewerConfig("a", Target((), ""), "own")).decode()
     )
     events = [running("1-1"), down, Ended("1-1", End("exited", 0, ""))]
-    await script.play(events, HeartbeatResponse(level=6), *[HeartbeatResponse(level=7)] * 20)
-    assert [each.holder for each in script.heartbeats] == ["", "", *["own"] * 8]
+    await script.play(events, *[HeartbeatResponse()] * 21)
+    assert [each.holder for each in script.heartbeats] == ["own"] * 10
 
 
 async def test_connection_is_opened_while_the_daemon_is_up(script):

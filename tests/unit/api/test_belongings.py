@@ -9,10 +9,8 @@ import pytest
 
 from raftos import WorkQueue
 from raftos.errors import Denied
-from raftos.levels import REPLICATED_SINCE
 from raftos.state.domains import etcd
 from raftos.state.domains.table import DOMAINS
-from tests.unit import enabling
 from tests.unit.api.credentials import user
 from tests.unit.api.restricted import run
 
@@ -106,23 +104,4 @@ def test_object_is_purged(tmp_path, domain):
             assert await listed(admin) == []
         assert [each.name for each in await admin.replicated.list()] == ["anna/a"]
 
-    run(tmp_path, scenario)
-
-
-def test_level_10_lists_an_instance_but_withholds_nothing_as_released(tmp_path, monkeypatch):
-    async def scenario(api, admin):
-        async with after_removal(api, admin, BY_DOMAIN["replicated"]) as namesake:
-            assert (await namesake.access.grants()).withheld == []
-
-    monkeypatch.setattr(enabling, "LEVEL", REPLICATED_SINCE)
-    run(tmp_path, scenario)
-
-
-def test_purge_works_below_the_level_of_instances(tmp_path, monkeypatch):
-    async def scenario(api, admin):
-        async with after_removal(api, admin, BY_DOMAIN["kv"]):
-            await admin.access.purge_removed("ann")
-        assert await listed(admin) == []
-
-    monkeypatch.setattr(enabling, "LEVEL", REPLICATED_SINCE - 1)
     run(tmp_path, scenario)

@@ -105,14 +105,14 @@ async def test_delegated_credential_owns_only_the_tasks_that_it_created(tmp_path
             await api.member.submit_own(Submit(spec, origin=Origin("user:ann", "user", delegate)), deadline())
         for who, owned in (
             (ANN, "2345"),
-            (JWT, "245"),
+            (JWT, "4"),
             (scoped, "4"),
             (replace(JWT, is_limited=True), "4"),
             (TASK, "5"),
             (replace(TASK, attempt=(task_of("8"), 1)), ""),
             (replace(JWT, principal="user:bob"), ""),
             (replace(ANN, principal="user:bob", role="operator"), ""),
-            (replace(JWT, principal="user:bob", role="admin"), "25"),
+            (replace(JWT, principal="user:bob", role="admin"), ""),
             (replace(scoped, principal="user:bob", role="admin"), ""),
         ):
             for command in (Retry, Extend, Cancel):

@@ -6,8 +6,7 @@ import time
 import pytest
 
 from raftos.client import AsyncClient
-from raftos.member.health.notices import notices
-from raftos.rpc.base import HOLDER, MEMBER
+from raftos.rpc.base import MEMBER
 from raftos.security import keys, passwords
 from raftos.state.domains import access, agents, files, members, quota, services, tasks, triggers
 from raftos.state.domains.agents import departed
@@ -200,7 +199,7 @@ def test_nothing_is_deleted_while_the_level_is_held(tmp_path, request):
 
     [tick] = read(lambda db: departed.due(db, feeder.now_ms, 1))
     feeder.ok(tick)
-    assert read(lambda db: departed.due(db, feeder.now_ms, 1) + notices(db, HOLDER, feeder.now_ms)) == []
+    assert read(lambda db: departed.due(db, feeder.now_ms, 1)) == []
     assert (feeder.ask(agents.List()).items, feeder.ask(agents.Get("worker")).id) == ([], "a")
 
 

@@ -16,6 +16,7 @@ from raftos.api.http import codec
 from raftos.api.openapi import document
 from raftos.api.openapi.internal import INTERNAL
 from raftos.api.openapi.operations import STATUS_DESCRIPTIONS
+from raftos.api.openapi.schemas import NAMES
 from raftos.api.routes import dashboard
 from raftos.api.routes.domains import path_of
 from raftos.errors import BY_CODE, InvalidInput
@@ -274,12 +275,10 @@ def test_undescribed_route_raises() -> None:
         document({"/v1/new": {"GET": None}}, OPEN, "1")
 
 
-def test_released_schema_names_stay_and_no_new_name_has_a_module_path() -> None:
+def test_no_schema_name_has_an_accidental_module_path() -> None:
     """If two classes now have one name, rename the new one, or add both to `schemas.NAMES`."""
-    released = set(Path(__file__).with_name("released_schemas.txt").read_text().split())
     served = DOCUMENT["components"]["schemas"].keys()
-    assert released - served == set()
-    assert [name for name in served - released if "raftos." in name] == []
+    assert [name for name in served - {*NAMES.values()} if "raftos." in name] == []
 
 
 def nodes_of(node: Any) -> Any:

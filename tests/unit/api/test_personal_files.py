@@ -7,8 +7,7 @@ from hashlib import sha256
 import pytest
 from msgspec.structs import replace
 
-from raftos.errors import Conflict, Denied, NotEnabled, NotReady, OutcomeUnknown
-from raftos.member.auth.authorizer import Authorizer
+from raftos.errors import Conflict, Denied, NotReady, OutcomeUnknown
 from raftos.state.domains import files
 from tests.unit.api.credentials import personal
 from tests.unit.api.monitoring import requests_served
@@ -83,10 +82,10 @@ def test_batch_reveals_no_stored_contents(tmp_path):
     run(tmp_path, scenario)
 
 
-@pytest.mark.parametrize("fault", ["old member", "busy", "unknown outcome", "lost response"])
+@pytest.mark.parametrize("fault", ["busy", "unknown outcome", "lost response"])
 def test_batch_is_resent_only_if_nothing_was_written(tmp_path, monkeypatch, fault):
     async def scenario(api, admin):
-        receive, authorize, calls = api.files.uploads.receive, Authorizer.authorize, []
+        receive, calls = api.files.uploads.receive, []
 
         async def faulty(*arguments):
             calls.append(arguments)
@@ -99,13 +98,7 @@ def test_batch_is_resent_only_if_nothing_was_written(tmp_path, monkeypatch, faul
                 connection._transport.abort()
             return written
 
-        async def without_batches(self, who, name, *rest):
-            if (fault, name) == ("old member", "files.put_many"):
-                raise NotEnabled(fault)
-            return await authorize(self, who, name, *rest)
-
         monkeypatch.setattr(api.files.uploads, "receive", faulty)
-        monkeypatch.setattr(Authorizer, "authorize", without_batches)
         async with client_of(api, await personal(admin)) as ann:
             [outcome] = await ann.files.put_many([("/home/ann/a", b"x")])
             assert isinstance(outcome, OutcomeUnknown) == (fault in {"unknown outcome", "lost response"})

@@ -16,7 +16,6 @@ from raftos.state.domains import agents
 from raftos.state.domains.access import MAX_DERIVED, MAX_REPLACED, TOKENS
 from tests.unit.api.credentials import agreed, expire, user, works
 from tests.unit.api.harness import advancing
-from tests.unit.api.monitoring import warned
 from tests.unit.api.restricted import client_of, run, s3_request
 
 
@@ -219,20 +218,6 @@ def test_returning_agent_ends_later_claims_to_its_id(tmp_path, enrolls_again):
         else:
             assert await introduce(api, own[0]) == 200
         assert [await introduce(api, each) for each in (*others, *own)] == [401, 401, 200, 200]
-
-    run(tmp_path, scenario)
-
-
-@pytest.mark.parametrize(("level", "is_named"), [(8, True), (9, False)])
-def test_old_agent_is_named_until_it_has_its_rotated_credential(tmp_path, level, is_named):
-    async def scenario(api, admin):
-        own = await enroll(api, (await admin.access.create_token("agent")).token)
-        await agreed(api, agents.Register(1, "a", "worker", level=level))
-        assert await warned(api, "TOKEN_EXPIRING") == []
-        new = await admin.access.rotate_token(keys.read(own).id, overlap_s=0)
-        assert ["worker" in each for each in await warned(api, "TOKEN_EXPIRING")] == [True] * is_named
-        assert await enroll(api, new.token, token=own)
-        assert await warned(api, "TOKEN_EXPIRING") == []
 
     run(tmp_path, scenario)
 

@@ -7,11 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftos.client.cluster_status import blockers_of_older
 from raftos.rpc.cluster import Node, Status
 from raftos_cli.doctor.cluster import _members
 from raftos_cli.doctor.command import summary
-from raftos_cli.status import members_verdict, node_order, remarks, skew, status_lines, verdict
+from raftos_cli.status import node_order, remarks, skew, status_lines, verdict
 
 NODE = {"name": "n1", "version": "0.2", "level": 2}
 
@@ -87,28 +86,6 @@ ALIVE = {"state": "alive"}
 )
 def test_check_exit_code_reflects_cluster_health(value: dict[str, Any], code: int) -> None:
     assert verdict(value) == code
-
-
-@pytest.mark.parametrize(
-    ("node", "alarm", "code"),
-    [
-        ({}, "TRIGGER_FAILED", 0),
-        ({}, "SERVICE_DOWN", 0),
-        ({"role": "agent", "state": "down", "applied_index": None}, "NO_STARTS", 0),
-        ({"state": "unreachable", "applied_index": None}, "SHARED_UID", 1),
-        ({"applied_index": 10}, "SHARED_UID", 1),
-        ({}, "FEW_COPIES", 1),
-        ({}, "CORRUPT", 1),
-        ({}, "NO_QUORUM", 5),
-    ],
-)
-def test_member_check_of_older_versions_ignores_the_work_of_users(node, alarm, code):
-    member = {"role": "follower", "state": "alive", "applied_index": 5_000}
-    nodes = [{"id": "", "name": "", "endpoint": "", **each} for each in (member, member | node)]
-    fields = {"cluster": "", "commit_index": 5_001, "nodes": nodes}
-    older = msgspec.convert(status(alarms=({"alarm": alarm, "message": ""},)) | fields, Status)
-    value = msgspec.to_builtins(older) | {"blockers": blockers_of_older(older)}
-    assert members_verdict(value) == code
 
 
 def fleet(voters: int) -> Status:

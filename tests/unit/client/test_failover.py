@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from raftos.client.http.pool import Request
 from raftos.errors import (
     Conflict,
     NoQuorum,
@@ -18,7 +17,6 @@ from raftos.errors import (
     RaftosError,
     Unauthorized,
     Unreachable,
-    error_for,
 )
 from tests.unit.client.fake_member import (
     GARBAGE,
@@ -245,22 +243,3 @@ async def test_stale_reads_are_not_blocked_by_pending_writes() -> None:
         listed[0].faults = []
         assert (await asyncio.wait_for(client.kv.get("a", stale=True), 0.3)).value == b"1"
         await asyncio.gather(*writes)
-
-
-async def test_fault_of_a_stopping_old_member_is_retryable_only_for_chunks():
-    async with members(1) as listed, client_of(listed) as client:
-        listed[0].always = error_for("fault", "a bug in raftos: RuntimeError; the member's log says more")
-        pool = client._core.open_pool()
-        for path, retryable in (("/v1/chunks/store", True), ("/v1/status", False)):
-            with pytest.raises(RaftosError) as raised:
-                await pool.send(pool.pick(), Request("GET", path), 5)
-            assert raised.value.retryable == retryable
-
-
-async def test_call_leaves_an_old_member_that_has_closed_its_own_client():
-    async with members(1) as listed, client_of(listed) as client:
-        listed[0].always = error_for("invalid", "this client is closed; open a new one")
-        pool = client._core.open_pool()
-        with pytest.raises(RaftosError) as raised:
-            await pool.send(pool.pick(), Request("GET", "/v1/status"), 5)
-        assert raised.value.retryable

@@ -222,7 +222,7 @@ def test_client_reconnects_in_a_forked_child(cluster: list[str]) -> None:
 def test_the_daemon_does_not_load_the_client() -> None:
     ended = run(
         "import sys, raftos\n"
-        "assert [name for name in sys.modules if name.startswith('raftos.')] == ['raftos.aliases']\n"
+        "assert [name for name in sys.modules if name.startswith('raftos.')] == []\n"
         "raftos.Client\n"
         "assert 'raftos.client.sync' in sys.modules and 'aiohttp' not in sys.modules\n"
     )

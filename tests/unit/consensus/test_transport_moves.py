@@ -295,13 +295,13 @@ def test_both_sides_learn_the_peers_feature_level(run: Run) -> None:
     """The level is sent in the handshake, and is known while the link is up."""
 
     async def scenario() -> None:
-        b = Member("b", {}, level=9, build="raftos 9.0")
+        b = Member("b", {}, level=LEVEL + 1, build="raftos 9.0")
         async with started(b):
             a = Member("a", {"b": b.transport.address})
             async with started(a):
                 await a.until_told(1)
                 await b.until_told(1)
-                assert a.transport.level("b") == 9
+                assert a.transport.level("b") == LEVEL + 1
                 assert a.transport._links.open_link("b").about.build == "raftos 9.0"
                 assert b.transport.level("a") == LEVEL
                 assert b.transport._links.open_link("a").about.build == ""

@@ -12,6 +12,7 @@ import pytest
 from raftos.control.loop import ControlLoop
 from raftos.control.view import LastResponses, View, gather
 from raftos.errors import NoQuorum
+from raftos.levels import LEVEL
 from raftos.state.command import Command, Query
 from raftos.state.domains import chat, kv, members
 from tests.unit.state.feeder import Feeder
@@ -161,7 +162,7 @@ def feeder(tmp_path: Path) -> Any:
 
 def test_loop_expires_keys_and_marks_members_on_a_real_state_machine(feeder: Feeder) -> None:
     for number in (1, 2):
-        feeder.ok(members.Register(f"m-{number}", f"n{number}", "", "", "", 2))
+        feeder.ok(members.Register(f"m-{number}", f"n{number}", "", "", "", LEVEL))
     feeder.do(*(kv.Put(f"short/{number}", b"", ttl_ms=100) for number in range(1_500)), kv.Put("kept", b""))
     feeder.now_ms += 100
     heard = LastResponses()

@@ -8,6 +8,7 @@ import pytest
 
 from raftos.control import expiry, liveness, membership, upgrade
 from raftos.control.view import LastResponses, Liveness, View
+from raftos.levels import LEVEL, MIN_LEVEL
 from raftos.state.domains import cluster, etcd, kv, members
 
 LEASE_MS = 5_000
@@ -68,15 +69,13 @@ def test_records_of_removed_members_are_deleted() -> None:
 @pytest.mark.parametrize(
     ("enabled", "registered", "proposed"),
     [
-        (1, {}, None),
-        (1, {"m-1": 1, "m-2": 1}, None),
-        (1, {"m-1": 2, "m-2": 1}, None),
-        (1, {"m-1": 2, "m-2": None}, None),
-        (1, {"m-2": 2, "m-1": 2}, 2),
-        (1, {"m-1": 3, "m-2": 2}, 2),
-        (2, {"m-1": 2, "m-2": 2}, None),
-        (2, {"m-1": 3, "m-2": 3}, 3),
-        (3, {"m-1": 2, "m-2": 2}, None),
+        (20, {}, None),
+        (20, {"m-1": 20, "m-2": 20}, None),
+        (20, {"m-1": 21, "m-2": 20}, None),
+        (20, {"m-1": 21, "m-2": None}, None),
+        (20, {"m-2": 21, "m-1": 21}, 21),
+        (20, {"m-1": 22, "m-2": 21}, 21),
+        (22, {"m-1": 21, "m-2": 21}, None),
     ],
 )
 def test_level_is_enabled_once_every_member_supports_it(
@@ -86,6 +85,19 @@ def test_level_is_enabled_once_every_member_supports_it(
     view = View(leading_ms=0, down_after_ms=LEASE_MS, level=enabled, registered_levels=registered)
     expected = [] if proposed is None else [cluster.Enable(proposed, tuple(sorted(registered)))]
     assert upgrade.plan(view) == expected
+
+
+@pytest.mark.parametrize(("state", "is_enabled"), [("down", True), ("alive", False)])
+def test_floor_is_enabled_despite_a_hold_and_members_that_are_down(state, is_enabled):
+    view = View(
+        leading_ms=0,
+        down_after_ms=LEASE_MS,
+        level=5,
+        members={"m-1": Liveness("alive", 0), "m-2": Liveness(state, None)},
+        registered_levels={"m-1": LEVEL, "m-2": 5, "m-3": None},
+        is_level_held=True,
+    )
+    assert upgrade.plan(view) == ([cluster.Enable(MIN_LEVEL, ("m-1",))] if is_enabled else [])
 
 
 def test_expiry_proposes_the_due_commands_in_order() -> None:

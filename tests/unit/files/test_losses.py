@@ -12,7 +12,6 @@ from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos.files import repair as keeping
 from raftos.files.fsck import Fsck
 from raftos.files.pools import BUFFERS
-from raftos.levels import LEVEL
 from raftos.rpc.base import MEMBER
 from raftos.state.domains import files
 from tests.unit.api.file_server import LONG
@@ -20,8 +19,8 @@ from tests.unit.files.harness import lost, run
 from tests.waiting import until
 
 UPLOAD, WHOLE, SHA256 = b"u" * 16, b"w" * 16, "0" * 64
-FIRST = Chunker(LEVEL).cut(memoryview(LONG))
-SECOND = Chunker(LEVEL).cut(memoryview(LONG)[len(FIRST) :])
+FIRST = Chunker().cut(memoryview(LONG))
+SECOND = Chunker().cut(memoryview(LONG)[len(FIRST) :])
 CLAIM = files.Claim(UPLOAD, 0, 2, (name_of(b"abc"),), 3)
 COMMITS = {
     "commit": (CLAIM, files.Commit(UPLOAD, "/f", 3, SHA256)),

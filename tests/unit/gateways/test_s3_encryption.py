@@ -47,8 +47,8 @@ async def test_encrypted_cluster_accepts_aes256_while_a_member_is_down(tmp_path)
             assert (await s3_request(api, TOKEN, "PUT", "/docs/d", b"x", other)).status == 501
 
 
-@pytest.mark.parametrize("second", [{"level": LEVEL}, None, {**ENCRYPTED, "level": 3}])
-async def test_unencrypted_unknown_or_old_member_rejects_aes256(tmp_path, second):
+@pytest.mark.parametrize("second", [{"level": LEVEL}, None])
+async def test_unencrypted_or_unknown_member_rejects_aes256(tmp_path, second):
     async with Api(tmp_path, names=["n1", "n2"], keeps_files=True) as api:
         await prepare(api, second)
         rejected = await s3_request(api, TOKEN, "PUT", "/docs/a", b"x", AES)

@@ -1,10 +1,9 @@
-"""A cancellation by force reaches the supervisor, also under a new leader and on an older agent."""
+"""A cancellation by force reaches the supervisor, also under a new leader."""
 
-import msgspec
 import pytest
 
 from raftos.agent.attempts import Attempts
-from raftos.levels import FORCED_CANCEL_SINCE
+from raftos.levels import LEVEL
 from raftos.rpc.agents import About, Ended, Heartbeat
 from raftos.state.domains.tasks import KILLED, Cancel, Retry, Show, Spec
 from tests.unit.agent.recording_executor import RecordingExecutor
@@ -13,22 +12,18 @@ from tests.unit.scheduler.planned import loaded_cache
 DAY_S = 86_400
 
 
-@pytest.mark.parametrize("level", [FORCED_CANCEL_SINCE - 1, FORCED_CANCEL_SINCE])
 @pytest.mark.parametrize("is_stopping", [False, True])
-def test_task_is_killed_without_its_stop_timeout(cluster, level, is_stopping):
+def test_task_is_killed_without_its_stop_timeout(cluster, is_stopping):
     def beat():
         held, starts, ends = attempts.report()
         sync = Heartbeat(agent="id", about=about, held=held, starts=starts, ends=ends)
         for command in leader.receive([sync], "m", 0):
             cluster.ok(command)
         response = leader.respond(sync)
-        if level < FORCED_CANCEL_SINCE:
-            known = [msgspec.structs.replace(each, force=False) for each in response.stop]
-            response = msgspec.structs.replace(response, stop=known)
         attempts.apply_response(sync, 0, response, 0)
         return executor.done[-1:]
 
-    about = About("a", capacity={"cpu": 1000}, level=level)
+    about = About("a", capacity={"cpu": 1000}, level=LEVEL)
     attempts = Attempts(executor := RecordingExecutor(), about.capacity)
     leader = cluster.agents()
     beat()

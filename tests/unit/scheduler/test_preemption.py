@@ -243,19 +243,6 @@ def test_default_applies_to_new_tasks_that_do_not_opt_out(team, cluster):
     assert stopped(cluster) == [victim]
 
 
-def test_older_agent_runs_tasks_of_the_default_as_ordinary_ones(team, cluster):
-    cluster.ok(agents.Register(1, "id-old", "old", capacity={"cpu": 4000}, level=7))
-    cluster.ok(SetDefaults(preemptible=True))
-    cluster.submit(soft())
-    assert not started(cluster), "the option itself needs a newer node"
-    cluster.submit(firm(), priority=0)
-    assert started(cluster)
-    cluster.submit(firm(4, preemptible=False))
-    cluster.now_ms += placement.RESERVE_AFTER_MS
-    cluster.submit(firm())
-    assert not started(cluster) + stopped(cluster)
-
-
 def test_agent_is_told_to_interrupt_until_it_reports_the_end(team, cluster):
     team.node()
     victim = start(team, soft(4), priority=0)

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from raftos.errors import InvalidInput
+from raftos.levels import MIN_LEVEL
 from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.access import Origin, PutUser
 from raftos.state.domains.services import Autoscale
@@ -144,14 +145,11 @@ def test_path_cannot_leave_its_directory(world, spec, volumes):
         world.command("x", spec=spec, extra={"volumes": volumes}).validate()
 
 
-@pytest.mark.parametrize(
-    "options", [{"extra": DATA}, {"spec": {"stop_signal": "INT"}}, {"spec": {"stop_timeout_ms": 60_000}}]
-)
-def test_new_option_never_runs_on_an_older_node(world, options):
+def test_service_waits_for_a_node_at_the_floor(world):
     for name in ("n1", "n2", "n3"):
-        world.register(name, level=4)
-    world.put("good", **options)
-    assert "feature level 5" in world.run(5)[-1].waits_for
+        world.register(name, level=MIN_LEVEL - 1)
+    world.put("good", extra=DATA)
+    assert f"feature level {MIN_LEVEL}" in world.run(5)[-1].waits_for
     world.register("n2")
     assert [each.node for each in world.run(5)[-1].instances] == ["n2"]
 

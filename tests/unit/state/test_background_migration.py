@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 import structlog
 
-from raftos.levels import LEVEL
+from raftos.levels import FORMAT, LEVEL, MIN_LEVEL
 from raftos.member.member import Member
 from raftos.rpc.agents import About, Attempt, Ended, Heartbeat, Stop, Wanted
 from raftos.rpc.base import HOLDER
@@ -133,24 +133,26 @@ async def test_leases_are_renewed_during_a_migration(tmp_path, monkeypatch):
         return member.agent_relay.sync(Heartbeat(agent="a", **fields), HOLDER, time.monotonic() + 8)
 
     may_end = threading.Event()
-    add_action(monkeypatch, lambda _: may_end.wait(30))
+    step = migrations.Migration(FORMAT, LEVEL, [lambda _: may_end.wait(30)])
+    monkeypatch.setattr(migrations, "MIGRATIONS", (*migrations.MIGRATIONS, step))
+    upgrade = [members.Register("m1", "n1", "", "", "", level) for level in (MIN_LEVEL, LEVEL)]
     async with leading(tmp_path) as (driver, machine):
         member = Member(config(tmp_path), driver, machine)
         scheduler = Scheduler(member, lambda: None)
         scheduler._follow_role(driver.status().role, driver.status().term)
         scheduler.start()
         try:
-            for command in (*UPGRADE, tasks.Submit(tasks.Spec(("true",)), count=2)):
+            for command in (*upgrade, tasks.Submit(tasks.Spec(("true",)), count=2)):
                 await submit(command)
             given = set()  # A pushed update may repeat an assignment.
             while len(given) < 2:
-                response = await heartbeat(about=About("a", capacity={"cpu": 2000}), wait_ms=100)
+                response = await heartbeat(about=About("a", capacity={"cpu": 2000}, level=LEVEL), wait_ms=100)
                 given |= {Attempt(each.task, 1) for each in response.assigned}
             running, ending = sorted(given)
             await heartbeat(held=(running, ending), starts=tuple(Wanted(each.task, 1) for each in given))
             enabling = asyncio.create_task(submit(ENABLE))
             report = {"held": (running, Attempt("99", 1)), "ends": (Ended(ending.task, 1, 0),)}
-            report["about"] = About("a", capacity={"cpu": 3000})
+            report["about"] = About("a", capacity={"cpu": 3000}, level=LEVEL)
             for _ in range(2):  # The first is in flight when the migration starts.
                 response = await heartbeat(**report)
                 assert machine.is_applying

@@ -311,6 +311,7 @@ async def test_bulk_work_does_not_count_as_a_lost_leader(tmp_path, monkeypatch):
 async def test_wal_restart_does_not_count_as_a_lost_leader(tmp_path, monkeypatch):
     async with leading(tmp_path) as (driver, machine):
         with closing(Member(config(tmp_path), driver, machine)) as member:
+            await member.register()
             await member.submit_own(kv.Put("a", b""), time.monotonic() + 30)
             monkeypatch.setattr(member.reads, "age_ms", lambda: 6_000)
             with machine.writer_paused():
@@ -325,6 +326,7 @@ async def test_driver_times_the_waits_for_the_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(disk_waits, "_blocks_read", itertools.count().__next__)
     async with leading(tmp_path) as (driver, machine):
         with closing(Member(config(tmp_path), driver, machine)) as member:
+            await member.register()
             await member.submit_own(kv.Put("small", b""), time.monotonic() + 30)
             before = machine._db
             await member.submit_own(kv.Put("large", bytes(5_000)), time.monotonic() + 30)
