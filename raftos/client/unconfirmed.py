@@ -18,7 +18,7 @@ from typing import Literal
 import msgspec
 
 from raftos.client.core import Core
-from raftos.errors import NotFound
+from raftos.errors import NotEnabled, NotFound
 from raftos.rpc.cluster import MEMBERS, ShowMembers
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains.agents import Agent, Agents, list_all
@@ -115,7 +115,7 @@ async def _lost_instances(core: Core, down_since_ms: Mapping[str, int]) -> list[
     """Return the instances that may still run on these nodes, whoever started them."""
     try:
         found = (await core.query(ListLostInstances(), LostInstances)).items
-    except NotFound:  # A member of 0.11.0, during a rolling upgrade.
+    except NotEnabled:  # A member of 0.11.0, during a rolling upgrade.
         return [task async for task in _lost_among_visible_tasks(core, down_since_ms)]
     return [task for task in found if task.node in down_since_ms]
 

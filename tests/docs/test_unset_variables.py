@@ -56,7 +56,7 @@ def lines_of(command):
 def contents(client, directory):
     return {
         "keys": list(client.kv.list()),
-        "files": [(folder, client.files.ls(folder)) for folder in ("/", "/docs", "/www")],
+        "files": [list(client.files.ls(folder)) for folder in ("/", "/docs", "/www")],
         "tasks": [(each.id, each.state) for each in client.tasks.list()],
         "local": {path: path.is_file() and path.read_bytes() for path in directory.rglob("*")},
     }

@@ -59,7 +59,7 @@ def test_admin_resets_own_password(raftos, cluster, monkeypatch):
 
 def test_logins_end_if_the_member_cannot_compare(raftos, monkeypatch, request):
     async def unknown_route(*_):
-        raise NotFound("there is no route")
+        raise NotFound("there is no route /v1/access/check_password; see /docs")
 
     monkeypatch.setattr(AccessService, "check_password", unknown_route)
     cluster = request.getfixturevalue("cluster")
