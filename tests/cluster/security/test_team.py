@@ -173,7 +173,7 @@ def test_sharing_and_leaving(team):
     team.ann.ok("raftos fs put notes.txt /shared/notes.txt")
     assert "default policy personal no longer" in team.admin.run("raftos policy attach lab user:bob").stderr
     team.admin.ok("raftos policy attach personal user:bob")
-    assert "--logout" in team.admin.run("raftos user put ann --role user", "third\n").stderr
+    assert "are revoked" in team.admin.run("raftos user put ann --role user", "third\n").stderr
     remove, transfer = LEAVE.splitlines()
     listed = team.admin.run(remove).stderr
     assert all(

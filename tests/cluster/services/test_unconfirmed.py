@@ -7,6 +7,7 @@ import psutil
 import pytest
 
 from raftos.client import contexts
+from raftos.errors import NotEnabled
 from tests.cluster.harness.agents import client_of_token, isolated_agent, needs_root
 from tests.cluster.services.instances import one_member
 from tests.trees import write
@@ -89,7 +90,7 @@ def test_stop_succeeds_only_once_the_node_has_confirmed_it(cluster):
         assert cluster.cli("service", "stop", "worker", "--wait").exit_code == 0
 
 
-def test_new_restricted_owner_learns_of_the_former_owners_instances(cluster):
+def test_new_restricted_owner_learns_of_the_former_owners_instances(cluster, monkeypatch):
     cluster.wait_registered()
     member, other = cluster.followers()
     with cluster.client() as admin:
@@ -113,6 +114,12 @@ def test_new_restricted_owner_learns_of_the_former_owners_instances(cluster):
         assert process.is_running()
     with client_of_token(cluster, token.token) as client:
         assert {item.name for item in client.machines.unconfirmed()} == set(processes)
+
+    def unsupported():
+        raise NotEnabled("as from a member of the previous release")
+
+    monkeypatch.setattr("raftos.client.unconfirmed.ListLostInstances", unsupported)
+    assert cluster.cli("service", "stop", "api-lost", "--wait").exit_code == 5
 
 
 def test_teardown_works_without_the_node_and_lists_what_remains(cluster):

@@ -1,8 +1,11 @@
 """`raftos service` on members without agents."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from raftos.state.domains.agents import Agent
+from raftos.state.domains.services import lost
 from raftos.state.domains.tasks import Task
 
 
@@ -30,14 +33,15 @@ def test_variable_values_are_never_printed(raftos, cluster):
 def test_stop_fails_only_for_an_end_that_the_node_did_not_report(
     raftos, cluster, monkeypatch, exit_code, reason, expected
 ):
-    async def nodes(_core):
-        return {"a1": Agent("a1", "id", "", "", "down", False, 1, {}, {})}
+    node = Agent("a1", "id", "", "", "down", False, 1, {}, {})
+    task = Task("999", "cancelled", "a1", 1, exit_code, reason, 2, "true", "service", "web")
 
-    async def tasks(_core, query):
-        if query.state == "cancelled":
-            yield Task("999", "cancelled", "a1", 1, exit_code, reason, 2, "true", "service", "web")
+    async def nodes(_core):
+        return {"a1": node}
 
     monkeypatch.setattr("raftos.client.unconfirmed._nodes", nodes)
-    monkeypatch.setattr("raftos.client.unconfirmed._tasks", tasks)
+    monkeypatch.setattr(lost, "_nodes", lambda _: [node])
+    monkeypatch.setattr(lost, "_instances", lambda _, state: [task] if state == task.state else [])
+    monkeypatch.setattr(lost.queries, "show", lambda *_: SimpleNamespace(has_service_lease=False))
     raftos("service", "run", "web", "--", "true")
     assert raftos("service", "stop", "web", "--wait").exit_code == expected
