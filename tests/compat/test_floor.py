@@ -63,7 +63,7 @@ def test_killed_cluster_serves_despite_a_hold_and_a_dead_host(tmp_path, home):
         wait_until("no alarm is raised", lambda: not client.status().alarms)
 
 
-def test_rolling_upgrade_waits_until_the_previous_level_is_enabled(tmp_path, home):
+def test_upgraded_follower_enables_the_floor_of_a_held_cluster(tmp_path, home):
     older = build(BELOW_FLOOR, tmp_path / "older")
     previous = build(PREVIOUS, tmp_path / "previous")
     older.cli("dev", "start", "--detach", home=home)
@@ -73,15 +73,10 @@ def test_rolling_upgrade_waits_until_the_previous_level_is_enabled(tmp_path, hom
     with Client() as client:
         follower = next(node for node in client.status().nodes if node.role == "follower")
 
-    launch(CURRENT, follower.name[1:], home, variables=HOLD)
-    read = ("kv", "get", "key", "--endpoint", follower.endpoint)
-    refused = CURRENT.run("raftos", *read, "--timeout", "2", home=home, check=False)
-    assert refused.returncode == 5
-    assert CURRENT.run("raftos", "status", "--check-members", home=home, check=False).returncode == 1
-
-    # The previous release would now ask for the level of the upgraded member.
-    CURRENT.cli("level", "enable", home=home)
-    assert CURRENT.cli(*read, home=home) == "value\n"
+    CURRENT.cli("dev", "restart", follower.name[1:], home=home, variables=HOLD)
+    assert CURRENT.cli("kv", "get", "key", "--endpoint", follower.endpoint, home=home) == "value\n"
+    with Client() as client:
+        assert client.status().level == MIN_LEVEL
 
 
 def test_old_supervisor_keeps_its_service_and_gets_no_new_task(tmp_path, home):

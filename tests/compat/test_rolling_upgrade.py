@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from raftos import Client
-from raftos.levels import LEVEL, MIN_LEVEL
+from raftos.levels import LEVEL, MIN_LEVEL, MIN_VERSION, VERSION
 from tests.compat.releases import CURRENT, PREVIOUS, build
 from tests.waiting import wait_until
 
@@ -35,8 +35,8 @@ class Cluster:
 
     def restart(self, name, release):
         release.cli("dev", "restart", name[1:], home=self.home)
-        expected = ("alive", LEVEL if release is CURRENT else MIN_LEVEL)
-        wait_until(f"{name} is back", lambda: ((node := self.nodes()[name]).state, node.level) == expected)
+        expected = ("alive", VERSION if release is CURRENT else MIN_VERSION)
+        wait_until(f"{name} is back", lambda: ((node := self.nodes()[name]).state, node.version) == expected)
 
     def submit(self, node, *argv, **options):
         return self.client.tasks.submit(argv, where={"node": node}, needs=SMALL, **options).id
