@@ -75,9 +75,9 @@ def test_other_commands_do_not_advise_it(alone, command):
 def test_commands_read_and_say_the_age(alone, project, tmp_path):
     for words, printed in (
         ("ls /docs -o name", "a.txt\nsub\n"),
-        ("ls /docs/a.txt -o name", "a.txt\n"),
-        ("ls /**/l* -o name", "large\n"),
-        ("tree /docs", "a.txt\nsub/\n  large\n"),
+        ("ls /docs/a.txt -o name", "/docs/a.txt\n"),
+        ("ls /**/l* -o name", "/docs/sub/large\n"),
+        ("tree /docs", "/docs/a.txt\n/docs/sub/\n/docs/sub/large\n"),
         ("cat /docs/*.txt --version 1", "old"),
         ("get /docs/a.txt -", "a"),
         ("get -r /docs /docs/sub copy", "3 files, 18 MiB\n"),
