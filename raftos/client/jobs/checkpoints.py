@@ -23,7 +23,7 @@ Folders = dict[int, dict[str, Entry]]
 class StoredCheckpoint(msgspec.Struct):
     """The checkpoint that a task's next attempt would get; `attempt` is None if none is stored.
 
-    `lost_attempts` ended without storing their last checkpoint, or on a node before 0.8.0. `spare_attempt`
+    `lost_attempts` ended without storing their last checkpoint. `spare_attempt`
     stored the previous checkpoint. In the latest attempt, `busy_file` prevents the periodic copy, and
     `outputs_discarded` says that it resumed without the outputs of an earlier one. `path_changed` says
     that the checkpoint has resumed under another path than it was written under.

@@ -468,7 +468,7 @@ class Messages(msgspec.Struct, frozen=True, omit_defaults=True):
     first: int
     last: int
     created_revision: Annotated[
-        int, described("Distinguishes rooms of the same name; absent for rooms from before feature level 11.")
+        int, described("Distinguishes rooms of the same name; absent for rooms that an old version created.")
     ] = 0
 
 

@@ -226,7 +226,7 @@ class Retry(Command, frozen=True, tag="tasks.retry"):
     `conflict` if there is nothing to retry. New `needs` or a new time limit apply to the whole submission,
     which must have ended.
 
-    From level 11, if no task is failed or cancelled, it ends the waits of pending retries instead.
+    If no task is failed or cancelled, it ends the waits of pending retries instead.
     """
 
     since: ClassVar[int] = TASKS_SINCE
