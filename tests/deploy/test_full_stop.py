@@ -53,19 +53,26 @@ def cluster(tmp_path, request):
         print(made.tried(DIAGNOSIS).stdout)
 
 
+def check_refused(cluster, rolling_upgrade, job):
+    before = cluster.run(WORKLOADS)
+    refused = cluster.tried(rolling_upgrade, cluster.folder)
+    assert refused.returncode != 0
+    assert f"raftos-setup-{job}" in refused.stderr
+    assert REFUSAL in refused.stderr
+    assert cluster.run(WORKLOADS) == before
+
+
 def test_helm_release_is_upgraded_only_with_all_members_stopped(cluster):
     follow(cluster, None, INSTALL)
     old = OldCluster(lambda script: follow(cluster, None, script))
     old.fill("m1")
 
-    before = cluster.run(WORKLOADS)
-    unguarded = "helm upgrade raftos deploy/helm/raftos --reuse-values --set image.tag=0.12.0"
-    for step, rolling in ("floor", unguarded), ("check", documented_block("safeRollout.enabled=true --set")):
-        refused = cluster.tried(rolling, cluster.folder)
-        assert refused.returncode != 0
-        assert f"raftos-setup-{step}" in refused.stderr
-        assert REFUSAL in refused.stderr
-        assert cluster.run(WORKLOADS) == before
+    check_refused(
+        cluster, "helm upgrade raftos deploy/helm/raftos --reuse-values --set image.tag=0.12.0", "floor"
+    )
+    add_guard = f"helm upgrade raftos ./released/{OLD_RELEASE} --reuse-values --set safeRollout.enabled=true"
+    cluster.run(add_guard, cluster.folder)
+    check_refused(cluster, documented_block("safeRollout.enabled=true --set"), "check")
 
     follow(cluster, FULL_STOP, AGENTS_READY)
     old.check_upgraded()
