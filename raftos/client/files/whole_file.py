@@ -31,7 +31,6 @@ async def put_whole(
 ) -> Written:
     """Write the next version of a file. Raises Conflict, Denied, and as every write.
 
-    Members before 0.4 ignore `attributes`, and those before 0.8 the metadata among them.
     The route takes no ETag or checksum of an S3 object, so those are left out.
     """
     headers = f"Content-Digest: sha-256=:{b64encode(bytes.fromhex(sha256)).decode()}:\r\n"

@@ -7,9 +7,7 @@ import pytest
 from raftos.chunks.content import name_of
 from raftos.errors import InvalidInput
 from raftos.files import verify
-from raftos.levels import LEVEL
 from raftos.rpc.chunks import VERIFY, VerifyFiles
-from raftos.state.domains import files
 from tests.unit.chunks.disks import flip, random_bytes
 from tests.unit.files.harness import run
 from tests.waiting import until
@@ -94,18 +92,5 @@ def test_file_named_like_the_purge_event_is_not_taken_for_one(tmp_path):
     async def scenario(api, fs):
         await fs.put("/files.purged", b"kept")
         assert [each async for each in api.files.groups.past_events("files.purged")] == []
-
-    run(tmp_path, scenario)
-
-
-@pytest.mark.slow
-def test_garbage_is_collected_at_a_feature_level_without_fences(tmp_path, monkeypatch):
-    async def scenario(api, fs):
-        names = [name_of(b"kept"), name_of(b"garbage")]
-        await fs.put("/f", b"kept")
-        monkeypatch.setattr(files.Fence, "since", LEVEL + 1)
-        await api.files.store.keep_small([(name_of(b"garbage"), b"garbage")])
-        await api.files.gc.collect(names)
-        assert api.files.store.disk.has(names) == {name_of(b"kept")}
 
     run(tmp_path, scenario)
