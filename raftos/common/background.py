@@ -101,6 +101,7 @@ async def _repeat(
     wake: asyncio.Event | None,
 ) -> None:
     record = failures().setdefault(name, Failures())
+    waits_for = None
     while True:
         if pause_s is None and interval_s is not None:
             pause_s = coalesced(interval_s)
@@ -118,9 +119,12 @@ async def _repeat(
             result = step()
             pause_s = await result if inspect.isawaitable(result) else None
             record.in_a_row = 0
+            waits_for = None
             continue
         except Unavailable as error:
-            _log.info("a background job waits for the cluster", job=name, reason=error.message)
+            if error.message != waits_for:
+                _log.info("a background job waits for the cluster", job=name, reason=error.message)
+            waits_for = error.message
         except Exception as error:  # noqa: BLE001 - the job runs again
             if isinstance(error, RaftosError):
                 _log.warning("a background job failed; retrying", job=name, reason=error.message)

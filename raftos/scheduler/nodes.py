@@ -183,9 +183,9 @@ def can_take(node: Node, demand: Demand) -> bool:
 
 
 def outdated_warnings(nodes: Iterable[Node]) -> Iterator[Alarm]:
-    """Yield a warning for each live node that gets no new tasks because it is below the floor."""
+    """Yield a warning for each node that gets no new tasks because it is below the floor."""
     for node in nodes:
-        if node.alive and node.level < MIN_LEVEL:
+        if node.level < MIN_LEVEL:
             text = (
                 f"its daemon or its supervisor is older than {MIN_VERSION}, so it gets no new tasks; upgrade "
                 f"the daemon, run `raftos node drain {node.name}`, and undrain the node once it is idle"

@@ -63,6 +63,14 @@ def test_killed_cluster_serves_despite_a_hold_and_a_dead_host(tmp_path, home):
         wait_until("no alarm is raised", lambda: not client.status().alarms)
 
 
+def test_member_that_skips_a_release_names_the_upgrade_step(tmp_path, home):
+    old = build(BELOW_FLOOR, tmp_path / "release")
+    old.cli("dev", "start", "--detach", home=home)
+    launch(CURRENT, 3, home)
+    for options in ((), ("--endpoint", "n3")):
+        assert b"stop all members" in CURRENT.run("raftos", "status", *options, home=home).stderr
+
+
 def test_upgraded_follower_enables_the_floor_of_a_held_cluster(tmp_path, home):
     older = build(BELOW_FLOOR, tmp_path / "older")
     previous = build(PREVIOUS, tmp_path / "previous")

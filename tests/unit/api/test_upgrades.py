@@ -77,6 +77,13 @@ async def test_older_client_does_not_drop_newer_options(tmp_path):
         assert [each.version for each in (await new.members.level()).older_clients] == ["0.3.0"]
 
 
+async def test_version_below_the_enabled_level_cannot_join(tmp_path):
+    async with Api(tmp_path) as api, client_of(api, f"0.11.0; level={LEVEL - 1}") as old:
+        with pytest.raises(NotEnabled, match="upgrade this host"):
+            await old.members.add("id-new", "new", peer_address="127.0.0.1:1", endpoint="http://127.0.0.1:2")
+        assert [each.name for each in (await old.members.show()).items] == ["n1"]
+
+
 async def test_client_ignores_the_fields_of_a_newer_member(tmp_path, monkeypatch):
     def with_new_fields(value):
         plain = msgspec.to_builtins(value)
