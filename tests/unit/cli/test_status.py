@@ -12,16 +12,18 @@ from raftos_cli.doctor.cluster import _members
 from raftos_cli.doctor.command import summary
 from raftos_cli.status import node_order, remarks, skew, status_lines, verdict
 
-NODE = {"name": "n1", "version": "0.2", "level": 2}
+NODE = {"name": "n1", "version": "0.2", "level": 22}
 
 
-def status(*nodes: dict[str, Any], level: int = 2, alarms: tuple[dict[str, Any], ...] = ()) -> dict[str, Any]:
+def status(
+    *nodes: dict[str, Any], level: int = 22, alarms: tuple[dict[str, Any], ...] = ()
+) -> dict[str, Any]:
     """Return a `/v1/status` response with only the fields that these tests need."""
     found = [{**NODE, "name": f"n{number}", **node} for number, node in enumerate(nodes, 1)]
     return {"term": 1, "leader": "n1", "nodes": found, "alarms": list(alarms), "level": level}
 
 
-OLD = {"version": "0.1", "level": 1}
+OLD = {"version": "0.1", "level": 21}
 DIFFERENT = "The nodes run different versions: 0.1 on n2; 0.2 on n1."
 
 
@@ -29,20 +31,20 @@ DIFFERENT = "The nodes run different versions: 0.1 on n2; 0.2 on n1."
     ("value", "expected"),
     [
         (status({}, {}), []),
-        (status({}, {}, level=1), ["Level 2 is not enabled yet; `raftos level show` says why."]),
-        (status(OLD, OLD, level=1), []),
+        (status({}, {}, level=21), ["Level 22 is not enabled yet; `raftos level show` says why."]),
+        (status(OLD, OLD, level=21), []),
         (status({}, {"version": None, "level": None}), []),
         (status({}, {"version": None, "level": None}, level=0), []),
         (
-            status({}, OLD, level=1),
-            [DIFFERENT, "The cluster stays at level 1 of 2 until n2 is upgraded."],
+            status({}, OLD, level=21),
+            [DIFFERENT, "The cluster stays at level 21 of 22 until n2 is upgraded."],
         ),
         (status({}, {"version": "0.1"}), [DIFFERENT]),
         (
             status(
-                {"version": None}, {"version": None, "level": None}, {"version": None, "level": 1}, level=1
+                {"version": None}, {"version": None, "level": None}, {"version": None, "level": 21}, level=21
             ),
-            ["The cluster stays at level 1 of 2 until n2, n3 are upgraded."],
+            ["The cluster stays at level 21 of 22 until n2, n3 are upgraded."],
         ),
     ],
 )
