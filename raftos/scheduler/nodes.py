@@ -188,6 +188,6 @@ def outdated_warnings(nodes: Iterable[Node]) -> Iterator[Alarm]:
         if node.level < MIN_LEVEL:
             text = (
                 f"its daemon or its supervisor is older than {MIN_VERSION}, so it gets no new tasks; upgrade "
-                f"the daemon, run `raftos node drain {node.name}`, and undrain the node once it is idle"
+                "the daemon, and see 'Restart old supervisors' in docs/operations/upgrade.md"
             )
             yield Alarm("OUTDATED_NODE", text, node.name)

@@ -42,6 +42,7 @@ def test_flow_is_drawn_with_its_states_and_links_to_tasks(home):
 
 RETRIED = """
 [steps.a]
+access = "user"
 each = ["x", "y", "z"]
 command = "[ {} != y ] || raftos kv get ann/gate"
 [steps.b]

@@ -16,6 +16,7 @@ pytestmark = [needs_root, pytest.mark.nightly, pytest.mark.timeout(240)]
 
 SPLIT = """
 [steps.split]
+access = "user"
 command = "until raftos kv get ann/gate; do sleep 1; done; echo [1,2] > $RAFTOS_RESULT"
 [steps.parts]
 after = "split"
@@ -169,7 +170,8 @@ def test_reuse_repeats_the_steps_whose_secret_changed(ann):
 
 
 def test_doctor_names_a_flow_until_all_its_steps_succeed(team, ann):
-    text = 'steps.a.command = "raftos kv get ann/gate"\nsteps.b = { command = "true", after = "a" }'
+    text = 'steps.a = { command = "raftos kv get ann/gate", access = "user" }\n'
+    text += 'steps.b = { command = "true", after = "a" }'
     write({"daily.toml": text})
     ann.kv.delete("ann/gate")
     run = ann.flows.wait(ann.flows.submit("daily.toml").id)

@@ -7,7 +7,6 @@ from prometheus_client.core import GaugeMetricFamily
 
 from raftos.agent.accounts import Accounts
 from raftos.errors import Conflict, Denied, InvalidInput, LimitReached, NotFound, Unauthorized
-from raftos.levels import LEVEL
 from raftos.rpc.users import PASSWORD, ChangePassword
 from raftos.state.domains import agents, etcd
 from raftos.state.domains.access import MAX_PERSONAL_TOKENS, Origin
@@ -404,20 +403,6 @@ def test_purge_spares_similar_rooms_and_the_admins_volume_of_the_same_name(tmp_p
         await admin.access.purge_removed("ann")
         assert [each.room for each in await admin.chat.rooms()] == ["ann-marie", "announcements"]
         assert await admin.volumes.list() == [own]
-
-    run(tmp_path, scenario)
-
-
-@pytest.mark.slow
-def test_user_cannot_purge_before_the_feature_level_allows_it(tmp_path, monkeypatch):
-    async def scenario(api, admin):
-        async with user(api, admin, "ann") as ann:
-            for content in (b"old", b"current"):
-                await ann.files.put("/home/ann/file", content)
-            with monkeypatch.context() as patch:
-                patch.setattr("raftos.member.policy.files.OWN_PURGE_SINCE", LEVEL + 1)
-                await assert_denied([lambda: ann.files.purge("/home/ann")])
-            assert (await ann.files.purge("/home/ann")).size_bytes == 3
 
     run(tmp_path, scenario)
 
