@@ -47,6 +47,18 @@ def test_only_a_changed_password_ends_logins(raftos, cluster):
     assert not can_write(cluster, token)
 
 
+@pytest.mark.parametrize(("password", "stays_logged_in"), [(OLD, True), (NEW, False)])
+def test_a_disabled_user_keeps_logins_unless_the_password_changes(raftos, cluster, password, stays_logged_in):
+    put(raftos, OLD)
+    token = log_in(OLD)
+    assert raftos("user", "disable", "ann").exit_code == 0
+    put(raftos, password)
+    with pytest.raises(Unauthorized):
+        log_in(password)
+    assert raftos("user", "enable", "ann").exit_code == 0
+    assert can_write(cluster, token) == stays_logged_in
+
+
 def test_admin_resets_own_password(raftos, cluster, monkeypatch):
     put(raftos, OLD, role="admin")
     token = log_in(OLD)
