@@ -15,8 +15,8 @@ from typing import Any
 
 import click
 
-TYPOGRAPHIC_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
-"""The hyphens, dashes and the minus sign that word processors and web pages put in place of `-` and `--`."""
+TYPOGRAPHIC_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212\ufe58\ufe63\uff0d"
+"""The hyphens, dashes and the minus sign that editors, web pages and input methods put in place of `-`."""
 
 
 class FreeText(click.types.StringParamType):

@@ -81,7 +81,7 @@ def test_dash_is_a_stream_or_rejected(parse):
     assert {name for name in accepted if not name.endswith(STREAM_OPTIONS)} == CONTENT | STREAM_ARGUMENTS
 
 
-@pytest.mark.parametrize("word", ["\u2014dry", "\u2013x"])
+@pytest.mark.parametrize("word", ["\u2014dry", "\u2013x", "\uff0dr", "\ufe63r"])
 def test_typographic_dash_is_rejected(parse, word):
     lines = [(name, line) for name, line in lines_with(word) if " -" not in f" {name}"]
     assert accepting(parse, lines, "typographic dash") == {name for name in CONTENT if "--" not in name}
