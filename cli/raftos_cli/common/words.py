@@ -48,7 +48,9 @@ def _problem(ctx: click.Context, param: click.Parameter, word: str, *, is_escape
     """Return why a parameter does not take this word. `is_escaped` says that the word follows `--`."""
     is_free = isinstance(param.type, FreeText)
     if not word:
-        return None if is_free else f"it is empty, perhaps from an unset variable; {_remedy(param)}"
+        has_all = any("--all" in each.opts for each in ctx.command.params)
+        remedy = "give a value, or --all" if has_all and param.name in {"key", "prefix"} else _remedy(param)
+        return None if is_free else f"it is empty, perhaps from an unset variable; {remedy}"
     if word == "-":
         return None if is_free else _dash_problem(param, is_escaped=is_escaped)
     if word[0] not in TYPOGRAPHIC_DASHES or is_escaped or isinstance(param, click.Option):

@@ -48,8 +48,17 @@ def matching(
     found: list[str] = []
     for text in texts:
         is_literal = not is_pattern(client, text, with_deleted=with_deleted, stale=stale)
+        if is_literal and text.endswith("/"):
+            _reject_file(client, remote(text), stale)
         found += [remote(text)] if is_literal else _matches(client, text, stale) or [_unmatched(text)]
     return list(dict.fromkeys(found))
+
+
+def _reject_file(client: Client, path: str, stale: bool) -> None:
+    """Raise InvalidInput if a path that was written with a final slash is a file."""
+    with suppress(NotFound, Denied):
+        if client.files.status(path, stale=stale).kind == "file":
+            raise InvalidInput(f"{path!r} is a file; if you mean it, omit the final slash")
 
 
 def _unmatched(text: str) -> str:

@@ -33,7 +33,7 @@ def _options(text: str) -> list[str]:
 
 
 def asks_for_array(text: str) -> bool:
-    return not set(EQUIVALENTS["--count"]).isdisjoint(_options(text))
+    return any(each == "-a" or each.startswith("--ar") for each in _options(text))  # sbatch takes prefixes.
 
 
 def warn_of_directives(file: Path, text: str) -> None:

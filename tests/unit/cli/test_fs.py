@@ -34,6 +34,12 @@ def names(raftos: Raftos, *arguments: str) -> list[str]:
     return raftos("fs", "ls", *arguments, "-o", "name").stdout.splitlines()
 
 
+def test_final_slash_does_not_name_a_file(raftos: Raftos, folder: Path) -> None:
+    raftos("fs", "put", "a.md", "/x")
+    assert raftos("fs", "rm", "-r", "/x/").exit_code == 2
+    assert names(raftos, "/") == ["x"]
+
+
 def test_put_and_get_resolve_destinations_like_cp(raftos: Raftos, folder: Path) -> None:
     assert raftos("fs", "put", "a.md", "/x.md").exit_code == 0
     assert raftos("fs", "put", "a.md", "b.md", "docs").exit_code == 0

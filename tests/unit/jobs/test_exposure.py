@@ -18,7 +18,9 @@ pytestmark = pytest.mark.usefixtures("project")
 FOLDER = "/.jobs/ann/staged"
 
 
-@pytest.mark.parametrize("private", [".env", "app/.env", ".env.production", "app/.git/config", ".env/key"])
+@pytest.mark.parametrize(
+    "private", [".env", "app/.env", ".env.production", ".env~", "app/.git/config", ".env/key"]
+)
 def test_private_file_inside_an_input_is_rejected(private):
     write({"job.sh": "", private: "password"})
     with pytest.raises(InvalidInput, match="--exclude"):
@@ -41,12 +43,22 @@ def test_private_file_is_sent_if_named_and_omitted_if_excluded():
         Package("job.sh", inputs=[".", ".env", "app/.git"])
 
 
+def test_link_to_a_private_file_must_be_named():
+    write({"job.sh": "", ".env": "password", "data": "", "d/a": ""})
+    Path("d/data").symlink_to("../data")
+    Path("d/cfg").symlink_to("../.env")
+    with pytest.raises(InvalidInput, match="d/cfg"):
+        Package("job.sh", inputs=["d"])
+    assert set(Package("job.sh", inputs=["d", "d/cfg"]).sources) == {"d/a", "d/cfg", "d/data"}
+
+
 def test_item_does_not_name_a_private_file():
     write({"job.sh": "", ".env": "", "data": ""})
     with pytest.raises(InvalidInput, match=r"\.env"):
         Package("job.sh", inputs=["{}"], items=[".env", "data"])
 
 
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_project_needs_its_private_file_named_or_ignored():
     write({"job.sh": "", ".env": ""})
     with pytest.raises(InvalidInput, match=r"\.env"):
@@ -59,12 +71,24 @@ def test_project_needs_its_private_file_named_or_ignored():
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
 def test_project_outside_git_has_the_files_that_git_would_track(line_end):
-    names = "a.log keep.log build/x src/build/x src/a.log src/b.log src/top top d/e/f.tmp d/f.txt x/keep.log"
+    names = "s.key a.log keep.log build/x src/build/x src/a.log src/b.log src/top top d/e/f.tmp x/keep.log"
     write(dict.fromkeys(names.split(), ""))
-    rules = ["\ufeff*.log", "!keep.log", "", "# comment", "/build/", "/top", "d/**/*.tmp", "x/"]
+    rules = [
+        "\ufeff*.log",
+        "!keep.log",
+        "",
+        "# comment",
+        "/build/",
+        "/top",
+        "d/**/*.tmp",
+        "x/",
+        "*.[[:alpha:]]ey",
+        "e\\",
+    ]
     Path(".gitignore").write_bytes(line_end.join(rules).encode())
     Path("src/.gitignore").write_text("!a.log\n")
     found = sorted(project_files(Path.cwd(), Excludes(())))
+    assert "s.key" not in found
     subprocess.run(["git", "init", "-q"], check=True)
     assert found == sorted(project_files(Path.cwd(), Excludes(())))
 
@@ -85,7 +109,7 @@ def test_access_is_only_what_was_asked_for(script, options, access, monkeypatch)
     assert task_arguments(Package(script, ["data.csv"]), FOLDER, options)["access"] == access
 
 
-@pytest.mark.parametrize("line", ["--array=0-9", "--array 0-9", "-a 1,2", "-J name -a0-3"])
+@pytest.mark.parametrize("line", ["--array=0-9", "--arr 0-9", "-a 1,2", "-J name -a0-3"])
 def test_slurm_array_must_become_an_array(line):
     write({"job.sh": f"#!/bin/sh\n#SBATCH {line}\n"})
     with pytest.raises(InvalidInput, match="--count"):
