@@ -144,7 +144,9 @@ def test_longest_flow_is_submitted_and_cancelled(node, client):
 def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client, tmp_path):
     before = client.flows.list()
     command = ["raftos", "flow", "run", "f/flow.toml", "--detach"]
-    client.triggers.add("flow", command, cron="@yearly", inputs=["f"], env={"PATH": "/usr/bin:/bin"})
+    client.triggers.add(
+        "flow", command, cron="@yearly", inputs=["f"], access="user", env={"PATH": "/usr/bin:/bin"}
+    )
     task = client.tasks.wait(client.triggers.fire("flow").id)
     assert task.exit_code == 4
     assert client.flows.list() == before
