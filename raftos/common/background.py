@@ -101,7 +101,7 @@ async def _repeat(
     wake: asyncio.Event | None,
 ) -> None:
     record = failures().setdefault(name, Failures())
-    waits_for = None
+    waits_for: type | None = None
     while True:
         if pause_s is None and interval_s is not None:
             pause_s = coalesced(interval_s)
@@ -122,9 +122,9 @@ async def _repeat(
             waits_for = None
             continue
         except Unavailable as error:
-            if error.message != waits_for:
+            if type(error) is not waits_for:
                 _log.info("a background job waits for the cluster", job=name, reason=error.message)
-            waits_for = error.message
+            waits_for = type(error)
         except Exception as error:  # noqa: BLE001 - the job runs again
             if isinstance(error, RaftosError):
                 _log.warning("a background job failed; retrying", job=name, reason=error.message)

@@ -409,14 +409,13 @@ def test_only_a_completed_backup_is_recorded(cluster, target, monkeypatch):
 
 
 def test_doctor_names_a_backup_that_is_newer_than_the_recorded_one(cluster, target, tmp_path):
-    """Version 0.4.0 downloads a snapshot for its backup, and records nothing."""
     cluster.settle()
     assert cluster.cli("backup", "create", str(target)).exit_code == 0
     assert cluster.cli("backup", "status", "--max-age", "1s").exit_code == 0
     wait_until("the backup is overdue", lambda: "BACKUP_OVERDUE" in cluster.cli("status").output)
-    assert "older than 0.5.0" not in cluster.cli("doctor").output
+    assert "is not recorded as complete" not in cluster.cli("doctor").output
     assert cluster.cli("snapshot", "save", str(tmp_path / "snapshot")).exit_code == 0
-    wait_until("doctor names it", lambda: "older than 0.5.0" in cluster.cli("doctor").output)
+    wait_until("doctor names it", lambda: "is not recorded as complete" in cluster.cli("doctor").output)
 
 
 def test_suspect_backup_warns_and_displaces_no_other(source, client, target, monkeypatch):

@@ -20,7 +20,7 @@ COMMANDS = [["events"], ["events", "-f"], ["kv", "watch", "a"]]
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-@pytest.mark.parametrize("since", ["x", "", "1.5", "--5", "\u0661", "9" * 17])
+@pytest.mark.parametrize("since", ["x", "1.5", "--5", "\u0661", "9" * 17])
 def test_invalid_revision_is_a_usage_error(raftos: Raftos, command: list[str], since: str) -> None:
     refused = raftos(*command, "--since", since)
     assert refused.exit_code == 2

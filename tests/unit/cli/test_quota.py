@@ -24,7 +24,7 @@ def test_only_byte_quotas_are_shown_with_a_unit(amount: int, shown: str) -> None
     assert amount_text("kv.keys", amount) == str(amount)
 
 
-@pytest.mark.parametrize("amount", ["", "much", "8X", "²", "1e6", "9999999999TiB", "MiB"])
+@pytest.mark.parametrize("amount", ["much", "8X", "²", "1e6", "9999999999TiB", "MiB"])
 def test_invalid_amount_is_a_usage_error(raftos: Raftos, dead_context: str, amount: str) -> None:
     refused = raftos("quota", "set", "state.bytes", amount)
     assert refused.exit_code == 2

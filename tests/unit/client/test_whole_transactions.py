@@ -94,5 +94,5 @@ def test_command_of_a_watch_learns_which_change_completes_a_revision(
         client.kv.put("d", b"end")
     monkeypatch.setattr(watch, "_run", run_until_the_end)
     script = f'printf "$RAFTOS_KEY $RAFTOS_LAST," >>{tmp_path}/seen'
-    raftos("kv", "watch", "", "--prefix", option, "--", "sh", "-c", script)
+    raftos("kv", "watch", "--all", option, "--", "sh", "-c", script)
     assert (tmp_path / "seen").read_text() == expected

@@ -21,7 +21,7 @@ from raftos.launcher.process import run_program
 ending.SETTLE_S = ending.REST_S = 600  # The directory counts as changing, however slow the host is.
 directory = pathlib.Path(sys.argv[1])
 ended = ending.Ending(directory, directory)
-run_program(sys.argv[2:], directory, None, ended)
+run_program(sys.argv[2:], directory, ended)
 print(ended.state().name, not ended.doubt(), ended.are_outputs_whole())
 """
 PROGRAM = """
