@@ -65,7 +65,7 @@ def test_python_examples_run_against_a_new_cluster(commit, sdk, releases, home):
 
 
 @each_release
-@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/operations/quotas.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/operations/disk-space.md"])
 def test_shell_examples_run_with_the_new_cli(commit, page, releases, home):
     source = releases[commit].source
     played = list(console.play(source / page, home))

@@ -48,8 +48,8 @@ def test_stuck_cluster_recovers_when_all_members_are_upgraded(tmp_path, monkeypa
                 "three leaders have stalled", lambda: status_has(client, lambda s: s.term > term + 2), 180
             )
 
-            for number in "123":
-                CURRENT.cli("dev", "kill", number, home=home)
+            for number in "123":  # With their supervisors, which would take no new task.
+                CURRENT.cli("dev", "crash", number, home=home)
             CURRENT.cli("dev", "start", "--detach", "--timeout", "120", home=home, timeout_s=150)
             wait_until("the new level", lambda: status_has(client, lambda s: s.level == LEVEL), 120)
             wait_until("no task is queued on a node", lambda: not list(client.tasks.list(state="assigned")))

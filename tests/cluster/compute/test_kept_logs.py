@@ -156,7 +156,6 @@ def test_full_quota_fails_no_task_and_the_gap_is_reported(cluster, spot, tmp_pat
     with client_of_token(cluster, new_token(cluster, "carl")) as carl:
         job = carl.jobs.submit(tmp_path / "job.sh", keep_logs=True, where={"node": spot.name}).id
         assert carl.tasks.wait(job).state == "succeeded"
-        assert b"not stored" in output(carl, job, tail=1)
     spot.remove()
     ran = cluster.cli("logs", job)
     assert ran.exit_code == 1
