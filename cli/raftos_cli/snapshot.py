@@ -51,9 +51,10 @@ file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=
 @file_argument
 @click.option("--stale", is_flag=True, help="Save one member's local state; works without a leader.")
 @click.option("--no-verify", is_flag=True, help="Skip the check of checksums and integrity.")
+@click.option("--plaintext", is_flag=True, help="Save the unencrypted FILE although a member is encrypted.")
 @pass_invocation
 @unwind_on_termination()
-def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
+def save(run: Invocation, file: Path, stale: bool, no_verify: bool, plaintext: bool) -> None:
     """Save the replicated state in FILE, without file contents.
 
     It is written to FILE.raftos.part, synced and verified before it replaces FILE. If a member sends a
@@ -64,7 +65,9 @@ def save(run: Invocation, file: Path, stale: bool, no_verify: bool) -> None:
 
     began = time.monotonic()
     with run.client(run.chosen_timeout_s or SAVE_TIMEOUT_S) as client, phases(run) as on_phase:
-        saved = client.snapshot.save(file, stale=stale, on_phase=on_phase, verify=not no_verify)
+        saved = client.snapshot.save(
+            file, stale=stale, on_phase=on_phase, verify=not no_verify, plaintext=plaintext
+        )
     took_s = time.monotonic() - began
     run.output.data({"file": str(file), **msgspec.to_builtins(saved)}, lambda: None)
     checked = "" if no_verify else ", checked"

@@ -137,16 +137,20 @@ def test_oversized_object_is_not_read(client, target, first, pattern):
         client.backup.list(target)
 
 
-def test_new_target_warns_or_is_rejected(client, target, tmp_path, caplog):
+def test_second_target_must_be_declared(client, target, tmp_path):
     client.kv.put("key", "1")
     client.backup.create(target)
-    client.backup.create(target, require_existing=True)
-    with pytest.raises(NotFound):
-        client.backup.create(tmp_path / "unmounted", require_existing=True)
+    client.backup.create(target, new_target=True)
+    before = client.backup.status()
+    (tmp_path / "mount-point").mkdir()
+    for name in ("unmounted", "mount-point", "mount-point/backups"):
+        with pytest.raises(NotFound, match="--new-target"):
+            client.backup.create(tmp_path / name)
     assert not (tmp_path / "unmounted").exists()
-    assert "new target" not in caplog.text
-    client.backup.create(tmp_path / "unmounted")
-    assert "new target" in caplog.text
+    assert not list((tmp_path / "mount-point").iterdir())
+    assert client.backup.status() == before
+    assert client.backup.create(tmp_path / "unmounted", new_target=True).complete
+    assert client.backup.create(tmp_path / "unmounted").complete
 
 
 @pytest.mark.root
