@@ -52,6 +52,7 @@ def test_recipe_ends_with_a_result_a_restored_backup_a_new_version_and_clean_hos
 
     result, backup, stop, restore, read, content = BLOCKS[8:]
     variables = follow_to_result(hosts)
+    assert run("stat -c %a /etc/raftos/environment").split() == ["600"] * 3
     run(backup, "db1")
     run("raftos fs rm /home/ann/total.py", "db2", user="ann")
     run(stop)

@@ -126,8 +126,8 @@ class Fleet:
     def move(self, host):
         self.inventory[host]["raftos_address"] = "elsewhere"
 
-    def backup(self, host):
-        self.request("backup", {"host": host, "target": "/mnt/backup", "environment": {"KEY": "k"}})
+    def backup(self, host, target="/mnt/backup"):
+        self.request("backup", {"host": host, "target": target, "environment": {"KEY": "k"}})
 
     def upgrade(self, level=12):
         """Choose a build whose floor is the level before its own."""
@@ -195,6 +195,12 @@ class Fleet:
 
     def timer(self, host):
         self.facts[host].backup_files = {"/etc/raftos/backup": "BACKUP_TARGET=/mnt/backup"}
+
+    def remember(self, host, target="/mnt/backup", schedule="03:00"):
+        """Let every member record a timer, and report a maximum age."""
+        for facts in self.facts.values():
+            facts.backup_record = {"host": host, "target": target, "schedule": schedule}
+            facts.has_backup_max_age = True
 
     def pause(self):
         self.restore = "paused"

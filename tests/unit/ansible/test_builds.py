@@ -1,4 +1,4 @@
-"""Which builds a run deletes on a host where it installs none."""
+"""Which builds a run deletes on a host."""
 
 import os
 import time
@@ -11,24 +11,57 @@ from deploy.ansible.plugins.module_utils import builds
 DAY_S = 86_400
 
 
-def add_build(directory: Path, age_s: float | None) -> None:
-    """Without an age, the build is incomplete."""
-    directory.mkdir()
-    if age_s is not None:
-        installed_s = time.time() - age_s
-        (directory / builds.COMPLETE).touch()
-        os.utime(directory / builds.COMPLETE, (installed_s, installed_s))
-
-
-@pytest.mark.parametrize(("age_s", "is_abandoned"), [(60, False), (2 * DAY_S, True), (None, True)])
-def test_build_that_another_run_has_just_installed_is_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, age_s: float | None, is_abandoned: bool
-) -> None:
-    unused = tmp_path / "2-py3.11"
-    add_build(unused, age_s)
-    add_build(tmp_path / "1-py3.11", 10 * DAY_S)
-    (tmp_path / "current").symlink_to("1-py3.11")
+@pytest.fixture(autouse=True)
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A host with one build, without units, and on which an installation only completes a directory."""
     monkeypatch.setattr(builds, "BUILDS", tmp_path)
-    monkeypatch.setattr(builds, "CURRENT", tmp_path / "current")
-    monkeypatch.setattr(builds, "unused_builds", lambda: [unused])
-    assert (unused.name in builds.abandoned_builds()) == is_abandoned
+    for name in ("CURRENT", "PREVIOUS", "CLAIMS"):
+        monkeypatch.setattr(builds, name, tmp_path / getattr(builds, name).name)
+    monkeypatch.setattr(builds, "KINDS", ())
+    monkeypatch.setattr(builds, "_install_packages", lambda _environment: None)
+    monkeypatch.setattr(builds, "_create_build", lambda target, *_: complete(target))
+    complete(tmp_path / "1-py3.11")
+    age(tmp_path / "1-py3.11" / builds.COMPLETE)
+    builds.CURRENT.symlink_to("1-py3.11")
+
+
+def complete(directory: Path) -> None:
+    directory.mkdir()
+    (directory / builds.COMPLETE).touch()
+
+
+def age(file: Path) -> None:
+    past_s = time.time() - 2 * DAY_S
+    os.utime(file, (past_s, past_s))
+
+
+def begin_run(run_id: str, build: str) -> None:
+    builds.claim_build(build, run_id)
+    builds.install(build, "build.zip", {})
+
+
+def test_build_stays_until_every_run_that_needs_it_has_ended() -> None:
+    begin_run("a", "2-py3.11")
+    begin_run("b", "2-py3.11")
+    begin_run("c", "3-py3.11")
+    assert builds.abandoned_builds() == []
+    builds.release_build("c")
+    builds.release_build("a")
+    assert builds.installed_builds() == ["1-py3.11", "2-py3.11"]
+    builds.release_build("b")
+    assert builds.installed_builds() == ["1-py3.11"]
+
+
+def test_claim_of_a_failed_run_expires() -> None:
+    begin_run("failed", "2-py3.11")
+    age(builds.CLAIMS / "failed")
+    assert builds.abandoned_builds() == ["2-py3.11"]
+    builds.release_build("later")
+    assert builds.installed_builds() == ["1-py3.11"]
+    assert list(builds.CLAIMS.iterdir()) == []
+
+
+def test_claim_does_not_keep_an_incomplete_build() -> None:
+    begin_run("killed", "2-py3.11")
+    (builds.BUILDS / "2-py3.11" / builds.COMPLETE).unlink()
+    assert builds.abandoned_builds() == ["2-py3.11"]

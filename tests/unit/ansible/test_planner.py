@@ -147,6 +147,9 @@ REJECTED = [
     ("site", HALF_CREATED, "interrupted"),
     ("site", f"{HALF_CREATED}; {RESTORE}", "needs empty members"),
     ("site", f"new; {RESTORE}", "latest secret"),
+    ("site", f"wipe db1 db2 db3; {RESTORE}; save is_drill yes", "that of a drill"),
+    ("site", f"{DRILL}; save secret; secrets old", "never replaced"),
+    ("site", "request new_target", "needs raftos_backup"),
     ("site", f"wipe db1 db2 db3; {ROTATING}; {RESTORE}", "secret.new"),
     ("site", "wipe db1 db2", "disaster-recovery.md"),
     ("site", "wipe db1 db2; stop db3", "disaster-recovery.md"),
@@ -214,7 +217,12 @@ ORDERS = [
         "begin_rotation run_command forget_rotation finish_rotation",
     ),
     ("site", ABANDONED, "forbid_bootstrap finish_request"),
-    ("site", "upgrade; stop db3", "install validate start_member await_daemon restart_member prune_builds"),
+    ("site", "upgrade; stop db3", "install validate start_member await_daemon restart_member release_build"),
+    ("site", "upgrade", "check_room claim_build install"),
+    ("site", "backup db1", "set_max_age back_up install_timer record_timer"),
+    ("site", f"{DRILL}; save secret", "mark_drill save_secret bootstrap_member"),
+    ("remove", "request remove w1", "check_volumes drain"),
+    ("remove", "backup db2; request remove db2", "check_volumes set_max_age remove_live_member"),
     (
         "site",
         "new; request create",
@@ -325,6 +333,24 @@ def test_removal_is_not_forced_by_default():
     assert arguments_of(plan, "remove_node")["db1"]["force"] is False
 
 
+def test_volumes_are_checked_before_any_change():
+    first = Fleet("request remove w1").plan("remove").stages[0]
+    assert first.is_preflight
+    assert first.arguments == {"db1": {"names": ["w1-agent"]}}
+
+
+def test_forced_removal_of_an_agent_abandons_its_volumes():
+    plan = Fleet("request remove w1; request force").plan("remove")
+    assert "check_volumes" not in {stage.action for stage in plan.stages}
+    assert arguments_of(plan, "remove_node")["db1"]["force"] is True
+
+
+@pytest.mark.parametrize(("history", "secret"), [(f"{DRILL}; save secret", "new"), (DRILL, "old")])
+def test_paused_restore_generates_a_secret_unless_one_is_saved(history, secret):
+    members = arguments_of(Fleet(history).plan(), "bootstrap_member")
+    assert members["db1"]["spec"]["secrets"] == [secret]
+
+
 def test_adoption_keeps_the_settings_that_the_inventory_does_not_name():
     fleet = Fleet("set db2 labels")
     recipe = {"RAFTOS_REMOVE_DEAD_VOTERS": "true", "RAFTOS_LOG_LEVEL": "debug", "RAFTOS_LABELS": "a=b"}
@@ -381,7 +407,7 @@ def test_null_in_the_install_environment_is_ignored():
 
 def test_abandoned_build_is_deleted_unless_it_is_wanted():
     plan = Fleet("abandon db2 2-py3.11; abandon db3 1-py3.11").plan()
-    assert list(arguments_of(plan, "prune_builds")) == ["db2"]
+    assert list(arguments_of(plan, "release_build")) == ["db2"]
 
 
 @pytest.mark.parametrize(
@@ -391,6 +417,7 @@ def test_abandoned_build_is_deleted_unless_it_is_wanted():
         ("backup db2; flag db1 was_restored_paused; pause", False),
         ("backup db2; flag db1 was_restored_paused", True),
         ("backup db2; pause", True),
+        ("backup db2; flag db1 was_restored_paused; save is_drill yes", False),
     ],
 )
 def test_paused_restore_writes_no_backup_until_it_resumes(history, has_timer):

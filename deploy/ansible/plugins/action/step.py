@@ -55,6 +55,8 @@ class ActionModule(ActionBase):
             self._transfer_file(str(workspace.ARCHIVE), arguments["archive"])
         elif stage.action == "restart_agent":
             arguments["token"] = workspace.load(f"token {host}")
+        elif "run_id" in arguments:
+            arguments["run_id"] = workspace.load("run id")
         elif "lock_token" in arguments:
             arguments["lock_token"] = workspace.load("lock token")
         reply = self._call(stage.action, arguments, task_vars)

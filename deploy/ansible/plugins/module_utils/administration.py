@@ -60,6 +60,17 @@ def await_agents_down(names: list[str], timeout_s: float) -> None:
     wait_for("the former agent to be marked down", probe, timeout_s)
 
 
+def check_volumes(names: list[str]) -> None:
+    """Raise Failure if one of these nodes has a volume."""
+    volumes = [each for each in query("volume", "ls")["items"] if each["state"] != "removing"]
+    stranded = [f"{each['name']} on {each['node']}" for each in volumes if each["node"] in names]
+    if stranded:
+        raise Failure(
+            f"no other node has these volumes: {', '.join(stranded)}; run `raftos volume move NAME NODE "
+            "--wait` for each, or abandon them with `-e raftos_force=true`"
+        )
+
+
 def drain(name: str, timeout_s: float) -> None:
     def probe() -> Pending | None:
         if not call("node", "drain", name, "--wait", "--wait-timeout=5s", check=False).returncode:

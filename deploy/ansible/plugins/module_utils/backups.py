@@ -1,14 +1,32 @@
-"""Makes backups, and installs or removes their timer."""
+"""Makes backups, sets their maximum age, and installs or removes their timer."""
 
+import json
 from pathlib import Path
 
-from .client import call
-from .model import BACKUP_SERVICE_FILE, BACKUP_SETTINGS_FILE, BACKUP_TIMER_FILE, Environment, Failure, Json
+from .client import call, query
+from .model import (
+    BACKUP_RECORD_FILE,
+    BACKUP_SERVICE_FILE,
+    BACKUP_SETTINGS_FILE,
+    BACKUP_TIMER_FILE,
+    Environment,
+    Failure,
+    Json,
+)
 from .mounts import is_unmounted
+from .schedules import max_age_of
 from .system import delete_file, run, write_file
 
 BACKUP_FILES = {BACKUP_SETTINGS_FILE: 0o600, BACKUP_SERVICE_FILE: 0o644, BACKUP_TIMER_FILE: 0o644}
 TIMER = Path(BACKUP_TIMER_FILE).name
+REMEDIES = {
+    "--new-target": "with Ansible, run site with `-e raftos_new_target=true` instead of --new-target",
+    "--plaintext": (
+        "in raftos_backup, set RAFTOS_BACKUP_PASSPHRASE in `environment`, or `plaintext: true` instead of "
+        "--plaintext"
+    ),
+}
+"""What replaces an option that an error of `backup create` names."""
 
 
 def has_timer() -> bool:
@@ -17,12 +35,52 @@ def has_timer() -> bool:
     return "masked" in states or set(states) == {"active", "enabled"}
 
 
-def back_up(target: str, environment: Environment, *, is_first: bool) -> Json:
+def has_max_age() -> bool:
+    done = call("backup", "status", check=False)
+    return not done.returncode and bool(json.loads(done.stdout)["max_age_ms"])
+
+
+def set_max_age(schedule: str, former_schedules: list[str]) -> Json:
+    """Derive the maximum age from the schedule, unless the cluster has one that no former schedule gave."""
+    current_ms = query("backup", "status")["max_age_ms"]
+    wanted_s = max_age_of(schedule)
+    if not current_ms or any(current_ms == 1000 * max_age_of(each) for each in former_schedules):
+        call("backup", "status", f"--max-age={wanted_s}s")
+    elif current_ms != 1000 * wanted_s:
+        kept = f"the backups keep their maximum age of {current_ms // 1000} s"
+        return {
+            "warnings": [f"{kept}; to fit the schedule, run `raftos backup status --max-age {wanted_s}s`"]
+        }
+    return {}
+
+
+def back_up(target: str, environment: Environment, *, is_new: bool, is_plaintext: bool) -> Json:
     if target.startswith("/") and is_unmounted(Path(target)):
         raise Failure(f"the filesystem of {target} is not mounted; mount it")
-    options = [] if is_first else ["--require-existing"]
-    done = call("backup", "create", target, *options, environment=environment)
+    options = _create_options(is_new=is_new, is_plaintext=is_plaintext)
+    try:
+        done = call("backup", "create", target, *options, environment=environment)
+    except Failure as error:
+        remedies = [
+            text for option, text in REMEDIES.items() if option in str(error) and option not in options
+        ]
+        raise Failure("; ".join([str(error), *remedies])) from error
     return {"warnings": done.stderr.splitlines()}
+
+
+def _create_options(*, is_new: bool, is_plaintext: bool) -> list[str]:
+    if "--new-target" not in call("backup", "create", "--help").stdout:  # After a rollback to 0.11.0.
+        return [] if is_new else ["--require-existing"]
+    options = []
+    if is_new:
+        options.append("--new-target")
+    if is_plaintext:
+        options.append("--plaintext")
+    return options
+
+
+def record_timer(record: Json) -> None:
+    write_file(BACKUP_RECORD_FILE, json.dumps(record))
 
 
 def install_timer(files: dict[str, str]) -> None:

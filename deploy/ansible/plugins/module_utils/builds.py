@@ -30,8 +30,10 @@ PREVIOUS = BUILDS / "previous"
 RECIPE_BUILD = Path("/opt/raftos")
 COMPLETE = "complete"
 """A file that is written once all others of a build are durable."""
-RECENT_S = 86_400
-"""How long the run that installed a build may still be waiting to start it."""
+CLAIMS = BUILDS / ".claims"
+"""Has a file for each unfinished run, which names the build that it needs."""
+CLAIM_S = 86_400
+"""How long a run may still be waiting to start its build. A run that fails leaves its claim."""
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 APT = ("apt-get", "--yes", "--option=DPkg::Lock::Timeout=300")
 PACKAGES = ("python3-venv", "ca-certificates", "libnss-wrapper")
@@ -65,11 +67,28 @@ def _installed_at(build: Path) -> float:
     return (build / COMPLETE).stat().st_mtime if (build / COMPLETE).exists() else math.inf
 
 
+def claim_build(build: str, run_id: str) -> None:
+    """Keep other runs from deleting a build, which need not be installed yet."""
+    write_file(CLAIMS / run_id, build)
+
+
+def _is_expired(claim: Path) -> bool:
+    return time.time() - claim.stat().st_mtime > CLAIM_S
+
+
+def release_build(run_id: str) -> None:
+    """End this run's claim, and delete the unused builds."""
+    for claim in CLAIMS.glob("*"):
+        if claim.name == run_id or _is_expired(claim):
+            delete_file(claim)
+    _prune_builds()
+
+
 def install(build: str, archive: str, environment: Environment) -> None:
     """Install the wheel in `archive`, which also has either its dependencies or their pinned versions."""
     if build in installed_builds():
         return
-    prune_builds()
+    _prune_builds()
     environment = dict(os.environ) | environment  # Both may name a proxy or an index.
     _install_packages(environment)
     try:
@@ -135,9 +154,11 @@ def select_build(build: str) -> None:
 
 
 def unused_builds() -> list[Path]:
-    """Return the builds that no link, unit or process refers to."""
+    """Return the builds that no link, unit, process or run refers to."""
     references = [f"{link.resolve()}/" for link in (CURRENT, PREVIOUS)]
     references += [read_text(Unit(kind).drop_in_file) or "" for kind in KINDS]
+    claimed = {read_text(claim) for claim in CLAIMS.glob("*") if not _is_expired(claim)}
+    references += [f"/{build}/" for build in installed_builds() if build in claimed]
     for process in Path("/proc").glob("[0-9]*"):
         for name in ("cmdline", "environ", "maps"):
             with suppress(PermissionError):
@@ -145,18 +166,14 @@ def unused_builds() -> list[Path]:
     return [build for build in _directories() if not any(f"/{build.name}/" in each for each in references)]
 
 
-def _is_recent(build: Path) -> bool:
-    return (build / COMPLETE).exists() and time.time() - _installed_at(build) < RECENT_S
-
-
 def abandoned_builds() -> list[str]:
-    """Return the unused builds that are incomplete, or newer than the current one but not recent."""
-    others = [build for build in _directories() if build != CURRENT.resolve() and not _is_recent(build)]
+    """Return the unused builds that are incomplete, or newer than the current one."""
+    others = [build for build in _directories() if build != CURRENT.resolve()]
     newer = {build for build in others if _installed_at(build) >= _installed_at(CURRENT)}
     return [build.name for build in unused_builds() if build in newer] if newer else []
 
 
-def prune_builds() -> None:
+def _prune_builds() -> None:
     for build in unused_builds():
         delete_file(build / COMPLETE)
         shutil.rmtree(build)

@@ -13,10 +13,20 @@ from pathlib import Path
 from urllib.parse import quote, urlsplit
 
 from .addresses import API_PORT, with_port
-from .backups import BACKUP_FILES, has_timer
+from .backups import BACKUP_FILES, has_max_age, has_timer
 from .builds import PYTHON, abandoned_builds, find_program, installed_builds
 from .client import settled_status
-from .model import BOOTSTRAP_FILE, PAUSED_FILE, REQUEST_FILE, STAMP, Daemon, Data, Facts, Json
+from .model import (
+    BACKUP_RECORD_FILE,
+    BOOTSTRAP_FILE,
+    PAUSED_FILE,
+    REQUEST_FILE,
+    STAMP,
+    Daemon,
+    Data,
+    Facts,
+    Json,
+)
 from .mounts import is_locked, is_unmounted, is_volatile
 from .system import read_text
 from .unit import Unit, read_environment, read_json
@@ -42,11 +52,14 @@ def inspect() -> Json:
         was_restored_paused=Path(PAUSED_FILE).exists(),
         backup_files={path: text for path in BACKUP_FILES if (text := read_text(path))},
         has_backup_timer=has_timer(),
+        backup_record=read_json(Path(BACKUP_RECORD_FILE)),
     )
     if member.pid and has_config and find_program():
         facts.status = settled_status()
         if Unit("member").pid != member.pid:
             facts.member.running = None
+    if facts.status and facts.status["leader"]:
+        facts.has_backup_max_age = has_max_age()
     if member.pid and facts.member.address:
         facts.member.certificates = certificates_at([facts.member.address])
     if facts.status is None:

@@ -22,6 +22,8 @@ REQUEST_FILE = "/etc/raftos/unfinished-request"
 PAUSED_FILE = "/etc/raftos/restored-paused"
 """Marks a cluster that was restored paused, which gets no backup timer before it resumes."""
 BACKUP_SETTINGS_FILE = "/etc/raftos/backup"
+BACKUP_RECORD_FILE = "/etc/raftos/backup-record"
+"""The timer's host, target and schedule. Every member has it, so that it outlasts that host."""
 BACKUP_SERVICE_FILE = f"{UNITS_DIR}/raftos-backup.service"
 BACKUP_TIMER_FILE = f"{UNITS_DIR}/raftos-backup.timer"
 STAMP = "ANSIBLE_RAFTOS_STAMP"
@@ -94,6 +96,9 @@ class Facts:
     was_restored_paused: bool = False
     backup_files: dict[str, str] = field(default_factory=dict)
     has_backup_timer: bool = False
+    backup_record: Json = field(default_factory=dict)
+    has_backup_max_age: bool = False
+    """Whether its member has reported that the cluster's backups have a maximum age."""
 
     @classmethod
     def from_json(cls, value: Json) -> "Facts":

@@ -28,7 +28,11 @@ class Credentials:
             new_secret=self._read_secret("secret.new"),
             admin_token=self._read("admin-token"),
             cluster_id=self._read("cluster-id"),
+            is_drill=(self._directory / "drill").exists(),
         )
+
+    def mark_drill(self) -> None:
+        self._write("drill", "While this file exists, the cluster is a copy, and makes no backups.")
 
     def save_login(self, token: str, cluster_id: str) -> None:
         if self._read("admin-token") != token:

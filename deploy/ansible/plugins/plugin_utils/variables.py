@@ -17,6 +17,7 @@ REQUESTS = {
     "create": {"site"},
     "restore": {"site"},
     "restore_paused": {"site"},
+    "new_target": {"site"},
     "enable_level": {"site"},
     "remove": {"remove"},
     "force": {"remove"},
@@ -68,6 +69,8 @@ def read_request(
         raise Failure("raftos_restore needs raftos_backup, and cannot be combined with raftos_create")
     if request.restore_paused and not request.restore:
         raise Failure("raftos_restore_paused needs raftos_restore")
+    if request.new_target and not request.backup:
+        raise Failure("raftos_new_target needs raftos_backup")
     return request
 
 
@@ -75,7 +78,7 @@ def reject_misspellings(host: str, kind: Kind, names: Collection[str]) -> None:
     """Raise Failure if one of a host's variables is one edit away from one that its node lacks."""
     expected = [*(f"raftos_{name}" for name in SHARED), *OWN[kind]]
     if "raftos_restore" in names:
-        expected.append("raftos_restore_paused")  # Without it, a drill writes to the original's backups.
+        expected.append("raftos_restore_paused")  # Without it, the restored cluster runs its tasks.
     for known in expected:
         if known in names:
             continue
@@ -117,9 +120,7 @@ def _options(playbook: str, variables: Variables) -> Json:
         elif name == "remove":
             options[name] = _matching(variable, value, r"\w[\w.:-]*", "one host")
         else:
-            options[name] = BOOLEANS[
-                _matching(variable, str(value).lower(), "|".join(BOOLEANS), "true or false")
-            ]
+            options[name] = _boolean(variable, value)
     return options
 
 
@@ -148,7 +149,7 @@ def _backup(value: Any, members: Collection[str]) -> Backup | None:
     given = _mapping("raftos_backup", value)
     if not given:
         return None
-    if unknown := given.keys() - {"host", "target", "schedule", "environment", *RETENTION}:
+    if unknown := given.keys() - {"host", "target", "schedule", "environment", "plaintext", *RETENTION}:
         raise Failure(f"raftos_backup has no key {min(unknown)}; see {GUIDE}#back-up")
     if str(given.get("host")) not in members:
         raise Failure("raftos_backup.host must be a host of the group raftos_members")
@@ -163,6 +164,7 @@ def _backup(value: Any, members: Collection[str]) -> Backup | None:
         schedule=_literal("raftos_backup.schedule", given.get("schedule", Backup.schedule)),
         prune_options=tuple(f"--{key.replace('_', '-')}={count}" for key, count in counts.items()),
         environment={name: _literal(name, each) for name, each in environment.items()},
+        is_plaintext=_boolean("raftos_backup.plaintext", given.get("plaintext", False)),
     )
 
 
@@ -186,6 +188,10 @@ def _literal(source: str, value: Any) -> str:
     if not (isinstance(value, str) and value):  # YAML reads 12:30 and 0123 as other numbers.
         raise Failure(f"{source} must be text that is not empty; put it in quotes")
     return _text(source, value)
+
+
+def _boolean(source: str, value: Any) -> bool:
+    return BOOLEANS[_matching(source, str(value).lower(), "|".join(BOOLEANS), "true or false")]
 
 
 def _count(source: str, value: Any) -> int:

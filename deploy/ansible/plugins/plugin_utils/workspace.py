@@ -1,6 +1,7 @@
 """Passes values between the tasks of one run, outside Ansible's variables, because those can be printed."""
 
 import json
+import secrets
 import shutil
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ def reset() -> None:
     if DIRECTORY.exists():
         shutil.rmtree(DIRECTORY)
     DIRECTORY.mkdir(mode=0o700)
+    store("run id", secrets.token_hex(8))
 
 
 def store(key: str, value: Any) -> None:

@@ -1,4 +1,4 @@
-"""Plans backups and their timer."""
+"""Plans backups, their timer and their maximum age."""
 
 from ...module_utils.envfile import format_environment, parse_environment
 from ...module_utils.model import (
@@ -9,9 +9,13 @@ from ...module_utils.model import (
     BUILDS_DIR,
     SETTINGS_FILES,
     Facts,
+    Json,
 )
 from .survey import Survey
-from .types import Backup, Plan
+from .types import Backup, Build, Plan, Saved
+
+NEW_TARGET_LEVEL = 13
+"""An earlier build, which a rollback installs, replaces a vanished target unless an option forbids it."""
 
 SERVICE = """\
 [Unit]
@@ -27,7 +31,7 @@ Environment=RAFTOS_SECRET_FILE=/etc/raftos/secret TMPDIR=/var/tmp
 EnvironmentFile={member_settings}
 EnvironmentFile={backup_settings}
 # The second command runs only if the first succeeds.
-ExecStart={program} backup create --require-existing ${{BACKUP_TARGET}}
+ExecStart={program} backup create {create_options}${{BACKUP_TARGET}}
 ExecStart={program} backup prune {prune_options} ${{BACKUP_TARGET}}
 LimitCORE=0
 """
@@ -44,13 +48,14 @@ WantedBy=timers.target
 """
 
 
-def timer_files(backup: Backup, facts: Facts) -> dict[str, str]:
+def timer_files(backup: Backup, facts: Facts, build: Build) -> dict[str, str]:
     service = SERVICE.format(
         bootstrap_file=BOOTSTRAP_FILE,
         folder=facts.member.folder,
         member_settings=SETTINGS_FILES["member"],
         backup_settings=BACKUP_SETTINGS_FILE,
         program=f"{BUILDS_DIR}/current/bin/raftos",
+        create_options="--require-existing " if build.level < NEW_TARGET_LEVEL else "",
         prune_options=" ".join(backup.prune_options),
     )
     return {
@@ -60,38 +65,85 @@ def timer_files(backup: Backup, facts: Facts) -> dict[str, str]:
     }
 
 
-def due_timer(survey: Survey) -> Backup | None:
+def reason_against_backups(survey: Survey, saved: Saved) -> str | None:
+    """Return why the cluster may be a copy, which must not write to the original's target or prune it."""
+    if saved.is_drill:
+        return "the cluster is a drill (see the file `drill` in raftos_credentials_dir)"
+    return "the cluster is restored paused" if survey.is_paused_restore() else None
+
+
+def due_timer(survey: Survey, saved: Saved, build: Build) -> Backup | None:
     """Return the backup's settings if this run has to install or change its timer."""
     backup = survey.request.backup
-    if backup is None or survey.is_paused_restore() or backup.host not in survey.selected("member"):
+    if (
+        backup is None
+        or reason_against_backups(survey, saved)
+        or backup.host not in survey.selected("member")
+    ):
         return None
     facts = survey.facts[backup.host]
-    is_current = facts.has_backup_timer and facts.backup_files == timer_files(backup, facts)
-    return None if is_current else backup
+    is_current = facts.has_backup_timer and facts.backup_files == timer_files(backup, facts, build)
+    return None if is_current and not survey.request.new_target else backup
 
 
-def add_backup(plan: Plan, backup: Backup, facts: Facts) -> None:
-    installed = parse_environment(facts.backup_files.get(BACKUP_SETTINGS_FILE, ""))
-    is_first = installed.get("BACKUP_TARGET") != backup.target
+def _record_of(backup: Backup) -> Json:
+    return {"host": backup.host, "target": backup.target, "schedule": backup.schedule}
+
+
+def _is_new_target(survey: Survey, backup: Backup) -> bool:
+    """Whether the operator has chosen another target. Otherwise a missing one has vanished."""
+    if survey.request.new_target:
+        return True
+    settings = survey.facts[backup.host].backup_files.get(BACKUP_SETTINGS_FILE)
+    if settings:
+        return parse_environment(settings).get("BACKUP_TARGET") != backup.target
+    records = [facts.backup_record for facts in survey.members.values()]
+    hosts = [each["host"] for each in records if each.get("target") == backup.target]
+    # On another host, the same path may be another disk.
+    return backup.host not in hosts if backup.target.startswith("/") else not hosts
+
+
+def add_backup(plan: Plan, survey: Survey, backup: Backup) -> None:
     plan.add(
         "Make a backup",
         "back_up",
         [backup.host],
         target=backup.target,
         environment=backup.environment,
-        is_first=is_first,
+        is_new=_is_new_target(survey, backup),
+        is_plaintext=backup.is_plaintext,
     )
 
 
-def add_timer(plan: Plan, survey: Survey) -> None:
-    if survey.is_paused_restore():
-        plan.notes.append("the cluster is restored paused, and gets no backup timer until it resumes")
+def add_max_age(plan: Plan, survey: Survey, admin: list[str]) -> None:
+    """Let the cluster raise an alarm when its backups stop, also if their host is gone."""
+    backup = survey.request.backup
+    if backup is None:
         return
-    if due := due_timer(survey):
+    members = survey.members.values()
+    former = {facts.backup_record["schedule"] for facts in members if facts.backup_record} - {backup.schedule}
+    is_changed = former and backup.host in survey.selected("member")
+    if is_changed or not any(facts.has_backup_max_age for facts in members):
+        plan.add(
+            "Set the maximum age of backups",
+            "set_max_age",
+            admin,
+            schedule=backup.schedule,
+            former_schedules=sorted(former),
+        )
+
+
+def add_timer(plan: Plan, survey: Survey, saved: Saved, build: Build, admin: list[str]) -> None:
+    if reason := reason_against_backups(survey, saved):
+        plan.notes.append(f"{reason}, so it gets no backup timer")
+        return
+    add_max_age(plan, survey, admin)  # First, because the backup may fail.
+    if due := due_timer(survey, saved, build):
         facts = survey.facts[due.host]
-        files = timer_files(due, facts)
-        if facts.backup_files.get(BACKUP_SETTINGS_FILE) != files[BACKUP_SETTINGS_FILE]:
-            add_backup(plan, due, facts)  # It proves the settings, and creates the target.
+        files = timer_files(due, facts, build)
+        has_settings = facts.backup_files.get(BACKUP_SETTINGS_FILE) == files[BACKUP_SETTINGS_FILE]
+        if survey.request.new_target or not has_settings:
+            add_backup(plan, survey, due)  # It proves the settings, and creates the target.
         plan.add("Set up the backup timer", "install_timer", [due.host], files=files)
     backup = survey.request.backup
     hosts = survey.selected("member")
@@ -100,7 +152,11 @@ def add_timer(plan: Plan, survey: Survey) -> None:
             plan.notes.append(f"{backup.host} is {reason}, and may make no backups; see raftos_backup")
         if backup.host not in hosts:
             return  # A former timer stays until the new one is known to work.
+        record = _record_of(backup)
+        outdated = [host for host in hosts if survey.facts[host].backup_record != record]
+        plan.add("Record the backup timer", "record_timer", outdated, record=record)
         hosts.remove(backup.host)
-    plan.add(
-        "Remove the backup timer", "remove_timer", [host for host in hosts if survey.facts[host].backup_files]
-    )
+    former = [host for host in hosts if survey.facts[host].backup_files]
+    plan.add("Remove the backup timer", "remove_timer", former)
+    if former and not backup:
+        plan.notes.append("backups end; unless you make your own, run `raftos backup status --max-age 0`")

@@ -46,16 +46,32 @@ def must_bootstrap(survey: Survey, saved: Saved) -> bool:
     return True
 
 
+def begins_drill(request: Request, saved: Saved) -> bool:
+    """Whether this restore makes a copy with a secret of its own, which no client of the original accepts."""
+    return request.restore_paused and saved.secret is None
+
+
 def initial_secret(survey: Survey, saved: Saved) -> str:
     if saved.new_secret:
         raise Failure(
             "a rotation was not finished; in raftos_credentials_dir, keep the secret that the clients use as "
             "`secret`, and move `secret.new` away"
         )
+    request = survey.request
+    if saved.is_drill and not request.restore_paused:
+        raise Failure(
+            "raftos_credentials_dir is that of a drill; restore with `-e raftos_restore_paused=true`, or "
+            "choose another directory"
+        )
     if saved.secret:
         return saved.secret
-    if survey.request.restore:
-        raise Failure("a restore needs the cluster's latest secret, as `secret` in raftos_credentials_dir")
+    if begins_drill(request, saved):
+        return saved.unused_secret
+    if request.restore:
+        raise Failure(
+            "to replace a lost cluster, save its latest secret as `secret` in raftos_credentials_dir; for a "
+            "drill, add `-e raftos_restore_paused=true` instead"
+        )
     return next(iter(survey.secrets()), saved.unused_secret)
 
 

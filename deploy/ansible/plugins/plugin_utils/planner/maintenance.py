@@ -1,6 +1,7 @@
 """Plans `reboot` and `remove`."""
 
 from ...module_utils.model import KINDS, STAMP, Failure, Json, Kind
+from .backup import add_max_age
 from .survey import FOREIGN, Survey
 from .types import Plan
 
@@ -85,6 +86,11 @@ def plan_removal(survey: Survey) -> Plan:
                 f"{candidates}, set that `name` in its raftos_{kind}_settings"
             )
     plan = Plan(notes=[f"after its removal, delete {host} from the inventory and run raftos.cluster.site"])
+    names = [node["name"] for node in nodes.values() if node]
+    if names and not request.force:
+        plan.add("Check for volumes", "check_volumes", admin, names=names)
+    if request.backup and request.backup.host == host:
+        add_max_age(plan, survey, admin)
     _add_member_removal(plan, survey, host, admin)
     _add_agent_removal(plan, survey, host, admin)
     if host not in survey.facts:
@@ -128,7 +134,9 @@ def _add_agent_removal(plan: Plan, survey: Survey, host: str, admin: list[str]) 
         plan.add(f"Drain {name}", "drain", admin, name=name, timeout_s=timeout_s)
     _add_mask(plan, survey, host, "agent")
     plan.add(f"Wait until {name} is down", "await_agents_down", admin, names=[name], timeout_s=timeout_s)
-    plan.add(f"Remove {name}", "remove_node", admin, name=name, force=False, timeout_s=timeout_s)
+    plan.add(
+        f"Remove {name}", "remove_node", admin, name=name, force=survey.request.force, timeout_s=timeout_s
+    )
 
 
 def _own_node(survey: Survey, host: str, kind: Kind) -> Json | None:

@@ -1,7 +1,7 @@
 """Plans `rotate_secret`. A member's secret file shows which round it has reached."""
 
 from ...module_utils.model import Failure
-from .backup import add_backup
+from .backup import add_backup, reason_against_backups
 from .survey import Survey
 from .types import CONTROLLER, Plan, Saved
 
@@ -55,7 +55,7 @@ def plan_rotation(survey: Survey, saved: Saved) -> Plan:
             )
     plan.add("Wait until all members are healthy", "await_members", admin, **health)
     if request.retire_old_secret:
-        _add_ending(plan, survey, admin)
+        _add_ending(plan, survey, saved, admin)
     else:
         plan.notes.append(
             f"after round 2, replace the credentials in {ROTATION_GUIDE}, and repeat with {CONFIRMATION}"
@@ -108,12 +108,12 @@ def _finished_round(survey: Survey, host: str, files: list[list[str]]) -> int:
     return written - 1 if facts.has_unloaded_secrets else written
 
 
-def _add_ending(plan: Plan, survey: Survey, admin: list[str]) -> None:
+def _add_ending(plan: Plan, survey: Survey, saved: Saved, admin: list[str]) -> None:
     plan.add("Replace the stored keys", "run_command", admin, arguments=["secret", "rotate"])
-    if survey.is_paused_restore():
-        plan.notes.append("the cluster is restored paused, so no backup is made")
+    if reason := reason_against_backups(survey, saved):
+        plan.notes.append(f"{reason}, so no backup is made")
     elif backup := survey.request.backup:
-        add_backup(plan, backup, survey.facts[backup.host])
+        add_backup(plan, survey, backup)
     else:
         plan.notes.append("raftos_backup is not set, so make a backup after the rotation")
     plan.add("Record that the rotation is complete", "forget_rotation", survey.running_members())

@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 from ...module_utils.model import KINDS, SETTINGS_FILES, Failure, Json, Kind
 from .backup import add_timer, due_timer
-from .bootstrap import initial_secret, must_bootstrap, permission, requested
+from .bootstrap import begins_drill, initial_secret, must_bootstrap, permission, requested
 from .full_stop import must_stop_all
 from .specs import Spec, spec_of
 from .survey import FOREIGN, Survey
@@ -79,7 +79,7 @@ class _Site:
         self._report_hosts()
         self._report_unrestored_agents()
         self._check_addresses()
-        installed = self._prepare_hosts()
+        claimed = self._prepare_hosts()
         self._stop_members()
         self._start_members()
         self._save_credentials()
@@ -87,8 +87,12 @@ class _Site:
         self._restart_agents()
         self._enable_level()
         if not is_postponed:
-            add_timer(self.plan, self.survey)
-        self.plan.add("Delete unused builds", "prune_builds", [*installed, *self._littered_hosts()])
+            can_write = self.survey.leader or self.started["member"]
+            admin = self._admin_host() if can_write and self.specs["member"] else []
+            add_timer(self.plan, self.survey, self.saved, self.build, admin)
+        self.plan.add(
+            "Delete unused builds", "release_build", [*claimed, *self._littered_hosts()], run_id=None
+        )
         unfinished = [
             host
             for host in self.specs["member"]
@@ -206,7 +210,7 @@ class _Site:
         ]
 
     def _prepare_hosts(self) -> list[str]:
-        """Install and validate everything that later stages use. Returns the hosts that get a new build."""
+        """Install and validate everything that later stages use. Returns the hosts that claim a build."""
         changed = self._specs_by_host(self.started, self.restarted, self.configured)
         nodes = self.request.agents | self.request.members
         missing = {
@@ -218,16 +222,19 @@ class _Site:
         self.plan.add(
             "Check the room for the build", "check_room", members, archive_bytes=self.build.archive_bytes
         )
+        # The controller fills in the run's id.
+        claims = {host: {"build": specs[0]["build"], "run_id": None} for host, specs in changed.items()}
+        self.plan.add_each("Keep other runs from deleting the build", "claim_build", claims)
         self.plan.add_each(f"Install the build {self.build.id}", "install", missing)
         checks: dict[str, Json] = {
             host: {"specs": specs, "schedule": None} for host, specs in changed.items()
         }
-        if backup := due_timer(self.survey):
+        if backup := due_timer(self.survey, self.saved, self.build):
             checks.setdefault(backup.host, {"specs": []})["schedule"] = backup.schedule
         self.plan.add_each("Validate the settings", "validate", checks)
         updates = {host: {"specs": specs} for host, specs in self._specs_by_host(self.configured).items()}
         self.plan.add_each("Update files without a restart", "configure", updates)
-        return list(missing)
+        return list(changed)
 
     def _stop_members(self) -> None:
         if not self.stops_all:
@@ -282,6 +289,11 @@ class _Site:
 
     def _form_cluster(self, hosts: list[str]) -> None:
         plan = self.plan
+        if begins_drill(self.request, self.saved):
+            plan.add("Record that the cluster is a drill", "mark_drill", [CONTROLLER])
+            plan.notes.append("this drill gets a secret of its own, so the original's clients reject it")
+        elif self.request.restore_paused and not self.saved.is_drill:
+            plan.notes.append("the saved secret makes this cluster a replacement; for a drill, save none")
         plan.add("Save the cluster secret", "save_secret", [CONTROLLER], secret=self.secrets[0])
         permissions = {
             host: permission(self.survey, host) | {"spec": asdict(self.specs["member"][host])}

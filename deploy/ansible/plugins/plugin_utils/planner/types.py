@@ -25,6 +25,7 @@ class Backup:
     schedule: str = "03:00"
     prune_options: tuple[str, ...] = ("--keep=7",)
     environment: Environment = field(default_factory=dict)
+    is_plaintext: bool = False
 
 
 @dataclass(frozen=True)
@@ -48,6 +49,8 @@ class Saved:
     """The secret that an unfinished rotation introduces."""
     admin_token: str | None = None
     cluster_id: str | None = None
+    is_drill: bool = False
+    """Whether a restore has generated the secret."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,6 +67,7 @@ class Request:
     create: bool = False
     restore: str | None = None
     restore_paused: bool = False
+    new_target: bool = False
     enable_level: bool = False
     remove: str | None = None
     force: bool = False

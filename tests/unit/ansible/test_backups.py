@@ -1,0 +1,116 @@
+"""The playbooks' backups: their maximum age, and when they start a target."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from deploy.ansible.plugins.module_utils import backups, schedules
+from deploy.ansible.plugins.module_utils.model import BACKUP_SERVICE_FILE, Failure
+from tests.unit.ansible.fleet import Fleet
+
+HOUR_S = 3600
+S3 = "s3://backups/main"
+
+
+def stages_of(history, playbook="site"):
+    return {stage.action: stage.arguments for stage in Fleet(history).plan(playbook).stages}
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+@pytest.mark.parametrize(
+    ("schedule", "age_s"),
+    [
+        ("03:00", 36 * HOUR_S),
+        ("weekly", 252 * HOUR_S),
+        ("monthly", 31 * 36 * HOUR_S),
+        ("01,05:00", 30 * HOUR_S),
+        ("Mon..Fri 03:00 UTC", 108 * HOUR_S),
+        ("Mon..Fri *:*", 72 * HOUR_S + 90),
+        ("minutely", 180),
+        ("2020-01-01", 36 * HOUR_S),
+    ],
+)
+def test_maximum_age_covers_the_longest_pause(monkeypatch, schedule, age_s):
+    def run_as_this_user(*command, environment):
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+
+    monkeypatch.setattr(schedules, "run", run_as_this_user)
+    assert schedules.max_age_of(schedule) == age_s
+
+
+@pytest.mark.parametrize(
+    ("current_ms", "former", "is_set"),
+    [(None, [], True), (20_000, ["20"], True), (30_000, ["20"], False), (20_000, [], False)],
+)
+def test_only_a_missing_or_a_derived_age_is_replaced(monkeypatch, current_ms, former, is_set):
+    calls = []
+    monkeypatch.setattr(backups, "max_age_of", int)
+    monkeypatch.setattr(backups, "query", lambda *_: {"max_age_ms": current_ms})
+    monkeypatch.setattr(backups, "call", lambda *arguments: calls.append(arguments[-1]))
+    reply = backups.set_max_age("10", former)
+    assert calls == (["--max-age=10s"] if is_set else [])
+    assert ("warnings" in reply) != is_set
+
+
+@pytest.mark.parametrize(
+    ("history", "is_due"),
+    [
+        ("backup db2", True),
+        ("backup db2; timer db2", True),
+        ("backup db2; unplug db2", True),
+        ("backup db2; remember db2 /mnt/backup weekly", True),
+        ("backup db2; remember db2 /mnt/backup weekly; limit db1", False),
+        ("backup db2; remember db2", False),
+        ("backup db2; limit w1", False),
+        ("timer db2", False),
+    ],
+)
+def test_site_sets_the_maximum_age(history, is_due):
+    assert ("set_max_age" in stages_of(history)) == is_due
+
+
+@pytest.mark.parametrize(
+    ("history", "is_new"),
+    [
+        ("backup db2", True),
+        ("timer db2; backup db2", False),
+        ("timer db2; backup db2 /mnt/other", True),
+        ("timer db2; backup db2; request new_target", True),
+        ("remember db2; wipe db2; backup db2", False),
+        ("remember db2; wipe db2; backup db2 /mnt/other", True),
+        ("remember db1; backup db2", True),
+        (f"remember db1 {S3}; backup db2 {S3}", False),
+    ],
+)
+def test_only_a_changed_inventory_or_a_request_starts_a_target(history, is_new):
+    assert stages_of(history)["back_up"]["db2"]["is_new"] == is_new
+
+
+@pytest.mark.parametrize(("history", "option"), [("upgrade", "--require-existing "), ("upgrade 13", "")])
+def test_timer_never_starts_a_target(history, option):
+    files = stages_of(f"backup db2; {history}; settle; request allow_full_stop")["install_timer"]["db2"][
+        "files"
+    ]
+    assert f"backup create {option}${{BACKUP_TARGET}}\n" in files[BACKUP_SERVICE_FILE]
+
+
+def test_plaintext_must_be_declared():
+    assert not stages_of("backup db2")["back_up"]["db2"]["is_plaintext"]
+    fleet = Fleet("backup db2")
+    fleet.extra["raftos_backup"]["plaintext"] = True
+    [stage] = (each for each in fleet.plan().stages if each.action == "back_up")
+    assert stage.arguments["db2"]["is_plaintext"]
+
+
+def test_refusal_of_plaintext_names_the_key(monkeypatch):
+    def call(*arguments, **_):
+        if "--help" not in arguments and "--plaintext" not in arguments:
+            raise Failure(f"`{' '.join(arguments)}` exited 2: allow that with --plaintext")
+        return subprocess.CompletedProcess(arguments, 0, "--new-target", "")
+
+    monkeypatch.setattr(backups, "call", call)
+    assert backups.back_up(S3, {}, is_new=True, is_plaintext=True) == {"warnings": []}
+    with pytest.raises(Failure, match="`plaintext: true`") as raised:
+        backups.back_up(S3, {}, is_new=True, is_plaintext=False)
+    assert "raftos_new_target" not in str(raised.value)
