@@ -176,7 +176,9 @@ def backup_s(cluster: Raftos, *, is_full: bool) -> float:
         cluster.cli("backup", "create", str(filled))
     with tempfile.TemporaryDirectory(dir=cluster.folder) as empty:
         os.sync()
-        return timed(lambda: cluster.cli("backup", "create", empty if is_full else str(filled)))
+        # Releases before 0.12.0, which this also measures, start any target without the option.
+        declared = ["--new-target"] if "--new-target" in cluster.cli("backup", "create", "--help") else []
+        return timed(lambda: cluster.cli("backup", "create", empty if is_full else str(filled), *declared))
 
 
 MEASURES: dict[str, Callable[[Raftos], float]] = {

@@ -81,10 +81,15 @@ def backup_cpu_s(installation: Installation, home: Path, keys: int, file: Path) 
                 break
             time.sleep(1)
         costs = []
+        # Releases before 0.12.0, which this also measures, start any target without the option.
+        usage = installation.cli("backup", "create", "--help", home=home)
+        declared = ["--new-target"] if "--new-target" in usage else []
         for number in range(ROUNDS):
             installation.cli("kv", "put", "round", number, home=home)  # Else a member reuses its snapshot.
             before_s = used_s()
-            installation.cli("backup", "create", home / f"target-{number}", home=home, timeout_s=3600)
+            installation.cli(
+                "backup", "create", home / f"target-{number}", *declared, home=home, timeout_s=3600
+            )
             costs.append(used_s() - before_s)
         return min(costs)
     finally:

@@ -59,6 +59,7 @@ def start_with(cluster: Raftos, shape: Shape, members: int = 1) -> None:
     cluster.cli("snapshot", "save", seed)
     cluster.cli("dev", "stop", "--purge")
     cluster.cli("snapshot", "restore", seed, "--nodes", str(members), "--detach")
+    cluster.cli("quota", "set", "tasks.scheduling", "1")
     cluster.close()
     _grow(data_folder(cluster), shape)
     for number in range(2, members + 1):

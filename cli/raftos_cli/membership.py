@@ -36,7 +36,7 @@ from raftos_cli.common.connect import (
     token_option,
 )
 from raftos_cli.common.current_context import announcing_context
-from raftos_cli.common.removal import remove_member
+from raftos_cli.common.removal import remove_member, require_no_volumes
 from raftos_cli.start import default_folder, host_name, print_member, run_daemon
 
 INVITATION_TTL_S = 3600
@@ -202,7 +202,7 @@ def join(
 )
 @yes_option
 @click.option(
-    "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
+    "--force", is_flag=True, help="Remove immediately, even if files, volumes or fault tolerance are lost."
 )
 @folder_option
 @pass_invocation
@@ -228,6 +228,8 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
     endpoints = [*access.endpoints, *(endpoint for each in known for endpoint in each.endpoints)]
     with Client(endpoints, token=access.token, timeout_s=run.chosen_timeout_s or LEAVE_TIMEOUT_S) as client:
+        if not force:
+            require_no_volumes(client, config.name)
         remove_member(run, client, config.member_id, force=force, timeout_s=run.wait_timeout_s)
     deadline = time.monotonic() + LEAVE_TIMEOUT_S
     while home.is_in_use() and time.monotonic() < deadline:

@@ -15,7 +15,7 @@ from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.phases import phases
-from raftos_cli.common.removal import remove_member
+from raftos_cli.common.removal import remove_member, require_no_volumes, volumes_on
 from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import listed, readable_size
 from raftos_cli.common.unconfirmed import warn_of_unconfirmed
@@ -150,7 +150,7 @@ def promote(run: Invocation, name: str) -> None:
 @click.argument("name", type=Text(), shell_complete=nodes)
 @yes_option
 @click.option(
-    "--force", is_flag=True, help="Remove immediately, even if files are lost or no fault tolerance remains."
+    "--force", is_flag=True, help="Remove immediately, even if files, volumes or fault tolerance are lost."
 )
 @click.option("--cancel", is_flag=True, help="Keep a member whose removal was interrupted.")
 @pass_invocation
@@ -159,7 +159,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
 
     A member's files are first replicated to other members, and a leader transfers leadership. Its daemon then
     stops; `raftos start --rejoin` brings it back with its volumes. Rejected if the remaining members could
-    not form a quorum.
+    not form a quorum, or if the node has volumes.
 
     An agent can be removed once it is down; its token is revoked.
     """
@@ -173,10 +173,12 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
         run.output.data(msgspec.to_builtins(kept), lambda: None)
         run.output.say(f"{kept.name} stays a member." if kept.changed else f"{kept.name} was not leaving.")
         return
-    if stranded := _volumes_on(run, name):
+    if not force:
+        with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
+            require_no_volumes(client, name)
+    elif stranded := _volumes_on(run, name):
         run.output.warn(
-            f"these volumes exist only on {name}, and their services will not start without it: {stranded}; "
-            "see `raftos volume move`"
+            f"these volumes exist only on {name}, and their services will not start without it: {stranded}"
         )
     if users := _homes_on(run, name):
         run.output.warn(
@@ -201,9 +203,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
 def _volumes_on(run: Invocation, name: str) -> str:
     """Name the volumes on the node with this name or id; empty if they cannot be listed."""
     with suppress(RaftosError), run.client() as client:
-        if volumes := [each for each in client.volumes.list(stale=True) if each.state != "removing"]:
-            names = {name, *(each.name for each in client.machines.list(stale=True) if each.id == name)}
-            return ", ".join(each.name for each in volumes if each.node in names)
+        return volumes_on(client, name, stale=True)
     return ""
 
 

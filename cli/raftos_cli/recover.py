@@ -42,7 +42,7 @@ def recover(run: Invocation, config: Path, answer: str | None, truncate_journal:
     """Recover from permanent quorum loss using one member.
 
     It becomes the only voter. Acknowledged writes that it had not received are lost. All other members are
-    removed and must rejoin with new ids. Stop the daemons of all members first.
+    removed and must rejoin with new ids. It exits 4 while any member of the cluster responds.
     """
     if truncate_journal:
         value = run_recovery(config, answer, "--truncate-journal")

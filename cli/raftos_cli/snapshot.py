@@ -132,15 +132,15 @@ def restore(
 ) -> None:
     """Create a cluster from the state in FILE, without file contents.
 
-    By default this creates a local cluster, as `raftos dev start` does; name it with --context to run it
-    alongside another. With --config it restores one member of your own cluster: restore the same FILE for
-    every initial member before starting any. Data directories must be empty.
+    By default this creates a local cluster, as `raftos dev start` does, which is always paused; name it with
+    --context to run it alongside another. With --config it restores one member of your own cluster: restore
+    the same FILE for every initial member before starting any. Data directories must be empty.
     """
     from raftos_cli.common.offline import run_offline
 
     run.output.say(CONTENTS_NEXT)
     run.output.warn(REVOCATIONS)
-    if paused:
+    if paused or config is None:
         run.output.say(RESUME)
     require_linux("`raftos snapshot restore`")
     if config is not None:
@@ -158,7 +158,7 @@ def restore(
         return
     from raftos_cli.dev.restore import restore_cluster
 
-    restore_cluster(run, file, nodes or 3, data_dir, detach=detach, paused=paused)
+    restore_cluster(run, file, nodes or 3, data_dir, detach=detach)
 
 
 def _inspect_file(file: Path) -> dict[str, Any]:

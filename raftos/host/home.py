@@ -95,6 +95,17 @@ class Home:
         return self.folder / CONFIG
 
     @property
+    def seeds_file(self) -> Path:
+        return self.folder / "seeds"
+
+    def seeds(self) -> list[str]:
+        """Return the seeds and the service name of the last start; none if they cannot be read."""
+        try:
+            return self.seeds_file.read_text(errors="replace").split()
+        except OSError:
+            return []
+
+    @property
     def log_file(self) -> Path:
         return self.folder / "member.log"
 

@@ -289,8 +289,13 @@ def recover(
     config: Config, answer: str | None, ask: Callable[[], str] = sys.stdin.readline
 ) -> RecoveredMember:
     """Make a stopped member the only voter, after confirmation by cluster name. Raises RaftosError."""
+    from raftos.node.running_members import require_others_stopped
+
     with _stopped_member(config) as directory:
+        if answer is None:  # Spare the operator a prompt. Members may start while it waits, so check again.
+            require_others_stopped(config)
         _confirm(config, answer, ask, _warning(config))
+        require_others_stopped(config)
         # The recovered state may not know newer chunks on disk. Deleting the owner record makes garbage
         # collection keep them for seven days.
         (directory.path / "files" / "owner.json").unlink(missing_ok=True)
@@ -306,7 +311,7 @@ def _warning(config: Config) -> str:
         f"{config.name} becomes the only voter of the cluster {config.cluster!r}.\n"
         "Acknowledged writes that this member has not received are lost permanently; all that it received\n"
         "are committed, acknowledged or not. All other members are removed, and must rejoin under a\n"
-        f"new id{known}. Make sure that none of them is still running.\n"
+        f"new id{known}. Make sure that none of them runs behind a network partition.\n"
         "`raftos start --rejoin` brings one back with its file contents, volumes and homes.\n"
     )
 

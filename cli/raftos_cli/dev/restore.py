@@ -19,10 +19,8 @@ from raftos_cli.dev import commands as dev
 from raftos_cli.dev.location import locked_cluster, place_of
 
 
-def restore_cluster(
-    run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool, paused: bool = False
-) -> None:
-    """Create a dev cluster from a snapshot, and start it as `dev start` does.
+def restore_cluster(run: Invocation, file: Path, size: int, data_dir: Path | None, *, detach: bool) -> None:
+    """Create a paused dev cluster from a snapshot, and start it as `dev start` does.
 
     Raises RaftosError. A partially restored cluster is never started.
     """
@@ -31,8 +29,7 @@ def restore_cluster(
     began = time.monotonic()
     dev.interrupt_on_hangup()
     with place.exclusively(run.output.say):
-        options = ["--paused"] if paused else []
-        cluster = _restore_members(run, _create(place, directory, size), file, *options)
+        cluster = _restore_members(run, _create(place, directory, size), file)
         place.register(cluster)
         with announcing_context(run), dev.start_timeout(run) as timeout:
             late = startup.bring_up(cluster, None, *timeout)
@@ -117,7 +114,7 @@ def _is_current(place: Place, directory: Path) -> bool:
         return False
 
 
-def _restore_members(run: Invocation, cluster: DevCluster, file: Path, *options: str) -> DevCluster:
+def _restore_members(run: Invocation, cluster: DevCluster, file: Path) -> DevCluster:
     """Restore the snapshot into every member's data directory, then mark the cluster as startable."""
     try:
         cluster.assign_ports(None)
@@ -129,7 +126,7 @@ def _restore_members(run: Invocation, cluster: DevCluster, file: Path, *options:
                     file.absolute(),
                     "--config",
                     cluster.home(member).config_file,
-                    *options,
+                    "--paused",  # A copy must not run the original's work.
                 )
     except BaseException:  # Clean up after any failure, including Ctrl-C.
         cluster.purge()

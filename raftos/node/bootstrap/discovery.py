@@ -105,7 +105,11 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         folder.stopped_id = folder.own_id() if ran_here else None
     if folder.must_rejoin:
         folder.set_aside()
-    if (config := folder.config()) is not None:
+    folder.record_seeds()
+    config = folder.config()
+    # The other empty seeds take part in a restore by joining the first.
+    should_restore = config is not None or start.advertise == start.seeds[0]
+    if config is not None:
         await _check_secret(start, access, config)
         config = folder.update_addresses(config)
     else:
@@ -114,6 +118,11 @@ async def _search(start: Start, secrets: Sequence[bytes], folder: Folder, port: 
         from raftos.node.bootstrap.restore import start_sending_contents
 
         start_sending_contents(restore, folder, access, len(start.seeds))
+    elif start.restore is not None and should_restore:
+        _log.warning(
+            "ignoring --restore-from, because the cluster already exists; a restore needs empty seeds",
+            target=start.restore.target,
+        )
     return config
 
 

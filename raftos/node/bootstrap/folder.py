@@ -5,6 +5,7 @@
         member.json   the daemon's configuration, written once it belongs to a cluster
         incarnation   the host's incarnation when the member last belonged to its cluster
         restore.json  the backup that it bootstraps from, until the restore is finished
+        seeds         the seeds and the service of the last start, which `raftos recover` asks
         rejoin        asks the next start to rejoin under a new id
         data/         journal, snapshots, state; `removed.json` once it was removed
 
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -109,6 +110,13 @@ class Folder:
     @property
     def _incarnation(self) -> bytes:
         return (self._start.incarnation or NO_INCARNATION).encode()
+
+    def record_seeds(self) -> None:
+        """Save the seeds and the service name for offline commands, which do not get the daemon's options."""
+        seeds = [each for each in (*self._start.seeds, self._start.service) if each]
+        if seeds != self._home.seeds():
+            with suppress(OSError):  # A member must start on a full disk too.
+                write_file(self._home.seeds_file, "\n".join(seeds).encode())
 
     # Becoming a member.
 

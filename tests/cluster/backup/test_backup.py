@@ -70,7 +70,7 @@ def largest_pack(target):
 
 @pytest.mark.nightly
 def test_encrypted_backup_restores_every_version(source, client, target, tmp_path, monkeypatch):
-    assert client.backup.create(target, passphrase="pass phrase").complete
+    assert client.backup.create(target, passphrase="pass phrase", new_target=True).complete
     before = objects(target)
     assert not any(b"marker" in content or BIG[:32] in content for content in before.values())
     for wrong in ("other", None):
@@ -95,7 +95,7 @@ def test_encrypted_backup_restores_every_version(source, client, target, tmp_pat
 @pytest.mark.nightly
 def test_restored_members_do_not_inherit_secrets(source, client, target, tmp_path, monkeypatch):
     secrets = {"RAFTOS_BACKUP_PASSPHRASE": "p", "AWS_SECRET_ACCESS_KEY": "s"}
-    client.backup.create(target, passphrase="p")
+    client.backup.create(target, passphrase="p", new_target=True)
     restore = ["backup", "restore", target, "--nodes", "1", "--detach", "--data-dir", tmp_path / "data"]
     with other_home(source, tmp_path / "home", monkeypatch):
         command = [Path(sys.executable).with_name("raftos"), *restore]
@@ -105,7 +105,7 @@ def test_restored_members_do_not_inherit_secrets(source, client, target, tmp_pat
 
 
 def test_prune_keeps_the_packs_of_a_target_without_manifests(client, target):
-    client.backup.create(target)
+    client.backup.create(target, new_target=True)
     shutil.rmtree(target / "backups")
     before = objects(target)
     with pytest.raises(NotFound):
@@ -114,7 +114,7 @@ def test_prune_keeps_the_packs_of_a_target_without_manifests(client, target):
 
 
 def test_backup_is_incremental_and_prune_keeps_shared_packs(client, target):
-    first, second = client.backup.create(target), client.backup.create(target)
+    first, second = client.backup.create(target, new_target=True), client.backup.create(target)
     assert second.added_bytes < len(BIG) / 20 < first.added_bytes
     assert client.backup.prune(target, keep=1, dry_run=True).removed == [first.id]
     assert client.backup.list(target) == [first, second]
@@ -135,7 +135,7 @@ def test_backup_is_incremental_and_prune_keeps_shared_packs(client, target):
     ids=["truncated", "empty", "index", "chunk"],
 )
 def test_verify_names_a_damaged_pack_and_the_next_backup_replaces_it(source, client, target, damage):
-    client.backup.create(target)
+    client.backup.create(target, new_target=True)
     pack = largest_pack(target)
     pack.write_bytes(damage(pack.read_bytes()))
     done = source.cli("backup", "verify", str(target))
@@ -154,14 +154,14 @@ def test_unusable_targets_and_roles_change_nothing(source, client, target, tmp_p
         monkeypatch.delenv(name, raising=False)
     for unusable in (tmp_path, "ftp://127.0.0.1/x", "", "s3://", "s3://no-credentials"):
         with pytest.raises(InvalidInput):
-            client.backup.create(unusable)
+            client.backup.create(unusable, new_target=True)
     with pytest.raises(NotFound):
         client.backup.verify(target)
     token = source.cli("token", "create", "--role", "operator").stdout.strip()
     with Client([source.members[0].endpoint], token=token) as operator, pytest.raises(Denied):
         operator.backup.create(target)
     assert list(objects(tmp_path)) == [tmp_path / "notes"]
-    client.backup.create(target)
+    client.backup.create(target, new_target=True)
     with pytest.raises(InvalidInput):
         client.backup.create(target, passphrase="too late")
     with DirectoryTarget(target).lock(), pytest.raises(Conflict):
@@ -199,7 +199,7 @@ def test_incomplete_backup_is_marked_and_not_counted(cluster, target, tmp_path):
     with cluster.client() as client:
         complete = client.backup.create(target)
         client.files.put("/lost", BIG)
-        client.backup.create(tmp_path / "other")
+        client.backup.create(tmp_path / "other", new_target=True)
         cluster.stop()
         for folder in cluster.dev.directory.glob("*/data/files"):
             shutil.rmtree(folder)
@@ -227,7 +227,7 @@ def test_backup_through_one_endpoint_gets_chunks_of_other_members(cluster, targe
         far.files.set("/one", copies=1)
         far.files.put_many([("/one/big", BIG), ("/one/a", b"a"), ("/one/b", b"b")])
         assert near.backup.create(target).complete
-        assert far.backup.create(target.with_name("second")).complete
+        assert far.backup.create(target.with_name("second"), new_target=True).complete
 
 
 @pytest.mark.nightly
@@ -278,6 +278,8 @@ def test_tasks_wait_for_contents_and_metadata_survives(cluster, target, tmp_path
         wait_until("the task says why it waits", lambda: "restore" in run("task", "show", task).stdout)
         done = run("backup", "restore", target, "--contents-only")
         assert done.returncode == 0, done.stderr
+        assert "quota set tasks.scheduling 1" in done.stderr
+        assert run("quota", "set", "tasks.scheduling", "1").returncode == 0
         assert run("task", "wait", task).returncode == 0
         with Client() as restored:
             use_s3(restored, monkeypatch, tmp_path)
@@ -325,13 +327,13 @@ def test_s3_target_with_live_and_stale_locks(client, cluster, tmp_path, monkeypa
     with cluster.client() as store:
         use_s3(store, monkeypatch, tmp_path)
         with pytest.raises(TargetError, match="NoSuchBucket"):
-            client.backup.create(url)
+            client.backup.create(url, new_target=True)
         store.files.mkdir("/backups")
-        first = client.backup.create(url, passphrase="p")
+        first = client.backup.create(url, passphrase="p", new_target=True)
         with s3_target.S3Target(url).lock(), pytest.raises(Conflict):
-            client.backup.create(url, passphrase="p")
+            client.backup.create(url, passphrase="p", new_target=True)
         store.files.put("/backups/main/lock/killed", b"x")
-        second = client.backup.create(url, passphrase="p")
+        second = client.backup.create(url, passphrase="p", new_target=True)
     assert client.backup.prune(url, keep=1, passphrase="p").removed == [first.id]
     assert client.backup.verify(url, passphrase="p").restorable == [second.id]
 
@@ -343,14 +345,14 @@ def test_encrypted_s3_target_is_repaired_and_spares_readers(source, client, clus
     with cluster.client() as store:
         use_s3(store, monkeypatch, tmp_path)
         store.files.mkdir("/backups")
-        first = client.backup.create(url, passphrase="p")
+        first = client.backup.create(url, passphrase="p", new_target=True)
         sizes = s3_target.S3Target(url).sizes("packs")
         pack = f"/backups/main/packs/{max(sizes, key=sizes.get)}"
         store.files.put(pack, store.files.cat(pack)[:-8] + bytes(8))
     assert not client.backup.verify(url, passphrase="p").ok
     assert "found" in source.cli("backup", "status").stdout
     assert "ended" in source.cli("backup", "status", "--clear-damage").stdout
-    client.backup.create(url, passphrase="p")
+    client.backup.create(url, passphrase="p", new_target=True)
     assert client.backup.verify(url, passphrase="p").ok
     with leases.reading(s3_target.S3Target(url), first.id):
         assert client.backup.prune(url, keep=1, passphrase="p").removed == []
@@ -362,7 +364,7 @@ def test_encrypted_s3_target_is_repaired_and_spares_readers(source, client, clus
 @pytest.mark.parametrize("filler_bytes", [0, 100_000], ids=["inodes", "blocks"])
 def test_completely_full_target_is_pruned(client, target, filler_bytes):
     with disks.mounted(target, "size=12m,nr_inodes=200"):
-        first, _ = (client.backup.create(target) for _ in range(2))
+        first, _ = (client.backup.create(target, new_target=True) for _ in range(2))
         with suppress(OSError):
             for number in itertools.count():
                 (target / str(number)).write_bytes(bytes(filler_bytes))
@@ -373,7 +375,7 @@ def test_completely_full_target_is_pruned(client, target, filler_bytes):
 @pytest.mark.root
 def test_read_only_target_is_read(client, target, tmp_path):
     with disks.mounted(target, "size=12m"):
-        client.backup.create(target)
+        client.backup.create(target, new_target=True)
         subprocess.run(["mount", "-o", "remount,ro", target], check=True)
         assert client.backup.verify(target).ok
         assert client.backup.get(target, "/d", tmp_path / "out").files == 3
@@ -419,7 +421,7 @@ def test_doctor_names_a_backup_that_is_newer_than_the_recorded_one(cluster, targ
 
 
 def test_suspect_backup_warns_and_displaces_no_other(source, client, target, monkeypatch):
-    good = client.backup.create(target)
+    good = client.backup.create(target, new_target=True)
     with monkeypatch.context() as patch:
         patch.setattr("raftos.consensus.snapshots.Header.is_disputed", True)
         assert "may hold a changed value" in source.cli("backup", "create", str(target)).stderr
@@ -430,7 +432,7 @@ def test_suspect_backup_warns_and_displaces_no_other(source, client, target, mon
 
 @pytest.mark.nightly
 def test_unfinished_restore_of_a_seed_keeps_only_its_backup(client, target, tmp_path):
-    older, restored = (client.backup.create(target).id for _ in range(2))
+    older, restored = (client.backup.create(target, new_target=True).id for _ in range(2))
     largest_pack(target).unlink()
     with Hosts(tmp_path / "hosts", 1) as hosts:
         hosts.start(0, "--restore-from", target)

@@ -130,6 +130,7 @@ def test_empty_seeds_restore_in_one_step_through_kills_and_only_once(tmp_path):
             assert client.kv.get("key").value == b"saved"
             assert {each.name: each.most for each in client.quota.list()}["tasks.scheduling"] == 1
             client.kv.put("key", "newer")
+        assert not [log for log in tmp_path.glob("n*.log") if "ignoring --restore-from" in log.read_text()]
         hosts.kill(0, 1, 2)
         shutil.rmtree(hosts.directory(0))
         for number in range(3):
@@ -137,6 +138,8 @@ def test_empty_seeds_restore_in_one_step_through_kills_and_only_once(tmp_path):
         hosts.wait_for_voters(3)
         with hosts.client() as client:
             assert client.kv.get("key").value == b"newer"
+        for number in range(3):
+            assert "ignoring --restore-from" in (tmp_path / f"n{number}.log").read_text()
 
 
 def test_restore_that_cannot_send_the_contents_raises_an_alarm_until_it_can(tmp_path):

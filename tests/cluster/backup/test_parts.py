@@ -41,7 +41,7 @@ def test_folder_keeps_its_links_modes_and_times(cluster, tmp_path, caplog):
         (site / name).chmod(mode)
     assert cluster.cli("fs", "sync", str(site), "/site", "--links").exit_code == 0
     with cluster.client() as client:
-        client.backup.create(target)
+        client.backup.create(target, new_target=True)
         client.backup.get(target, "/site", tmp_path / "plain")
         assert (tmp_path / "plain/current").read_text() == "bin"
         assert "--links" in caplog.text
@@ -76,7 +76,7 @@ def test_keys_and_messages_return_from_an_encrypted_s3_target(cluster, tmp_path,
             client.kv.put(key, value)
             client.chat.send("room", key)
         assert cluster.cli("kv", "put", "lease", "1", "--ttl", "1h").exit_code == 0
-        client.backup.create(url, passphrase="sesame")
+        client.backup.create(url, passphrase="sesame", new_target=True)
         assert client.backup.keys(url, "app/", passphrase="sesame") == list(client.kv.list("app/"))
         assert client.backup.messages(url, "room", passphrase="sesame") == list(client.chat.history("room"))
         for key in KEYS:

@@ -38,7 +38,7 @@ def cluster(tmp_path_factory):
 
             def back_up():
                 client.backup.create(cluster.directory / "plain")
-                client.backup.create(cluster.directory / "encrypted", **ENCRYPTED)
+                client.backup.create(cluster.directory / "encrypted", new_target=True, **ENCRYPTED)
 
             for count, (path, note) in enumerate(NOTES.items(), 1):
                 client.files.put(path, note)

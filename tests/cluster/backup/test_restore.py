@@ -42,6 +42,7 @@ def test_ids_rise_over_two_restores_of_one_backup(cluster, tmp_path, monkeypatch
     for name in ("first", "second"):
         with other_home(cluster, tmp_path / name, monkeypatch) as run:
             assert "revoked" in ok(run("backup", "restore", target, "--detach")).stderr
+            ok(run("quota", "set", "tasks.scheduling", "1"))
             with Client() as client:
                 with pytest.raises(Compacted), client.events(since=before[0]) as events:
                     next(events)
@@ -59,7 +60,11 @@ def test_ids_rise_over_two_restores_of_one_backup(cluster, tmp_path, monkeypatch
                     client.backup.create(target)
                 assert not client.status().alarms
     with other_home(cluster, tmp_path / "third", monkeypatch) as run:
-        assert "2 clusters" in ok(run("backup", "restore", target, "--state-file", tmp_path / "state")).stderr
+        for options in (("--state-file", tmp_path / "state"), ("--detach",)):
+            refused = run("backup", "restore", target, *options)
+            assert refused.returncode == InvalidInput.exit_code
+            assert "2 clusters" in refused.stderr
+        assert not (tmp_path / "state").exists()
         assert run("backup", "get", target, "/new", tmp_path / "got").returncode == InvalidInput.exit_code
         assert run("backup", "get", target, "/new", "-").returncode == InvalidInput.exit_code
 
@@ -91,7 +96,8 @@ def test_restore_repeats_no_schedule_expires_tokens_and_can_pause(cluster, tmp_p
     time.sleep(20)
     restored_ms = time.time() * 1000
     with other_home(cluster, tmp_path / "new", monkeypatch) as run:
-        ok(run("backup", "restore", target, "--detach", "--nodes", "1", "--paused"))
+        restored = ok(run("backup", "restore", target, "--detach", "--nodes", "1"))
+        assert "raftos quota set tasks.scheduling 1" in restored.stderr
         with Client() as client:
             assert not [each for each in client.access.tokens() if each.expires_ms]
             runs = client.triggers.show("tick").runs

@@ -37,6 +37,7 @@ def test_a_cluster_is_saved_inspected_and_restored_into_another(growing: Growing
     other = tmp_path / "other"
     try:
         growing.ok("snapshot", "restore", backup, "--nodes", "5", "--detach", home=other)
+        assert json.loads(growing.ok("status", "-o", "json", home=other))["restore"] == "paused"
         assert growing.ok("kv", "get", "k/199", home=other) == "199\n"
         assert growing.run("kv", "get", "later", home=other).returncode == 3
         growing.ok("kv", "put", "new", "1", home=other)

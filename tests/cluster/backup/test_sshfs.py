@@ -53,7 +53,7 @@ def client(tmp_path_factory):
 @pytest.fixture
 def mounts(client, tmp_path):
     """The target has a backup, and the cluster a newer file."""
-    client.backup.create(target := tmp_path / "target")
+    client.backup.create(target := tmp_path / "target", new_target=True)
     client.files.put("/file", os.urandom(1_000_000))
     with mounted(target, tmp_path / "a") as first, mounted(target, tmp_path / "b") as second:
         yield first, second

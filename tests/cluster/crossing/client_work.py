@@ -239,7 +239,7 @@ class Backup(Work):
         self.repeat(self._create, 2)
 
     def _create(self, _):
-        done = self.site.run("admin", f"backup create {self.target}", check=False)
+        done = self.site.run("admin", f"backup create {self.target} --new-target", check=False)
         # Three members of five are a quorum, but the other two may have the only replicas of recent writes.
         may_be_incomplete = self.event.loses_quorum and self.site.size > 3
         if done.returncode == 0:

@@ -75,8 +75,8 @@ def test_readers_are_told_of_expired_messages(node, caplog):
 def test_later_snapshots_and_backups_lack_removed_data(node, tmp_path):
     def copies(name):
         """The states of a new snapshot and a new backup, and the bytes of all files of that backup."""
-        for command in (("snapshot", "save", f"{name}.snapshot"), ("backup", "create", name)):
-            result = node.cli(*command[:2], str(tmp_path / command[2]))
+        for command in (("snapshot", "save", f"{name}.snapshot"), ("backup", "create", name, "--new-target")):
+            result = node.cli(*command[:2], str(tmp_path / command[2]), *command[3:])
             assert result.exit_code == 0, result.output
         snapshots = [(tmp_path / f"{name}.snapshot").read_bytes(), snapshot_in(tmp_path / name)]
         files = [each.read_bytes() for each in (tmp_path / name).rglob("*") if each.is_file()]

@@ -309,3 +309,18 @@ def test_copy_keeps_owners_and_links_and_damage_is_detected(tmp_path):
     (target / "file").write_text("wrong")
     with pytest.raises(OSError, match="differs"):
         tree.verify(source, target)
+
+
+def test_copies_of_an_encrypted_cluster_are_plaintext_only_on_request(image, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTOS_ENCRYPTION_KEY_FILE", str(key_file(tmp_path)))
+    init()
+    with started(image.folder / "home" / "member"):
+        put = ["kv", "put", "key", "value"]
+        wait_until("the member serves", lambda: CliRunner().invoke(root, put).exit_code == 0, 60)
+        for command in (("snapshot", "save", tmp_path / "saved"), ("backup", "create", tmp_path / "plain")):
+            assert "--plaintext" in cli(*command, code=2)
+            assert not list(tmp_path.glob(f"{command[2].name}*"))
+            cli(*command, "--plaintext")
+        assert "not encrypted" in cli("backup", "create", tmp_path / "plain")
+        phrase = ("--passphrase-file", key_file(tmp_path, "2"))
+        assert "added, encrypted" in cli("backup", "create", tmp_path / "locked", "--new-target", *phrase)

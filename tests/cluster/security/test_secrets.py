@@ -199,7 +199,7 @@ def test_restore_under_a_new_cluster_secret(single, tmp_path, monkeypatch, encry
     with single.client() as client:
         logged = client.tasks.submit(["echo", "kept"], keep_logs=True).id
         wait_success(client, logged)
-    assert ("no store key" in ok(single, "backup", "create", target).stderr) != encrypted
+    assert ("no store key" in ok(single, "backup", "create", target, "--new-target").stderr) != encrypted
     ok(single, "backup", "restore", target, "--state-file", state)
     with running_cluster(tmp_path, 1) as restored, restored.client() as client:
         ok(
@@ -212,6 +212,7 @@ def test_restore_under_a_new_cluster_secret(single, tmp_path, monkeypatch, encry
         )
         restored.start()
         ok(restored, "backup", "restore", target, "--contents-only")
+        ok(restored, "quota", "set", "tasks.scheduling", "1")
         task = client.tasks.submit(["sh", "-c", f"test $A = {VALUE}"], secrets=["db/password=A"]).id
         if not encrypted:
             wait_blocked(client, task, "secret unlock")

@@ -57,7 +57,7 @@ def test_damage_is_reported_and_repaired(client, target, first, tmp_path, monkey
     else:
         with pytest.raises(DamagedBackup):
             client.backup.prune(target, keep=7)
-    client.backup.create(tmp_path / "healthy")
+    client.backup.create(tmp_path / "healthy", new_target=True)
     assert client.backup.status().damaged
     second = client.backup.create(target)
     assert not client.backup.status().damaged
