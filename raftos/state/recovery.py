@@ -19,7 +19,7 @@ from raftos.state.domain import Context
 from raftos.state.domains import access, cluster
 from raftos.state.domains.access import principals
 from raftos.state.domains.table import DOMAINS
-from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, EVENTS_RESUMED
+from raftos.state.tally import CLOCK_AHEAD, EVENTS_DROPPED, EVENTS_RESUMED, SKIPPED
 
 RESTORED = "cluster.restored"
 """A tally that is 1 from a restore until the new cluster's first entry."""
@@ -28,8 +28,6 @@ EPOCH_MS = 1_735_689_600_000
 REVISIONS_PER_MS = 5
 MAX_FLOOR = 2**43 - 2**39
 """A task's key is `revision << 20`, in 63 bits. The clock reaches this in 2077."""
-SKIPPED = 1_000_000_000
-"""The step if the clock is wrong, as etcd's documentation advises: a week of 1,600 writes per second."""
 SKIPPED_PRINCIPALS = 10_000
 """A principal's number selects a uid, and that range is too small to follow the clock."""
 

@@ -46,6 +46,11 @@ CREATE TABLE IF NOT EXISTS tallies (
 STATE_BYTES = "state.bytes"
 EVENTS_DROPPED = "events.dropped"
 EVENTS_RESUMED = "events.resumed"
+SKIPPED = 1_000_000_000
+"""The step of the revision in a restore or a recovery if the clock is wrong.
+
+etcd's documentation advises it: a week of 1,600 writes per second.
+"""
 CLUSTER_LEVEL = "cluster.level"
 CLOCK_AHEAD = "clock.ahead"
 LEADING_TERM = "cluster.term"

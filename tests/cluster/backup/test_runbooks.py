@@ -103,11 +103,11 @@ def assert_outcome(hosts, error, expected):
     [
         (None, ""),
         ("back up", ""),
-        ("stop the chosen member", "in use"),
+        ("stop the chosen member", "another daemon uses the data directory"),
         ("stop the others", "members of this cluster still run: n1"),
-        ("recover", "raftos: "),
+        ("recover", "Error: "),
         ("rejoin", ""),
-        ("start", "raftos: "),
+        ("start", "Error: "),
         ("restore the contents", ""),
     ],
 )
@@ -145,10 +145,10 @@ def test_recovery(tmp_path, omitted, expected):
         (None, ""),
         ("extract the state", "backup.snapshot"),
         ("start an empty cluster", "member.json"),
-        ("stop", "this cluster was not restored"),
+        ("stop", "is not empty"),
         ("restore the state", "this cluster was not restored"),
-        ("start", "raftos: "),
-        ("send the contents", "raftos: "),
+        ("start", "Error: "),
+        ("send the contents", "Error: "),
     ],
 )
 def test_restore_by_hand(tmp_path, omitted, expected):
