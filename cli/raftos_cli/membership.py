@@ -223,7 +223,8 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
         run.output.say(f"{config.name} has left the cluster {config.cluster!r} already.")
         return
     confirm(f"Remove {config.name} from the cluster {config.cluster!r} permanently?", yes=yes)
-    access = home.admin_context()
+    # A member with seeds has its secret outside its directory.
+    access = Home(home.folder, Path(config.secret_file)).admin_context()
     # The first member's configuration lists no other member, so add the saved contexts' endpoints.
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
     endpoints = [*access.endpoints, *(endpoint for each in known for endpoint in each.endpoints)]

@@ -105,9 +105,9 @@ def assert_outcome(hosts, error, expected):
         ("back up", ""),
         ("stop the chosen member", "another daemon uses the data directory"),
         ("stop the others", "members of this cluster still run: n1"),
-        ("recover", "Error: "),
+        ("recover", "no leader"),
         ("rejoin", ""),
-        ("start", "Error: "),
+        ("start", "no member is listening"),
         ("restore the contents", ""),
     ],
 )
@@ -119,7 +119,9 @@ def test_recovery(tmp_path, omitted, expected):
 
     def start_survivors():
         start(hosts, 0, 1)
-        if omitted != "recover":
+        if omitted == "recover":
+            wait_until("n0 responds", lambda: "n0" in hosts.run("status").stdout, 60)
+        else:
             hosts.wait_for_voters(1 if omitted == "rejoin" else 2)
 
     with Hosts(tmp_path, 4) as hosts:
@@ -147,8 +149,8 @@ def test_recovery(tmp_path, omitted, expected):
         ("start an empty cluster", "member.json"),
         ("stop", "is not empty"),
         ("restore the state", "this cluster was not restored"),
-        ("start", "Error: "),
-        ("send the contents", "Error: "),
+        ("start", "no member is listening"),
+        ("send the contents", "--contents-only"),
     ],
 )
 def test_restore_by_hand(tmp_path, omitted, expected):
@@ -185,19 +187,13 @@ def test_restore_by_hand(tmp_path, omitted, expected):
 
 @pytest.mark.parametrize("omitted", [None, "move the volume", "remove", "stop"])
 def test_removal(tmp_path, omitted):
-    with Hosts(tmp_path, 2) as hosts:
+    size = 3 if omitted == "remove" else 2  # A member that stops without its removal must leave a quorum.
+    with Hosts(tmp_path, size) as hosts:
         hosts.environment["RAFTOS_TASKS"] = "true"
-        start_filled(hosts, 2)
-        append = "echo started >> $RAFTOS_VOLUME_DATA/log; cat $RAFTOS_VOLUME_DATA/log; exec sleep 999"
-        try:
-            shell(
-                hosts, f"raftos service run db --cpu 0.1 --volume data --node n1 --wait -- sh -c '{append}'"
-            )
-            wait_until(
-                "the volume has data", lambda: list(hosts.directory(1).glob("data/agent/volumes/**/log"))
-            )
-        finally:
-            shell(hosts, "raftos service stop db --wait")
+        start_filled(hosts, size)
+        (tmp_path / "kept").write_text("in the volume")
+        shell(hosts, "tar cf volume.tar kept && raftos fs put volume.tar /volume.tar")
+        shell(hosts, "raftos volume import data /volume.tar --node n1")
         steps = {
             "move the volume": lambda: shell(hosts, "raftos volume move data n0 --wait"),
             "remove": lambda: shell(hosts, "raftos node remove n1 --yes"),
@@ -212,8 +208,9 @@ def test_removal(tmp_path, omitted):
             hosts.wait_for_voters(2)
         else:
             assert not error
-        holder = hosts.directory(1 if error else 0)
-        assert [each.read_text() for each in holder.glob("data/agent/volumes/**/log")] == ["started\n"]
+        shell(hosts, "raftos volume export data /after.tar && raftos fs get /after.tar after.tar")
+        assert shell(hosts, "tar xOf after.tar") == "in the volume"
+        shell(hosts, "raftos volume rm data --yes")
         assert_all_data(hosts)
 
 
@@ -238,5 +235,7 @@ def test_daily_backups_set_a_maximum_age_and_a_broken_schedule_raises_the_alarm(
         with pytest.raises(Stopped, match="--new-target"):
             shell(hosts, commands)
         assert status() == before
-        wait_until("the alarm is raised", lambda: "BACKUP_OVERDUE" in hosts.run("status").stdout)
+        wait_until(
+            "the alarm is raised", lambda: "BACKUP_OVERDUE" in hosts.run("status", "-o", "json").stdout
+        )
         assert hosts.run("status", "--check").returncode == 1
