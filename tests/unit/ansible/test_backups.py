@@ -70,6 +70,12 @@ def test_site_sets_the_maximum_age(history, is_due):
     assert ("set_max_age" in stages_of(history)) == is_due
 
 
+def test_record_of_a_removed_host_is_no_change_of_the_schedule():
+    fleet = Fleet("backup db2; remember db2; mask db3; expel db3")
+    fleet.facts["db3"].backup_record["schedule"] = "weekly"
+    assert "set_max_age" not in {stage.action for stage in fleet.plan().stages}
+
+
 @pytest.mark.parametrize(
     ("history", "is_new"),
     [

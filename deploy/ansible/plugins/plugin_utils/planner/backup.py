@@ -120,7 +120,7 @@ def add_max_age(plan: Plan, survey: Survey, admin: list[str]) -> None:
     backup = survey.request.backup
     if backup is None:
         return
-    members = survey.members.values()
+    members = [survey.facts[host] for host in survey.managed("member")]
     former = {facts.backup_record["schedule"] for facts in members if facts.backup_record} - {backup.schedule}
     is_changed = former and backup.host in survey.selected("member")
     if is_changed or not any(facts.has_backup_max_age for facts in members):
