@@ -45,10 +45,8 @@ class JobRuntime:
         problem = f"no: {self._user or 'the task user'} cannot run any python3 of version 3.11 or later"
         return {
             layout.LAUNCHER_LABEL: "yes" if self._python else problem,
-            layout.V2_LABEL: "yes",
-            layout.V3_LABEL: "yes",
-            layout.V4_LABEL: "yes",
-            layout.V5_LABEL: "yes",
+            layout.V6_LABEL: "yes",
+            **dict.fromkeys(layout.EARLIER_LABELS, "yes"),
             layout.UV_LABEL: "yes" if self._uv else "no",
             layout.CLI_LABEL: "yes" if self._cli else "no",
             "arch": os.uname().machine,

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from raftos.client.core import Core
 from raftos.client.options.spec import finished
+from raftos.client.options.table import job_arguments
 from raftos.client.volumes import warn_of_namesakes
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput
@@ -18,7 +19,6 @@ from raftos.state.domains.services import PutService
 from raftos.state.domains.triggers import PutTrigger
 
 Put = TypeVar("Put", PutService, PutTrigger)
-JOB_OPTIONS = ("inputs", "keep_logs", "project", "module", "exclude", "package", "extras", "groups")
 
 
 def _qualified_name(command: PutService | PutTrigger) -> str:
@@ -41,7 +41,7 @@ async def staged(
         spec = await stage_flow(core, Path(flow), command.spec, definition, upload=upload)
         return replace(command, spec=spec)
     script = options.get("script")
-    given = {name: options[name] for name in JOB_OPTIONS if options.get(name)}
+    given = {name: value for name, value in job_arguments(options).items() if value}
     if not (script or given):
         return replace(command, spec=finished(command.spec))
     from raftos.client.files import AsyncFiles

@@ -1,11 +1,15 @@
 """Chooses the spare checkpoints, stopped attempts' outputs and copies of logs that give way in a quota."""
 
+import itertools
 import sqlite3
+from typing import TypeVar
 
 from raftos.files.spares import find_spares, find_stopped_outputs
 from raftos.launcher.layout import JOBS_FOLDER, LOGS_FOLDER, OUTPUT_FOLDER, RESULT_FILE
 from raftos.state.domains.files import List, Policy, queries
 from raftos.state.domains.files.tree import find, rules_of
+
+Key = TypeVar("Key")
 
 
 def to_evict(path: str, size_bytes: int, db: sqlite3.Connection) -> list[str] | None:
@@ -23,13 +27,15 @@ def to_evict(path: str, size_bytes: int, db: sqlite3.Connection) -> list[str] | 
     if room >= size_bytes:
         return []
     full_folder = _innermost_full_folder(db, path, size_bytes - room)
-    spares = {name: size for name, size in find_spares(db, root).items() if name.startswith(full_folder)}
+    spares = {
+        paths: size for paths, size in find_spares(db, root).items() if paths[0].startswith(full_folder)
+    }
     spare_bytes = sum(spares.values())
     if room + spare_bytes >= size_bytes:
-        return _oldest(spares, size_bytes, room)
+        return [*itertools.chain(*_oldest(spares, size_bytes, room))]
     stopped = find_stopped_outputs(db, root, full_folder)
     outputs = {attempt: size for attempt, size in stopped.items() if not path.startswith(f"{attempt}/")}
-    chosen = list(spares)
+    chosen = [*itertools.chain(*spares)]
     for attempt in _oldest(outputs, size_bytes, room + spare_bytes):
         # A step's result goes first, because it says that the outputs are complete.
         chosen += [f"{attempt}/{RESULT_FILE}", f"{attempt}/{OUTPUT_FOLDER}"]
@@ -38,7 +44,7 @@ def to_evict(path: str, size_bytes: int, db: sqlite3.Connection) -> list[str] | 
     return None if copies is None else [*chosen, *copies]
 
 
-def _oldest(sizes: dict[str, int], size_bytes: int, room: int) -> list[str]:
+def _oldest(sizes: dict[Key, int], size_bytes: int, room: int) -> list[Key]:
     """Choose paths from the end of `sizes` until an upload fits."""
     left = sum(sizes.values())
     chosen = []

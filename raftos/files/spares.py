@@ -10,7 +10,10 @@ from raftos.launcher.layout import (
     OUTPUT_FOLDER,
     REJECTED_FILE,
     SPARE_FILE,
+    packs_folder,
 )
+from raftos.state.domains.files import Open
+from raftos.state.domains.files.queries import open_file
 from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.tree import find
 
@@ -47,8 +50,8 @@ _VALUES = {
 }
 
 
-def find_spares(db: sqlite3.Connection, root: str) -> dict[str, int]:
-    """Return the size of each spare in a user's folder, by path. A task's newest checkpoint is no spare."""
+def find_spares(db: sqlite3.Connection, root: str) -> dict[tuple[str, ...], int]:
+    """Return the size of each spare in a user's folder, by its paths. A task's newest checkpoint is none."""
     runs = find(db, f"{root}/runs").folder
     if runs is None:
         return {}
@@ -58,12 +61,22 @@ def find_spares(db: sqlite3.Connection, root: str) -> dict[str, int]:
         if number.isdecimal():
             path = f"{root}/runs/{task}{attempt}{CHECKPOINT_FOLDER}/{name}"
             by_task[task].append((name == CHECKPOINT_FILE, int(number), path, file))
-    sizes = {}
+    sizes: dict[tuple[str, ...], int] = {}
     for archives in by_task.values():
-        *older, (has_newest, *_) = sorted(archives)
-        if has_newest:
-            sizes.update({path: current(db, file).size_bytes for _, _, path, file in older})
+        *older, (has_newest, _, newest, _) = sorted(archives)
+        for _, _, path, file in older if has_newest else ():
+            size_bytes = current(db, file).size_bytes
+            packs = _packs_of(db, path)
+            folder = find(db, packs).folder
+            if folder and packs != _packs_of(db, newest):  # Just before a commit, both are the same.
+                sizes[path, packs] = size_bytes + folder.size_bytes
+            else:
+                sizes[path,] = size_bytes
     return sizes
+
+
+def _packs_of(db: sqlite3.Connection, index: str) -> str:
+    return packs_folder(index.rpartition("/")[0], open_file(db, Open(index)).sha256)
 
 
 def find_stopped_outputs(db: sqlite3.Connection, root: str, within: str) -> dict[str, int]:

@@ -81,8 +81,8 @@ class Api(threading.local):
         headers = {"Content-Length": str(len(body)), "Content-Type": "application/json"}
         return self._request("POST", f"/v1/{name}", json.load, BytesIO(body), headers)
 
-    def upload(self, path: str, file: IO[bytes]) -> None:
-        """Store a file. It is read twice, and the member rejects it if the two readings differ."""
+    def upload(self, path: str, file: IO[bytes]) -> int:
+        """Store a file, and return its version. It is read twice, and rejected if the readings differ."""
         size_bytes = file.seek(0, os.SEEK_END)
         digest = _sha256(file, size_bytes)
         headers = {
@@ -90,11 +90,12 @@ class Api(threading.local):
             "Content-Digest": f"sha-256=:{base64.b64encode(digest).decode()}:",
         }
         try:
-            self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, file, headers)
+            written = self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, file, headers)
         except JobError as error:
             if _sha256(file, size_bytes) != digest:
                 raise JobError(_CHANGED) from error
             raise
+        return int(written["version"])
 
     def upload_stream(self, path: str, produce: Producer) -> None:
         """Store contents of unknown size. A retry produces them again."""
@@ -130,14 +131,14 @@ class Api(threading.local):
 
         return str(self._request("GET", _CONTENT + quote(path), receive))
 
-    def download_if_any(self, path: str, file: IO[bytes]) -> bool:
-        """Like `download`, but returns whether the file exists."""
+    def download_if_any(self, path: str, file: IO[bytes]) -> str | None:
+        """Like `download`, but returns None if the file does not exist."""
         try:
-            return bool(self.download(path, file))
+            return self.download(path, file)
         except JobError as error:
             if error.code != "not_found":
                 raise
-            return False
+            return None
 
     def _request(
         self,

@@ -14,7 +14,8 @@ import hashlib
 import os
 import re
 import zlib
-from typing import Any, NotRequired, TypedDict
+from collections.abc import Sequence
+from typing import Any, NamedTuple, NotRequired, TypedDict
 
 PROGRAM = "raftos-job"
 FAILED = 125
@@ -23,13 +24,13 @@ JOBS_FOLDER = "/.jobs"
 LOGS_FOLDER = "logs"
 LAUNCHER_LABEL = "launcher"
 V2_LABEL = "launcher_v2"
-"""The launcher knows projects, checkpoints and reused steps. An older one would ignore them."""
 V3_LABEL = "launcher_v3"
-"""The launcher knows a manifest's `directory` and UV_OPTIONS_FILE."""
 V4_LABEL = "launcher_v4"
-"""The launcher knows RESUME_OUTPUTS_VARIABLE."""
 V5_LABEL = "launcher_v5"
-"""The launcher knows CRASH_SAFE_VARIABLE."""
+EARLIER_LABELS = (V2_LABEL, V3_LABEL, V4_LABEL, V5_LABEL)
+"""Tasks, triggers and services that were stored up to 0.11.0 require these."""
+V6_LABEL = "launcher_v6"
+"""The launcher resumes only from declared checkpoints. An older one would guess, so every job requires it."""
 UV_LABEL = "uv"
 UV_OPTIONS_FILE = "options.json"
 """Among an environment's files: more arguments for the uv command that creates it."""
@@ -46,10 +47,8 @@ CLI_VARIABLE = "RAFTOS_JOB_CLI"
 
 CHECKPOINT_VARIABLE = "RAFTOS_CHECKPOINT"
 INTERVAL_VARIABLE = "RAFTOS_CHECKPOINT_INTERVAL_S"
-RESUME_OUTPUTS_VARIABLE = "RAFTOS_RESUME_OUTPUTS"
-"""If `true`, `$RAFTOS_OUTPUT` is stored and restored with the checkpoint."""
-CRASH_SAFE_VARIABLE = "RAFTOS_CRASH_SAFE"
-"""If `true`, the program survives being killed at any moment, so every state of its checkpoint is stored."""
+AUTO_CHECKPOINT_VARIABLE = "RAFTOS_AUTO_CHECKPOINT"
+"""If `true`, the program survives being killed at any moment, so every state of its files may be stored."""
 ORDER_VARIABLE = "RAFTOS_JOB_ORDER"
 """The hash of the job's Order."""
 UV_VARIABLE = "RAFTOS_JOB_UV"
@@ -82,39 +81,41 @@ RELAY_MARKER = ".raftos-relay"
 """Created in the scratch directory if only the launcher gets the stop signal, and must pass it on."""
 CHECKPOINT_FOLDER = "checkpoint"
 CHECKPOINT_FILE = "files.tar"
+"""The newest checkpoint's index. Up to 0.11.0 it was a tar archive, and members know it by this name."""
+NEXT_FILE = "next.tar"
+"""The index of a checkpoint that is being uploaded."""
+PACKS_FOLDER = "packs"
 SPARE_FILE = "spare.tar"
 """The previous CHECKPOINT_FILE of the same attempt."""
 REJECTED_FILE = "rejected.tar"
 """A CHECKPOINT_FILE that a retry has set aside, to start from the spare."""
 FINAL_MARKER = "final"
-"""A folder, which needs no quota, in CHECKPOINT_FOLDER: the attempt has ended and left nothing unstored."""
+"""A folder, which needs no quota, in CHECKPOINT_FOLDER: an automatic job's attempt has stored its end."""
 MISSING_MARKER = "outputs-missing"
-"""Likewise: the attempt resumed from a checkpoint without the outputs that had been written by then."""
+"""Likewise, up to 0.11.0: the attempt resumed without the outputs that had been written by then."""
+UNDECLARED_MARKER = "undeclared"
+"""Likewise: the attempt has files in `$RAFTOS_CHECKPOINT`, but has not declared a checkpoint."""
 MOVED_MARKER = "path-changed"
 """Likewise: the attempt resumed from a checkpoint that was written under another path."""
 BUSY_MARKER = "busy"
 """Likewise. Its subfolder has the URL-encoded name of a file that prevents the periodic copy."""
-COPIED_FILE = "outputs-copied"
-"""In CHECKPOINT_FOLDER: the id of the checkpoint that has all outputs of this stopped attempt."""
 INTERRUPTED_MARKER = "interrupted"
 """A folder beside OUTPUT_FOLDER: the node stopped the attempt, so its outputs give way in a full quota."""
 PATH_CHANGED = (
     "the checkpoint resumed under another path, so absolute paths in it are stale; "
-    "check the result, and see 'Paths and times' in docs/howto/jobs.md"
+    "check the result, and see 'Paths' in docs/reference/jobs.md"
 )
 OUTPUTS_MISSING = (
-    "an earlier attempt's outputs were discarded, and are missing unless the job writes them again; "
-    "--resume-outputs keeps them, if the quota has room"
+    "an earlier attempt's outputs were discarded, and are missing unless the job wrote them again"
+)
+NOT_KEPT = (
+    "the files in $RAFTOS_CHECKPOINT are not kept for the next attempt; run `raftos-checkpoint` after each "
+    "save, or use --auto-checkpoint if the program survives being killed at any moment"
 )
 BUSY_FILE = (
-    "{!r} keeps changing, which prevents the periodic copy of the checkpoint; "
-    "move it to $RAFTOS_OUTPUT, or replace it by renaming"
+    "{!r} changes faster than the job's files can be read, which prevents their periodic copy; "
+    "write less often, or run `raftos-checkpoint`"
 )
-TOO_BUSY_FILE = (
-    "{!r} changes faster than the checkpoint can be read, which prevents its periodic copy; "
-    "write less often, or keep fewer files there"
-)
-CRASH_SAFE_HINT = "if the program survives being killed at any moment, use --crash-safe"
 CONTAINER_INPUTS = "/inputs"
 CONTAINER_OUTPUT = "/output"
 RESULT_FILE = "result.json"
@@ -170,6 +171,29 @@ class Order(TypedDict):
     """Empty, or the hashes of the ages of the inputs in each of the manifest's shards."""
 
 
+class JobCommand(NamedTuple):
+    """The parts of a job's command."""
+
+    manifest: str
+    """The manifest's path in the file store."""
+    program: tuple[str, ...]
+
+    @classmethod
+    def parse(cls, argv: Sequence[str]) -> JobCommand | None:
+        """Return the parts of a task's command; None if it is no job."""
+        if len(argv) < 2 or argv[0] != PROGRAM or not argv[1].startswith(f"{JOBS_FOLDER}/"):
+            return None
+        return cls(argv[1], tuple(argv[2:]))
+
+    @property
+    def argv(self) -> tuple[str, ...]:
+        return (PROGRAM, self.manifest, *self.program)
+
+    @property
+    def root(self) -> str:
+        return root_of(self.manifest)
+
+
 def has_several_inputs(manifest: Manifest) -> bool:
     return len(manifest["files"]) > 1 or bool(manifest["shards"]) or "project" in manifest
 
@@ -213,6 +237,11 @@ def pinned_folder(root: str, manifest_sha256: str) -> str:
 
 def task_folder(root: str, task: str) -> str:
     return f"{root}/runs/{task.partition('.')[0]}/{task}"
+
+
+def packs_folder(checkpoint_folder: str, index_sha256: str) -> str:
+    """The folder with a checkpoint's data. It stays the same when the index is renamed."""
+    return f"{checkpoint_folder}/{PACKS_FOLDER}/{index_sha256[:16]}"
 
 
 def task_ids(submission: str, count: int | None) -> list[str]:

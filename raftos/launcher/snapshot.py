@@ -1,30 +1,36 @@
-"""Fixes the entries of a checkpoint directory, so that they can be packed while the program replaces them.
+"""Lists a job's checkpoint and output directories, and keeps their files readable while they are packed.
 
 Files are held open, because a new hard link changes a file's ctime, and so makes the job's own `tar` fail.
 """
 
 from __future__ import annotations
 
-import hashlib
+import errno
 import os
 import resource
 import shutil
 import stat
-from collections.abc import Iterator
-from contextlib import contextmanager
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 from raftos.launcher.api import JobError
-from raftos.launcher.files import Listing, listing_of
+from raftos.launcher.layout import CHECKPOINT_FOLDER, OUTPUT_FOLDER, PROGRAM
+from raftos.launcher.stamps import Stamp, stamp_of
 
+ROOTS = (CHECKPOINT_FOLDER, OUTPUT_FOLDER)
+"""The directories in a task's scratch directory that make up a checkpoint."""
 RESERVED_DESCRIPTORS = 64
-"""For the launcher's pipes, connections and archives."""
-BLOCK_BYTES = 1 << 20
+"""For the launcher's pipes, connections and packs."""
+LISTING_TRIES = 3
+"""A background process may rename a file between its listing and its opening."""
 
 
 class BusyError(JobError):
-    """A file changed while the directory was copied."""
+    """A file changed while the directories were copied."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"a process is still writing {name!r}")
@@ -32,39 +38,17 @@ class BusyError(JobError):
 
 
 class Snapshot(NamedTuple):
-    """A directory's entries, by their relative paths."""
+    """The directories, links and regular files in ROOTS, by their paths in the scratch directory."""
 
-    top: os.stat_result
     stats: dict[str, os.stat_result]
     links: dict[str, str]
     """The target of each symbolic link."""
     contents: dict[str, Path]
-    """Where each regular file can be read."""
-
-    def listing(self) -> Listing:
-        return {
-            name: None if stat.S_ISDIR(found.st_mode) else (found.st_size, found.st_mtime_ns)
-            for name, found in self.stats.items()
-        }
-
-    def digest(self) -> bytes:
-        """Hash what a listing does not show: modes, targets and contents. Raises OSError."""
-        digest = hashlib.sha256()
-        for name in sorted(self.stats):
-            digest.update(ascii((name, self.stats[name].st_mode, self.links.get(name))).encode())
-            if name in self.contents:
-                with self.contents[name].open("rb") as file:
-                    while block := file.read(BLOCK_BYTES):
-                        digest.update(block)
-        return digest.digest()
-
-    def require_unchanged(self) -> None:
-        """Raise BusyError if a held file has been written since it was listed."""
-        for name in sorted(self.contents):
-            before = self.stats[name]
-            now = self.contents[name].stat()
-            if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
-                raise BusyError(name)
+    """Where each regular file that may have changed can be read."""
+    unchanged: dict[str, Path]
+    """Likewise for the others, which are not held."""
+    is_copy: bool = False
+    """Whether `contents` has copies, which the job cannot change."""
 
 
 class OpenInodes:
@@ -91,59 +75,97 @@ class OpenInodes:
             self.release(held)
 
 
-def scan(directory: Path) -> Snapshot:
-    """Describe the directory with its live files. Unlike `listing_of`, it raises OSError."""
-    found = Snapshot(top=directory.stat(), stats={}, links={}, contents={})
-    pending = [""]
+def scan(scratch: Path, stored: Mapping[str, Stamp]) -> Snapshot:
+    """Describe the live files. One that still has its stamp in `stored` is unchanged. Raises OSError."""
+    found = Snapshot(stats={}, links={}, contents={}, unchanged={})
+    for root in ROOTS:
+        with suppress(FileNotFoundError):  # A program may empty a directory by deleting it.
+            found.stats[root] = (scratch / root).stat()
+    pending = list(found.stats)
     while pending:
-        prefix = pending.pop()
-        with os.scandir(directory / prefix) as entries:
+        parent = pending.pop()
+        with os.scandir(scratch / parent) as entries:
             for entry in entries:
-                name = prefix + entry.name
-                found.stats[name] = entry.stat(follow_symlinks=False)
-                mode = found.stats[name].st_mode
-                if stat.S_ISDIR(mode):
-                    pending.append(f"{name}/")
-                elif stat.S_ISLNK(mode):
-                    found.links[name] = os.readlink(entry.path)  # noqa: PTH115 - Path would normalize it
-                elif stat.S_ISREG(mode):
-                    found.contents[name] = Path(entry.path)
+                name = f"{parent}/{entry.name}"
+                path = Path(entry.path)
+                if entry.is_symlink():
+                    path = _resolve_link(scratch, name, found.links)
+                status = path.lstat()
+                if stat.S_ISDIR(status.st_mode):
+                    pending.append(name)
+                elif stat.S_ISREG(status.st_mode):
+                    files = found.unchanged if stored.get(name) == stamp_of(status) else found.contents
+                    files[name] = path
+                elif name not in found.links:  # A socket or pipe has no state.
+                    continue
+                found.stats[name] = status
     return found
 
 
+def _resolve_link(scratch: Path, name: str, links: dict[str, str]) -> Path:
+    """Add a link to `links` and return its path, or return the file to store in its place.
+
+    That is an output's target outside ROOTS, which the next attempt would lack.
+    """
+    path = scratch / name
+    text = os.readlink(path)  # noqa: PTH115 - Path would normalize it
+    if name.startswith(f"{OUTPUT_FOLDER}/"):
+        named = path.parent / text
+        target = Path(os.path.realpath(named.parent), named.name)  # It may be a link that the job moves on.
+        if any(target.is_relative_to((scratch / root).resolve()) for root in ROOTS):
+            text = os.path.relpath(target, path.parent.resolve())  # The next attempt may have another path.
+        elif target.is_file():
+            _warn_of_copy(name.partition("/")[2])
+            return target.resolve()
+    links[name] = text
+    return path
+
+
+@cache
+def _warn_of_copy(name: str) -> None:
+    sys.stderr.write(
+        f"{PROGRAM}: warning: the output {name!r} is a link, but would resume as a copy; "
+        "create it in every attempt, as with `ln -sf`\n"
+    )
+
+
+def data_ranges(descriptor: int, start: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each part of a file, between two offsets, that is not a hole."""
+    while start < end:
+        try:
+            data = os.lseek(descriptor, start, os.SEEK_DATA)
+            start = min(os.lseek(descriptor, data, os.SEEK_HOLE), end)
+        except OSError as error:
+            if error.errno == errno.ENXIO:  # No data follows.
+                return
+            raise
+        if data < start:
+            yield data, start
+
+
 @contextmanager
-def workspace(directory: Path) -> Iterator[tuple[Path, OpenInodes]]:
-    """Yield an empty directory beside `directory`, and a holder of files. Both are released at the end."""
-    scratch = directory.with_suffix(".snapshot")
-    scratch.mkdir()
+def temporary_directory(path: Path) -> Iterator[Path]:
+    path.mkdir()
+    try:
+        yield path
+    finally:
+        shutil.rmtree(path, ignore_errors=True)
+
+
+@contextmanager
+def held_snapshot(scratch: Path, stored: Mapping[str, Stamp]) -> Iterator[Snapshot]:
+    """Yield the directories as they are now. Their files can still change in place. Raises OSError."""
     inodes = OpenInodes()
     try:
-        yield scratch, inodes
+        for tries_left in reversed(range(LISTING_TRIES)):
+            try:
+                snapshot = scan(scratch, stored)
+                held = {name: inodes.hold(file) or file for name, file in snapshot.contents.items()}
+                break
+            except FileNotFoundError:
+                inodes.close()
+                if not tries_left:
+                    raise
+        yield snapshot._replace(contents=held)
     finally:
         inodes.close()
-        shutil.rmtree(scratch, ignore_errors=True)
-
-
-@contextmanager
-def held_snapshot(directory: Path, listing: Listing) -> Iterator[Snapshot]:
-    """Yield the directory as it is listed. Its files can still change in place. Raises BusyError, OSError."""
-    with workspace(directory) as (scratch, inodes):
-        try:
-            snapshot = scan(directory)
-            for number, (name, file) in enumerate(list(snapshot.contents.items())):
-                held = inodes.hold(file)
-                if held is None:
-                    held = scratch / str(number)
-                    held.hardlink_to(file)
-                snapshot.contents[name] = held
-        finally:
-            require_equal(listing_of(directory), listing)
-        require_equal(snapshot.listing(), listing)
-        yield snapshot
-
-
-def require_equal(found: Listing, expected: Listing) -> None:
-    """Raise BusyError, with the name of an entry that differs."""
-    changed = {name for name, _ in found.items() ^ expected.items()}
-    if changed:
-        raise BusyError(min(changed))

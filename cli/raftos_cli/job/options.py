@@ -7,19 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftos_cli.common.base import WholeNumber
+from raftos_cli.common.base import DeferredOptions, Parsed, WholeNumber
 
 if TYPE_CHECKING:
     from raftos.client.fanout import FanOut
+    from raftos.client.options.table import Option
 
 Callback = Callable[..., Any]
-JOB_OPTIONS = ("project", "package", "extras", "groups", "module", "inputs", "exclude", "keep_logs")
 
-keep_logs_option = click.option(
-    "--keep-logs",
-    is_flag=True,
-    help="Copy the output to the file store, so that it outlives the node.",
-)
 output_dir_option = click.option(
     "--output-dir",
     type=click.Path(),
@@ -28,39 +23,33 @@ output_dir_option = click.option(
 )
 
 
-def job_options(command: Callback) -> Callback:
-    """Add the options in JOB_OPTIONS, as `client.jobs.stage` takes them."""
-    inputs = click.option(
-        "--input",
-        "inputs",
-        type=click.Path(),
-        multiple=True,
-        metavar="PATH",
-        help="Send this file or directory; repeatable.",
-    )
-    project = click.option(
-        "--project",
-        type=click.Path(),
-        metavar="DIR",
-        help="Send this directory as git sees it, and run in its Python environment.",
-    )
-    module = click.option(
-        "-m", "--module", metavar="NAME", help="Run this Python module instead of a script."
-    )
-    exclude = click.option(
-        "--exclude",
-        multiple=True,
-        metavar="PATTERN",
-        help="Leave out matching files, as in rsync; repeatable.",
-    )
-    package = click.option("--package", metavar="NAME", help="Install this member of the uv workspace.")
-    extras, groups = (
-        click.option(
-            f"--{name}", f"{name}s", multiple=True, metavar="NAME", help=f"Install this {text}; repeatable."
-        )
-        for name, text in (("extra", "extra of the project"), ("group", "dependency group too"))
-    )
-    return project(package(extras(groups(module(inputs(exclude(keep_logs_option(command))))))))
+def _flag(option: Option) -> click.Parameter:
+    """Build the click option for a row of the table of job options, named as the SDK's argument."""
+    names = [*(["-m"] if option.name == "module" else []), f"--{option.name}", option.argument]
+    if option.parse is bool:
+        return click.Option(names, is_flag=True, help=option.help)
+    value_type: click.ParamType[Any] = click.STRING
+    if option.metavar in {"DIR", "PATH"}:
+        value_type = click.Path()
+    elif callable(option.parse) and option.parse is not str:
+        value_type = Parsed(option.parse)
+    is_list = option.shape == "list"
+    return click.Option(names, type=value_type, multiple=is_list, metavar=option.metavar, help=option.help)
+
+
+def _deferred(name: str | None) -> Callable[[Callback], Callback]:
+    """Return a decorator that adds the job option with this name, or all of them."""
+
+    def build() -> list[click.Parameter]:
+        from raftos.client.options.table import JOB_OPTIONS
+
+        return [_flag(each) for each in JOB_OPTIONS if name in {None, each.name}]
+
+    return click.option("--job-options", cls=DeferredOptions, build=build)
+
+
+job_options = _deferred(None)
+keep_logs_option = _deferred("keep-logs")
 
 
 def _parse_need(ctx: click.Context, param: click.Parameter, value: str | None) -> str | int | None:

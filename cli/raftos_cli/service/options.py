@@ -94,14 +94,16 @@ def service_options(command: Callback) -> Callback:
 
 def service_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments for the options that were given. Raises InvalidInput."""
+    from raftos.client.options.table import job_arguments
     from raftos.client.services.definition import ServiceOptions
 
     given = {name: value for name, value in options.items() if value not in (None, ())}
     given |= task_arguments("service", options)
     for name in given.keys() & {"routes", "inputs"}:
         given[name] = list(filter(None, given[name]))
-    if given.get("keep_logs") is False:  # The flag was not given.
-        del given["keep_logs"]
+    for name, value in job_arguments(given).items():
+        if value is False:  # The flag was not given.
+            del given[name]
     if "target" in given:
         metric = given["target"][0]
         percent = given["target"][1].removesuffix("%")

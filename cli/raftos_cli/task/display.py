@@ -11,14 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from raftos.launcher.layout import (
-    BUSY_FILE,
-    CRASH_SAFE_HINT,
-    OUTPUTS_MISSING,
-    PATH_CHANGED,
-    TOO_BUSY_FILE,
-    V5_LABEL,
-)
+from raftos.launcher.layout import BUSY_FILE, NOT_KEPT, OUTPUTS_MISSING, PATH_CHANGED
 from raftos_cli.common.lists import BATCH, batches, print_rows
 from raftos_cli.common.output import Column
 from raftos_cli.common.sanitizer import one_line, sanitize_json
@@ -145,7 +138,7 @@ def description(
         "needs": ", ".join(amount_text(name, amount) for name, amount in found.needs.items()),
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
         "preemptible": "yes" if found.preemptible else "no",
-        "checkpoint": checkpoint and _checkpoint_text(checkpoint, found),
+        "checkpoint": checkpoint and _checkpoint_text(checkpoint),
         "outputs": OUTPUTS_MISSING if checkpoint and checkpoint.outputs_discarded else None,
         "warning": PATH_CHANGED if checkpoint and checkpoint.path_changed else None,
         "not on": " ".join(found.exclude_nodes or ()) or None,
@@ -178,7 +171,7 @@ def _retry_text(found: TaskDetail) -> str | None:
     return f"in {age_text(found.retry_at_ms - now_ms)}, when its backoff ends at {end}"
 
 
-def _checkpoint_text(checkpoint: StoredCheckpoint, task: TaskDetail) -> str:
+def _checkpoint_text(checkpoint: StoredCheckpoint) -> str:
     text = "none"
     if checkpoint.attempt:
         age = age_text(time.time() * 1000 - checkpoint.stored_ms)
@@ -188,12 +181,10 @@ def _checkpoint_text(checkpoint: StoredCheckpoint, task: TaskDetail) -> str:
     if lost := checkpoint.lost_attempts:
         noun = "attempt" if len(lost) == 1 else "attempts"
         text += f"; {noun} {', '.join(map(str, lost))} ended without storing a last one"
-    is_crash_safe = V5_LABEL in task.where
     if checkpoint.busy_file:
-        warning = TOO_BUSY_FILE if is_crash_safe else BUSY_FILE
-        text += f"; {warning.format(checkpoint.busy_file)}"
-    if (checkpoint.lost_attempts or checkpoint.busy_file) and not is_crash_safe:
-        text += f"; {CRASH_SAFE_HINT}"
+        text += f"; {BUSY_FILE.format(checkpoint.busy_file)}"
+    if checkpoint.is_undeclared:
+        text += f"; {NOT_KEPT}"
     return text
 
 

@@ -17,11 +17,11 @@ from msgspec import Meta
 
 from raftos.client.flows.records import STEP_NAME, Manifest, PlannedStep
 from raftos.client.jobs.package import Package
-from raftos.client.jobs.project import Project, Selection
+from raftos.client.jobs.project import Project
 from raftos.client.jobs.submission import task_arguments, with_local_state
-from raftos.client.options.keys import command_of, flag_of, match_keys, parse_value, texts_of, words_of
+from raftos.client.options.keys import command_of, match_keys, parse_value, texts_of, words_of
 from raftos.client.options.spec import build_spec, finished
-from raftos.client.options.table import options_of, to_arguments
+from raftos.client.options.table import JOB_OPTIONS, options_of, to_arguments
 from raftos.common.documents import parse_toml
 from raftos.common.patterns import expand_local
 from raftos.common.textinput import read_text
@@ -36,6 +36,7 @@ MAX_FILE_BYTES = 4 << 20
 
 Seconds = Annotated[float, Meta(ge=0.001, le=spec.MAX_TIME_MS // 1000)]
 _OPTIONS = {option.name: option for option in options_of("flow")}
+_JOB_OPTIONS = {option.name: option for option in JOB_OPTIONS}
 _NUMERIC_KEYS: dict[str, tuple[str, Any, str]] = {
     "memory-mib": ("memory", int, "MiB"),
     "time-limit-s": ("time-limit", Seconds, ""),
@@ -58,15 +59,9 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     args: tuple[str, ...] = ()
     command: tuple[str, ...] = ()
     after: tuple[str, ...] = ()
-    inputs: tuple[str, ...] = ()
-    keep_logs: bool = False
     each: tuple[str, ...] | str | dict[str, str] | None = None
-    project: str | None = None
-    module: str | None = None
-    exclude: tuple[str, ...] = ()
-    package: str | None = None
-    extra: tuple[str, ...] = ()
-    group: tuple[str, ...] = ()
+    job: dict[str, Any] = {}
+    """The job options, as arguments of `jobs.submit`."""
     options: dict[str, Any] = {}
     """The task options, as arguments of `tasks.submit`."""
 
@@ -188,15 +183,20 @@ def _ordered_steps(tables: object, shared: dict[str, Any]) -> dict[str, Step]:
 
 def _read_step(table: dict[str, Any]) -> Step:
     """Parse one step's table into its own keys and its task options. Raises InvalidInput."""
-    own = {field.replace("_", "-"): field for field in Step.__struct_fields__ if field != "options"}
-    repeatable = ["extra", "group", *(name for name, option in _OPTIONS.items() if option.shape != "one")]
-    aliases = {"input": "inputs", **{key: name for key, (name, _, _) in _NUMERIC_KEYS.items()}}
+    own = [field for field in Step.__struct_fields__ if field not in {"job", "options"}]
+    known = _OPTIONS | _JOB_OPTIONS
+    repeatable = [name for name, option in known.items() if option.shape != "one"]
+    aliases = {key: name for key, (name, _, _) in _NUMERIC_KEYS.items()}
     fields = {}
+    job = {}
     values = {}
-    for name, key in match_keys(table, [*own, *_OPTIONS], repeatable, aliases).items():
+    for name, key in match_keys(table, [*own, *known], repeatable, aliases).items():
         value = table[key]
         if name in own:
-            fields[own[name]] = _read_field(name, key, value)
+            fields[name] = _read_field(name, key, value)
+            continue
+        if option := _JOB_OPTIONS.get(name):
+            job[option.argument] = parse_value(option, key, value)
             continue
         if numeric := _NUMERIC_KEYS.get(key.replace("_", "-")):
             try:
@@ -212,26 +212,20 @@ def _read_step(table: dict[str, Any]) -> Step:
     options["needs"] = {
         name: amount for name, amount in (options.get("needs", {}) | resources).items() if amount
     }
-    return msgspec.convert({**fields, "options": {**options, "quote": "always"}}, Step)
+    return msgspec.convert({**fields, "job": job, "options": {**options, "quote": "always"}}, Step)
 
 
 def _read_field(name: str, key: str, value: Any) -> object:
-    """Return the value of a key that is not a task option. Raises InvalidInput."""
-    if name == "keep-logs":
-        return flag_of(key, value)
-    if name in {"script", "project", "module", "package"}:
+    """Return the value of a key that is not an option. Raises InvalidInput."""
+    if name == "script":
         return texts_of(key, value, repeatable=False)[0]
-    if name in {"extra", "group"}:
-        return texts_of(key, value, repeatable=True)
     if name == "command":
         return command_of(key, value)
     if name == "each" and isinstance(value, str | dict):
         if isinstance(value, dict) and ([*value] != ["result"] or not isinstance(value["result"], str)):
             raise InvalidInput('write `each` as a list, a glob like "in/*.csv", or { result = "STEP" }')
         return value
-    words = words_of(
-        key, [value] if name in {"inputs", "after", "exclude"} and isinstance(value, str) else value
-    )
+    words = words_of(key, [value] if name == "after" and isinstance(value, str) else value)
     if name == "each" and not 1 <= len(words) <= spec.MAX_ARRAY:
         raise InvalidInput(f"`each` has {len(words):,} items; list 1 to {spec.MAX_ARRAY:,}, or omit it")
     if name == "after" and len(words) > spec.MAX_AFTER:
@@ -246,9 +240,11 @@ def _package(
     projects: dict[object, Project],
 ) -> Package:
     """Package a step's script or command with its inputs. Raises InvalidInput."""
-    if sum(map(bool, (step.script, step.module, step.command))) != 1 or (step.command and step.args):
+    if sum(map(bool, (step.script, step.job.get("module"), step.command))) != 1 or (
+        step.command and step.args
+    ):
         raise InvalidInput("give either `script` or `module`, with optional `args`, or `command`")
-    inputs = step.inputs
+    inputs = step.job.get("inputs", ())
     items = step.each
     if isinstance(items, str):
         inputs = (*inputs, "{}")
@@ -257,20 +253,16 @@ def _package(
             raise InvalidInput(f"`each` matches no file: {step.each!r}")
     elif isinstance(items, dict):  # It stands for the items until they are known.
         items = (f"{STEPS_FOLDER}/{step.source}",)
-    package = Package(
+    exclude = [*step.job.get("exclude", ()), *_own_pattern(file, step.job.get("project"))]
+    package = Package.with_options(
         step.script or None,
         step.args or step.command,
-        inputs,
+        {**step.job, "inputs": inputs, "exclude": exclude},
         items=items,
-        keep_logs=step.keep_logs,
         directory=file.parent,
         hashes=hashes,
         provided=tuple(f"{STEPS_FOLDER}/{name}" for name in step.after),
-        project=step.project,
-        module=step.module,
-        exclude=[*step.exclude, *_own_pattern(file, step.project)],
         projects=projects,
-        selection=Selection(step.package, step.extra, step.group),
         task=step.options,
     )
     reserved = {STEPS_FOLDER + end for name in step.after for end in ("", f"/{name}", f"/{name}.json")}

@@ -23,10 +23,11 @@ Folders = dict[int, dict[str, Entry]]
 class StoredCheckpoint(msgspec.Struct):
     """The checkpoint that a task's next attempt would get; `attempt` is None if none is stored.
 
-    `lost_attempts` ended without storing their last checkpoint. `spare_attempt`
-    stored the previous checkpoint. In the latest attempt, `busy_file` prevents the periodic copy, and
-    `outputs_discarded` says that it resumed without the outputs of an earlier one. `path_changed` says
-    that the checkpoint has resumed under another path than it was written under.
+    `spare_attempt` stored the previous checkpoint. `is_undeclared` says that the latest attempt has files in
+    `$RAFTOS_CHECKPOINT` that are not kept, and `path_changed` that the checkpoint has resumed under another
+    path than it was written under. With `auto_checkpoint`, `lost_attempts` ended without storing their last
+    state, and `busy_file` prevents the periodic copy. `outputs_discarded` says that a node of 0.11.0 or
+    earlier resumed the job without its outputs.
     """
 
     attempt: int | None = None
@@ -37,6 +38,7 @@ class StoredCheckpoint(msgspec.Struct):
     busy_file: str | None = None
     outputs_discarded: bool = False
     path_changed: bool = False
+    is_undeclared: bool = False
 
 
 class _Archive(NamedTuple):
@@ -44,9 +46,8 @@ class _Archive(NamedTuple):
     entry: Entry
 
 
-async def find_checkpoint(files: AsyncFiles, task: TaskDetail) -> StoredCheckpoint | None:
+async def find_checkpoint(files: AsyncFiles, root: str, task: TaskDetail) -> StoredCheckpoint | None:
     """Describe a task's stored checkpoint; None if no attempt has a checkpoint folder."""
-    root = layout.root_of(task.argv[1])
     folders = await _read_folders(files, root, task)
     if not folders:
         return None
@@ -54,13 +55,16 @@ async def find_checkpoint(files: AsyncFiles, task: TaskDetail) -> StoredCheckpoi
     newest, spare = _newest_and_spare(folders)
     if newest:
         found = StoredCheckpoint(newest.attempt, newest.entry.size_bytes, newest.entry.modified_ms)
+        found.size_bytes += await _packs_size_bytes(files, _folder(root, task, newest.attempt))
     if spare:
         found.spare_attempt = spare.attempt
     complete = {attempt for attempt, entries in folders.items() if layout.FINAL_MARKER in entries}
     if task.state in {"assigned", "running", "succeeded"}:
         complete.add(task.attempt)
-    found.lost_attempts = [each for each in range(min(folders), task.attempt + 1) if each not in complete]
+    if layout.AUTO_CHECKPOINT_VARIABLE in task.env:
+        found.lost_attempts = [each for each in range(min(folders), task.attempt + 1) if each not in complete]
     latest = max(folders)
+    found.is_undeclared = layout.UNDECLARED_MARKER in folders[latest]
     found.outputs_discarded = layout.MISSING_MARKER in folders[latest]
     in_use = (entries for attempt, entries in folders.items() if attempt in {task.attempt, found.attempt})
     found.path_changed = any(layout.MOVED_MARKER in entries for entries in in_use)
@@ -93,6 +97,14 @@ async def spares_in_place(
             undo.push_async_callback(files.mv, f"{folder}/{new}", f"{folder}/{old}")
         yield
         undo.pop_all()
+
+
+async def _packs_size_bytes(files: AsyncFiles, folder: str) -> int:
+    """Return the size of the packs of the newest checkpoint in a folder."""
+    with suppress(NotFound):  # It has no data, is a tar archive, or was replaced just now.
+        index = await files.status(f"{folder}/{layout.CHECKPOINT_FILE}")
+        return (await files.status(layout.packs_folder(folder, index.sha256))).size_bytes
+    return 0
 
 
 def _folder(root: str, task: Task | TaskDetail, attempt: int) -> str:

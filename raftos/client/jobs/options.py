@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import TypedDict
 
 from raftos.client.arguments import Duration, Needs, Word
 from raftos.client.files.upload import Progress
-from raftos.client.options.spec import AccessOption
+from raftos.client.options.spec import AccessOption, ScriptOptions
 from raftos.client.tasks.template import Quote
 from raftos.state.domains.tasks.spec import OnDisconnect, StopTarget
 
@@ -54,17 +53,11 @@ class JobOptions(TypedDict, total=False):
     max_failures: int | None
 
 
-class RunOptions(JobOptions, total=False):
+class SubmitOptions(JobOptions, ScriptOptions, total=False):
+    """The options of a job: `ScriptOptions`, and those of `tasks.submit` except `cwd`."""
+
+
+class RunOptions(SubmitOptions, total=False):
     """All options of `jobs.submit`."""
 
-    inputs: Sequence[str | Path]
-    keep_logs: bool
-    resume_outputs: bool
-    crash_safe: bool
-    project: str | Path | None
-    module: str | None
-    exclude: Sequence[str]
-    package: str | None
-    extras: Sequence[str]
-    groups: Sequence[str]
     progress: Progress | None

@@ -10,7 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from raftos.client.arguments import Duration
-from raftos.client.options.spec import TaskOptions, build_spec, given_options
+from raftos.client.options.spec import ScriptOptions, TaskOptions, build_spec, given_options
+from raftos.client.options.table import JOB_OPTIONS
 from raftos.errors import InvalidInput
 from raftos.launcher import layout
 from raftos.state.domains.services import (
@@ -25,18 +26,10 @@ from raftos.state.domains.services import (
 from raftos.state.domains.tasks import Spec
 
 
-class ServiceOptions(TaskOptions, total=False):
+class ServiceOptions(TaskOptions, ScriptOptions, total=False):
     """The options of a service; `raftos service run --help` gives their meanings and defaults."""
 
     script: str | Path
-    inputs: Sequence[str | Path]
-    keep_logs: bool
-    project: str | Path
-    module: str
-    exclude: Sequence[str]
-    package: str
-    extras: Sequence[str]
-    groups: Sequence[str]
     volumes: Sequence[str]
     before: str
     replicas: int
@@ -120,6 +113,7 @@ def with_options(base: PutService, argv: Sequence[str], options: ServiceOptions)
     given["cwd"] = given.get("cwd") or None
     added = build_spec("service", Spec(()), given)
     replaced = {*given.get("unset_env", ()), *added.env, *added.secrets}
+    replaced |= {option.variable for option in JOB_OPTIONS if option.variable and option.argument in given}
     secrets = {name: secret for name, secret in spec.secrets.items() if name not in replaced}
     where = {name: value for name, value in spec.where.items() if name not in given.get("unset_labels", ())}
     spec = build_spec("service", replace(spec, env={}, secrets=secrets, where=where), given)
@@ -149,9 +143,9 @@ def _among(given: Mapping[str, Any], *names: str) -> dict[str, Any]:
 
 def _without_launcher(spec: Spec) -> Spec:
     """Return the spec without what staging a script added to it."""
-    if spec.argv[:1] != (layout.PROGRAM,):
+    if not layout.JobCommand.parse(spec.argv):
         return spec
-    added = {layout.LAUNCHER_LABEL, layout.V2_LABEL, layout.V3_LABEL, layout.UV_LABEL}
+    added = {layout.LAUNCHER_LABEL, *layout.EARLIER_LABELS, layout.V6_LABEL, layout.UV_LABEL}
     return replace(
         spec,
         cwd=None if spec.cwd == layout.CONTAINER_INPUTS else spec.cwd,

@@ -9,7 +9,7 @@ import tomli_w
 
 from raftos.client.options.table import options_of
 from raftos.errors import InvalidInput
-from raftos.launcher.layout import PROGRAM
+from raftos.launcher.layout import JobCommand
 from raftos.state.domains.services import HealthCheck, ServiceDetail, ServiceSettings, ServiceVersion
 from raftos.state.domains.tasks import CORE, Spec
 
@@ -35,7 +35,7 @@ def to_toml(service: ServiceDetail) -> str:
             else:
                 table[field.replace("_", "-")] = value
     text = tomli_w.dumps({"service": {service.name: table}})
-    if version.spec.argv[:1] == (PROGRAM,):
+    if JobCommand.parse(version.spec.argv):
         text = f"# The command refers to files that were uploaded to this cluster.\n{text}"
     if service.state == "stopped" and service.settings.replicas:
         text = f"# The service is stopped, and applying this starts it.\n{text}"

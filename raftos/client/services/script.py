@@ -20,13 +20,14 @@ async def carry_over(
 ) -> tuple[Sequence[str], ServiceOptions]:
     """Complete an update of the command `current`. Raises InvalidInput if it omits the inputs."""
     script = options.get("script")
-    if not (script or argv or options.get("module")) or len(current) < 2 or current[0] != layout.PROGRAM:
+    job = layout.JobCommand.parse(current)
+    if not (script or argv or options.get("module")) or job is None:
         return argv, options
-    program = next((word for word in current[2:] if word.startswith("./")), "")
+    program = next((word for word in job.program if word.startswith("./")), "")
     if script and not argv and program and Path(script).name == Path(program).name:
         argv = current[current.index(program) + 1 :]
     try:
-        manifest = msgspec.json.decode(await files.cat(current[1]), type=layout.Manifest)
+        manifest = msgspec.json.decode(await files.cat(job.manifest), type=layout.Manifest)
     except (NotFound, msgspec.DecodeError):  # The update repairs a service whose files were lost.
         return argv, options
     if "project" in manifest and options.get("project") is None:
