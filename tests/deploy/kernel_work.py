@@ -111,7 +111,7 @@ class Job:
         script = folder / "chain.py"
         script.write_text(JOB)
         # Each of the test's six faults may cost it an attempt.
-        self._id = client.jobs.submit(script, losses=10, env={"RAFTOS_CHECKPOINT_INTERVAL_S": "10"}).id
+        self._id = client.jobs.submit(script, losses=10, auto_checkpoint=True, checkpoint_interval_s=10).id
         self.wait_for_progress()
         wait_until("the job has a checkpoint", self._has_checkpoint, LIMIT_S, PAUSE_S)
         self._first_step = self._steps()[0]

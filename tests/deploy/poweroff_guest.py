@@ -38,7 +38,7 @@ while :; do sleep 1; done
 """
 JOB = f"""
 [ $RAFTOS_TASK_ATTEMPT = 1 ] || exec cp $RAFTOS_CHECKPOINT/step $RAFTOS_RESULT
-trap 'sleep 5; echo 21 >$RAFTOS_CHECKPOINT/step; exit 0' TERM
+trap 'sleep 5; echo 21 >$RAFTOS_CHECKPOINT/step; raftos-checkpoint; exit 0' TERM
 touch {KEPT}/training; sleep 3000 & wait
 """
 

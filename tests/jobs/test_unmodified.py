@@ -1,10 +1,8 @@
-"""Programs that were not written for raftos go through a preemption, a crashed host and a time limit.
+"""Programs that store paths and times go through a preemption, a crashed host and a time limit.
 
-Each agent has its own /var/tmp, and runs tasks as other users. `TEST_RELEASE=COMMIT` uses that release's
-agents and launcher instead, for comparison.
+Each agent has its own /var/tmp, and runs tasks as other users.
 """
 
-import os
 import sys
 import tempfile
 import time
@@ -19,13 +17,11 @@ from raftos.agent.teardown import kill_node
 from raftos.host.home import Home
 from tests.cluster.harness.agents import isolated_agent, needs_root
 from tests.cluster.harness.daemons import running_cluster
-from tests.compat.releases import build
 from tests.trees import read
 from tests.waiting import wait_until
 
 pytestmark = [needs_root, pytest.mark.timeout(900)]
 
-RELEASE = os.environ.get("TEST_RELEASE")
 PYTHON = f"PYTHONPATH=/var/tmp/libraries /usr/bin/python3.{sys.version_info.minor}"
 """The task users may be unable to reach this environment and its interpreter."""
 PROGRAMS = {
@@ -68,11 +64,9 @@ class Batch:
         return self._client.jobs.submit(
             "job.sh",
             inputs=list(Path(__file__).with_name("unmodified").iterdir()),
-            env={
-                "RECORDS": str(self._records),
-                "HELD": "1" if is_held else "",
-                "RAFTOS_CHECKPOINT_INTERVAL_S": 1,
-            },
+            env={"RECORDS": str(self._records), "HELD": "1" if is_held else ""},
+            auto_checkpoint=name in {"joblib", "make"},
+            checkpoint_interval_s=1,
             cpu=0.1,
             priority=10,
             preemptible=True,
@@ -111,8 +105,6 @@ def runs(tmp_path_factory):
     folder = tmp_path_factory.mktemp("hosts")
     libraries = Path(find_spec("lightning").origin).parents[1]
     host = {"wrapper": ["unshare", "--mount", "sh", "-ec", BOOT, libraries]}
-    if RELEASE:
-        host["PYTHONPATH"] = str(build(RELEASE, folder / "release").source)
     with (
         running_cluster(tmp_path_factory.mktemp("cluster"), 1) as cluster,
         tempfile.TemporaryDirectory() as records,

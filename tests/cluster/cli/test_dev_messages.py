@@ -45,7 +45,7 @@ def test_stop_lets_a_stopping_job_store_its_checkpoint(tmp_path):
     script.write_text(
         f"""
         cp $RAFTOS_CHECKPOINT/state $RAFTOS_RESULT && exit
-        trap 'sleep 3; echo 7 > $RAFTOS_CHECKPOINT/state; exit 1' TERM
+        trap 'sleep 3; echo 7 > $RAFTOS_CHECKPOINT/state; raftos-checkpoint; exit 1' TERM
         touch {tmp_path}/ready; sleep 200 & wait
         """
     )
@@ -68,7 +68,7 @@ def test_stop_lets_a_running_job_store_its_checkpoint(tmp_path):
         echo $RAFTOS_TASK_ATTEMPT >> {tmp_path}/attempts
         cp $RAFTOS_CHECKPOINT/state $RAFTOS_RESULT && exit
         [ $RAFTOS_TASK_ATTEMPT = 1 ] || exit
-        trap 'echo 7 > $RAFTOS_CHECKPOINT/state; exit 1' TERM
+        trap 'echo 7 > $RAFTOS_CHECKPOINT/state; raftos-checkpoint; exit 1' TERM
         touch {tmp_path}/ready; sleep 200 & wait
         """
     )

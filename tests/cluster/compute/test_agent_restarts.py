@@ -113,7 +113,7 @@ def test_stopping_container_leaves_time_for_a_checkpoint(node, init, drain_s, sa
     script = node.folder / "train.sh"
     script.write_text(
         '[ -e "$RAFTOS_CHECKPOINT/step" ] && exit 0; [ $RAFTOS_TASK_ATTEMPT = 1 ] || exit 1\n'
-        f"trap 'sleep {save_s}; echo 7 >$RAFTOS_CHECKPOINT/step; exit 0' TERM\n"
+        f"trap 'sleep {save_s}; echo 7 >$RAFTOS_CHECKPOINT/step; raftos-checkpoint; exit 0' TERM\n"
         f"touch {node.folder}/runs; sleep 600 & wait\n"
     )
     job = node.client.jobs.submit(str(script), where={"node": node.name}, stop_timeout_s=19).id

@@ -1,14 +1,12 @@
 """`$RAFTOS_CHECKPOINT` on real daemons."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest
 
 from raftos.agent.supervisor import containment
 from raftos.errors import InvalidInput
-from raftos.launcher.ending import SETTLE_S
 from tests.trees import read, write
 from tests.waiting import wait_until
 
@@ -16,11 +14,12 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), pytest.mark.usefixt
 
 
 @pytest.mark.parametrize("access", ["user", "none"])
-def test_checkpoint_is_stored_on_failure_but_not_after_a_kill(node, access):
+def test_checkpoint_is_that_of_the_last_call(node, access):
     script = """
         cd $RAFTOS_CHECKPOINT
         case $RAFTOS_TASK_ATTEMPT in
-            1) mkdir a empty; echo 'echo 1' > a/w; chmod +x a/w; ln -s a latest; exit 1;;
+            1) mkdir a empty; echo 'echo 1' > a/w; chmod +x a/w; ln -s a latest
+               raftos-checkpoint; rm a/w; exit 1;;
             2) echo torn > a/w; kill -9 $$;;
             3) [ -d empty ] && latest/w > $RAFTOS_RESULT;;
         esac
@@ -30,7 +29,7 @@ def test_checkpoint_is_stored_on_failure_but_not_after_a_kill(node, access):
     done = json.loads(ran.stdout)
     assert ran.exit_code == 0, ran.stdout
     assert done["result"] == 1, ran.stdout
-    assert done["where"]["launcher_v2"] == "yes", ran.stdout
+    assert done["where"]["launcher_v6"] == "yes", ran.stdout
     with node.client() as client:
         folder = f"{client.jobs.folder(done['id'])}/{done['id']}/1/checkpoint"
         assert client.files.status(folder).keep_ms == 0
@@ -39,7 +38,7 @@ def test_checkpoint_is_stored_on_failure_but_not_after_a_kill(node, access):
 def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):
     script = """
         cp $RAFTOS_CHECKPOINT/n $RAFTOS_RESULT && exit
-        trap 'echo 7 > $RAFTOS_CHECKPOINT/n; exit 0' TERM
+        trap 'echo 7 > $RAFTOS_CHECKPOINT/n; raftos-checkpoint; exit 0' TERM
         sleep 200 & wait
     """
     write({"job.sh": script})
@@ -48,7 +47,6 @@ def test_checkpoint_that_is_saved_on_the_stop_signal_is_stored(node):
     assert json.loads(ran.stdout)["result"] == 7
 
 
-INTERVAL = "RAFTOS_CHECKPOINT_INTERVAL_S"
 BUSY_LOG = 'while :; do echo; sleep 0.02; done > "$RAFTOS_CHECKPOINT/run é.log"'
 SAVER = """
 import os, pathlib, signal, sys, time
@@ -58,6 +56,7 @@ state = pathlib.Path(os.environ["RAFTOS_CHECKPOINT"], "state")
 def save(*_):
     time.sleep(0.3)
     state.write_text("2")
+    os.system("raftos-checkpoint")
     sys.exit(1)
 
 def hang(*_):
@@ -95,7 +94,7 @@ def start_second_attempt(node, client, line, *options):
     """The first attempt stores the checkpoint 1, the second runs `line`, and the third returns it."""
     script = f"""
         case $RAFTOS_TASK_ATTEMPT in
-            1) echo 1 > $RAFTOS_CHECKPOINT/state; exit 1;;
+            1) echo 1 > $RAFTOS_CHECKPOINT/state; raftos-checkpoint; exit 1;;
             2) {line}; exit 1;;
             3) cp $RAFTOS_CHECKPOINT/state $RAFTOS_RESULT;;
         esac
@@ -115,14 +114,14 @@ def start_second_attempt(node, client, line, *options):
         ("python3 saver.py saves | cat", "all", 2),
         ("setsid python3 saver.py saves & wait", "all", 2),
         ("(trap '' TERM; sleep 99) & python3 saver.py saves", "all", 2),
-        ("python3 saver.py has-saved", "all", 2),
+        ("python3 saver.py has-saved", "all", 1),
         ("python3 saver.py is-writing", "all", 1),
-        ("python3 saver.py hangs", "all", 2),
+        ("python3 saver.py hangs", "all", 1),
         ("python3 saver.py saves-too-slowly", "all", 1),
         (f"{BUSY_LOG} & python3 saver.py saves", "all", 2),
     ],
 )
-def test_stop_stores_what_any_process_saved_but_no_cut_write(node, line, target, resumed):
+def test_any_process_can_declare_on_the_stop_signal(node, line, target, resumed):
     with node.client() as client:
         job = start_second_attempt(node, client, line, "--stop-target", target, "--access", "none")
         client.tasks.cancel(job)
@@ -131,14 +130,13 @@ def test_stop_stores_what_any_process_saved_but_no_cut_write(node, line, target,
         client.tasks.retry(job)
         assert client.tasks.wait(job).result == resumed
         assert shown["attempt"] == resumed
-        assert shown["lost_attempts"] == ([2] if resumed == 1 else [])
         assert client.jobs.checkpoint(job).spare_attempt is None
 
 
 def test_upload_may_outlast_the_stop_timeout(node):
     line = "head -c 60M /dev/urandom > $RAFTOS_CHECKPOINT/weights; python3 saver.py has-saved"
     with node.client() as client:
-        job = start_second_attempt(node, client, line, "--stop-timeout", "0.5s")
+        job = start_second_attempt(node, client, line, "--stop-timeout", "0.5s", "--auto-checkpoint")
         client.tasks.cancel(job)
         client.tasks.wait(job)
     assert "60.0 MiB from attempt 2" in node.cli("task", "show", job).stdout
@@ -147,7 +145,7 @@ def test_upload_may_outlast_the_stop_timeout(node):
 def test_full_quota_costs_only_the_new_checkpoint(node):
     line = "head -c 2M /dev/urandom > $RAFTOS_CHECKPOINT/weights; python3 saver.py saves"
     with node.client() as client:
-        job = start_second_attempt(node, client, line)
+        job = start_second_attempt(node, client, line, "--auto-checkpoint")
         assert node.cli("fs", "set", client.jobs.folder(job), "--quota", "1MiB").exit_code == 0
         client.tasks.cancel(job)
         client.tasks.wait(job)
@@ -156,19 +154,15 @@ def test_full_quota_costs_only_the_new_checkpoint(node):
         assert client.tasks.wait(job).result == 1
 
 
-@pytest.mark.parametrize(
-    ("line", "resumed"),
-    [
-        ("python3 saver.py grows", 2),
-        ("python3 saver.py grows; sleep 99", 2),
-        (f"{BUSY_LOG} & python3 saver.py grows", 1),
-    ],
-)
-def test_memory_kill_keeps_only_a_checkpoint_at_rest(node, line, resumed):
+@pytest.mark.parametrize("line", ["python3 saver.py grows", f"{BUSY_LOG} & python3 saver.py grows; sleep 99"])
+def test_automatic_checkpoint_is_stored_after_a_memory_kill(node, line):
+    resumed = 2
     if "memory" in containment.delegated_controllers(containment.writable_cgroup()):
         resumed = 1  # Cgroup v2 kills the launcher too.
     with node.client() as client:
-        job = start_second_attempt(node, client, f"echo ready; {line}", "--memory", "128MiB")
+        job = start_second_attempt(
+            node, client, f"echo ready; {line}", "--memory", "128MiB", "--auto-checkpoint"
+        )
         assert "more memory" in client.tasks.wait(job).reason
         client.tasks.retry(job)
         assert client.tasks.wait(job).result == resumed
@@ -177,19 +171,42 @@ def test_memory_kill_keeps_only_a_checkpoint_at_rest(node, line, resumed):
 def test_failure_beside_a_busy_log_stores_the_checkpoint(node):
     line = "cd $RAFTOS_CHECKPOINT; while :; do echo; done > log & echo 2 > state; echo ready; sleep 0.2"
     with node.client() as client:
-        job = start_second_attempt(node, client, line)
+        job = start_second_attempt(node, client, line, "--auto-checkpoint")
         client.tasks.wait(job)
         client.tasks.retry(job)
         assert client.tasks.wait(job).result == 2
 
 
-def test_busy_file_is_named(node):
+def test_undeclared_files_are_reported_while_the_job_runs(node):
+    write({"job.sh": "touch $RAFTOS_CHECKPOINT/state; sleep 99"})
+    job = node.cli("run", "job.sh", "--checkpoint-interval", "1s", "--detach").stdout.strip()
+    wait_until("it is shown", lambda: "are not kept" in node.cli("task", "show", job).stdout, 60)
+    wait_until("it is logged", lambda: "--auto-checkpoint" in node.cli("logs", job).stderr)
+    node.cli("task", "cancel", job)
+
+
+@pytest.mark.parametrize("words", [[], ["--count", "2", "--merge", "sum"]])
+def test_run_reports_undeclared_files(node, words):
+    write({"job.sh": "echo 1 | tee $RAFTOS_RESULT > $RAFTOS_CHECKPOINT/state"})
+    ran = node.cli("run", "job.sh", *words)
+    assert (ran.exit_code, "raftos-checkpoint" in ran.stderr) == (0, True)
+
+
+def test_option_works_alike_in_a_trigger_a_service_and_apply(node):
+    script = "cp $RAFTOS_OUTPUT/n $RAFTOS_RESULT || { echo 7 > $RAFTOS_OUTPUT/n; kill -9 $$; }"
+    applied = '[trigger.b]\ncron = "@yearly"\nscript = "job.sh"\nretries = 1\nauto-checkpoint = true\n'
+    write({"job.sh": script, "apply.toml": applied, "serve.sh": "sleep 99"})
+    options = ("--script", "job.sh", "--retries", "1", "--auto-checkpoint")
+    assert node.cli("trigger", "add", "a", "--cron", "@yearly", *options).exit_code == 0
+    assert node.cli("apply", "apply.toml").exit_code == 0
     with node.client() as client:
-        job = start_second_attempt(node, client, f"echo ready; {BUSY_LOG}", "--env", f"{INTERVAL}=1")
-        wait_until("it is shown", lambda: "'run é.log' keeps" in node.cli("task", "show", job).stdout)
-        client.tasks.cancel(job)
-        client.tasks.wait(job)
-        assert "'run é.log' keeps" in b"".join(each.data for each in client.tasks.logs(job)).decode()
+        for name in "ab":
+            assert client.tasks.wait(client.triggers.fire(name).id).result == 7
+        client.services.run("c", script="serve.sh", auto_checkpoint=True)
+        for value in (True, False):
+            client.services.update("c", script="serve.sh", auto_checkpoint=value)
+            assert ("RAFTOS_AUTO_CHECKPOINT" in client.services.show("c").versions[-1].env) == value
+        client.services.remove("c")
 
 
 def test_retry_starts_from_an_earlier_attempts_spare(node):
@@ -216,7 +233,7 @@ def test_periodic_copy_is_the_spare_of_each_task_of_an_array(node):
     """
     write({"job.sh": script})
     with node.client() as client:
-        job = client.jobs.submit("job.sh", count=2, cpu=0.1, access="none", env={INTERVAL: "1"}).id
+        job = client.jobs.submit("job.sh", count=2, cpu=0.1, auto_checkpoint=True, checkpoint_interval_s=1).id
 
         def are_stored():
             found = [client.jobs.checkpoint(f"{job}.{each}") for each in (1, 2)]
@@ -231,14 +248,14 @@ def test_periodic_copy_is_the_spare_of_each_task_of_an_array(node):
 
 def test_spare_stays_if_an_output_fails_the_job(node):
     script = """
-        echo $RAFTOS_TASK_ATTEMPT > $RAFTOS_CHECKPOINT/state
+        echo $RAFTOS_TASK_ATTEMPT > $RAFTOS_CHECKPOINT/state; raftos-checkpoint
         [ $RAFTOS_TASK_ATTEMPT = 3 ] && mkfifo $RAFTOS_OUTPUT/pipe
     """
     write({"job.sh": script})
     with node.client() as client:
         job = client.jobs.submit("job.sh", retries=2).id
         assert client.tasks.wait(job).exit_code == 125
-        assert client.jobs.checkpoint(job).spare_attempt == 1
+        assert client.jobs.checkpoint(job).spare_attempt == 2
 
 
 def submit_with_quota(client, script, quota_bytes, **options):
@@ -255,6 +272,7 @@ def test_room_for_two_is_enough_beside_the_outputs_of_stopped_attempts(node):
     script = """
         echo $RAFTOS_TASK_ATTEMPT >> $RAFTOS_CHECKPOINT/attempts
         head -c 1000000 /dev/urandom | tee $RAFTOS_OUTPUT/model > $RAFTOS_CHECKPOINT/model
+        raftos-checkpoint || exit
         trap 'exit 0' TERM
         [ $RAFTOS_TASK_ATTEMPT = 4 ] || { sleep 99 & wait; }
         wc -l < $RAFTOS_CHECKPOINT/attempts > $RAFTOS_RESULT
@@ -265,21 +283,11 @@ def test_room_for_two_is_enough_beside_the_outputs_of_stopped_attempts(node):
         assert done.result == 4
 
 
-@pytest.mark.parametrize("resume_outputs", [False, True])
-def test_checkpoint_is_stored_if_the_outputs_do_not_fit(node, resume_outputs):
-    script = """
-        [ -e $RAFTOS_CHECKPOINT/model ] && exit
-        head -c 500000 /dev/urandom > $RAFTOS_CHECKPOINT/model
-        for n in 1 2 3 4; do head -c 300000 /dev/urandom > $RAFTOS_OUTPUT/$n; done
-    """
+def test_automatic_checkpoint_is_stored_if_an_output_fails_the_job(node):
+    write({"job.sh": "cp $RAFTOS_OUTPUT/n $RAFTOS_RESULT || { cd $RAFTOS_OUTPUT; echo 7 > n; mkfifo pipe; }"})
     with node.client() as client:
-        job = submit_with_quota(client, script, 1_000_000, resume_outputs=resume_outputs)
-        assert client.tasks.wait(job).exit_code == 125
-        assert len(client.jobs.fetch(job, "out")) == 1
-        assert node.cli("task", "retry", job, "--from-spare").exit_code == 4
-        client.tasks.retry(job)
-        assert client.tasks.wait(job).state == "succeeded"
-        assert client.jobs.checkpoint(job).outputs_discarded
+        done = client.jobs.run("job.sh", auto_checkpoint=True, retries=1)
+    assert ([each.exit_code for each in done.attempts], done.result) == ([125, 0], 7)
 
 
 def test_pair_that_does_not_fit_leaves_the_previous_one(node):
@@ -290,14 +298,14 @@ def test_pair_that_does_not_fit_leaves_the_previous_one(node):
         [ $RAFTOS_TASK_ATTEMPT = 3 ]
     """
     with node.client() as client:
-        job = submit_with_quota(client, script, 1_000_000, resume_outputs=True, retries=2)
+        job = submit_with_quota(client, script, 1_000_000, auto_checkpoint=True, retries=2)
         client.tasks.wait(job)
         client.jobs.fetch(job, "out")
     assert read("out") == {"1": "1\n", "3": "1\n3\n"}
 
 
-@pytest.mark.parametrize("flags", [[], ["--resume-outputs"]])
-def test_outputs_resume_or_their_loss_is_reported(node, flags):
+@pytest.mark.parametrize("flags", [[], ["--auto-checkpoint"]])
+def test_outputs_resume_only_with_the_checkpoint(node, flags):
     script = """
         echo $RAFTOS_TASK_ATTEMPT | tee $RAFTOS_CHECKPOINT/step > $RAFTOS_RESULT
         [ $RAFTOS_TASK_ATTEMPT = 2 ] || echo $RAFTOS_TASK_ATTEMPT >> $RAFTOS_OUTPUT/rows
@@ -307,8 +315,7 @@ def test_outputs_resume_or_their_loss_is_reported(node, flags):
     job = node.cli("run", "job.sh", "--retries", "2", "--detach", *flags).stdout.strip()
     ran = node.cli("run", "--attach", job, "--merge", "sum", "--output-dir", "out")
     assert read("out") == {"rows": "1\n3\n" if flags else "3\n"}
-    assert ("discarded" in ran.stderr) == (not flags)
-    assert ("discarded" in node.cli("task", "show", job).stdout) == (not flags)
+    assert ran.exit_code == 0
 
 
 def test_spare_gives_way_to_another_tasks_outputs(node):
@@ -318,7 +325,7 @@ def test_spare_gives_way_to_another_tasks_outputs(node):
         for n in $(seq 20); do head -c 50000 /dev/urandom > $RAFTOS_OUTPUT/$n; done
     """
     with node.client() as client:
-        job = submit_with_quota(client, script, 2_100_000, count=2, cpu=0.1, retries=1)
+        job = submit_with_quota(client, script, 2_100_000, count=2, cpu=0.1, retries=1, auto_checkpoint=True)
         client.tasks.wait(f"{job}.1")
         assert client.jobs.checkpoint(f"{job}.1").spare_attempt == 1
         Path("failed").touch()
@@ -345,13 +352,10 @@ def stored_parts(client, job):
     return sorted("/".join(path.split("/")[-3:]) for path in paths if "/part-" in path)
 
 
-@pytest.mark.parametrize(("resume_outputs", "attempts"), [(False, "123"), (True, "333")])
-def test_outputs_of_stopped_attempts_stay_unless_they_have_resumed(node, resume_outputs, attempts):
+def test_outputs_of_stopped_attempts_stay(node):
     write({"job.sh": PARTS})
     with node.client() as client:
-        job = client.jobs.submit(
-            "job.sh", access="none", priority=10, preemptible=True, resume_outputs=resume_outputs
-        ).id
+        job = client.jobs.submit("job.sh", priority=10, preemptible=True).id
         wait_until_ready(client, job, 1)
         client.tasks.cancel(job)
         client.tasks.wait(job)
@@ -360,9 +364,7 @@ def test_outputs_of_stopped_attempts_stay_unless_they_have_resumed(node, resume_
         wait_until_ready(client, job, 2)
         client.tasks.submit(["true"], cpu=client.machines.show("n1").capacity["cpu"] / 1000)
         client.tasks.wait(job)
-        assert stored_parts(client, job) == [
-            f"{each}/output/part-{at}" for at, each in enumerate(attempts, 1)
-        ]
+        assert stored_parts(client, job) == [f"{each}/output/part-{each}" for each in "123"]
 
 
 @pytest.mark.parametrize("is_cancelled", [True, False])
@@ -391,16 +393,14 @@ def test_outputs_give_way_to_another_task_only_if_the_node_stopped_them(node, is
 def test_make_into_the_outputs_advances_beside_an_unchanged_checkpoint(node):
     recipe = (
         "exec 3> $@; [ $* -le $$RAFTOS_TASK_ATTEMPT ] || { echo ready $$RAFTOS_TASK_ATTEMPT; sleep 99; }; "
-        "echo $$RAFTOS_TASK_ATTEMPT >&3"
+        "echo $$RAFTOS_TASK_ATTEMPT >&3; raftos-checkpoint"
     )
     script = "mkdir -p $RAFTOS_CHECKPOINT/configured; make -s $(seq -f $RAFTOS_OUTPUT/%g 4); exit"
     write({"job.sh": script, "Makefile": f"$(RAFTOS_OUTPUT)/%: Makefile\n\t{recipe}\n"})
     with node.client() as client:
-        job = client.jobs.submit("job.sh", inputs=["Makefile"], resume_outputs=True).id
+        job = client.jobs.submit("job.sh", inputs=["Makefile"]).id
         for attempt in (1, 2, 3):
             wait_until_ready(client, job, attempt)
-            if attempt == 1:
-                time.sleep(SETTLE_S)
             client.tasks.cancel(job)
             client.tasks.wait(job)
             client.tasks.retry(job)
@@ -410,16 +410,16 @@ def test_make_into_the_outputs_advances_beside_an_unchanged_checkpoint(node):
 
 
 @pytest.mark.parametrize("line", ["python3 saver.py is-writing", "python3 saver.py saves-too-slowly"])
-def test_crash_safe_checkpoint_is_stored_while_it_changes(node, line):
+def test_automatic_checkpoint_is_stored_while_it_changes(node, line):
     with node.client() as client:
-        job = start_second_attempt(node, client, line, "--crash-safe", "--access", "none")
+        job = start_second_attempt(node, client, line, "--auto-checkpoint", "--access", "none")
         client.tasks.cancel(job)
-        assert client.tasks.wait(job).where["launcher_v5"] == "yes"
+        client.tasks.wait(job)
         assert client.jobs.checkpoint(job).attempt == 2
         assert client.jobs.checkpoint(job).spare_attempt == 1
 
 
-def test_crash_safe_job_can_start_from_scratch_and_has_a_spare(node):
+def test_automatic_job_can_start_from_scratch_and_has_a_spare(node):
     script = """
         case $RAFTOS_TASK_ATTEMPT in
             1) echo 1 > $RAFTOS_CHECKPOINT/state; kill -9 $$;;
@@ -430,16 +430,10 @@ def test_crash_safe_job_can_start_from_scratch_and_has_a_spare(node):
     """
     write({"job.sh": script})
     with node.client() as client:
-        failed = client.jobs.run("job.sh", crash_safe=True, retries=2)
+        failed = client.jobs.run("job.sh", auto_checkpoint=True, retries=2)
         assert failed.exit_code == 3
         client.jobs.retry_from_spare(failed.id)
         assert client.tasks.wait(failed.id).result == 1
-
-
-def test_container_cannot_be_crash_safe(node):
-    write({"job.sh": "true"})
-    with node.client() as client, pytest.raises(InvalidInput, match="no checkpoint"):
-        client.jobs.submit("job.sh", image="debian", crash_safe=True)
 
 
 @pytest.mark.parametrize(

@@ -177,7 +177,7 @@ def test_steps_run_in_the_project_and_an_edit_of_the_flow_keeps_them(flow):
 @needs_root
 @pytest.mark.parametrize("access", ["user", "none"])
 def test_personal_policy_allows_projects_checkpoints_and_reuse(tmp_path, monkeypatch, access):
-    script = "cd $RAFTOS_CHECKPOINT; [ -e n ] || { cp $OLDPWD/data n; exit 1; }; cp n $RAFTOS_RESULT"
+    script = "cd $RAFTOS_CHECKPOINT; cp n $RAFTOS_RESULT || { cp $OLDPWD/data n; raftos-checkpoint; exit 1; }"
     steps = f"""
         [steps.a]
         project = "p"

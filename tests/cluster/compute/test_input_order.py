@@ -83,7 +83,9 @@ TIMES = "python3 -c 'import json, os, sys; print(json.dumps([os.stat(n).st_mtime
 
 def test_times_are_just_before_the_start_in_every_attempt(node):
     date(epoch=0, twin=1000, same=1000, future=time.time() + 400 * 86_400)
-    script = f"touch start $RAFTOS_CHECKPOINT/n; {TIMES} epoch twin same future start; exit 1"
+    script = (
+        f"touch start $RAFTOS_CHECKPOINT/n; raftos-checkpoint; {TIMES} epoch twin same future start; exit 1"
+    )
     write({"job.sh": script})
     began_ns = time.time_ns()
     ran = node.cli("run", "job.sh", "--input", ".", "--retries", "1", "-o", "json")

@@ -13,14 +13,14 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300), pytest.mark.usefixt
 REPORT = """
 seen=$(realpath . $RAFTOS_OUTPUT $RAFTOS_CHECKPOINT; stat -c %y job.sh in in/data)
 echo "$seen" > $RAFTOS_CHECKPOINT/$RAFTOS_TASK_ATTEMPT
-[ $RAFTOS_TASK_ATTEMPT = 1 ] && sleep 200
+[ $RAFTOS_TASK_ATTEMPT = 1 ] && raftos-checkpoint && sleep 200
 cp $RAFTOS_CHECKPOINT/* $RAFTOS_OUTPUT
 """
 
 
 def start_first_attempt(client, **options):
     write({"job.sh": REPORT, "in/data": ""})
-    job = client.jobs.submit("job.sh", env={"RAFTOS_CHECKPOINT_INTERVAL_S": 1}, **options).id
+    job = client.jobs.submit("job.sh", **options).id
     wait_until("it has a checkpoint", lambda: getattr(client.jobs.checkpoint(job), "attempt", None), 60)
     return job
 

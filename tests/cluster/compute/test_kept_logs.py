@@ -169,7 +169,7 @@ def test_full_quota_fails_no_task_and_the_gap_is_reported(cluster, spot, tmp_pat
 def test_stored_output_gives_way_to_outputs_and_checkpoints(cluster, spot, tmp_path, user, files, size):
     (tmp_path / "job.sh").write_text(f"""
         state=$RAFTOS_CHECKPOINT/state
-        [ -e $state ] || {{ head -c 200000 /dev/urandom > $state; exit 1; }}
+        [ -e $state ] || {{ head -c 200000 /dev/urandom > $state; raftos-checkpoint; exit 1; }}
         for n in $(seq {files}); do head -c {size} /dev/urandom > $RAFTOS_OUTPUT/$n; done
     """)
     root, chatty = f"/.jobs/{user}", "head -c 3900000 /dev/urandom"

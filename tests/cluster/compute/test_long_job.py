@@ -35,6 +35,7 @@ for step in range(int(model[0]), 20_000):
     model[0] = step + 1
     if signals:
         saved.write_bytes(model)
+        os.system("raftos-checkpoint")
         sys.exit(1)
     time.sleep(0.05 * is_disturbed)
 evaluation = b"x" * (200 << 20)

@@ -17,7 +17,7 @@ STOP_TIMEOUT_S = 4
 TRAIN = """
 saved=$RAFTOS_CHECKPOINT/epoch
 if [ -e $saved ]; then echo "resumed at $(cat $saved)"; exit; fi
-trap 'sleep 1; echo 7 > $saved; echo saved; exit 0' TERM
+trap 'sleep 1; echo 7 > $saved; raftos-checkpoint; echo saved; exit 0' TERM
 echo training
 sleep 600 & wait
 """

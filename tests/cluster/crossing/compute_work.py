@@ -81,7 +81,7 @@ class Training(Work):
         self.write("job.sh", f"set -e\npython3 train.py {self.folder}\necho trained\n")
         self.starts = self.write("starts", "")
         options = f"{SMALL} --memory 256MiB --name {self.name} --preemptible --priority 10"
-        options += " --env RAFTOS_CHECKPOINT_INTERVAL_S=3"
+        options += " --auto-checkpoint --checkpoint-interval 3s"
         self.command = self.spawn(f"run job.sh --input train.py --output-dir out {options}")
         self.has_checkpoint = False
 

@@ -6,7 +6,7 @@ import sqlite3
 import sys
 import time
 
-from progress import CHECKPOINT, SAVE_STEPS, STEPS, cut_outputs, finish, is_held, write_outputs
+from progress import CHECKPOINT, SAVE_STEPS, STEPS, cut_outputs, declare, finish, is_held, write_outputs
 
 
 def connect(name):
@@ -23,6 +23,7 @@ def idle():
 
 def save(*_):
     db.commit()
+    declare()
     sys.exit(1)
 
 
@@ -39,4 +40,5 @@ if __name__ == "__main__":
         db.execute("INSERT INTO steps VALUES (?)", [step * step])
         if (step + 1) % SAVE_STEPS == 0:
             db.commit()
+            declare()
     finish(db.execute("SELECT sum(square) FROM steps").fetchone())

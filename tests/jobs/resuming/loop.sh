@@ -8,7 +8,7 @@ echo "start $step"
 exec > run.log 9> lock
 flock 9
 
-save() { echo "$step $total" > new && mv new state; }
+save() { echo "$step $total" > new && mv new state && { [ -z "$DECLARES" ] || raftos-checkpoint; }; }
 trap 'save; exit 75' TERM
 
 touch "$RAFTOS_OUTPUT/rows"

@@ -5,6 +5,7 @@ A program saves every `SAVE_STEPS` steps and on TERM. With `$GATES`, its first a
 
 import json
 import os
+import subprocess
 import time
 from pathlib import Path
 
@@ -13,6 +14,11 @@ SAVE_STEPS = 10
 HELD_STEP = 25
 CHECKPOINT = Path(os.environ["RAFTOS_CHECKPOINT"])
 OUTPUT = Path(os.environ["RAFTOS_OUTPUT"])
+
+
+def declare():
+    if os.environ["DECLARES"]:
+        subprocess.run(["raftos-checkpoint"], check=True)
 
 
 def cut_outputs(step):
@@ -30,13 +36,12 @@ def write_outputs(step, value):
         rows.write(f"{step},{value}\n")
 
 
-def is_held(step, before_growth=lambda: None):
+def is_held(step):
     """Whether to keep waiting. Once the test asks for it, this exceeds the memory limit."""
     if step != HELD_STEP or os.environ["RAFTOS_TASK_ATTEMPT"] != "1" or "GATES" not in os.environ:
         return False
     Path(os.environ["GATES"], os.environ["RAFTOS_TASK_ID"]).touch()
     if Path(os.environ["GATES"], "grow").exists():
-        before_growth()
         _ballast = b"x" * int(os.environ["MEMORY_BYTES"])
         time.sleep(60)
     return True
@@ -61,7 +66,8 @@ def finish(value):
 class State:
     """A step and a total, in a file that is replaced by renaming."""
 
-    def __init__(self):
+    def __init__(self, before_save=lambda: None):
+        self._before_save = before_save
         self._file = CHECKPOINT / "state"
         self.step, self.total = json.loads(self._file.read_text()) if self._file.exists() else (0, 0)
         cut_outputs(self.step)
@@ -74,14 +80,16 @@ class State:
             self.save()
 
     def save(self):
+        self._before_save()
         (CHECKPOINT / "new").write_text(json.dumps([self.step, self.total]))
         (CHECKPOINT / "new").replace(self._file)
+        declare()
 
-    def run(self, on_tick=lambda: None, before_growth=lambda: None):
+    def run(self, on_tick=lambda: None):
         """Take the remaining steps, and call `on_tick` often, also while held."""
         while self.step < STEPS:
             on_tick()
-            if is_held(self.step, before_growth):
+            if is_held(self.step):
                 time.sleep(0.1)
             else:
                 self.advance([self.step])

@@ -15,6 +15,6 @@ def append_row():
 with (CHECKPOINT / "rows.jsonl").open("a+") as rows:
     rows.seek(0)
     count = len(rows.readlines())
-    State().run(append_row, before_growth=rows.flush)  # It then rests, so a torn row would be stored.
+    State(before_save=rows.flush).run(append_row)
     rows.seek(0)
     assert [json.loads(line) for line in rows] == [[number] * 1_500 for number in range(count)]

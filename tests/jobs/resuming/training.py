@@ -5,7 +5,7 @@ import sys
 import time
 
 import torch
-from progress import CHECKPOINT, SAVE_STEPS, STEPS, cut_outputs, finish, is_held, write_outputs
+from progress import CHECKPOINT, SAVE_STEPS, STEPS, cut_outputs, declare, finish, is_held, write_outputs
 
 BATCH = 8
 SAVED = CHECKPOINT / "model.pt"
@@ -13,6 +13,7 @@ SAVED = CHECKPOINT / "model.pt"
 
 def save():
     torch.save({"step": step, "model": model.state_dict(), "optimizer": optimizer.state_dict()}, SAVED)
+    declare()
 
 
 def save_and_exit(*_):

@@ -15,6 +15,9 @@ class Model(lightning.LightningModule):
         super().__init__()
         self.weight = torch.nn.Parameter(torch.zeros(()))
 
+    def on_train_epoch_start(self):  # The previous epoch's files are complete.
+        subprocess.run(["raftos-checkpoint"], check=True)
+
     def training_step(self, batch):
         subprocess.run(["sh", "work.sh", str(self.current_epoch)], check=True)
         return (self.weight - batch).square().mean()

@@ -128,11 +128,11 @@ def test_record_cannot_choose_a_drivers_variables():
         assert has_steps(record, manifest) == is_valid
 
 
-def test_only_jobs_that_use_new_features_need_the_new_launcher():
-    write({"old.sh": "", "new.sh": "ls $RAFTOS_CHECKPOINT"})
-    packages = [Package("old.sh"), Package("new.sh"), Package("old.sh", project=".")]
+def test_every_job_waits_for_a_launcher_that_does_not_guess():
+    write({"a.sh": ""})
+    packages = [Package("a.sh"), Package("a.sh", project=".")]
     labels = [{*each.spec("/.jobs/a/staged", Spec(())).where} for each in packages]
-    assert labels == [{"launcher"}, {"launcher", "launcher_v2"}, {"launcher", "launcher_v2"}]
+    assert labels == [{"launcher", "launcher_v6"}] * 2
     assert {*manifest_of(packages[0])} == {"files", "shards", "environment", "python", "keep_logs"}
 
 

@@ -1,4 +1,4 @@
-"""What `--crash-safe` stores, and how both rules copy a directory that is in use."""
+"""The periodic copy of `--auto-checkpoint` is a state that the directories have had."""
 
 import mmap
 import os
@@ -13,44 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from raftos.launcher import archive, live_copy, snapshot
+from raftos.launcher import index, live_copy, snapshot
 from raftos.launcher.files import listing_of
+from raftos.launcher.packing import Packer
 from raftos.launcher.snapshot import BusyError
 from tests.trees import read, write
 from tests.unit.jobs.attempts import FileStore, start_attempt, stored
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("project")
-
-
-@pytest.mark.parametrize("is_crash_safe", [False, True])
-def test_only_a_crash_safe_checkpoint_is_stored_after_a_kill(is_crash_safe, capsys):
-    store = FileStore()
-    checkpoint = start_attempt(store, 1, is_crash_safe=is_crash_safe)
-    write({"1/state": "1"})
-    checkpoint.ending.note_memory_kill()
-    checkpoint.stop(store=True)
-    assert stored(store, 1) == ({"state": "1"} if is_crash_safe else {})
-    assert ("--crash-safe" in capsys.readouterr().err) != is_crash_safe
-
-
-@pytest.mark.parametrize("is_crash_safe", [False, True])
-@pytest.mark.parametrize("deleted", ["2/state", "2"])
-def test_only_a_crash_safe_checkpoint_resumes_empty(is_crash_safe, deleted, capsys):
-    store = FileStore()
-    first = start_attempt(store, 1, is_crash_safe=is_crash_safe, resumes_outputs=True)
-    write({"1/state": "unusable", "out/a": "1"})
-    first.stop(store=True)
-    shutil.rmtree("out")
-    second = start_attempt(store, 2, is_crash_safe=is_crash_safe, resumes_outputs=True)
-    subprocess.run(["rm", "-r", deleted], check=True)
-    second.stop(store=True)
-    assert ("--crash-safe" in capsys.readouterr().err) != is_crash_safe
-    shutil.rmtree("out")
-    start_attempt(store, 3, is_crash_safe=is_crash_safe, resumes_outputs=True).stop(store=False)
-    assert read("3") == ({} if is_crash_safe else {"state": "unusable"})
-    assert Path("out/a").exists() != is_crash_safe
-    assert stored(store, 1)["state"] == "unusable"
 
 
 def overwrite_unnoticed(path, text):
@@ -61,38 +32,34 @@ def overwrite_unnoticed(path, text):
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
-@pytest.mark.parametrize("text", ["1", "2"])
-def test_contents_decide_whether_a_crash_safe_checkpoint_has_changed(text):
-    store = FileStore()
-    first = start_attempt(store, 1, is_crash_safe=True)
-    write({"1/state": "1"})
-    first.stop(store=True)
-    second = start_attempt(store, 2, is_crash_safe=True)
-    overwrite_unnoticed("2/state", text)
-    second.stop(store=True)
-    assert stored(store, 2) == ({"state": "2"} if text == "2" else {})
-
-
 def test_periodic_copy_notices_a_write_without_a_new_time(monkeypatch):
     monkeypatch.setenv("RAFTOS_CHECKPOINT_INTERVAL_S", "0.1")
     store = FileStore()
-    checkpoint = start_attempt(store, 1, is_crash_safe=True)
+    checkpoint = start_attempt(store, 1, is_automatic=True)
     try:
-        write({"1/state": "1"})
-        wait_until("it is stored", lambda: stored(store, 1) == {"state": "1"})
-        overwrite_unnoticed("1/state", "2")
-        wait_until("the write is stored", lambda: stored(store, 1) == {"state": "2"})
+        write({"1/checkpoint/state": "1"})
+        wait_until("it is stored", lambda: stored(store, 1) == {"checkpoint/state": "1"})
+        overwrite_unnoticed("1/checkpoint/state", "2")
+        wait_until("the write is stored", lambda: stored(store, 1) == {"checkpoint/state": "2"})
     finally:
-        checkpoint.stop(store=False)
+        checkpoint.stop()
 
 
-def copy_of(directory):
-    """Make a periodic copy, and unpack it into `copy`."""
-    with live_copy.copied_snapshot(Path(directory).absolute(), lambda: False) as copied:
-        archive.pack(copied, Path("copy.tar"), archive.Header())
-    shutil.rmtree("copy", ignore_errors=True)
-    archive.unpack(Path("copy.tar"), Path("copy"), Path("out"))
-    return Path("copy")
+def copy_of():
+    """Make a periodic copy of `checkpoint`, and restore it in `copy`."""
+
+    def download(number, file):
+        file.write(packer.new_packs[number].read_bytes())
+
+    for name in ("copy", "packs"):
+        shutil.rmtree(name, ignore_errors=True)
+        Path(name).mkdir()
+    found = index.new_index("", 0)
+    packer = Packer(found, index.new_index("", 0), Path("packs"))
+    with live_copy.copied_snapshot(Path.cwd(), {}, lambda: False) as copied:
+        packer.pack(copied)
+    index.restore(index.encode(found), Path("copy"), download)
+    return Path("copy/checkpoint")
 
 
 def after_each_copy(monkeypatch, *changes):
@@ -120,92 +87,99 @@ def _descriptors(request, monkeypatch):
 @pytest.mark.parametrize(
     "change",
     [
-        lambda: Path("live/a").write_text("new and longer"),
-        lambda: Path("live/a").write_text("n"),
-        lambda: overwrite_unnoticed("live/a", "new"),
-        lambda: Path("live/a").rename("live/b"),
-        lambda: Path("live/a").unlink(),
-        lambda: write({"live/sub/b": "2"}),
+        lambda: Path("checkpoint/a").write_text("new and longer"),
+        lambda: Path("checkpoint/a").write_text("n"),
+        lambda: overwrite_unnoticed("checkpoint/a", "new"),
+        lambda: Path("checkpoint/a").rename("checkpoint/b"),
+        lambda: Path("checkpoint/a").unlink(),
+        lambda: write({"checkpoint/sub/b": "2"}),
     ],
     ids=["grown", "shrunk", "overwritten", "renamed", "deleted", "added"],
 )
 def test_copy_follows_a_change(monkeypatch, change):
-    write({"live/a": "old"})
-    Path("live/empty").mkdir()
+    write({"checkpoint/a": "old"})
+    Path("checkpoint/empty").mkdir()
     after_each_copy(monkeypatch, change)
-    assert read(copy_of("live")) == read("live")
-    assert listing_of(Path("copy")) == listing_of(Path("live"))
+    assert read(copy_of()) == read("checkpoint")
+    assert listing_of(Path("copy/checkpoint")) == listing_of(Path("checkpoint"))
 
 
 def test_copy_is_postponed_while_every_scan_misses_a_renamed_file(monkeypatch):
     @contextmanager
     def rename_during(path):
-        [old] = Path("live").glob("state-*")
+        [old] = Path("checkpoint").glob("state-*")
         number = int(old.name.removeprefix("state-")) + 1
         old.rename("moving")
         with scandir(path) as entries:
             yield entries
-        Path("moving").rename(f"live/state-{number}")
-        os.utime("live", (number, number))
+        Path("moving").rename(f"checkpoint/state-{number}")
+        os.utime("checkpoint", (number, number))
 
     scandir = os.scandir
-    write({"live/state-0": "1", "live/other": "2"})
-    live = Path("live").absolute()
+    write({"checkpoint/state-0": "1", "checkpoint/other": "2"})
+    live = Path("checkpoint").absolute()
     monkeypatch.setattr(os, "scandir", lambda path: rename_during(path) if path == live else scandir(path))
     with pytest.raises(BusyError):
-        copy_of("live")
+        copy_of()
 
 
 def test_copy_is_postponed_while_a_file_is_rewritten(monkeypatch):
-    write({"live/a": "0"})
-    after_each_copy(monkeypatch, *(lambda n=n: overwrite_unnoticed("live/a", str(n)) for n in range(1, 10)))
+    write({"checkpoint/a": "0"})
+    after_each_copy(
+        monkeypatch, *(lambda n=n: overwrite_unnoticed("checkpoint/a", str(n)) for n in range(1, 10))
+    )
     descriptors = len(list(Path("/proc/self/fd").iterdir()))
-    with pytest.raises(BusyError, match="'a'"):
-        copy_of("live")
+    with pytest.raises(BusyError, match="'checkpoint/a'"):
+        copy_of()
     assert len(list(Path("/proc/self/fd").iterdir())) == descriptors
-    assert not Path("live.snapshot").exists()
+    assert not Path("checkpoint.snapshot").exists()
 
 
-@pytest.mark.usefixtures("_descriptors")
 def test_held_snapshot_outlasts_a_rename():
-    write({"live/a": "old"})
-    with snapshot.held_snapshot(Path("live"), listing_of(Path("live"))) as held:
-        write({"live/new": "newer"})
-        Path("live/new").replace("live/a")
-        held.require_unchanged()
-        assert held.contents["a"].read_text() == "old"
+    write({"checkpoint/a": "old"})
+    with snapshot.held_snapshot(Path(), {}) as held:
+        write({"checkpoint/new": "newer"})
+        Path("checkpoint/new").replace("checkpoint/a")
+        assert held.contents["checkpoint/a"].read_text() == "old"
 
 
-@pytest.mark.parametrize("is_crash_safe", [False, True])
-def test_periodic_copy_changes_no_ctime(monkeypatch, is_crash_safe):
+def test_copy_of_a_sparse_file_reads_and_writes_no_hole():
+    write({"checkpoint/sparse": "data"})
+    os.truncate("checkpoint/sparse", 1 << 40)
+    with live_copy.copied_snapshot(Path(), {}, lambda: False) as copied:
+        status = copied.contents["checkpoint/sparse"].stat()
+    assert (status.st_size, status.st_blocks < 1000) == (1 << 40, True)
+
+
+def test_periodic_copy_has_the_outputs_and_changes_no_ctime(monkeypatch):
     """GNU tar fails if the ctime of a file changes while it is read."""
     monkeypatch.setenv("RAFTOS_CHECKPOINT_INTERVAL_S", "0.1")
-    monkeypatch.setattr("raftos.launcher.checkpoint.SETTLE_S", 0.01)
     write({"model": "1"})
     store = FileStore()
-    checkpoint = start_attempt(store, 1, is_crash_safe=is_crash_safe)
-    Path("model").rename("1/model")
-    changed_ns = Path("1/model").stat().st_ctime_ns
-    wait_until("it is stored", lambda: stored(store, 1))
-    checkpoint.stop(store=False)
-    assert Path("1/model").stat().st_ctime_ns == changed_ns
+    checkpoint = start_attempt(store, 1, is_automatic=True)
+    Path("model").rename("1/output/model")
+    changed_ns = Path("1/output/model").stat().st_ctime_ns
+    wait_until("it is stored", lambda: stored(store, 1) == {"output/model": "1"})
+    checkpoint.stop()
+    assert Path("1/output/model").stat().st_ctime_ns == changed_ns
 
 
-def test_wasted_pack_is_followed_by_as_long_a_wait(monkeypatch):
+def test_wasted_copy_is_followed_by_as_long_a_wait_and_its_file_is_named(monkeypatch, capsys):
     def waste(*_):
         starts_s.append(time.monotonic())
         time.sleep(0.2)
-        raise BusyError("state")
+        raise BusyError("run é.log")
 
     starts_s = []
     monkeypatch.setenv("RAFTOS_CHECKPOINT_INTERVAL_S", "0.1")
-    monkeypatch.setattr("raftos.launcher.checkpoint.SETTLE_S", 0.01)
-    monkeypatch.setattr(archive, "pack", waste)
-    checkpoint = start_attempt(FileStore(), 1)
-    write({"1/state": "1"})
-    wait_until("it has packed twice", lambda: len(starts_s) > 1)
-    checkpoint.stop(store=False)
+    monkeypatch.setattr("raftos.launcher.checkpoint.RETRY_S", 0.01)
+    monkeypatch.setattr(live_copy, "copied_snapshot", waste)
+    checkpoint = start_attempt(FileStore(), 1, is_automatic=True)
+    write({"1/checkpoint/state": "1"})
+    wait_until("it has tried twice", lambda: len(starts_s) > 1)
+    checkpoint.stop()
     assert starts_s[1] - starts_s[0] >= 0.4
+    assert "'run é.log' changes faster" in capsys.readouterr().err
 
 
 DATABASE = """
@@ -272,9 +246,9 @@ def check_pages(copy):
 
 @contextmanager
 def writing(program, *arguments):
-    Path("live").mkdir()
+    Path("checkpoint").mkdir()
     command = [sys.executable, "-Sc", program, *arguments]
-    with subprocess.Popen(command, cwd="live", stdout=subprocess.PIPE) as writer:
+    with subprocess.Popen(command, cwd="checkpoint", stdout=subprocess.PIPE) as writer:
         try:
             assert writer.stdout.readline()
             yield
@@ -298,7 +272,7 @@ def writing(program, *arguments):
 def test_hundred_copies_are_states_that_a_crash_could_leave(writer, check):
     def has_checked_all():
         with suppress(BusyError):
-            copies.append(copy_of("live"))
+            copies.append(copy_of())
             check(copies[-1])
         return len(copies) == 100
 

@@ -1,0 +1,52 @@
+"""Every job option is spelled and works alike wherever a script runs."""
+
+from pathlib import Path
+
+import pytest
+
+from raftos.client.flows.definition import plan_flow
+from raftos.client.jobs.package import Package
+from raftos.client.options.spec import ScriptOptions
+from raftos.client.options.table import JOB_OPTIONS
+from raftos.errors import InvalidInput
+from raftos.launcher.layout import JobCommand
+from raftos.state.domains.tasks.spec import Spec
+from tests.trees import write
+
+pytestmark = pytest.mark.usefixtures("project")
+FOLDER = "/.jobs/a/staged"
+
+
+def test_sdk_has_the_options_of_the_table():
+    assert set(ScriptOptions.__annotations__) == {each.argument for each in JOB_OPTIONS}
+
+
+def test_step_takes_the_options_as_keys():
+    write({"flow.toml": '[steps.a]\ncommand = "true"\nauto-checkpoint = true\ncheckpoint-interval = "2m"'})
+    [step] = plan_flow(Path("flow.toml"), FOLDER).manifest.steps
+    assert step.arguments["env"] == {
+        "RAFTOS_AUTO_CHECKPOINT": "true",
+        "RAFTOS_CHECKPOINT_INTERVAL_S": "120.0",
+    }
+
+
+@pytest.mark.parametrize(
+    ("options", "base", "cause"),
+    [
+        ({}, Spec((), env={"RAFTOS_CRASH_SAFE": "true"}), "auto-checkpoint"),
+        ({}, Spec((), env={"RAFTOS_RESUME_OUTPUTS": "true"}), "raftos-checkpoint"),
+        ({"auto_checkpoint": True}, Spec((), image="debian"), "container"),
+        ({"auto_checkpoint": "false"}, Spec(()), "True or False"),
+        ({"checkpoint_interval_s": 0}, Spec(()), "above 0"),
+    ],
+)
+def test_option_that_cannot_work_is_rejected(options, base, cause):
+    with pytest.raises(InvalidInput, match=cause):
+        Package.with_options(None, ["true"], options).spec(FOLDER, base)
+
+
+def test_command_is_parsed_only_if_it_names_a_manifest():
+    argv = Package(None, ["echo", "a"]).spec(FOLDER, Spec(())).argv
+    job = JobCommand.parse(argv)
+    assert (job.root, job.program, job.argv) == ("/.jobs/a", ("echo", "a"), argv)
+    assert not any(map(JobCommand.parse, [(), argv[:1], argv[1:], ("raftos-job", "own")]))
