@@ -401,7 +401,7 @@ def test_command_reports_each_outcome_from_a_long_path():
         assert called.wait(30)
         caller.send_signal(signal.SIGTERM)
     assert noticed.wait(30)
-    for outcome, words, code, said in [
+    for outcome, words, code, said in [  # noqa: B007 - `answer` reads it
         ("stored", [], 0, ""),
         ("full", [], 1, "quota"),
         ("", ["x"], 2, "Usage"),
