@@ -502,6 +502,7 @@ def test_nothing_imports_pickle() -> None:
         short(file) for file in all_files() for _, name in imports(file) if name.split(".")[0] in forbidden
     ]
     of_users_pickles = {f"tests/unit/client/test_{each}.py" for each in ("arguments", "file_modes", "fsspec")}
+    of_users_pickles.add("tests/jobs/resuming/pickles.py")
     writes_bytecode = "tools/branches.py"
     assert set(users) == {*of_users_pickles, writes_bytecode}
 

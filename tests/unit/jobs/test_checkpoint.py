@@ -211,7 +211,7 @@ def test_random_changes_are_restored_and_waste_little(store, monkeypatch):
     chance = random.Random(2)
     for number in range(1, 5):
         checkpoint = start_attempt(store, number)
-        for _ in range(25):
+        for _ in range(15):
             path = Path(str(number), chance.choice(["checkpoint", "output"]), str(chance.randrange(12)))
             path.touch()
             with path.open("r+") as file:

@@ -5,7 +5,7 @@ import pytest
 from raftos.client.jobs import AsyncJobs
 from raftos.client.jobs.options import RunOptions
 from raftos.client.options.spec import build_spec
-from raftos.client.options.table import OPTIONS, options_of
+from raftos.client.options.table import JOB_OPTIONS, OPTIONS, options_of
 from raftos.client.services.definition import ServiceOptions, with_options
 from raftos.client.sessions import AsyncSessions
 from raftos.client.tasks import AsyncTasks
@@ -30,6 +30,7 @@ def test_sdk_declares_every_option(kind):
 
 def test_jobs_declare_the_options_that_they_pass_on():
     passed = {*DECLARED["task"], *inspect.signature(AsyncJobs.submit).parameters}
+    passed |= {each.argument for each in JOB_OPTIONS}
     assert RunOptions.__annotations__.keys() == passed - {"self", "argv", "cwd", "script", "args", "options"}
 
 
