@@ -198,7 +198,7 @@ def test_option_works_alike_in_a_trigger_a_service_and_apply(node):
     write({"job.sh": script, "apply.toml": applied, "serve.sh": "sleep 99"})
     options = ("--script", "job.sh", "--retries", "1", "--auto-checkpoint")
     assert node.cli("trigger", "add", "a", "--cron", "@yearly", *options).exit_code == 0
-    assert node.cli("apply", "apply.toml").exit_code == 0
+    assert node.cli("apply", "-f", "apply.toml").exit_code == 0
     with node.client() as client:
         for name in "ab":
             assert client.tasks.wait(client.triggers.fire(name).id).result == 7
