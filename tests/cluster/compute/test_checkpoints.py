@@ -205,7 +205,7 @@ def test_option_works_alike_in_a_trigger_a_service_and_apply(node):
         client.services.run("c", script="serve.sh", auto_checkpoint=True)
         for value in (True, False):
             client.services.update("c", script="serve.sh", auto_checkpoint=value)
-            assert ("RAFTOS_AUTO_CHECKPOINT" in client.services.show("c").versions[-1].env) == value
+            assert ("RAFTOS_AUTO_CHECKPOINT" in client.services.show("c").current.env) == value
         client.services.remove("c")
 
 
