@@ -147,6 +147,20 @@ def test_repeated_rotation_keeps_the_secret_in_use(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_listed_old_secrets_can_be_revoked_one_at_a_time(tmp_path):
+    async def scenario(api, admin):
+        made = [await admin.access.create_token("user")]
+        made += [await admin.access.rotate_token(made[0].id, overlap_s=f"{hours}h") for hours in range(1, 6)]
+        for ended in range(1, len(made)):
+            (listed,) = await admin.access.tokens()
+            assert len(listed.old_secrets) == len(made) - ended
+            await admin.access.revoke_token(listed.old_secrets[0])
+            valid = [await works(api, each.token) for each in made]
+            assert valid == [False] * ended + [True] * (len(made) - ended)
+
+    run(tmp_path, scenario)
+
+
 def test_open_watch_ends_with_the_overlap(tmp_path):
     async def scenario(api, admin):
         made = await admin.access.create_token("user")

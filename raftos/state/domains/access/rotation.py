@@ -17,14 +17,17 @@ from __future__ import annotations
 
 import hashlib
 import sqlite3
+from collections import defaultdict
 from typing import NamedTuple
+
+import msgspec
 
 from raftos.levels import TOKEN_ROTATION_SINCE
 from raftos.state.command import Rejected
 from raftos.state.domain import Context
 from raftos.state.domains.access import creators, principals
 from raftos.state.domains.access.rotation_types import MAX_REPLACED, RotatePersonalToken, RotateToken
-from raftos.state.domains.access.types import CHANGES, MAX_ID_BYTES, ROTATED, TOKENS, UserRole
+from raftos.state.domains.access.types import CHANGES, MAX_ID_BYTES, ROTATED, TOKENS, Token, UserRole
 from raftos.state.limits import shown
 from raftos.state.tally import enabled_level
 
@@ -41,6 +44,7 @@ UPDATE tokens SET expires_ms = min(ifnull(expires_ms, ?1), ?1), secret = iif(sec
 WHERE source = ?2
 """
 _COUNT_REPLACED = "SELECT count(*) FROM tokens WHERE source = ? AND secret = 'replaced' AND expires_ms > ?"
+_REPLACED = "SELECT source, id FROM tokens WHERE secret = 'replaced' ORDER BY expires_ms, id"
 _DELETE_ENDED = "DELETE FROM tokens WHERE source = ? AND expires_ms <= ?"
 
 
@@ -89,6 +93,16 @@ def token_of(db: sqlite3.Connection, row_id: str) -> str:
 def without_secrets(db: sqlite3.Connection) -> str:
     """Return an SQL condition on the table `tokens` that leaves out the rows of rotated secrets."""
     return "secret IS NULL" if enabled_level(db) >= TOKEN_ROTATION_SINCE else "1"
+
+
+def with_old_secrets(db: sqlite3.Connection, tokens: list[Token]) -> list[Token]:
+    """Add the ids of replaced secrets to stored tokens, in the order in which their overlaps end."""
+    if enabled_level(db) < TOKEN_ROTATION_SINCE:
+        return tokens
+    replaced = defaultdict(list)
+    for token_id, secret_id in db.execute(_REPLACED):
+        replaced[token_id].append(secret_id)
+    return [msgspec.structs.replace(each, old_secrets=tuple(replaced[each.id])) for each in tokens]
 
 
 def delete_secrets(db: sqlite3.Connection, token_id: str, context: Context) -> None:
