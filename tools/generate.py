@@ -32,7 +32,11 @@ MARKER = "<!-- From here on: python -m tools.generate -->"
 SCHEMA_FILE = FOLDER / "schema.sql"
 DEPLOY = FOLDER.parent / "deploy"
 CHART_FILES = DEPLOY / "helm/raftos/files"
-COPIED_TO_CHART = (DEPLOY / "prometheus/alerts.yml", DEPLOY / "grafana/raftos.json")
+COPIED_TO_CHART = (
+    DEPLOY / "prometheus/alerts.yml",
+    DEPLOY / "grafana/raftos.json",
+    DEPLOY / "kubernetes/backup/backup.py",
+)
 """A chart reads only its own files, and a symbolic link breaks when the chart is copied."""
 
 EXAMPLE_REMARK = re.compile(r"(?<=\S) {2,}(.+)")

@@ -29,7 +29,7 @@ EVERYTHING = (
     "gateway.enabled=true",
     "ingress.enabled=true,ingress.hosts={a.example},ingress.tls[0].secretName=a",
     "networkPolicy.from[0].ipBlock.cidr=10.0.0.0/8",
-    "restoreFrom.target=s3://b/c,restoreFrom.secretName=s3",
+    "restoreFrom.target=s3://b/old,restoreFrom.secretName=s3",
     "service.type=LoadBalancer,service.hosts={10.0.0.7}",
 )
 """Chart settings that enable every optional object of Kubernetes itself."""

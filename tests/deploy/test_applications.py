@@ -218,8 +218,8 @@ def test_owner_outlasts_a_restore(shop):
         (folder / "backup.env").write_text(variables)
         shop.run(create_secret)
         target = f"s3://backups/{shop.namespace()}"
-        backup = yaml.safe_load(documented_block("maxAge: 36h", "yaml"))["backup"]
-        shop.values["backup"] = backup | PRIVATE_CA | {"target": target, "maxAge": ""}
+        backup = yaml.safe_load(documented_block("backup:\n  enabled", "yaml"))["backup"]
+        shop.values["backup"] = backup | PRIVATE_CA | {"target": target}
         shop.upgrade(NARROW)
         shop.run(documented_block("--from=cronjob"))
         del shop.values["backup"]

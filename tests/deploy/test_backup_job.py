@@ -1,43 +1,95 @@
 """The commands of the chart's backup job, against a real member."""
 
 import os
+import shutil
+import subprocess
+import sys
 
 import pytest
 
 from raftos import Client
 from tests.cluster.backup.places import other_home
 from tests.cluster.harness.daemons import running_cluster
-from tests.compat.releases import CURRENT
-from tests.deploy.manifests import chart, named, parsed
+from tests.deploy.manifests import chart, container, named, parsed
+from tests.deploy.tools import HERE
 from tests.unit.backup.stored_backups import flip, place_of
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
+ENABLED = "backup.enabled=true,backup.existingClaim=claim"
+HOUR_MS = 3_600_000
 
 
 def commands(*values):
-    job = named(
-        parsed(chart("backup.enabled=true,backup.existingClaim=claim", *values)), "CronJob", "raftos-backup"
-    )
+    job = named(parsed(chart(ENABLED, *values)), "CronJob", "raftos-backup")
     pod = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
-    return [each["args"] for each in (*pod["initContainers"], *pod["containers"])]
+    return [*pod["initContainers"], *pod["containers"]]
+
+
+def run_container(cluster, spec, mount):
+    """Run a container's command on this host, where `mount` stands in for the claim."""
+    program = [sys.executable, *spec["command"][3:]] if "command" in spec else [HERE / "raftos"]
+    variables = {each["name"]: each["value"] for each in spec["env"] if each["name"].startswith("BACKUP_")}
+    variables |= {
+        "PATH": f"{HERE}{os.pathsep}{os.environ['PATH']}",
+        "RAFTOS_HOME": str(cluster.directory / "home"),
+        "RAFTOS_ENDPOINTS": cluster.members[0].endpoint,
+    }
+    arguments = [word.replace("/mnt/backup", str(mount)) for word in spec["args"]]
+    return subprocess.run((*program, *arguments), env=os.environ | variables, check=False).returncode
+
+
+@pytest.fixture
+def member(tmp_path):
+    with running_cluster(tmp_path / "cluster", 1) as cluster:
+        cluster.start()
+        yield cluster
+
+
+def test_changed_target_is_started_and_a_vanished_one_fails(member, tmp_path, capfd):
+    def create(*values):
+        return run_container(member, commands(*values)[0], tmp_path)
+
+    target = tmp_path / "raftos"
+    assert member.cli("backup", "create", str(tmp_path / "manual")).exit_code == 0
+    assert create("backup.requireExisting=true") == 3
+    assert create() == 0
+    shutil.rmtree(target)
+    assert create() == 3
+    assert not target.exists()
+    assert create("backup.existingClaim=other,backup.requireExisting=true") == 0
+    shutil.rmtree(target)
+    capfd.readouterr()
+    assert create("backup.existingClaim=other") == 3
+    _raftos, *remedy = capfd.readouterr().err.split("`")[-2].split()
+    assert member.cli(*remedy).exit_code == 0
+    assert create("backup.existingClaim=other") == 0
+
+
+def test_maximum_age_follows_the_schedule_unless_an_operator_sets_it(member, tmp_path):
+    def hours_after(setting):
+        jobs = [container(each) for each in parsed(chart(ENABLED, setting)) if each["kind"] == "Job"]
+        (job,) = (each for each in jobs if each["args"][0] == "maxage")
+        assert run_container(member, job, tmp_path) == 0
+        return (client.backup.status().max_age_ms or 0) / HOUR_MS
+
+    with member.client() as client:
+        assert hours_after("backup.schedule=@daily") == 36
+        assert hours_after("backup.schedule=@weekly") == 252
+        client.backup.set_max_age("5h")
+        assert hours_after("backup.schedule=@daily") == 5
+        assert hours_after("backup.maxAge=7h") == 7
+        assert hours_after("backup.schedule=@daily") == 36
+        assert hours_after("backup.maxAge=0") == 0
 
 
 def test_flipped_bit_is_reported_and_the_next_backup_restores_whole(tmp_path, monkeypatch):
     target = tmp_path / "raftos"
     content = os.urandom(50_000)
-    strict = commands(
-        "backup.requireExisting=true,backup.keepDaily=7,backup.keepWeekly=5,backup.keepMonthly=12"
-    )
-    assert strict[1][-3:] == ["--keep-daily=7", "--keep-weekly=5", "--keep-monthly=12"]
-
-    def local(word):
-        if word.startswith("--endpoint="):
-            return f"--endpoint={cluster.members[0].endpoint}"
-        return word.replace("/mnt/backup", str(tmp_path))
+    strict = commands("backup.keepDaily=7,backup.keepWeekly=5,backup.keepMonthly=12")
+    assert strict[1]["args"][-3:] == ["--keep-daily=7", "--keep-weekly=5", "--keep-monthly=12"]
 
     def exit_codes(job):
-        home = cluster.directory / "home"
-        return [CURRENT.run("raftos", *map(local, words), home=home, check=False).returncode for words in job]
+        return [run_container(cluster, spec, tmp_path) for spec in job]
 
     def metrics():
         return cluster.request(cluster.members[0], "/metrics").body.decode()
@@ -46,7 +98,6 @@ def test_flipped_bit_is_reported_and_the_next_backup_restores_whole(tmp_path, mo
         cluster.start()
         with cluster.client() as client:
             client.files.put("/file", content)
-        assert exit_codes(strict) == [3, 3]
         assert exit_codes(commands()) == [0, 0]
         flip(*place_of(target, content))
         assert exit_codes(commands()) == [0, 1]

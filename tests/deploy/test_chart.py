@@ -208,6 +208,7 @@ def test_documented_gitops_values_keep_the_guard(tmp_path):
     assert jobs(output(program("helm"), "template", "raftos", CHART, "-f", file)).keys() == {
         "check",
         "revive",
+        "tokens",
     }
 
 
@@ -256,7 +257,8 @@ def test_etcd_services_are_in_the_certificate():
 def test_existing_service_account_is_not_created():
     objects = parsed(chart("serviceAccount.create=false,serviceAccount.name=mine,existingSecret=s"))
     assert named(objects, "StatefulSet", "raftos")["spec"]["template"]["spec"]["serviceAccountName"] == "mine"
-    assert [each["metadata"]["name"] for each in objects if each["kind"] == "ServiceAccount"] == ["raftos"]
+    accounts = [each["metadata"]["name"] for each in objects if each["kind"] == "ServiceAccount"]
+    assert accounts == ["raftos", "raftos-setup-tokens"]
 
 
 def test_release_without_other_roles_gets_those_for_rollouts_only_on_request():
@@ -381,7 +383,7 @@ def test_another_image_renames_every_job():
 def test_upgrade_without_roles_still_checks_the_floor(values, expected):
     options = ("--is-upgrade", "--set", f"existingSecret=own,{values}")
     text = output(program("helm"), "template", "raftos", CHART, *options)
-    assert jobs(text).keys() == expected
+    assert jobs(text).keys() - {"tokens"} == expected
     assert ("kind: Role" in text) == ("check" in expected)
 
 

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from contextlib import nullcontext
 
 import pytest
 import yaml
@@ -46,19 +47,31 @@ def pods(objects):
             yield spec.get("template", each)
 
 
-@pytest.mark.parametrize("settings", [(), EVERYTHING])
-def test_released_values_render_the_same_objects(settings, tmp_path):
-    """The checksum differs, and the Jobs and the test have a new program."""
-
-    def comparable(folder):
-        objects = template(folder, "--set", ",".join(("image.tag=same", *settings)))
-        named(objects, "StatefulSet", "raftos")["spec"]["template"]["metadata"].pop("annotations")
-        return [each["kind"] if each["kind"] in {"Job", "Pod", "Role"} else each for each in objects]
-
+@pytest.fixture
+def released(tmp_path):
     source = f"{RELEASES[LAST_RELEASE]}:deploy/helm/raftos"
     output("git", "-C", ROOT, "archive", "--prefix=released/", f"--output={tmp_path}/chart.tar", source)
     output("tar", "-C", tmp_path, "-xf", tmp_path / "chart.tar")
-    assert comparable(CHART) == comparable(tmp_path / "released")
+    return tmp_path / "released"
+
+
+@pytest.mark.parametrize("settings", [(), EVERYTHING])
+def test_released_values_render_the_same_objects(settings, released):
+    """The checksum differs, the Jobs and the test have a new program, and the token Job always runs.
+
+    `helm upgrade --reuse-values` also keeps the released chart's defaults.
+    """
+
+    def comparable(folder):
+        values = ("-f", released / "values.yaml", "--set", ",".join(("image.tag=same", *settings)))
+        objects = [each for each in template(folder, *values) if "-tokens" not in each["metadata"]["name"]]
+        named(objects, "StatefulSet", "raftos")["spec"]["template"]["metadata"].pop("annotations")
+        named(objects, "Service", "raftos-members")["metadata"].pop("annotations", None)
+        return [
+            each["kind"] if each["kind"] in {"CronJob", "Job", "Pod", "Role"} else each for each in objects
+        ]
+
+    assert comparable(CHART) == comparable(released)
 
 
 def test_rule_has_the_shipped_alerts(documented):
@@ -141,12 +154,39 @@ def test_each_job_gets_its_policy_together_with_its_role():
         assert policy["spec"]["egress"][-1] == {"ports": [{"port": 7443}]}
 
 
-@pytest.mark.parametrize("age", ["36h", "0"])
-def test_maximum_age_is_set_without_a_role(age):
-    objects = parsed(chart(f"existingSecret=s,backup.maxAge={age}"))
-    (job,) = (each for each in objects if each["kind"] == "Job")
-    assert container(job)["args"] == ["maxage", age]
+@pytest.mark.parametrize(
+    ("setting", "arguments"),
+    [
+        ("backup.maxAge=36h", ["36h"]),
+        ("backup.maxAge=0,backup.enabled=true", ["0"]),
+        ("backup.enabled=true", ["--schedule", "0 3 * * *"]),
+        ("backup.enabled=true,backup.schedule=@weekly", ["--schedule", "@weekly"]),
+    ],
+)
+def test_maximum_age_is_set_without_a_role(setting, arguments):
+    objects = parsed(chart(f"existingSecret=s,backup.target=s3://b/c,{setting}"))
+    assert ["maxage", *arguments] in [container(each)["args"] for each in objects if each["kind"] == "Job"]
     assert "Role" not in {each["kind"] for each in objects}
+
+
+def test_release_without_applications_suspends_them_without_a_role():
+    objects = parsed(chart("existingSecret=s"))
+    assert [container(each)["args"] for each in objects if each["kind"] == "Job"] == [["tokens"]]
+    assert "Role" not in {each["kind"] for each in objects}
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_paused"),
+    [
+        ("replicas=3", True),
+        ("restoreFrom.paused=false", False),
+        ("existingSecret=s", False),
+        ("existingSecret=s,restoreFrom.paused=true", True),
+    ],
+)
+def test_restore_without_the_secret_is_paused_by_default(setting, is_paused):
+    members = named(parsed(chart(f"restoreFrom.target=s3://b/c,{setting}")), "StatefulSet", "raftos")
+    assert ({"name": "RAFTOS_RESTORE_PAUSED", "value": "true"} in container(members)["env"]) == is_paused
 
 
 def test_manuals_install_names_the_version():
@@ -214,7 +254,6 @@ def token_rules(objects):
     [
         (("agents=true", "applications.removed=null"), {"secrets"}),
         (("applications.shop.read={kv:}",), {"secrets", "configmaps", "jobs"}),
-        (("suspendUndeclaredApplications=true",), {"configmaps", "jobs"}),
     ],
 )
 def test_token_job_has_only_the_rights_that_it_needs(settings, resources):
@@ -223,7 +262,7 @@ def test_token_job_has_only_the_rights_that_it_needs(settings, resources):
 
 def test_other_grants_get_another_job_which_the_config_map_names():
     names = set()
-    for setting in ("applications.shop.read={kv:b}", "suspendUndeclaredApplications=true", "agents=false"):
+    for setting in ("applications.shop.read={kv:b}", "applications.blog.read={kv:a}", "agents=false"):
         objects = parsed(chart("applications.shop.read={kv:a}", setting))
         name = named(objects, "ConfigMap", "raftos-setup-tokens")["data"]["job"]
         names.add(named(objects, "Job", name)["metadata"]["name"])
@@ -262,14 +301,17 @@ def test_long_release_name_needs_a_shorter_override():
     assert chart("fullnameOverride=store", release="a" * 53)
 
 
-def validate_beside(folder, live, *options):
-    """Render a copy of the chart, which finds the specs `live` by `KIND/NAME` instead of in a cluster."""
+def render_beside(folder, live, *options):
+    """Render a copy of the chart, which finds the objects `live` by `KIND/NAME` instead of in a cluster."""
     shutil.copytree(CHART, folder, dirs_exist_ok=True)
-    file = folder / "templates" / "validate.yaml"
-    lookup = r'lookup "\S+" "(\w+)" \S+ (\$name|\(.*?\))'
-    file.write_text(re.sub(lookup, r'dig (print "\1/" \2) dict $.Values.global', file.read_text()))
-    found = json.dumps({name: {"spec": spec} for name, spec in live.items()})
-    return template(folder, f"--set-json=global={found}", *options)
+    lookup = r'lookup "\S+" "(\w+)" \S+ (\$\w+|"\w*"|\(.*?\))'
+    for file in folder.glob("templates/validate*.yaml"):
+        file.write_text(re.sub(lookup, r'dig (print "\1/" \2) dict $.Values.global', file.read_text()))
+    return template(folder, f"--set-json=global={json.dumps(live)}", *options)
+
+
+def validate_beside(folder, specs, *options):
+    return render_beside(folder, {name: {"spec": spec} for name, spec in specs.items()}, *options)
 
 
 def test_service_of_other_pods_is_rejected_unless_the_release_is_installed(tmp_path):
@@ -289,3 +331,41 @@ def test_wrong_storage_class_has_a_remedy(tmp_path):
     members = named(parsed(chart("storage.class=typo")), "StatefulSet", "raftos")["spec"]
     with pytest.raises(AssertionError, match="delete those unbound claims"):
         validate_beside(tmp_path, {"StatefulSet/raftos": members})
+
+
+def restore_beside(folder, live, *options):
+    return render_beside(folder, live, "--set=restoreFrom.target=s3://b/c", *options)
+
+
+@pytest.mark.parametrize(
+    ("annotations", "is_rejected"),
+    [
+        ({"meta.helm.sh/release-name": "raftos"}, True),
+        ({"meta.helm.sh/release-name": "other"}, False),
+        ({"meta.helm.sh/release-name": "raftos", "helm.sh/resource-policy": "keep"}, False),
+    ],
+)
+def test_only_the_releases_own_members_block_a_new_name(annotations, is_rejected, tmp_path):
+    service = named(parsed(chart("fullnameOverride=old")), "Service", "old-members")
+    service["metadata"]["annotations"] = annotations
+    with pytest.raises(AssertionError, match="fullnameOverride=old") if is_rejected else nullcontext():
+        render_beside(tmp_path, {"Service/": {"items": [service]}}, "--is-upgrade")
+
+
+def test_restored_release_is_reinstalled_without_its_value(tmp_path):
+    (tmp_path / "saved.yaml").write_text("restoreFrom: {target: s3://b/c}")
+    live = {"PersistentVolumeClaim/data-raftos-0": {"metadata": {"name": "data-raftos-0"}}}
+    assert render_beside(tmp_path / "chart", live, "-f", tmp_path / "saved.yaml", "--set=restoreFrom=null")
+
+
+@pytest.mark.parametrize("kind", ["StatefulSet/raftos", "Pod/raftos-0"])
+def test_release_that_the_released_chart_restored_keeps_its_value(kind, released, tmp_path):
+    members = named(template(released, "--set=restoreFrom.target=s3://b/c"), "StatefulSet", "raftos")
+    live = {
+        kind: members["spec"]["template"] if kind.startswith("Pod") else members,
+        "PersistentVolumeClaim/data-raftos-2": {"metadata": {"name": "data-raftos-2"}},
+    }
+    assert restore_beside(tmp_path / "chart", live, "--is-upgrade")
+    for options in ((), ("--is-upgrade", "--set=restoreFrom.id=other")):
+        with pytest.raises(AssertionError, match=r"would be ignored.*data-raftos-2"):
+            restore_beside(tmp_path / "chart", live, *options)

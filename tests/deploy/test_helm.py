@@ -180,6 +180,7 @@ def test_new_release_restores_the_cronjobs_backup_from_s3(cluster: Kubernetes, b
     follow(cluster, "--from=cronjob", "kubectl wait --for=condition=Complete job/backup-now --timeout=180s")
     values = yaml.safe_load(documented_block("restoreFrom:", "yaml"))
     values |= {"fullnameOverride": "copy", "agents": True, "image": {"repository": REGISTRY}, **PRIVATE_CA}
+    values["restoreFrom"]["paused"] = False
     parent = "mkdir -p shop/charts; cp -r deploy/helm/raftos shop/charts\n"
     parent += "printf 'apiVersion: v2\\nname: shop\\nversion: 1.0.0\\n' > shop/Chart.yaml\n"
     follow(

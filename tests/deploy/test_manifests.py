@@ -102,7 +102,8 @@ def test_members_run_no_tasks_and_keep_their_volumes(objects: list[Object]) -> N
 
 
 def test_manifests_contain_no_secret_and_use_this_versions_image(objects: list[Object]) -> None:
-    assert not [each for each in objects if each.keys() & {"data", "stringData"}]
+    others = [each for each in objects if each["metadata"]["name"] != "shop-setup-tokens"]
+    assert not [each for each in others if each.keys() & {"data", "stringData"}]
     assert {container(each)["image"] for each in workloads(objects)} <= {
         f"raftos:{version('raftos-cluster')}"
     }
@@ -113,7 +114,8 @@ def test_manifests_pass_strict_schema_validation(kubernetes: str, tmp_path: Path
     """The manifests are validated against both an older and a newer Kubernetes version."""
     validator = program("kubernetes-validate")
     texts = {name: rendered(f"overlays/{name}") for name in ("dev", "production")}
-    for name, text in {**texts, "agents": rendered("agents"), "chart": chart(*EVERYTHING)}.items():
+    texts |= {name: rendered(name) for name in ("agents", "backup")}
+    for name, text in {**texts, "chart": chart(*EVERYTHING)}.items():
         file = tmp_path / f"{name}.yaml"
         file.write_text(text)
         output(validator, "--strict", "-k", kubernetes, file)
@@ -124,10 +126,19 @@ def test_chart_renders_the_same_objects_as_the_overlays() -> None:
     secrets = "existingSecret=raftos,agent.existingSecret=raftos-agent"
     for agents, more in (("false", ""), ("true", rendered("agents"))):
         objects = parsed(chart(secrets, f"safeRollout.enabled=false,agents={agents}"))
+        objects = [each for each in objects if "-setup-tokens" not in each["metadata"]["name"]]
         assert list(members(objects)["spec"]["template"]["metadata"].pop("annotations")) == [
             "checksum/raftos"
         ]
         assert objects == parsed(f"{rendered('overlays/production')}---\n{more}")
+
+
+def test_backups_maximum_age_follows_their_schedule() -> None:
+    objects = parsed(rendered("backup"))
+    schedule = named(objects, "CronJob", "raftos-backup")["spec"]["schedule"]
+    job = container(named(objects, "Job", "raftos-backup-maxage"))
+    assert job["args"] == ["maxage", "--schedule", schedule]
+    assert job["image"] == f"raftos:{version('raftos-cluster')}"
 
 
 @pytest.mark.parametrize(("replicas", "seeds"), [(0, 1), (1, 1), (3, 3), (5, 3)])

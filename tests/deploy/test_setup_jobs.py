@@ -76,17 +76,13 @@ class Job:
         data = {key: base64.b64encode(value.encode()) for key, value in secret.items()}
         return {"metadata": metadata, "data": data}
 
-    def apply(self, job, *, suspends=False, **grants):
+    def apply(self, job, **grants):
         """Apply a ConfigMap and its Job, as Helm does."""
         applications = [
             {"name": name, "secret": name, "endpoints": self._endpoint, "read": [], "write": grant.split()}
             for name, grant in grants.items()
         ]
-        self.config = {
-            "job": job,
-            "applications": json.dumps(applications),
-            "suspendUndeclared": json.dumps(suspends),
-        }
+        self.config = {"job": job, "applications": json.dumps(applications)}
         self.jobs.add(job)
 
     def run(self):
@@ -161,16 +157,44 @@ def test_deleted_secret_gets_the_newest_token_of_the_application(job, admin, cap
     job.put("shop", "a")
 
 
-def test_rejected_rotation_creates_another_owner(job, admin, capsys):
+def test_eleventh_rotation_ends_only_the_oldest_secret(job, admin):
     job.declare(shop="kv: ledger:")
-    first = job.owner("shop")
+    owner = job.owner("shop")
+    tokens = [job.secrets["shop"]["token"]]
+    tokens += [admin.access.rotate_token(owner, overlap_s=3600).token for _ in range(MAX_REPLACED)]
+    for ended in (1, 2):
+        job.secrets.clear()
+        job.declare(shop="kv: ledger:")
+        assert job.owner("shop") == owner
+        assert not job.program["is_accepted"](tokens[ended - 1])
+        assert job.program["is_accepted"](tokens[ended])
+    assert job.program["is_accepted"](tokens[-1])
+
+
+def test_rejected_rotation_fails_and_creates_no_token(job, admin, capsys):
+    """A member of 0.11.0 lists no old secrets, so none is ended."""
+    job.declare(shop="kv: ledger:")
+    owner = job.owner("shop")
     for _ in range(MAX_REPLACED):
-        admin.access.rotate_token(first, overlap_s=3600)
+        admin.access.rotate_token(owner, overlap_s=3600)
     job.secrets.clear()
-    capsys.readouterr()
+    job.program["rotate"].__globals__["MAX_OLD_SECRETS"] = MAX_REPLACED + 1
+    with pytest.raises(SystemExit, match="2"):
+        job.declare(shop="kv: ledger:")
+    assert f"token rotate {owner} --overlap 0" in capsys.readouterr().err
+    assert [each.id for each in admin.access.tokens() if each.name == "shop"] == [owner]
+
+
+def test_token_that_got_an_expiry_is_not_replaced_by_another_owner(job, admin, capsys):
     job.declare(shop="kv: ledger:")
-    assert job.owner("shop") != first
-    assert "another owner" in capsys.readouterr().err
+    owner = job.owner("shop")
+    admin.access.rotate_token(owner, overlap_s=0, ttl_s=3600)
+    job.declare(shop="kv: ledger:")
+    assert job.owner("shop") == owner
+    job.secrets.clear()
+    with pytest.raises(SystemExit, match="2"):
+        job.declare(shop="kv: ledger:")
+    assert f"token revoke {owner}" in capsys.readouterr().err
 
 
 def test_leaked_token_is_replaced_for_the_same_owner(job, admin):
@@ -208,18 +232,20 @@ def test_deleted_secret_does_not_get_a_namesake_with_more_policies(job, admin):
         job.put("shop", "ops/a")
 
 
-def test_undeclared_policies_are_emptied_only_on_request(job, admin):
+def test_undeclared_applications_lose_their_access(job, admin, monkeypatch):
     admin.access.set_policy("team", write=["kv:team/"])
     job.declare(shop="kv:", blog="kv:")
     job.declare(blog="kv:")
-    job.put("shop", "a")
-    job.declare(blog="kv:", suspends=True)
     with pytest.raises(Denied):
         job.put("shop", "a")
     job.put("blog", "a")
-    assert policy(admin, "team").write == ("kv:team/",)
-    job.declare(shop="kv:", suspends=True)
+    job.declare(shop="kv:")
     job.put("shop", "a")
+    monkeypatch.delenv("JOB")  # As in a release without applications.
+    job.run()
+    with pytest.raises(Denied):
+        job.put("shop", "a")
+    assert policy(admin, "team").write == ("kv:team/",)
 
 
 def test_current_job_deletes_only_the_other_token_jobs(job):

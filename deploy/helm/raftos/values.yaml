@@ -1,7 +1,7 @@
 # Unknown and contradictory values are rejected. docs/operations/helm.md explains the values.
 
 # The name of the StatefulSet, and the prefix of all other names. Default: the release's name.
-# Set it when this chart is a dependency. Changing it later creates a new, empty cluster.
+# Set it when this chart is a dependency. It cannot be changed later.
 fullnameOverride: ""
 
 # A Secret whose key `secret` has the cluster secret. By default, a Job creates the Secret NAME if it is missing.
@@ -36,13 +36,12 @@ updateStrategy:
   type: RollingUpdate
 
 # Each application's grants. A Job fills the Secret NAME-app-APPLICATION with `token`, `endpoints` and `ca.pem`.
+# An application that you delete here loses its access.
 # applications:
 #   shop:
 #     read: [files:/catalog]
 #     write: [kv:shop/]
 applications: {}
-# Empty the policies of applications that the chart set up and that are no longer declared. Their tokens stay.
-suspendUndeclaredApplications: false
 
 # AlwaysAllow lets a node drain evict members that are not ready, as all are without a quorum.
 unhealthyPodEvictionPolicy: ""
@@ -61,14 +60,14 @@ coldStorage:
   # Such as 7d. Default: 30d.
   after: ""
 
-# The backup that a new cluster starts from. Ignored once a member has data.
+# The backup that a new cluster starts from. It cannot be added or changed while the members have claims.
 restoreFrom:
   # s3://BUCKET/PREFIX, or a path in `extraVolumeMounts`.
   target: ""
   # Default: the newest complete backup.
   id: ""
-  # Start no task, trigger or service.
-  paused: false
+  # Start no task, trigger or service. By default, only a drill is paused: a restore without `existingSecret`.
+  paused: null
   # A Secret with AWS_* and RAFTOS_BACKUP_PASSPHRASE.
   secretName: ""
 
@@ -236,9 +235,10 @@ backup:
   target: ""
   # The name of a PersistentVolumeClaim.
   existingClaim: ""
-  # Fail instead of starting a new target. Set it after the first backup.
-  requireExisting: false
-  # Raise BACKUP_OVERDUE if no backup completes for this long, such as 36h. 0 for never; empty keeps the cluster's setting.
+  # Allow a new target without a passphrase, although the members are encrypted.
+  plaintext: false
+  # Raise BACKUP_OVERDUE if no backup completes for this long, such as 36h; 0 for never.
+  # By default, it follows `schedule`, unless you have set an age with `raftos backup status`.
   maxAge: ""
   # Keep the newest backups, and the newest of each of that many days, weeks and months.
   keep: 7

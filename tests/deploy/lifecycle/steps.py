@@ -275,6 +275,7 @@ class Life:
         values = yaml.safe_load(release.documented("helm.md", "backup:", "yaml"))
         # The daily backup must not become the newest one.
         values["backup"] |= PRIVATE_CA | {"schedule": f"0 {(time.localtime().tm_hour + 12) % 24} * * *"}
+        values["backup"]["maxAge"] = ""  # An earlier step may have turned the alarm off.
         (folder / "backup.yaml").write_text(json.dumps(values))
         release.follow("helm.md", "-f backup.yaml")
         release.expect()

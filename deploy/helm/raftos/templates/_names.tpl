@@ -73,6 +73,18 @@ app.kubernetes.io/component: {{ index . 1 }}
 {{- if (.Values.etcd).enabled }}{{ .Values.etcd.port | default 2379 }}{{ end }}
 {{- end }}
 
+{{- /* A restore without the original's secret is a drill, which must not run the original's work too. */ -}}
+{{- define "raftos.isRestorePaused" -}}
+{{- $restore := .Values.restoreFrom | default dict }}
+{{- $isPaused := kindIs "bool" $restore.paused | ternary $restore.paused (empty .Values.existingSecret) }}
+{{- if and $restore.target $isPaused }}true{{ end }}
+{{- end }}
+
+{{- /* The backup that `restoreFrom` names, as its target and any id; empty if there is none. */ -}}
+{{- define "raftos.restoreSource" -}}
+{{- list (.Values.restoreFrom).target (.Values.restoreFrom).id | compact | join " " }}
+{{- end }}
+
 {{- /* The members' variables that follow from optional values, as a map. */ -}}
 {{- define "raftos.memberSettings" -}}
 {{- $names := (.Values.service).hosts | default list }}
@@ -106,7 +118,7 @@ RAFTOS_RESTORE_FROM: {{ quote . }}
 {{- with $restore.id }}
 RAFTOS_RESTORE_ID: {{ quote . }}
 {{- end }}
-{{- if $restore.paused }}
+{{- if include "raftos.isRestorePaused" $ }}
 RAFTOS_RESTORE_PAUSED: "true"
 {{- end }}
 {{- end }}

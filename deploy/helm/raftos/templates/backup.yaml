@@ -6,6 +6,15 @@ env:
     value: /etc/raftos/secret
   - name: RAFTOS_HOME
     value: /tmp/raftos
+  - name: RAFTOS_ENDPOINTS
+    value: {{ include "raftos.endpoint" . }}
+  {{- with $backup.existingClaim }}
+  - name: BACKUP_CLAIM
+    value: {{ quote . }}
+  {{- end }}
+  {{- if $backup.requireExisting }}
+  - {name: BACKUP_EXISTS, value: "true"}
+  {{- end }}
   {{- with $backup.extraEnv }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
@@ -26,8 +35,10 @@ volumeMounts:
 {{- $backup := .Values.backup | default dict }}
 {{- /* A Job of its own, so that the alarm also reports a CronJob that never starts. */}}
 {{- $maxAge := kindIs "invalid" $backup.maxAge | ternary "" (toString $backup.maxAge) }}
-{{- if and $maxAge (int .Values.replicas) }}
-{{- include "raftos.job" (dict "root" . "args" (list "maxage" $maxAge)) }}
+{{- $schedule := $backup.schedule | default "0 3 * * *" }}
+{{- if and (or $maxAge $backup.enabled) (int .Values.replicas) }}
+{{- $args := empty $maxAge | ternary (list "maxage" "--schedule" $schedule) (list "maxage" $maxAge) }}
+{{- include "raftos.job" (dict "root" . "args" $args "program" "files/backup.py") }}
 ---
 {{- end }}
 {{- if $backup.enabled }}
@@ -42,7 +53,7 @@ metadata:
   labels:
     {{- include "raftos.objectLabels" (list . "backup") | nindent 4 }}
 spec:
-  schedule: {{ $backup.schedule | default "0 3 * * *" | quote }}
+  schedule: {{ quote $schedule }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
@@ -62,13 +73,12 @@ spec:
           initContainers:
             {{- include "raftos.items" $backup.initContainers | nindent 12 }}
             - name: create
+              command: [tini, --, python3, -c, {{ .Files.Get "files/backup.py" | quote }}]
               args:
-                - backup
                 - create
                 - {{ quote $target }}
-                - "--endpoint={{ include "raftos.endpoint" . }}"
-                {{- if $backup.requireExisting }}
-                - --require-existing
+                {{- if $backup.plaintext }}
+                - --plaintext
                 {{- end }}
               {{- include "raftos.backupContainer" . | nindent 14 }}
           containers:
@@ -78,7 +88,6 @@ spec:
                 - backup
                 - prune
                 - {{ quote $target }}
-                - "--endpoint={{ include "raftos.endpoint" . }}"
                 - --keep={{ $backup.keep | default 7 | int }}
                 {{- with $backup.keepDaily }}
                 - --keep-daily={{ int . }}

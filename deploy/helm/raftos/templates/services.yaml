@@ -5,6 +5,10 @@ metadata:
   name: {{ $name }}-members
   labels:
     {{- include "raftos.objectLabels" (list . "member") | nindent 4 }}
+  {{- with include "raftos.restoreSource" . }}
+  annotations:
+    raftos/restored-from: {{ quote . }}
+  {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true

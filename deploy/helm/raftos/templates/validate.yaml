@@ -148,6 +148,18 @@
 {{- fail (printf "the Service %s selects other pods, and this chart would take it over; set this chart's fullnameOverride to another name, such as %s-raftos" $name $name) }}
 {{- end }}
 
+{{- if and .Release.IsUpgrade (not $isInstalled) }}
+{{- range (lookup "v1" "Service" .Release.Namespace "").items }}
+{{- $annotations := .metadata.annotations | default dict }}
+{{- $isOwn := and (eq (get $annotations "meta.helm.sh/release-name") $.Release.Name) (ne (get $annotations "helm.sh/resource-policy") "keep") }}
+{{- $labels := .spec.selector | default dict }}
+{{- $other := get $labels "app.kubernetes.io/instance" }}
+{{- if and $isOwn (eq (get $labels "app.kubernetes.io/name") "raftos") (eq .metadata.name (printf "%s-members" $other)) }}
+{{- fail (printf "this upgrade would replace the StatefulSet %s with %s, which does not have its data; set fullnameOverride=%s" $other $name $other) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- with $live }}
 {{- $remedy := "Kubernetes cannot change the claims of a StatefulSet; see docs/operations/kubernetes.md#grow-the-volumes" }}
 {{- $claims := include "raftos.claims" $ | fromYaml }}
