@@ -70,6 +70,20 @@ def test_site_sets_the_maximum_age(history, is_due):
     assert ("set_max_age" in stages_of(history)) == is_due
 
 
+def test_target_is_recorded_only_after_its_first_backup():
+    stages = Fleet("backup db2").plan().stages
+    values = [stage.arguments["db1"]["values"] for stage in stages if stage.action == "record_timer"]
+    assert values == [{"schedule": "03:00"}, {"host": "db2", "target": "/mnt/backup"}]
+    assert stages[-1].action == "record_timer"
+
+
+def test_installed_timer_leaves_nothing_to_do():
+    fleet = Fleet("backup db2; remember db2; flag db2 has_backup_timer")
+    [stage] = (each for each in fleet.plan().stages if each.action == "install_timer")
+    fleet.facts["db2"].backup_files = stage.arguments["db2"]["files"]
+    assert fleet.plan().stages == []
+
+
 def test_record_of_a_removed_host_is_no_change_of_the_schedule():
     fleet = Fleet("backup db2; remember db2; mask db3; expel db3")
     fleet.facts["db3"].backup_record["schedule"] = "weekly"

@@ -219,10 +219,10 @@ ORDERS = [
     ("site", ABANDONED, "forbid_bootstrap finish_request"),
     ("site", "upgrade; stop db3", "install validate start_member await_daemon restart_member release_build"),
     ("site", "upgrade", "check_room claim_build install"),
-    ("site", "backup db1", "set_max_age back_up install_timer record_timer"),
+    ("site", "backup db1", "set_max_age record_timer back_up install_timer"),
     ("site", f"{DRILL}; save secret", "mark_drill save_secret bootstrap_member"),
     ("remove", "request remove w1", "check_volumes drain"),
-    ("remove", "backup db2; request remove db2", "check_volumes set_max_age remove_live_member"),
+    ("remove", "backup db2; request remove db2", "check_volumes set_max_age record_timer remove_live_member"),
     (
         "site",
         "new; request create",

@@ -16,6 +16,7 @@ from .model import (
 from .mounts import is_unmounted
 from .schedules import max_age_of
 from .system import delete_file, run, write_file
+from .unit import read_json
 
 BACKUP_FILES = {BACKUP_SETTINGS_FILE: 0o600, BACKUP_SERVICE_FILE: 0o644, BACKUP_TIMER_FILE: 0o644}
 TIMER = Path(BACKUP_TIMER_FILE).name
@@ -79,7 +80,8 @@ def _create_options(*, is_new: bool, is_plaintext: bool) -> list[str]:
     return options
 
 
-def record_timer(record: Json) -> None:
+def record_timer(values: Json) -> None:
+    record = read_json(Path(BACKUP_RECORD_FILE)) | values
     write_file(BACKUP_RECORD_FILE, json.dumps(record))
 
 

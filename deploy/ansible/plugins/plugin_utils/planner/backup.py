@@ -9,7 +9,6 @@ from ...module_utils.model import (
     BUILDS_DIR,
     SETTINGS_FILES,
     Facts,
-    Json,
 )
 from .survey import Survey
 from .types import Backup, Build, Plan, Saved
@@ -86,8 +85,10 @@ def due_timer(survey: Survey, saved: Saved, build: Build) -> Backup | None:
     return None if is_current and not survey.request.new_target else backup
 
 
-def _record_of(backup: Backup) -> Json:
-    return {"host": backup.host, "target": backup.target, "schedule": backup.schedule}
+def _add_record(plan: Plan, survey: Survey, title: str, **values: str) -> None:
+    hosts = survey.selected("member")
+    outdated = [host for host in hosts if not values.items() <= survey.facts[host].backup_record.items()]
+    plan.add(title, "record_timer", outdated, values=values)
 
 
 def _is_new_target(survey: Survey, backup: Backup) -> bool:
@@ -121,9 +122,11 @@ def add_max_age(plan: Plan, survey: Survey, admin: list[str]) -> None:
     if backup is None:
         return
     members = [survey.facts[host] for host in survey.managed("member")]
-    former = {facts.backup_record["schedule"] for facts in members if facts.backup_record} - {backup.schedule}
-    is_changed = former and backup.host in survey.selected("member")
-    if is_changed or not any(facts.has_backup_max_age for facts in members):
+    former = {facts.backup_record.get("schedule", backup.schedule) for facts in members} - {backup.schedule}
+    has_max_age = any(facts.has_backup_max_age for facts in members)
+    if not admin or (has_max_age and backup.host not in survey.selected("member")):
+        return
+    if former or not has_max_age:
         plan.add(
             "Set the maximum age of backups",
             "set_max_age",
@@ -131,6 +134,8 @@ def add_max_age(plan: Plan, survey: Survey, admin: list[str]) -> None:
             schedule=backup.schedule,
             former_schedules=sorted(former),
         )
+    # With it, a later run tells a derived age from the operator's.
+    _add_record(plan, survey, "Record the backups' schedule", schedule=backup.schedule)
 
 
 def add_timer(plan: Plan, survey: Survey, saved: Saved, build: Build, admin: list[str]) -> None:
@@ -152,9 +157,7 @@ def add_timer(plan: Plan, survey: Survey, saved: Saved, build: Build, admin: lis
             plan.notes.append(f"{backup.host} is {reason}, and may make no backups; see raftos_backup")
         if backup.host not in hosts:
             return  # A former timer stays until the new one is known to work.
-        record = _record_of(backup)
-        outdated = [host for host in hosts if survey.facts[host].backup_record != record]
-        plan.add("Record the backup timer", "record_timer", outdated, record=record)
+        _add_record(plan, survey, "Record the backups' target", host=backup.host, target=backup.target)
         hosts.remove(backup.host)
     former = [host for host in hosts if survey.facts[host].backup_files]
     plan.add("Remove the backup timer", "remove_timer", former)
