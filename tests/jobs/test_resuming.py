@@ -113,7 +113,6 @@ class Node:
             priority=10,
             preemptible=True,
             retries=1,
-            lost_after_s=20,
             time_limit_s=TIME_LIMIT_S[has_torch] if event == "time-limit" else None,
             stop_signal="INT" if name == "at-exit" else None,
             stop_timeout_s=30,
