@@ -36,7 +36,7 @@ from raftos_cli.common.connect import (
     token_option,
 )
 from raftos_cli.common.current_context import announcing_context
-from raftos_cli.common.removal import remove_member, require_no_volumes
+from raftos_cli.common.removal import remove_member
 from raftos_cli.start import default_folder, host_name, print_member, run_daemon
 
 INVITATION_TTL_S = 3600
@@ -229,8 +229,6 @@ def leave(run: Invocation, yes: bool, force: bool, data_dir: Path | None) -> Non
     known = [each for each in contexts.load().contexts.values() if each.token == access.token]
     endpoints = [*access.endpoints, *(endpoint for each in known for endpoint in each.endpoints)]
     with Client(endpoints, token=access.token, timeout_s=run.chosen_timeout_s or LEAVE_TIMEOUT_S) as client:
-        if not force:
-            require_no_volumes(client, config.name)
         remove_member(run, client, config.member_id, force=force, timeout_s=run.wait_timeout_s)
     deadline = time.monotonic() + LEAVE_TIMEOUT_S
     while home.is_in_use() and time.monotonic() < deadline:

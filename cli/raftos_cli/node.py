@@ -15,7 +15,7 @@ from raftos_cli.common.confirm import confirm_in_cluster, yes_option
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.phases import phases
-from raftos_cli.common.removal import remove_member, require_no_volumes, volumes_on
+from raftos_cli.common.removal import remove_member
 from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import listed, readable_size
 from raftos_cli.common.unconfirmed import warn_of_unconfirmed
@@ -165,6 +165,8 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
     """
     import msgspec
 
+    from raftos.client.removal import require_no_volumes
+
     if cancel:
         if force:
             raise InvalidInput("--cancel keeps the member, so it cannot be combined with --force")
@@ -173,9 +175,9 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
         run.output.data(msgspec.to_builtins(kept), lambda: None)
         run.output.say(f"{kept.name} stays a member." if kept.changed else f"{kept.name} was not leaving.")
         return
-    if not force:
+    if not force:  # The removal checks this too, but only after the prompt.
         with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
-            require_no_volumes(client, name)
+            require_no_volumes(name, client.volumes.list())
     elif stranded := _volumes_on(run, name):
         run.output.warn(
             f"these volumes exist only on {name}, and their services will not start without it: {stranded}"
@@ -193,7 +195,7 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
             )
             advice = f" Note that {REJOIN_ADVICE}."
         except NotFound as error:
-            done = _remove_agent(client, name, error)
+            done = _remove_agent(client, name, error, force=force)
             advice = ""
     run.output.data(done, lambda: None)
     outcome = "was removed from the cluster" if done["changed"] else "was already removed"
@@ -202,8 +204,11 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
 
 def _volumes_on(run: Invocation, name: str) -> str:
     """Name the volumes on the node with this name or id; empty if they cannot be listed."""
+    from raftos.client.removal import volumes_on
+
     with suppress(RaftosError), run.client() as client:
-        return volumes_on(client, name, stale=True)
+        name = next((each.name for each in client.members.list(stale=True) if each.id == name), name)
+        return volumes_on(name, client.volumes.list(stale=True))
     return ""
 
 
@@ -224,14 +229,14 @@ def _homes_on(run: Invocation, name: str) -> str:
     return ""
 
 
-def _remove_agent(client: Client, name: str, error: NotFound) -> dict[str, Any]:
+def _remove_agent(client: Client, name: str, error: NotFound, *, force: bool) -> dict[str, Any]:
     """Remove the agent `name`. Raises `error` if no such agent exists."""
     try:
         machine = client.machines.show(name)
     except NotFound:
         raise error from None
     try:
-        client.machines.forget(name)
+        client.machines.forget(name, force=force)
         changed = True
     except NotFound:  # Already removed by another client, or by a retry of this request.
         changed = False

@@ -12,7 +12,9 @@ import msgspec
 from raftos.client.arguments import normalized
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
+from raftos.client.removal import require_no_volumes
 from raftos.client.unconfirmed import Unconfirmed, UnconfirmedKind, find
+from raftos.client.volumes import AsyncVolumes
 from raftos.common.portable import IS_WINDOWS
 from raftos.errors import InvalidInput
 from raftos.rpc.machines import (
@@ -57,8 +59,13 @@ class AsyncMachines:
         """Resume scheduling tasks on a node. Raises NotFound."""
         return await self._core.command(Undrain(name), Agent)
 
-    async def forget(self, name: str) -> AgentName:
-        """Remove a node that is permanently offline. Raises NotFound, Conflict while it is alive."""
+    async def forget(self, name: str, *, force: bool = False) -> AgentName:
+        """Remove a node that is permanently offline. `force` abandons its volumes.
+
+        Raises NotFound, and Conflict while it is alive or has volumes.
+        """
+        if not force:
+            require_no_volumes(name, await AsyncVolumes(self._core).list())
         return await self._core.command(Forget(name), AgentName)
 
     async def unconfirmed(

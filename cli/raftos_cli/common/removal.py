@@ -1,32 +1,15 @@
-"""Checks that a node may be removed, removes a member, and prints the progress."""
+"""Removes a member, and prints the progress."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftos.errors import Conflict, Unavailable
+from raftos.errors import Unavailable
 
 if TYPE_CHECKING:
     from raftos.client import Client
     from raftos.rpc.cluster import Changed
     from raftos_cli.common.base import Invocation
-
-
-def volumes_on(client: Client, target: str, *, stale: bool = False) -> str:
-    """Name the volumes on the node with this name or id."""
-    if volumes := [each for each in client.volumes.list(stale=stale) if each.state != "removing"]:
-        names = {target, *(each.name for each in client.machines.list(stale=stale) if each.id == target)}
-        return ", ".join(each.name for each in volumes if each.node in names)
-    return ""
-
-
-def require_no_volumes(client: Client, target: str) -> None:
-    """Raise Conflict if the node with this name or id has volumes, which no replica or backup holds."""
-    if stranded := volumes_on(client, target):
-        raise Conflict(
-            f"these volumes exist only on {target}: {stranded}; move them with `raftos volume move`, delete "
-            "them with `raftos volume rm`, or abandon them with --force"
-        )
 
 
 def remove_member(
