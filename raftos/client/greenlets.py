@@ -1,4 +1,4 @@
-"""Adapts the client's threads to what gevent has patched.
+"""Adapts the client's threads to what gevent has patched, and rejects eventlet's.
 
 The client imports this module together with `threading`. It imports nothing of gevent before a patch.
 """
@@ -96,3 +96,13 @@ class ThreadPool(ThreadPoolExecutor):
             return  # The real threads from before the patch take the work.
         check_patch_order()
         super()._adjust_thread_count()
+
+
+def check_not_under_eventlet() -> None:
+    """Raise InvalidInput if the client's thread would be green: its event loop would block the process."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        raise InvalidInput(
+            "raftos.Client would hang in eventlet's green threads; "
+            "use `eventlet.monkey_patch(thread=False)`, or gevent"
+        )

@@ -41,6 +41,8 @@ BUSY_ITEMS = 8
 STOP_POLL_S = 0.1
 """The event is polled, so that it can belong to threading, multiprocessing or asyncio."""
 RETRY_PAUSE_S = 1.0
+CANCELLED_LEAVE_S = 5.0
+"""How long a consumer that is cancelled again still tries to report its item. It outlasts an election."""
 TRANSIENT = (Unavailable, LimitReached)
 
 _log = logging.getLogger("raftos.replicated")
@@ -109,7 +111,7 @@ class Consumer:
             self._log_end(error)
             raise
         finally:
-            await self._leave()
+            await self._leave_despite_cancellation()
 
     def run_blocking(self, background: Background) -> None:
         """Run the loop, with the handler in this thread."""
@@ -179,6 +181,23 @@ class Consumer:
         text = "the handler of item %d in the queue %r has run for over %g s, and may hang"
         warn = partial(_log.warning, text, lease.item_id, self._name, slow_s)
         self._slow_timer = asyncio.get_running_loop().call_later(slow_s, warn)
+
+    async def _leave_despite_cancellation(self) -> None:
+        """Leave in another task, because anyio cancels every further `await` of a cancelled one."""
+        leaving = asyncio.create_task(self._leave())
+        try:
+            await asyncio.wait([leaving])
+        except asyncio.CancelledError:
+            asyncio.get_running_loop().call_later(CANCELLED_LEAVE_S, leaving.cancel)
+            while not leaving.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait([leaving])
+            if leaving.cancelled() and self._report is not None:
+                _log.warning(
+                    "a consumer of %r could not report its last item, which may run again", self._name
+                )
+            raise
+        leaving.result()
 
     async def _leave(self) -> None:
         """Report the last item, and undo a claim whose item the handler has not had."""

@@ -276,6 +276,47 @@ async def test_cancelled_handler_releases_its_item(tmp_path):
         assert (await workers.queue.take()).attempt == 2
 
 
+async def cancel_until_done(task):
+    """Cancel every `await`, as anyio does."""
+    while task.cancel():  # noqa: ASYNC110 - the repetition is the test
+        await asyncio.sleep(0.001)
+
+
+async def test_consumer_that_is_cancelled_repeatedly_releases_its_item(tmp_path, monkeypatch):
+    append = Replicator.append
+
+    async def append_slowly(*arguments):
+        await asyncio.sleep(0.1)
+        return await append(*arguments)
+
+    async with workers_in(tmp_path) as workers:
+        await workers.queue.put("a")
+        task = await workers.start(asyncio.Event().wait)
+        await until(lambda: workers.leases)
+        monkeypatch.setattr(Replicator, "append", append_slowly)
+        await cancel_until_done(task)
+        assert task.cancelled()
+        assert (await workers.queue.counts()).ready == 1
+
+
+async def test_repeated_cancellation_ends_a_consumer_in_an_outage(tmp_path, monkeypatch, caplog):
+    outage_ended = asyncio.Event()
+
+    async def hang(*_):
+        await outage_ended.wait()
+        raise NoQuorum("no leader")
+
+    async with workers_in(tmp_path) as workers:
+        await workers.queue.put("a")
+        task = await workers.start(asyncio.Event().wait)
+        await until(lambda: workers.leases)
+        monkeypatch.setattr(Replicator, "append", hang)
+        monkeypatch.setattr("raftos.client.replicated.consumer.CANCELLED_LEAVE_S", 0.1)
+        await cancel_until_done(task)
+        outage_ended.set()
+        assert "could not report its last item" in caplog.text
+
+
 async def test_idle_loop_ends_with_its_client_or_its_queue(tmp_path):
     async with workers_in(tmp_path) as workers:
         closed, removed = await workers.start_idle(2)
