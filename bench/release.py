@@ -155,10 +155,10 @@ def move_rate(cluster: Raftos) -> float:
     return float(cluster.run_script(Path(__file__).parent / "harness" / "move_rate.py"))
 
 
-def replicated_rate(in_flight: int, cluster: Raftos) -> float:
+def replicated_rate(in_flight: int, cluster: Raftos, entries: int = 0) -> float:
     """Calls per second of a replicated class at the leader, with each version's own SDK."""
     script = Path(__file__).parent / "harness" / "replicated_rate.py"
-    return float(cluster.run_script(script, str(in_flight), cluster.nodes()[0].endpoint))
+    return float(cluster.run_script(script, str(in_flight), cluster.nodes()[0].endpoint, str(entries)))
 
 
 def upload_rate(cluster: Raftos) -> float:
@@ -204,6 +204,12 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     "restart to ready": restart_s,
     "restart under load": restart_under_load_s,
     **{f"replicated calls, {count} in flight": partial(replicated_rate, count) for count in (1, 256)},
+    **{
+        f"replicated calls on 100,000 entries, {count} in flight": partial(
+            replicated_rate, count, entries=100_000
+        )
+        for count in (1, 256)
+    },
     "moves": move_rate,
     "upload of small files": upload_rate,
     "writes of 2 KiB": larger_values,  # Last, because it leaves the keys large.

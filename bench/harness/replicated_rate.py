@@ -1,8 +1,9 @@
-"""Prints the calls per second of a replicated class, given the concurrent callers and an endpoint."""
+"""Prints the calls per second of a replicated class, given its callers, an endpoint and its entries."""
 
 import asyncio
 import sys
 import time
+from typing import Any
 
 import raftos
 
@@ -18,9 +19,26 @@ class Counter(raftos.Replicated):
         return self.total
 
 
-async def main(callers: int, endpoint: str) -> None:
+class Table(Counter):
+    entries: dict[str, int] = {}  # noqa: RUF012 - each instance gets a copy
+
+    @raftos.command
+    def fill(self, count: int) -> None:
+        self.entries = {f"key-{number}": number for number in range(count)}
+
+
+async def open_counter(client: raftos.AsyncClient, entries: int) -> Any:
+    if not entries:
+        return await client.replicated.open("counter", Counter)
+    table = await client.replicated.open("table", Table)
+    await table.fill(entries)
+    await client.replicated.snapshot(table)
+    return table
+
+
+async def main(callers: int, endpoint: str, entries: int) -> None:
     async with raftos.AsyncClient([endpoint]) as client:
-        counter = await client.replicated.open("counter", Counter)
+        counter = await open_counter(client, entries)
         before = await counter.add(0)
         began_s = time.perf_counter()
 
@@ -33,4 +51,4 @@ async def main(callers: int, endpoint: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
+    asyncio.run(main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3])))

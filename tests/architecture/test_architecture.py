@@ -48,7 +48,7 @@ DOMAIN_FILES = (
     "user_types", "stages", "rows", "principals", "records", "tree", "names", "policies", "limits",
     "rotation_types", "creators", "activity", "rotation", "former_tokens", "users",
     "chunk_sizes", "contents", "checksums", "history", "charges", "subfolders", "gaps", "moves",
-    "move_queries", "retention", "empty_folders",
+    "move_queries", "retention", "empty_folders", "seals",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",

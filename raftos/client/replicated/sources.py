@@ -31,8 +31,6 @@ class Definition(NamedTuple):
     scope: dict[str, Any]
     visible_members: frozenset[str]
     """The attributes that the class body has by this statement. They hide the outer names."""
-    module: ast.Module
-    """The tree of which `node` is a part."""
 
 
 class _Location(NamedTuple):
@@ -73,18 +71,8 @@ class ClassSource:
             return in_body
         assignments = [each for each in in_body if isinstance(each.node, ast.Assign | ast.AnnAssign)]
         module = _parse(self._texts.get(code.co_filename, ""))
-        definition = Definition(
-            _find_function(module, code), _scope_of(function), self._visible_to(code), module
-        )
+        definition = Definition(_find_function(module, code), _scope_of(function), self._visible_to(code))
         return [*assignments, definition]
-
-    def nested_classes(self, attribute: str) -> list[Definition]:
-        """Find the class statements that define an attribute. Raises MissingSource."""
-        return [
-            each
-            for each in self._body
-            if isinstance(each.node, ast.ClassDef) and self.mangle(each.node.name) == attribute
-        ]
 
     def _visible_to(self, code: CodeType) -> frozenset[str]:
         """Return the attributes that a function's decorators and defaults can name."""
@@ -113,7 +101,7 @@ class ClassSource:
         definitions = []
         for statement, names in bound.items():
             later -= names
-            definitions.append(Definition(statement, scope, members - later, module))
+            definitions.append(Definition(statement, scope, members - later))
         return definitions
 
 

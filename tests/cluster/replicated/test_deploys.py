@@ -114,7 +114,13 @@ def test_broken_helper_is_undone_by_the_guides_steps(site):
     for _ in range(40):
         site.request("bob")
     stop(server)
-    server = site.deploy(source, helpers="def net(cents): return cnets")
+    broken = "def net(cents): return cnets"
+    wait_until("the last call is sealed", lambda: site.replicated.list()[0].seal.number == 40, LIMIT_S)
+    assert site.deploy(source, "--preload", helpers=broken).wait(LIMIT_S) != 0
+    assert "Diverged" in site.log.read_text()
+
+    site.replicated.rewind(site.replicated.plan_rewind("shop", 40, keep_records=True))  # Removes the seal.
+    server = site.deploy(source, helpers=broken)
     for _ in range(200):
         assert site.request("bob") == "NameError"
     wait_until("only wrong snapshots are in use", lambda: site.replicated.list()[0].first > 40, LIMIT_S, 1)

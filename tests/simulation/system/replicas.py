@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import raftos
-from raftos.client.replicated import replicator
+from raftos.client.replicated import digests, replicator, sealer
 from raftos.errors import Conflict
 from raftos.state.domains.replicated import domain
 from tests.history.operations import ABSENT, Cell
@@ -42,6 +43,9 @@ class Replicas(Keys):
         await super().prepare(client)
         self.cluster.patch.setattr(replicator, "MIN_LOG_BYTES", LOG_BYTES)
         self.cluster.patch.setattr(domain, "KEEP_MS", self.random.choice((200, 3000)))
+        rest_s = self.random.choice((0, 0.02, 0.5))
+        for module in (digests, sealer):  # Real CPU time would make a seed's runs differ.
+            self.cluster.patch.setattr(module, "rest_after", lambda _: time.monotonic() + rest_s)
         self._handles = {}
 
     async def step(self, client, name):

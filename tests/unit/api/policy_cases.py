@@ -223,6 +223,7 @@ CASES = [
     denied("replicated.snapshot", name=KEY),
     denied("replicated.snapshots", name=KEY),
     denied("replicated.adopt_checksum", name=KEY, epoch=1, version=1, checksum={"value": "1:a", "parts": {}}),
+    denied("replicated.seal", name=KEY, epoch=1, seal={"number": 1, "digest": "a"}, previous=0),
     filtered("replicated.list"),
     # Secrets
     denied("triggers.put", name="hidden", spec=SPEC, source={"cron": "@yearly"}),

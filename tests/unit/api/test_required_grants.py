@@ -133,7 +133,7 @@ ONE_RESOURCE = [
     ("ledger", "name", "ledger:/a", "balance history contract", "open"),
     ("contracts", "name", "ledger:/a", "", "deploy"),
     ("replicated", "name", "kv:/a", "records snapshot", "create append upgrade store_snapshot rewind remove"),
-    ("replicated", "name", "kv:/a", "snapshots", "adopt_checksum"),
+    ("replicated", "name", "kv:/a", "snapshots", "adopt_checksum seal"),
     ("secrets", "name", "secret:/a", "get", "set remove"),
     ("services", "name", "service:/a", "show instances history stats", "stop remove"),
     ("services", "name", "service:/a tasks", "", "put scale rollback restart"),

@@ -8,6 +8,7 @@ import pytest
 from raftos import Client
 from raftos.errors import NotFound
 from tests.unit.replicated.classes import Guest, Seats
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -21,12 +22,13 @@ def seats(cluster):
         handle.write(b"\xff")
         client.replicated.snapshot(handle)
         handle.book("12A")
+        wait_until("the booking is sealed", lambda: client.replicated.list("shop/seats")[0].seal.number == 3)
         yield handle
 
 
 def test_ls_and_show_say_how_old_the_snapshot_is(raftos, seats):
     row = raftos("replicated", "ls", "shop/").stdout.splitlines()[-1]
-    assert row.split()[:5] == ["shop/seats", "1", "0", "2", "3"]
+    assert row.split()[:6] == ["shop/seats", "1", "0", "2", "3", "3"]
     shown = raftos("replicated", "show", "shop/seats")
     rows = {'[1, "A"]': [{"name": "ada", "meals": []}]}
     assert json.loads(shown.stdout) == {"taken": {}, "rows": rows, "note": "/w=="}
