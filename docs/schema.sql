@@ -533,7 +533,10 @@ CREATE TABLE replicated_instances (  -- level 10
     total_bytes INTEGER NOT NULL,
     stored_bytes INTEGER NOT NULL,
     trim_ms INTEGER,
-    history_bytes INTEGER NOT NULL DEFAULT 0  -- level 11
+    history_bytes INTEGER NOT NULL DEFAULT 0,  -- level 11
+    sealed INTEGER NOT NULL DEFAULT 0,  -- level 13
+    seal TEXT NOT NULL DEFAULT '',  -- level 13
+    marked INTEGER NOT NULL DEFAULT 0  -- level 13
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX replicated_trims ON replicated_instances (trim_ms) WHERE trim_ms IS NOT NULL;  -- level 10
 
