@@ -29,6 +29,7 @@ from raftos.client.contexts import Target, resolve
 from raftos.client.core import Core
 from raftos.common.portable import require_linux
 from raftos.errors import StartupError, Unavailable
+from raftos.levels import LEVEL
 from raftos.rpc.agents import SYNC, About, Assigned, Ended
 from raftos.state.domains import tasks
 from raftos_cli.bench.fake_agents import SILENCE_S, Actor
@@ -135,7 +136,13 @@ async def acting(
         actors = [
             Actor(
                 partial(cores[number % len(cores)].ask, SLOW_HEARTBEAT),
-                About(f"dry-{number}", version=version("raftos-cluster"), capacity=capacity, labels=labels),
+                About(
+                    f"dry-{number}",
+                    version=version("raftos-cluster"),
+                    capacity=capacity,
+                    labels=labels,
+                    level=LEVEL,
+                ),
                 _begin,
             )
             for number in range(nodes)
