@@ -44,23 +44,25 @@ class Digests:
         self._expected: dict[int, str | None] = {}
         """The digest of each sealed record that is still to be compared; None for a marked record."""
         self._queries = 0
-        self._verified_queries = 0
-        """How many of `_queries` are known to have left the state as it was."""
+        self._verified = Digest(Seal(), queries=0)
+        """Known to be right. An earlier digest may not be, because a command can undo a query's change."""
         self._rested_at_s = 0.0
 
     def note_query(self) -> None:
         self._queries += 1
 
     def note_verified(self, digest: Digest) -> None:
-        self._verified_queries = max(self._verified_queries, digest.queries)
+        if not self.is_verified(digest):
+            self._verified = digest
 
     def is_verified(self, digest: Digest) -> bool:
         """Whether no query can have affected a digest."""
-        return digest.queries <= self._verified_queries
+        verified = self._verified
+        return digest.queries == verified.queries and digest.seal.number >= verified.seal.number
 
     @property
     def has_unverified_queries(self) -> bool:
-        return self._queries > self._verified_queries
+        return self._queries > self._verified.queries
 
     def rest_s(self) -> float:
         """Return how long the next digest should wait."""
@@ -113,7 +115,10 @@ class Digests:
         return Diverged(
             f"this program computes another state for {self._name!r} after record {number} than the one that "
             f"sealed it. {about_queries}Restore the code, libraries and settings that its commands use, and "
-            "change them in a new version. If the seal is wrong, stop the program that wrote it, run "
-            f"`raftos replicated rewind {shlex.quote(self._name)} --keep-records --to {number - 1}`, and "
-            "call `client.replicated.snapshot` from the right program"
+            "change them in a new version. A command must not depend on a clock, random numbers or the order "
+            "of a set. If the seal is wrong, stop the program that wrote it, run "
+            f"`raftos replicated rewind {shlex.quote(self._name)} --keep-records --to RECORD` with a record "
+            "from before that program's first call, so that its snapshots go too, and call "
+            "`client.replicated.snapshot` from the right program. `raftos replicated ls` shows the earliest "
+            "record under HISTORY"
         )

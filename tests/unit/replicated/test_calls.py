@@ -143,7 +143,7 @@ async def test_divergence_stops_commands_until_an_upgrade_repairs_it(tmp_path, m
         with pytest.raises(Diverged, match="'s'"):
             await seats.book("1")
         assert (await one.list())[0].snapshot == 0
-        with pytest.raises(Diverged, match="--keep-records --to 0"):
+        with pytest.raises(Diverged, match="--keep-records --to RECORD"):
             await one.open("s", CountedSeats)
         await one.rewind(await one.plan_rewind("s", 0, keep_records=True))
         corrected = await one.open("s", CountedSeats)

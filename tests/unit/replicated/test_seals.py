@@ -68,7 +68,7 @@ async def test_edit_outside_the_class_is_rejected(tmp_path, edit):
         shop = await one.open("s", load(tmp_path, SOURCE))
         await shop.add(60.5)
         await pause()
-        with pytest.raises(Diverged, match="rewind s --keep-records --to 0"):
+        with pytest.raises(Diverged, match="rewind s --keep-records --to RECORD"):
             await other.open("s", load(tmp_path, EDITS[edit]))
         with pytest.raises(Diverged):
             await other.show("s", load(tmp_path, EDITS[edit]))
@@ -314,3 +314,28 @@ def test_digest_covers_the_order_of_a_dict():
 def test_field_that_cannot_be_encoded_leaves_the_others_covered():
     unfit = [object()]
     assert gauge_digest(readings=unfit, counts={"a": 1}) != gauge_digest(readings=unfit, counts={"a": 2})
+
+
+def test_confirmed_digest_does_not_confirm_an_earlier_one():
+    """A command can undo a query's change, while the marked record's digest still has it."""
+    own = digests.Digests("s")
+    own.note_query()
+    marked = own.take(1, lambda: "changed by the query")
+    own.note_verified(own.take(2, lambda: "right again"))
+    assert not own.is_verified(marked)
+    assert own.is_verified(own.take(3, lambda: "right"))
+
+
+async def test_error_names_the_recovery_from_a_wrong_snapshot(tmp_path):
+    async with two_processes(tmp_path) as (_, one, other):
+        wrong = await one.open("s", load(tmp_path, EDITS["constant"]))
+        await wrong.add(60)
+        await one.snapshot(wrong)
+        await wrong.add(60)
+        await pause()
+        with pytest.raises(
+            Diverged, match="--to RECORD` with a record from before that program's first call"
+        ):
+            await other.open("s", load(tmp_path, SOURCE))
+        await other.rewind(await other.plan_rewind("s", 0, keep_records=True))
+        assert await (await other.open("s", load(tmp_path, SOURCE))).get() == 120
