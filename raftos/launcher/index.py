@@ -33,6 +33,8 @@ class Entry(TypedDict):
     size_bytes: NotRequired[int]
     blocks: NotRequired[dict[str, str]]
     """The digest of the block at each offset."""
+    same_file_as: NotRequired[str]
+    """For a hard link: the file's name that sorts first."""
 
 
 class Pack(TypedDict):
@@ -90,6 +92,7 @@ def restore_mode(directory: Path, mode: int) -> None:
 def _create_entries(index: Index, scratch: Path) -> None:
     """Create the directories and links, and each file as one hole."""
     directories: set[str] = set()
+    files: set[str] = set()
     for name, entry in sorted(index["entries"].items()):
         parent, _, last = name.rpartition("/")
         # Other users may be able to write the index.
@@ -100,9 +103,14 @@ def _create_entries(index: Index, scratch: Path) -> None:
             target.mkdir(exist_ok=name in ROOTS)
             restore_mode(target, entry["mode"])
             directories.add(name)
+        elif original := entry.get("same_file_as"):
+            if original not in files:
+                raise JobError(f"the stored checkpoint links to {original!r}, which is outside it")
+            target.hardlink_to(scratch / original)
         elif stat.S_ISREG(entry["mode"]):
             with target.open("xb") as file:
                 file.truncate(entry["size_bytes"])
+            files.add(name)
         else:
             target.symlink_to(entry["link"])
 

@@ -16,8 +16,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftos.launcher.api import BLOCK_BYTES
-from raftos.launcher.snapshot import BusyError, OpenInodes, Snapshot, data_ranges, scan, temporary_directory
-from raftos.launcher.stamps import Stamp, stamp_of
+from raftos.launcher.snapshot import (
+    BusyError,
+    OpenInodes,
+    Snapshot,
+    changed_names,
+    data_ranges,
+    scan,
+    temporary_directory,
+)
+from raftos.launcher.stamps import Stamp
 
 MAX_ROUNDS = 50
 MAX_COPIES = 4
@@ -144,13 +152,8 @@ def _inode(found: os.stat_result) -> str:
 
 
 def _first_change(before: Snapshot, after: Snapshot) -> str | None:
-    changed = {name for name, *_ in _stamps(before) ^ _stamps(after)}
-    return max(changed, default=None)  # A file sorts after its directory, which changes with it.
-
-
-def _stamps(snapshot: Snapshot) -> set[tuple[str, Stamp, str | None]]:
-    # Both scans can miss a file that is being renamed, which then shows only in its directory's time.
-    return {(name, stamp_of(found), snapshot.links.get(name)) for name, found in snapshot.stats.items()}
+    # A file sorts after its directory, which changes with it.
+    return max(changed_names(before, after), default=None)
 
 
 def _is_prefix(copy: Path, original: Path, size_bytes: int) -> bool:

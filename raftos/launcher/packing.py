@@ -39,12 +39,24 @@ class Packer:
             if name in snapshot.links:
                 entry["link"] = snapshot.links[name]
             elif name in snapshot.unchanged:
-                entries[name] = self._previous["entries"][name]
+                entries[name] = self._previous["entries"][name].copy()
             elif name in snapshot.contents:
                 entry["size_bytes"] = status.st_size
                 entry["blocks"] = self._add_file(name, snapshot)
+        self._note_hard_links(snapshot)
         self._number += 1  # The blocks that have lasted get packs of their own, which will last too.
         self._carry_over({**snapshot.unchanged, **snapshot.contents})
+
+    def _note_hard_links(self, snapshot: Snapshot) -> None:
+        """A program may write a file under one name, and read it under another."""
+        first_names: dict[tuple[int, int], str] = {}
+        for name in sorted([*snapshot.unchanged, *snapshot.contents]):
+            status = snapshot.stats[name]
+            entry = self._index["entries"][name]
+            entry.pop("same_file_as", None)
+            first_name = first_names.setdefault((status.st_dev, status.st_ino), name)
+            if first_name != name and status.st_nlink > 1:
+                entry["same_file_as"] = first_name
 
     def _add_file(self, name: str, snapshot: Snapshot) -> dict[str, str]:
         """Add a file up to its listed size, and return its blocks. It may grow meanwhile, as a log does."""

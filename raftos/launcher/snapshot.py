@@ -12,7 +12,7 @@ import shutil
 import stat
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -25,8 +25,10 @@ ROOTS = (CHECKPOINT_FOLDER, OUTPUT_FOLDER)
 """The directories in a task's scratch directory that make up a checkpoint."""
 RESERVED_DESCRIPTORS = 64
 """For the launcher's pipes, connections and packs."""
-LISTING_TRIES = 3
-"""A background process may rename a file between its listing and its opening."""
+LISTING_TRIES = 50
+"""Enough for each of a job's parallel workers to reach its own call, in which it waits."""
+EXACT_TRIES = 3
+"""After these, files may grow while they are listed, because a log may never rest."""
 
 
 class BusyError(JobError):
@@ -81,7 +83,7 @@ def scan(scratch: Path, stored: Mapping[str, Stamp]) -> Snapshot:
     for root in ROOTS:
         with suppress(FileNotFoundError):  # A program may empty a directory by deleting it.
             found.stats[root] = (scratch / root).stat()
-    pending = list(found.stats)
+    pending = list(reversed(found.stats))  # Outputs last: a growing record of progress is never ahead.
     while pending:
         parent = pending.pop()
         with os.scandir(scratch / parent) as entries:
@@ -100,6 +102,15 @@ def scan(scratch: Path, stored: Mapping[str, Stamp]) -> Snapshot:
                     continue
                 found.stats[name] = status
     return found
+
+
+def changed_names(before: Snapshot, after: Snapshot) -> set[str]:
+    return {name for name, *_ in _stamps(before) ^ _stamps(after)}
+
+
+def _stamps(snapshot: Snapshot) -> set[tuple[str, Stamp, str | None]]:
+    # Both scans can miss a file that is being renamed, which then shows only in its directory's time.
+    return {(name, stamp_of(found), snapshot.links.get(name)) for name, found in snapshot.stats.items()}
 
 
 def _resolve_link(scratch: Path, name: str, links: dict[str, str]) -> Path:
@@ -154,18 +165,32 @@ def temporary_directory(path: Path) -> Iterator[Path]:
 
 @contextmanager
 def held_snapshot(scratch: Path, stored: Mapping[str, Stamp]) -> Iterator[Snapshot]:
-    """Yield the directories as they are now. Their files can still change in place. Raises OSError."""
-    inodes = OpenInodes()
-    try:
-        for tries_left in reversed(range(LISTING_TRIES)):
+    """Yield the directories as they were at one moment. Their files can still change in place.
+
+    A single listing could have another worker's record of an item, but not the item's output.
+    Raises BusyError, OSError.
+    """
+    with closing(OpenInodes()) as inodes:
+        for tries in range(LISTING_TRIES):
             try:
                 snapshot = scan(scratch, stored)
                 held = {name: inodes.hold(file) or file for name, file in snapshot.contents.items()}
-                break
-            except FileNotFoundError:
-                inodes.close()
-                if not tries_left:
-                    raise
-        yield snapshot._replace(contents=held)
-    finally:
-        inodes.close()
+                after = scan(scratch, stored)
+                changed = changed_names(snapshot, after)
+                if tries >= EXACT_TRIES:
+                    changed = {name for name in changed if not _has_grown(name, snapshot, after)}
+            except FileNotFoundError as error:  # It was renamed or deleted meanwhile.
+                changed = {os.path.relpath(error.filename, scratch)}
+            if not changed:
+                yield snapshot._replace(contents=held)
+                return
+            inodes.close()
+    raise BusyError(max(changed))  # A file sorts after its directory, which changes with it.
+
+
+def _has_grown(name: str, before: Snapshot, after: Snapshot) -> bool:
+    if name not in before.contents or name not in after.contents:
+        return False
+    old = before.stats[name]
+    new = after.stats[name]
+    return os.path.samestat(old, new) and new.st_size > old.st_size

@@ -283,6 +283,81 @@ def test_file_may_grow_during_a_call_but_not_be_overwritten(store, first, monkey
     assert stored(store, 1) == ({STATE: "old"} if is_stored else None)
 
 
+def after_each_listing(monkeypatch, directory, write_more):
+    """Let another process of the job write whenever a directory has just been listed."""
+    scandir = os.scandir
+    watched = Path(directory).absolute()
+
+    @contextlib.contextmanager
+    def list_then_write():
+        with scandir(watched) as entries:
+            yield entries
+        write_more()
+
+    monkeypatch.setattr(os, "scandir", lambda path: list_then_write() if path == watched else scandir(path))
+
+
+@pytest.mark.parametrize("listed", ["1/checkpoint", "1/output"])
+@pytest.mark.parametrize("is_appended", [False, True])
+def test_other_workers_item_is_stored_whole_or_not_at_all(store, first, monkeypatch, listed, is_appended):
+    before = {"output/rows": "a", "checkpoint/done": "a"} if is_appended else {}
+    item = {"output/rows": "ab", "checkpoint/done": "ab"}
+    write({f"1/{name}": text for name, text in before.items()})
+    pending = [{f"1/{name}": text for name, text in item.items()}]
+    with monkeypatch.context() as patch:
+        after_each_listing(patch, listed, lambda: pending and write(pending.pop()))
+        declare(first)
+    assert stored(store, 1) in (before, item)
+
+
+def test_call_fails_while_files_keep_moving(store, first, monkeypatch):
+    write({"1/output/item": "a"})
+    save(first, "1")
+    places = [Path("1/output/item"), Path("1/checkpoint/item")]
+
+    def move():
+        places[0].rename(places[1])
+        places.reverse()
+
+    with monkeypatch.context() as patch:
+        after_each_listing(patch, "1/output", move)
+        with pytest.raises(JobError, match="item"):
+            save(first, "2")
+    assert stored(store, 1) == {STATE: "1", "output/item": "a"}
+
+
+def test_log_that_never_rests_does_not_prevent_a_call(store, first, monkeypatch):
+    with Path("1/output/log").open("ab", buffering=0) as log, monkeypatch.context() as patch:
+        after_each_listing(patch, "1/output", lambda: log.write(b"."))
+        save(first, "1")
+    assert stored(store, 1)[STATE] == "1"
+
+
+def test_hard_links_resume_as_one_file(store, first):
+    write({"1/checkpoint/old/rows": "1", "1/checkpoint/equal": "1"})
+    Path("1/output/rows").hardlink_to("1/checkpoint/old/rows")
+    time.sleep(stamps.TICK_S)
+    declare(first)
+    Path("1/checkpoint/old").rename("1/checkpoint/new")  # The file's stamp stays.
+    declare(first)
+    start_attempt(store, 2).stop()
+    Path("2/checkpoint/new/rows").write_text("12")
+    assert read("2") == {"checkpoint/equal": "1", "checkpoint/new/rows": "12", "output/rows": "12"}
+
+
+def test_hard_link_to_a_file_outside_the_directories_is_rejected():
+    write({"outside": "1"})
+    crafted = index.new_index("", 0)
+    crafted["entries"] = {
+        "output": {"mode": stat.S_IFDIR, "modified_ns": 0},
+        "output/a": {"mode": stat.S_IFREG, "modified_ns": 0, "blocks": {}, "same_file_as": "../outside"},
+    }
+    Path("scratch").mkdir()
+    with pytest.raises(JobError, match="outside it"):
+        index.restore(index.encode(crafted), Path("scratch"), None)
+    assert Path("outside").stat().st_nlink == 1
+
+
 def test_entries_keep_their_exact_times_and_permissions(store, first):
     for top in ("1/checkpoint", "1/output"):
         write({f"{top}/step/é \udcff": "1", f"{top}/empty": ""})
