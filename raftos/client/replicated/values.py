@@ -165,6 +165,17 @@ def has_local_time(root: Any) -> bool:
     return False
 
 
+def whole_floats_as_ints(value: Any) -> Any:
+    """Copy plain data so that 1 and 1.0 have the same encoding."""
+    if isinstance(value, float):
+        return int(value) if value.is_integer() and abs(value) < 2**63 else value
+    if isinstance(value, list | tuple):
+        return tuple(map(whole_floats_as_ints, value))
+    if isinstance(value, dict):
+        return {whole_floats_as_ints(key): whole_floats_as_ints(item) for key, item in value.items()}
+    return value
+
+
 def find_difference(state: dict[str, Any], decoded: dict[str, Any]) -> str:
     """Describe what the decoded copy of a state has lost; empty if nothing."""
     mutable_ids: set[int] = set()

@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import itertools
+from typing import Any
 
 import pytest
 
@@ -339,3 +340,41 @@ async def test_error_names_the_recovery_from_a_wrong_snapshot(tmp_path):
             await other.open("s", load(tmp_path, SOURCE))
         await other.rewind(await other.plan_rewind("s", 0, keep_records=True))
         assert await (await other.open("s", load(tmp_path, SOURCE))).get() == 120
+
+
+class Account(raftos.Replicated):
+    balance: float = 0.0
+    log: list[dict[str, Any]] = []
+    amounts: list[int | float] = []
+
+    @raftos.command
+    def spend(self, amount: float) -> None:
+        self.log.append({"before": [self.balance], "spent": amount})
+        self.amounts.append(self.balance)
+        self.balance = max(0, self.balance - amount)
+
+    @raftos.query
+    def get(self):
+        return self.amounts
+
+
+async def test_int_that_a_snapshot_made_a_float_can_be_copied_to_other_fields(tmp_path):
+    async with two_processes(tmp_path) as (_, one, other):
+        account = await one.open("s", Account)
+        await account.spend(1.5)
+        await one.snapshot(account)
+        await account.spend(1.5)
+        await pause()
+        assert await sealed(other) == 2
+        assert await (await other.open("s", Account)).get() == [0, 0]
+
+
+def test_digest_tells_other_numbers_in_plain_data_apart():
+    def digest(value):
+        state = Account()
+        state.log = [{"value": value}]
+        return schema_of(Account).digest(state)
+
+    numbers = [1, 1.5, 2.0, True, 1e300, 2e300, float("inf"), float("nan")]
+    assert len(set(map(digest, numbers))) == len(numbers)
+    assert digest({(1, 2): 3}) == digest({(1.0, 2): 3.0})
