@@ -33,7 +33,7 @@ def test_calls_outlast_a_crashed_leader_and_an_outage():
     write({"job.sh": JOB, "returned": ""})
     with Cluster(3, agents=1) as cluster:
         client = cluster.client(timeout_s=60)
-        job = client.jobs.submit("job.sh", [Path.cwd()], where={"node": "a1"}, retries=1, lost_after_s=200).id
+        job = client.jobs.submit("job.sh", [Path.cwd()], where={"node": "n4"}, retries=1, lost_after_s=200).id
         wait_for_calls()
         crashed = cluster.crash("leader")
         wait_for_calls()

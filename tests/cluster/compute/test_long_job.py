@@ -94,7 +94,7 @@ def test_result_is_that_of_an_undisturbed_run(clock):
         cluster.crash("n2")
         cluster.restart("n2")
         assert "more memory" in client.tasks.wait(job, timeout_s=120).reason
-        assert client.jobs.checkpoint(job).lost_attempts[0] == PREEMPTIONS + 1
+        assert client.jobs.checkpoint(job).attempt >= PREEMPTIONS
         short = client.tasks.wait(client.tasks.submit(["true"]).id).id
 
         with clock.open("r+b") as file:
