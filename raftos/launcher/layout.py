@@ -30,7 +30,7 @@ V5_LABEL = "launcher_v5"
 EARLIER_LABELS = (V2_LABEL, V3_LABEL, V4_LABEL, V5_LABEL)
 """Tasks, triggers and services that were stored up to 0.11.0 require these."""
 V6_LABEL = "launcher_v6"
-"""The launcher resumes only from declared checkpoints. An older one would guess, so every job requires it."""
+"""The launcher resumes only from declared checkpoints. An older one would guess which states are whole."""
 UV_LABEL = "uv"
 UV_OPTIONS_FILE = "options.json"
 """Among an environment's files: more arguments for the uv command that creates it."""
