@@ -86,13 +86,15 @@ def scan(scratch: Path, stored: Mapping[str, Stamp]) -> Snapshot:
     pending = list(reversed(found.stats))  # Outputs last: a growing record of progress is never ahead.
     while pending:
         parent = pending.pop()
-        with os.scandir(scratch / parent) as entries:
+        directory = scratch / parent
+        with os.scandir(directory) as entries:
             for entry in entries:
                 name = f"{parent}/{entry.name}"
-                path = Path(entry.path)
-                if entry.is_symlink():
+                path = directory / entry.name
+                status = entry.stat(follow_symlinks=False)
+                if stat.S_ISLNK(status.st_mode):
                     path = _resolve_link(scratch, name, found.links)
-                status = path.lstat()
+                    status = path.lstat()
                 if stat.S_ISDIR(status.st_mode):
                     pending.append(name)
                 elif stat.S_ISREG(status.st_mode):

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from raftos.errors import Diverged
 from raftos.state.domains.replicated import Seal
 
-TIME_SHARE = 0.05
+TIME_SHARE = 0.02
 """Of a process's time, for digests. A large state is therefore sealed less often."""
 MIN_REST_S = 0.01
 """A seal in every append would cost a small state's calls about 8% more CPU time, also in the members."""
