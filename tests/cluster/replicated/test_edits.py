@@ -105,6 +105,6 @@ def test_error_names_the_recovery_from_a_wrong_seal(run):
     with Cluster(1):
         assert run("sell", price=1997).stdout == "1999\n"
         command = re.search("`raftos (replicated rewind .*?)`", run("total").stderr)[1]
-        raftos(*shlex.split(command), "--yes")
+        raftos(*shlex.split(command.replace("RECORD", "0")), "--yes")
         assert run("snapshot").stdout == "99\n"
         assert run("total").stdout == "99\n"
