@@ -15,7 +15,8 @@ POLL_S = 0.1
 
 async def unconfirmed_members(core: Core) -> list[str]:
     """Return the names of the members that do not respond, or do not apply what is committed now."""
-    applied = _applied_indexes(status := await core.ask(STATUS, ShowStatus()))
+    status = await core.ask(STATUS, ShowStatus())
+    applied = _applied_indexes(status)
     goal = max([status.commit_index, *filter(None, applied.values())])
     deadline_s = time.monotonic() + CATCH_UP_S
     while any(index is not None and index < goal for index in applied.values()):

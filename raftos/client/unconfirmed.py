@@ -112,7 +112,7 @@ def _item_of(subject: Task | Volume, nodes: Mapping[str, Agent]) -> Unconfirmed:
 
 
 async def _lost_instances(core: Core, down_since_ms: Mapping[str, int]) -> list[Task]:
-    """Return the instances that may still run on these nodes, whoever started them."""
+    """Return the instances that may still run on these nodes, of any owner."""
     try:
         found = (await core.query(ListLostInstances(), LostInstances)).items
     except NotEnabled:  # A member of 0.11.0, during a rolling upgrade.
