@@ -8,11 +8,11 @@ spellings with `normalize_expression` and `normalize_zone`.
 from __future__ import annotations
 
 import re
-from collections import deque
 from collections.abc import Iterator
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
-from itertools import islice, takewhile
+from heapq import merge
+from itertools import islice, takewhile, tee
 from zoneinfo import ZoneInfo, available_timezones
 
 from cronsim import CronSim, CronSimError
@@ -32,6 +32,8 @@ _WEEKDAYS = {name: number for number, name in enumerate(("SUN", "MON", "TUE", "W
 _WEEKDAYS |= {str(number): number for number in range(8)}
 _FIELD_SIZES = {"weekday": 7, "month": 12, "day": 31, "hour": 24, "minute": 60, "second": 60}
 """The number of values in each field, from the last field to the first."""
+_MAX_SKIPPED_YEARS = 28
+"""A schedule has ended if clock changes skip all its times for this long; then the calendar repeats."""
 
 
 def normalize_expression(expression: str) -> str:
@@ -100,27 +102,63 @@ class Schedule:
         # the other five fields, and this class adds the seconds.
         self._minutes = " ".join(fields.split()[-5:])
         self._seconds = sorted(parsed.seconds)
+        self._has_fixed_times = not any(field.startswith("*") for field in fields.split()[-5:-3])
 
     def after(self, time_ms: int) -> Iterator[int]:
         """Yield the schedule's occurrences after `time_ms`, in strictly ascending order."""
-        for minute in CronSim(self._minutes, datetime.fromtimestamp(time_ms // 1000 - 60, self.zone)):
+        for minute_s in self._minutes_after(time_ms // 1000 - 60):
             for second in self._seconds:
-                if (found_ms := (int(minute.timestamp()) + second) * 1000) > time_ms:
+                if (found_ms := (minute_s + second) * 1000) > time_ms:
                     time_ms = found_ms
                     yield found_ms
+
+    def _minutes_after(self, time_s: int) -> Iterator[int]:
+        """Yield the matching minutes in seconds since 1970, in order; some may repeat or precede `time_s`."""
+        start = datetime.fromtimestamp(time_s, self.zone)
+        if self._has_fixed_times or self.zone is UTC:
+            return (int(minute.timestamp()) for minute in CronSim(self._minutes, start))
+        # For the other schedules, cronsim can loop forever at a clock change that is not on the hour. So it
+        # searches without a zone. In the first pass of a repeated hour, earlier readings are still to come.
+        repeated = start.replace(fold=1).timestamp() - start.timestamp()
+        reading = start.replace(tzinfo=None) - timedelta(seconds=repeated)
+        first_pass, second_pass = tee(self._existing(CronSim(self._minutes, reading)))
+        return merge(
+            (int(each.timestamp()) for each in first_pass),
+            (int(each.replace(fold=1).timestamp()) for each in second_pass),
+        )
+
+    def _existing(self, readings: Iterator[datetime]) -> Iterator[datetime]:
+        """Yield the clock readings that the zone does not skip, with the zone."""
+        skipped_years: set[int] = set()
+        for reading in readings:
+            zoned = reading.replace(tzinfo=self.zone)
+            if zoned.astimezone(UTC).astimezone(self.zone) == zoned:
+                skipped_years.clear()
+                yield zoned
+            else:
+                skipped_years.add(reading.year)
+                if len(skipped_years) > _MAX_SKIPPED_YEARS:
+                    return
 
     def latest(self, after_ms: int, until_ms: int, count: int) -> list[int]:
         """Return the schedule's last `count` occurrences after `after_ms`, up to and including `until_ms`.
 
-        The running time does not depend on the length of that period.
+        It bisects that period with forward searches, so its running time hardly depends on the length.
         """
-        first = list(islice(takewhile(until_ms.__ge__, self.after(after_ms)), count + 1))
-        if len(first) <= count:
-            return first
-        minutes = CronSim(self._minutes, datetime.fromtimestamp(until_ms // 1000, self.zone), reverse=True)
-        *_, start = islice(minutes, count // len(self._seconds) + 3)
-        after_ms = max(after_ms, int(start.timestamp()) * 1000 - 1)
-        return list(deque(takewhile(until_ms.__ge__, self.after(after_ms)), count))
+
+        def following(start_ms: int) -> list[int]:
+            return list(islice(takewhile(until_ms.__ge__, self.after(start_ms)), count + 1))
+
+        found = following(after_ms)
+        too_late_ms = until_ms
+        while len(found) > count:
+            middle_ms = (found[0] + too_late_ms) // 2
+            later = following(middle_ms)
+            if len(later) < count:
+                too_late_ms = middle_ms
+            else:
+                found = later
+        return found
 
 
 @lru_cache(maxsize=4_096)
