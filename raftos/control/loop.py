@@ -5,8 +5,8 @@ of the view, so a failed round needs no cleanup: the next one proposes whatever 
 ends the loop.
 
 A round starts about `interval_s` after the last one ended, so none pile up on a slow cluster. It starts
-sooner on `wake`, and while the search index catches up. Losing leadership cancels the current round; its
-commands may or may not commit, which is safe because they are conditional.
+sooner on `wake`, and while expiry or the search index catches up. Losing leadership cancels the current
+round; its commands may or may not commit, which is safe because they are conditional.
 """
 
 from __future__ import annotations
@@ -65,6 +65,7 @@ class ControlLoop:
         self._jobs = Jobs()
         self._began_s = 0.0
         self._previous: list[chat.Index] = []
+        self._previous_backlog: list[Command] = []
 
     def start(self) -> None:
         """Start running rounds whenever this member is the leader. Needs a running event loop."""
@@ -107,4 +108,9 @@ class ControlLoop:
         steps = [command for command in commands if isinstance(command, chat.Index)]
         is_catching_up = len(steps) == MAX_STEPS and steps != self._previous
         self._previous = steps
+        backlog = expiry.backlog(commands)
+        is_expiring = bool(backlog) and backlog != self._previous_backlog
+        self._previous_backlog = backlog
+        if is_expiring:
+            return 0
         return min(CATCH_UP_S, self._interval_s) if is_catching_up else coalesced(self._interval_s)

@@ -23,7 +23,7 @@ from raftos.errors import InvalidInput, NotReady, RaftosError
 from raftos.state import events, storage
 from raftos.state.command import Command, Query
 from raftos.state.db_files import Place
-from raftos.state.domain import Ask, ContentOf, Domain, Due
+from raftos.state.domain import Ask, ContentOf, Domain
 from raftos.state.events import EventBatch
 from raftos.state.tally import enabled_level
 
@@ -42,7 +42,7 @@ class Reader:
         self._query_functions: dict[type, Ask] = {}
         for domain in domains:
             self._query_functions.update(domain.queries)
-        self._due: list[tuple[int, Due]] = [(domain.since, domain.due) for domain in domains if domain.due]
+        self._domains = domains
         self._contents: dict[str, ContentOf] = {}
         for domain in domains:
             for kind, read in domain.contents.items():
@@ -90,16 +90,21 @@ class Reader:
                 if begun is self._db and self._db.in_transaction:
                     self._db.execute("ROLLBACK")
 
-    def due(self, now_ms: int) -> list[Command]:
-        """Return the commands, such as expiries, that are due at cluster time `now_ms`. Raises NotReady."""
+    def due(self, now_ms: int, leading_ms: int = sys.maxsize) -> list[Command]:
+        """Return the commands, such as expiries, that are due at cluster time `now_ms`. Raises NotReady.
+
+        `leading_ms` is how long the current leader has led.
+        """
         self._ticks = 0
         commands: list[Command] = []
         try:
             self._reopen_if_replaced()
             level = enabled_level(self._db)
-            for since, due in self._due:
-                if since <= level:
-                    commands += due(self._db, now_ms)
+            for domain in self._domains:
+                if domain.since <= level and domain.due_under_leader:
+                    commands += domain.due_under_leader(self._db, now_ms, leading_ms)
+                if domain.since <= level and domain.due:
+                    commands += domain.due(self._db, now_ms)
         except sqlite3.Error as error:
             raise self._unreadable(error) from error
         return commands

@@ -181,7 +181,7 @@ ENGINE_PACKAGES = tuple(
 )
 WIRING = {"raftos/state/domains/table.py", "raftos/member/policy/table.py", "raftos/scheduler/add_ons.py"}
 ADD_ON_EXCEPTIONS = {
-    ("control/expiry.py", "etcd"): "a new leader waits a whole TTL before it expires an etcd lease",
+    ("control/expiry.py", "etcd"): "a full round of expired leases is followed by the next immediately",
     ("member/auth/access.py", "secrets"): "a JWT names the secrets that its tasks may read",
     ("member/auth/credentials.py", "jobs"): "a job's token is limited to the job's directories",
     **{

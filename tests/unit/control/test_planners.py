@@ -9,7 +9,7 @@ import pytest
 from raftos.control import expiry, liveness, membership, upgrade
 from raftos.control.view import LastResponses, Liveness, View
 from raftos.levels import LEVEL, MIN_LEVEL
-from raftos.state.domains import cluster, etcd, kv, members
+from raftos.state.domains import cluster, kv, members
 
 LEASE_MS = 5_000
 DOWN = [members.Mark("m-1", state="down", expect_state="alive")]
@@ -112,10 +112,3 @@ def test_last_heard_tracks_the_latest_response_until_cleared() -> None:
     assert [heard.ms_ago(member, 12.5) for member in ("m-1", "m-2", "m-3")] == [2_500, 1_500, None]
     heard.forget()
     assert heard.ms_ago("m-1", 12.5) is None
-
-
-@pytest.mark.parametrize(("leading_ms", "expires"), [(9_999, False), (10_000, True)])
-def test_etcd_lease_expires_only_after_a_whole_ttl_under_this_leader(leading_ms: int, expires: bool) -> None:
-    due = [etcd.Expire((etcd.Ending(id=1, expires_ms=1, ttl_ms=10_000),))]
-    view = View(leading_ms=leading_ms, down_after_ms=LEASE_MS, members={}, due=due)
-    assert expiry.plan(view) == (due if expires else [])

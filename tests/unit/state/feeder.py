@@ -89,10 +89,10 @@ class Feeder:
         with self._reading() as reader:
             return reader.query(query)
 
-    def due(self, now_ms: int | None = None) -> list[Command]:
+    def due(self, now_ms: int | None = None, **leading) -> list[Command]:
         """Return the commands that the domains want proposed at this cluster time."""
         with self._reading() as reader:
-            return reader.due(self.now_ms if now_ms is None else now_ms)
+            return reader.due(self.now_ms if now_ms is None else now_ms, **leading)
 
     def reopen(self) -> None:
         """Close the machine without a final save, as a process exit does, and open it again."""

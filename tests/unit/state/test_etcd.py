@@ -6,8 +6,6 @@ from random import Random
 
 import pytest
 
-from raftos.control import expiry
-from raftos.control.view import View
 from raftos.state import storage
 from raftos.state.command import Rejected
 from raftos.state.domains import etcd
@@ -73,20 +71,18 @@ def test_rewritten_key_leaves_its_old_lease(feeder: Feeder, lease: int) -> None:
 def test_new_leader_waits_a_full_ttl_before_expiring_a_lease(feeder: Feeder) -> None:
     """After an outage, the lease's owner needs a chance to renew it."""
     feeder.ok(Grant(7, 10))
-    due = tuple(feeder.due(feeder.now_ms + 3_600_000))
-    assert due
-    assert expiry.plan(View(leading_ms=9_999, down_after_ms=5_000, due=due)) == []
-    assert expiry.plan(View(leading_ms=10_000, down_after_ms=5_000, due=due)) == list(due)
+    feeder.now_ms += 3_600_000
+    assert feeder.due(leading_ms=9_999) == []
+    assert len(feeder.due(leading_ms=10_000)) == 1
 
 
 def test_long_leases_do_not_delay_short_ones(feeder: Feeder) -> None:
     """A new leader postpones long leases; if those filled the due list, short ones would never expire."""
-    feeder.do(*(Grant(number, 3_600) for number in range(1, etcd.MAX_ENDING + 1)))
+    feeder.do(*(Grant(number, 3_600) for number in range(1, etcd.types.MAX_ENDING_PER_ROUND + 1)))
     feeder.now_ms += 3_600_000
     feeder.ok(Grant(7_000, 10))
     feeder.now_ms += 10_000
-    due = tuple(feeder.due())
-    [expire] = expiry.plan(View(leading_ms=60_000, down_after_ms=5_000, due=due))
+    [expire] = feeder.due(leading_ms=60_000)
     feeder.ok(expire)
     assert 7_000 not in feeder.ask(etcd.ListLeases()).ids
 

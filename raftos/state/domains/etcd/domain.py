@@ -16,7 +16,7 @@ from raftos.state.domains.etcd.apply import (
     apply_trim,
     apply_txn,
 )
-from raftos.state.domains.etcd.queries import changes, due, find, list_leases, show_lease
+from raftos.state.domains.etcd.queries import changes, due, expired_leases, find, list_leases, show_lease
 from raftos.state.domains.etcd.rows import layout_of
 from raftos.state.domains.etcd.types import (
     ANSWERS,
@@ -127,6 +127,7 @@ DOMAIN = Domain(
     kept_bytes=kept_bytes,
     grows={Txn: _stores},
     due=due,
+    due_under_leader=expired_leases,
     revision_tallies=(REVISION, COMPACTED),
     check=check,
 )

@@ -29,7 +29,7 @@ from raftos.state.domains.etcd.types import (
     IS_COMPACTED,
     LARGE_RESPONSE,
     MAX_DELETED,
-    MAX_ENDING,
+    MAX_ENDING_PER_ROUND,
     MAX_FOUND,
     MAX_PAGE,
     MAX_PAGE_BYTES,
@@ -265,20 +265,23 @@ def list_leases(db: sqlite3.Connection, _query: ListLeases) -> Leases:
     return Leases([lease for _, lease in rows if lease is not None], revision)
 
 
-def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
-    """Return an `Expire` for each expired lease, and enough `Trim` commands to keep up with writes.
+def expired_leases(db: sqlite3.Connection, now_ms: int, leading_ms: int) -> list[Command]:
+    """Return an `Expire` for each expired lease, in the order of their deadlines.
 
-    Leases with the shortest TTL come first. A new leader postpones the expiry of long leases
-    (`control/expiry.py`), so they could otherwise fill the bounded list and delay the short ones.
+    No lease can be renewed without a leader, so one expires only after this leader has led for its TTL.
     """
     seen = db.execute(
-        "SELECT id, expires_ms, ttl_ms FROM etcd_leases WHERE expires_ms <= ? "
-        "ORDER BY ttl_ms, expires_ms, id LIMIT ?",
-        (now_ms, MAX_ENDING),
-    ).fetchall()
-    found: list[Command] = [Expire((Ending(*row),)) for row in seen]
+        "SELECT id, expires_ms, ttl_ms FROM etcd_leases WHERE expires_ms <= ? AND ttl_ms <= ? "
+        "ORDER BY expires_ms, id LIMIT ?",
+        (now_ms, leading_ms, MAX_ENDING_PER_ROUND),
+    )
+    return [Expire((Ending(*row),)) for row in seen]
+
+
+def due(db: sqlite3.Connection, _now_ms: int) -> list[Command]:
+    """Return enough `Trim` commands to keep up with writes."""
     with _snapshot(db) as (_, compacted, layout):
         rows = (
             len(past(db, layout._replace(size="0"), compacted, MAX_TRIMS * MAX_DELETED)) if compacted else 0
         )
-    return found + [Trim()] * ceil(rows / MAX_DELETED)
+    return [Trim()] * ceil(rows / MAX_DELETED)

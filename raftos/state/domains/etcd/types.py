@@ -40,6 +40,8 @@ MIN_TTL_S = 2
 MAX_TTL_S = 9_000_000_000
 MAX_LEASES = 100_000
 MAX_ENDING = 100
+MAX_ENDING_PER_ROUND = 1_000
+"""Enough to outpace clients' grants, and few enough that their writes wait only milliseconds behind them."""
 MAX_TRIMS = 10
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2**20
