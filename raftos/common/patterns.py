@@ -100,6 +100,11 @@ def expand(
     return {path: found[path] for path in sorted(found)}
 
 
+def name_matcher(pattern: str) -> Callable[[str], object]:
+    """Return a test of one name against a pattern without slashes. Wildcards match a leading dot."""
+    return _compile(pattern, dot_files=True).match
+
+
 def folders_before_globstar(pattern: str) -> str | None:
     """Return the pattern for the folders that a final `**` starts in, which Bash matches too; else None."""
     parts = pattern.rstrip("/").split("/")

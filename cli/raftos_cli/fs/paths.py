@@ -100,6 +100,14 @@ def matching_entries(client: Client, text: str, *, stale: bool = False) -> dict[
     return {path: found[path] for path in sorted(found)}
 
 
+def roots_of(client: Client, text: str, *, stale: bool = False) -> list[str]:
+    """Return a path, or the outermost matches of a pattern, for a command that recurses. Raises NotFound."""
+    if not is_pattern(client, text, stale=stale):
+        return [remote(text)]
+    matches = list(matching_entries(client, text, stale=stale))
+    return ["/"] if "/" in matches else outermost(matches)
+
+
 def entry_at(client: Client, path: str, *, stale: bool) -> Entry:
     """Return the listing entry of one file or folder. Raises NotFound."""
     from raftos.state.domains.files import Entry
