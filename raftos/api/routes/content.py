@@ -166,7 +166,7 @@ class ContentRoutes:
         )
         return json_response(await self._files.uploads.submit(request.who, command, files.Removed))
 
-    async def _expected_version(self, request: Request) -> int | None:
+    async def _expected_version(self, request: Request) -> files.Expected:
         """Convert the preconditions to an expected version: None for any, 0 for a file that must not exist.
 
         Raises PreconditionFailed.
@@ -182,7 +182,7 @@ class ContentRoutes:
         _check_if_match(request, opened.etag)
         if _matches_etag(request.header(b"if-none-match"), opened.etag):
             raise PreconditionFailed(f"the file exists already, with version {opened.version}")
-        return opened.version
+        return opened.condition
 
 
 def _parameters(request: Request) -> Chosen:

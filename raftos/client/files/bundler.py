@@ -32,6 +32,7 @@ from raftos.state.domains.files import (
     ClaimedMany,
     ClaimMany,
     CommitMany,
+    Expected,
     WrittenMany,
     folders_above,
 )
@@ -59,7 +60,7 @@ class BundleItem(NamedTuple):
     path: str
     chunk: Chunk
     sha256: str
-    expect_version: int | None = None
+    expect_version: Expected = None
     headers: dict[str, str] = {}  # noqa: RUF012 - never mutated
 
 

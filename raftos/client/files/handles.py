@@ -28,6 +28,7 @@ from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.state.domains.files import (
     CHUNK_BYTES,
     Attributes,
+    Expected,
     Open,
     Opened,
     check_expected,
@@ -103,7 +104,7 @@ class AsyncWriting:
     """A file writer. The file is committed when the block exits, and discarded if it raises."""
 
     def __init__(
-        self, core: Core, sender: Sender, path: str, expect_version: int | None, mode: str = "wb"
+        self, core: Core, sender: Sender, path: str, expect_version: Expected, mode: str = "wb"
     ) -> None:
         check_file(path)
         check_expected(expect_version)
@@ -162,9 +163,10 @@ class AsyncWriting:
         version = self._base.version if self._base else 0
         if version and "x" in self._mode:
             raise FileExists(f"{self._path} already exists")
-        if self._expect_version not in {None, version}:
-            raise Conflict(f"{self._path} is at version {version}, not {self._expect_version}")
-        self._expect_version = version
+        condition = self._base.condition if self._base else 0
+        if self._expect_version not in {None, version, condition}:
+            raise Conflict(f"{self._path} is at version {condition}, not {self._expect_version}")
+        self._expect_version = condition
         if self._base is None:
             if "r" in self._mode:  # Released programs may rely on this.
                 _log.warning("%r does not exist, so mode %r creates it", self._path, self._mode)

@@ -15,7 +15,7 @@ from raftos.client.files.sender import Sender
 from raftos.client.files.upload import Uploaded, bytes_source, upload
 from raftos.common.part_files import new_part
 from raftos.errors import InvalidInput
-from raftos.state.domains.files import LINK_HEADER, MAX_TARGET_BYTES, Attributes
+from raftos.state.domains.files import LINK_HEADER, MAX_TARGET_BYTES, Attributes, Expected
 from raftos.state.domains.files import is_link as is_link
 
 
@@ -34,7 +34,7 @@ async def put_link(
     path: str,
     target: bytes,
     mtime_ns: int | None,
-    expect_version: int | None = None,
+    expect_version: Expected = None,
 ) -> Uploaded:
     """Store a symbolic link as a file that contains its target."""
     source = bytes_source(target)

@@ -12,7 +12,7 @@ from raftos.client.files.download import Downloaded
 from raftos.client.files.upload import Progress, Uploaded
 from raftos.errors import RaftosError
 from raftos.rpc.chunks import Checked
-from raftos.state.domains.files import Entry, Kept, Removed, Status
+from raftos.state.domains.files import Entry, Expected, Kept, Removed, Status
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -29,7 +29,7 @@ class RemoteFiles(Protocol):
 
     async def mkdir(self, path: str) -> Status: ...
 
-    async def rm(self, path: str, *, expect_version: int) -> Removed: ...
+    async def rm(self, path: str, *, expect_version: Expected) -> Removed: ...
 
     async def put_many(
         self, items: Iterable[tuple[str, Path]], *, progress: Progress | None, preserve: bool

@@ -25,6 +25,12 @@ class FileStatus(msgspec.Struct, frozen=True, kw_only=True):
     files: int = 1
     keep_ms: int | None = None
     quota_bytes: int | None = None
+    version_id: str = ""
+
+    @property
+    def condition(self) -> int | str:
+        """The `expect_version` that matches this version: its id or, during an upgrade, its number."""
+        return self.version_id or self.version
 
 
 class Usage(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from raftos.client.files.bundler import BundleItem, Bundler, BundleTransport
 from raftos.client.http.bulk import Block
 from raftos.errors import Conflict, NotFound, RaftosError, error_for
 from raftos.rpc.chunks import PUT_MANY, PutMany, SmallFile
-from raftos.state.domains.files import Open, Opened, Written, WrittenMany, is_derived
+from raftos.state.domains.files import Expected, Open, Opened, Written, WrittenMany, is_derived
 
 
 async def put_whole(
@@ -26,7 +26,7 @@ async def put_whole(
     path: str,
     content: Block,
     sha256: str,
-    expect_version: int | None,
+    expect_version: Expected,
     attributes: Mapping[str, str],
 ) -> Written:
     """Write the next version of a file. Raises Conflict, Denied, and as every write.
@@ -75,7 +75,7 @@ async def _send(core: Core, method: str, url: str, content: Block, headers: str,
     return await core.transfer(attempt, writes=subject)
 
 
-async def _condition(core: Core, path: str, expect_version: int | None) -> str:
+async def _condition(core: Core, path: str, expect_version: Expected) -> str:
     """Return the HTTP header that makes a write conditional on `expect_version`. Raises Conflict."""
     if not expect_version:
         return "" if expect_version is None else "If-None-Match: *\r\n"
@@ -83,6 +83,6 @@ async def _condition(core: Core, path: str, expect_version: int | None) -> str:
         current = await core.query(Open(path), Opened)
     except NotFound:
         raise Conflict(f"{path!r} does not exist, so it is not at version {expect_version}") from None
-    if current.version != expect_version:
-        raise Conflict(f"{path!r} is at version {current.version}, not at version {expect_version}")
+    if expect_version not in {current.version, current.condition}:
+        raise Conflict(f"{path!r} is at version {current.condition}, not at version {expect_version}")
     return f"If-Match: {current.etag}\r\n"

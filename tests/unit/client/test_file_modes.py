@@ -261,3 +261,30 @@ def test_tell_does_not_wait_for_the_event_loop(files):
         with patch.object(Background, "run", autospec=True, side_effect=Background.run) as calls:
             assert file.tell() == 5
         assert not calls.called
+
+
+def replace_with_same_number(files):
+    files.mv("/a", "/moved")
+    assert files.put("/a", b"another file\n").version == 1
+
+
+@pytest.mark.parametrize("mode", ["ab", "r+b"])
+def test_closing_notices_another_file_with_the_same_version_number(files, mode):
+    file = files.open("/a", mode)
+    file.write(b"more\n")
+    replace_with_same_number(files)
+    with pytest.raises(Conflict):
+        file.close()
+    assert files.cat("/a") == b"another file\n"
+
+
+@pytest.mark.parametrize("size_bytes", [0, 1, CHUNK_BYTES + 1])
+def test_condition_matches_only_its_own_file(files, size_bytes):
+    old = files.condition("/a")
+    replace_with_same_number(files)
+    with pytest.raises(Conflict):
+        files.put("/a", bytes(size_bytes), expect_version=old)
+    with pytest.raises(Conflict):
+        files.rm("/a", expect_version=old)
+    assert files.put("/a", bytes(size_bytes), expect_version=files.stat("/a").condition).version == 2
+    assert files.condition("/missing") == 0

@@ -17,6 +17,7 @@ from raftos.state.command import Event, Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
 from raftos.state.domains.files.charges import charge, charge_write, check_retained, release
+from raftos.state.domains.files.conditions import Expected, is_expected, version_number
 from raftos.state.domains.files.contents import add_content_reference, seal, wrong_upload_kind
 from raftos.state.domains.files.empty_folders import delete_empty_folder, prune, restore_ancestors
 from raftos.state.domains.files.history import link_predecessor, owner_of
@@ -114,17 +115,20 @@ class Content(NamedTuple):
 
 
 def check_target(
-    db: sqlite3.Connection, spot: Spot, expect_version: int | None, size_bytes: int
+    db: sqlite3.Connection, spot: Spot, expect_version: Expected, size_bytes: int
 ) -> Rejected | None:
     """Reject a write to `spot` if its path is blocked, its version is unexpected, or a quota is exceeded."""
     if rejected := check_ancestors(spot):
         return rejected
     if spot.folder is not None:
         return Rejected("conflict", f"{shown(spot.path)} is a folder; a file needs another name")
-    version, _, before = (0, 0, 0) if spot.file is None else current(db, spot.file)
-    if expect_version not in {None, version}:
+    version, content, before = (0, 0, 0) if spot.file is None else current(db, spot.file)
+    if not is_expected(expect_version, version, content):
+        number = version_number(expect_version)
+        if number == version:
+            return Rejected("conflict", f"{shown(spot.path)} has been replaced by another file")
         actual = f"is at version {version}" if version else "does not exist"
-        expected = f"not at version {expect_version}" if expect_version else "but was expected not to exist"
+        expected = f"not at version {number}" if number else "but was expected not to exist"
         return Rejected("conflict", f"{shown(spot.path)} {actual}, {expected}")
     return check_room(db, spot.chain, size_bytes - before)
 
@@ -254,8 +258,9 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
         return Rejected("conflict", f"{shown(command.path)} is a folder; copy the files in it")
     if source.file is None:
         return missing(command.path)
-    content = content_of(db, source.file, command.version, context)
-    if content is None:
+    version = version_number(command.version)
+    content = content_of(db, source.file, version, context)
+    if content is None or not is_expected(command.version, version or 0, content.number):
         return _no_version(command.path, command.version)
     target = find(db, command.to)
     rejected = check_target(db, target, command.expect_version, content.size_bytes)
@@ -274,7 +279,7 @@ def content_of(db: sqlite3.Connection, file: int, version: int | None, context: 
     return row and Content(*row)
 
 
-def _no_version(path: str, version: int | None) -> Rejected:
+def _no_version(path: str, version: Expected) -> Rejected:
     return Rejected(
         "not_found",
         reworded(

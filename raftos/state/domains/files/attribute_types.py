@@ -14,6 +14,7 @@ import msgspec
 
 from raftos.levels import FILE_ATTRIBUTES_SINCE
 from raftos.state.command import Command, Event, described
+from raftos.state.domains.files.conditions import check_expected, condition_level
 from raftos.state.domains.files.spec import Path, check_path
 from raftos.state.limits import check_number
 
@@ -78,13 +79,16 @@ class SetAttributes(Command, frozen=True, tag="files.set_attributes"):
     since: ClassVar[int] = FILE_ATTRIBUTES_SINCE
 
     path: Path
-    version: Annotated[int, described("The file's current version; 0 for a folder.", minimum=0)] = 0
+    version: Annotated[int | str, described("The file's version number or id; 0 for a folder.")] = 0
     mode: Annotated[int | None, described("The permission bits.", minimum=0, maximum=MODE_BITS)] = None
     mtime_ns: Annotated[int | None, described("The modification time, in nanoseconds since 1970.")] = None
 
+    def value_level(self) -> int:
+        return condition_level(self.version)
+
     def validate(self) -> None:
         check_path(self.path)
-        check_number("version", self.version, 0)
+        check_expected(self.version, "version")
         check_number("mode", self.mode or 0, 0, MODE_BITS)
         check_number("mtime_ns", self.mtime_ns or 0, -MAX_MTIME_NS, MAX_MTIME_NS)
 

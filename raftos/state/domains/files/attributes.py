@@ -9,6 +9,8 @@ from raftos.state.command import Ok, Rejected, Result
 from raftos.state.domain import Context
 from raftos.state.domains.files.apply import decode_headers, encode_headers
 from raftos.state.domains.files.attribute_types import Attributes, AttributesChanged, SetAttributes
+from raftos.state.domains.files.conditions import is_expected
+from raftos.state.domains.files.retention import current
 from raftos.state.domains.files.tree import find, missing
 from raftos.state.limits import shown
 from raftos.state.tally import STATE_BYTES, enabled_level
@@ -23,8 +25,8 @@ def apply_set_attributes(db: sqlite3.Connection, command: SetAttributes, context
     spot = find(db, command.path)
     if not spot.exists:
         return missing(command.path)
-    version = 0 if spot.file is None else db.execute(_FILE, (spot.file,)).fetchone()[0]
-    if version != command.version:
+    version, content, _ = (0, 0, 0) if spot.file is None else current(db, spot.file)
+    if not is_expected(command.version, version, content):
         return Rejected("conflict", f"{shown(command.path)} is at version {version}, not {command.version}")
     if context.level >= INODES_SINCE:
         context.emit(AttributesChanged(command.path))

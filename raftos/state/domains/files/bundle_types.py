@@ -18,15 +18,14 @@ from raftos.levels import FILES_SINCE, INODE_CLAIMS_SINCE, LATE_CLAIMS_SINCE
 from raftos.state.command import Answers, Command, described
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.files.chunk_types import Group, Upload, check_upload
+from raftos.state.domains.files.conditions import ExpectVersion, check_expected, condition_level
 from raftos.state.domains.files.spec import (
     CHUNK_BYTES,
     GROUPS,
     Author,
-    ExpectVersion,
     Headers,
     Path,
     Sha256,
-    check_expected,
     check_file,
     check_hashes,
     check_headers,
@@ -159,7 +158,8 @@ class CommitMany(Command, frozen=True, tag="files.commit_many"):
     author: Author = ""
 
     def value_level(self) -> int:
-        return path_level(*(file.path for file in self.files))
+        for_paths = path_level(*(file.path for file in self.files))
+        return max(for_paths, condition_level(*(file.expect_version for file in self.files)))
 
     def validate(self) -> None:
         check_upload(self.upload)

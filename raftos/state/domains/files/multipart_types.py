@@ -16,15 +16,14 @@ from raftos.levels import FILES_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Query, described
 from raftos.state.domains.files.attribute_types import Attributes
 from raftos.state.domains.files.chunk_types import Upload, check_upload
+from raftos.state.domains.files.conditions import ExpectVersion, VersionId, check_expected, condition_level
 from raftos.state.domains.files.spec import (
     MAX_PARTS,
     MAX_SEGMENTS,
     SEGMENT_BYTES,
     Author,
-    ExpectVersion,
     Headers,
     Path,
-    check_expected,
     check_file,
     check_headers,
     check_path,
@@ -108,6 +107,9 @@ class Join(Command, frozen=True, tag="files.join"):
     expect_version: ExpectVersion = None
     author: Author = ""
     headers: Headers = msgspec.field(default_factory=dict)
+
+    def value_level(self) -> int:
+        return condition_level(self.expect_version)
 
     def validate(self) -> None:
         check_upload(self.upload)
@@ -223,6 +225,12 @@ class Found(msgspec.Struct, frozen=True):
     modified_ms: int
     sha256: str
     headers: dict[str, str]
+    version_id: VersionId = ""
+
+    @property
+    def condition(self) -> int | str:
+        """The `expect_version` that matches this version: its id or, during an upgrade, its number."""
+        return self.version_id or self.version
 
 
 class FoundFiles(msgspec.Struct, frozen=True):

@@ -31,6 +31,7 @@ from raftos.state.domains.files.chunk_types import (
     StoredChunk,
     StoredChunks,
 )
+from raftos.state.domains.files.conditions import version_id
 from raftos.state.domains.files.contents import SEGMENT_BITS, hashes_in
 from raftos.state.domains.files.history import owner_of, predecessors
 from raftos.state.domains.files.multipart_types import (
@@ -75,7 +76,7 @@ _TIME = wall_of("time_ms")
 # as long.
 _LIST = f"""
 SELECT e.name, f.files IS NOT NULL, ifnull(f.bytes, c.bytes), ifnull(v.version, 0),
-    {wall_of("ifnull(v.time_ms, f.made_ms)")}
+    {wall_of("ifnull(v.time_ms, f.made_ms)")}, v.content
 FROM file_entries AS e
 LEFT JOIN file_folders AS f ON f.id = e.id
 LEFT JOIN file_versions AS v
@@ -144,7 +145,7 @@ def in_one_transaction(
 
 @in_one_transaction
 def stat(db: sqlite3.Connection, query: Stat) -> Status:
-    return status_of(db, query.path)
+    return status_of(db, query.path, with_version_id=True)
 
 
 @in_one_transaction
@@ -165,9 +166,17 @@ def list_entries(db: sqlite3.Connection, query: List, names: list[str] | None) -
     condition, values = ("", []) if names is None else (_NAMED, [json.dumps(names)])
     bounds = (spot.folder.number, query.after, *values, query.limit + 1)
     rows = db.execute(_LIST.format(condition), bounds).fetchall()
+    level = enabled_level(db)
     items = [
-        Entry(name.removesuffix("/"), "folder" if is_folder else "file", size_bytes, version, modified_ms)
-        for name, is_folder, size_bytes, version, modified_ms in rows[: query.limit]
+        Entry(
+            name=name.removesuffix("/"),
+            kind="folder" if is_folder else "file",
+            size_bytes=size_bytes,
+            version=version,
+            modified_ms=modified_ms,
+            version_id=version_id(version, content, level),
+        )
+        for name, is_folder, size_bytes, version, modified_ms, content in rows[: query.limit]
     ]
     more = len(rows) > query.limit
     return Entries(items, rows[query.limit - 1][0] if more else None)
@@ -250,6 +259,7 @@ def open_file(db: sqlite3.Connection, query: Open) -> Opened:
         content=content,
         segments=segments,
         headers=decode_headers(headers),
+        version_id=version_id(version, content, enabled_level(db)),
     )
 
 

@@ -24,7 +24,7 @@ from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import FIRST_LEVEL, S3_KEYS_SINCE
 from raftos.state.command import described
 from raftos.state.compat.messages import reworded
-from raftos.state.limits import check_count, check_number, check_text
+from raftos.state.limits import check_count, check_text
 
 MAX_CHUNKS = 400
 """The maximum number of chunks in a segment: a batch of a file's chunks that an upload reserves with one Raft
@@ -81,10 +81,6 @@ Path = Annotated[
     ),
 ]
 
-ExpectVersion = Annotated[
-    int | None,
-    described("The version the file must have now; 0: there must be none. Else `conflict`.", minimum=0),
-]
 Author = Annotated[str, described("The caller. The member sets it and ignores any given value.")]
 Sha256 = Annotated[
     str, described("The SHA-256 of the whole file, as 64 hexadecimal digits.", examples=["0" * 64])
@@ -159,12 +155,6 @@ def check_file(path: str, what: str = "path") -> None:
     check_path(path, what)
     if path == "/":
         raise InvalidInput("`/` is a folder; name a file in it")
-
-
-def check_expected(version: int | None) -> None:
-    """Validate an optional `expect_version`. Raises InvalidInput."""
-    if version is not None:
-        check_number("expect_version", version, 0)
 
 
 def check_headers(headers: dict[str, str]) -> None:

@@ -4,7 +4,7 @@ The state holds names, versions and chunk references (`chunk_types.py`); the byt
 
 **Versions.** Each commit, copy, restore and deletion gives a file its next version. A new file at the path of
 a deleted one continues that file's version numbers. Old versions and deleted files are retained for the
-`keep_ms` of their folder. `expect_version` makes a write conditional; 0 means that the file must not exist.
+`keep_ms` of their folder. `expect_version` makes a write conditional (`conditions.py`).
 
 **Folders** are created implicitly with their first file, and such folders are deleted with their last. A
 folder has a policy: replication factor, retention and quota. Unset values are inherited from its parent.
@@ -24,6 +24,7 @@ from raftos.state.domains.files.bucket_types import ExpireFile
 from raftos.state.domains.files.bundle_types import ANSWERS as BUNDLE_ANSWERS
 from raftos.state.domains.files.chunk_types import ANSWERS as HOLDING_ANSWERS
 from raftos.state.domains.files.chunk_types import Upload, check_upload
+from raftos.state.domains.files.conditions import ExpectVersion, VersionId, check_expected, condition_level
 from raftos.state.domains.files.multipart_types import ANSWERS as PART_ANSWERS
 from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.purge_types import ANSWERS as PURGE_ANSWERS
@@ -34,11 +35,9 @@ from raftos.state.domains.files.spec import (
     MAX_SEGMENTS,
     SEGMENT_BYTES,
     Author,
-    ExpectVersion,
     Headers,
     Path,
     Sha256,
-    check_expected,
     check_file,
     check_headers,
     check_path,
@@ -87,7 +86,7 @@ class Commit(Command, frozen=True, tag="files.commit"):
     headers: Headers = msgspec.field(default_factory=dict)
 
     def value_level(self) -> int:
-        return path_level(self.path)
+        return max(path_level(self.path), condition_level(self.expect_version))
 
     def validate(self) -> None:
         check_upload(self.upload)
@@ -175,7 +174,9 @@ class Copy(Command, frozen=True, tag="files.copy"):
 
     path: Path
     to: Annotated[str, described("The path of the copy.", examples=["/docs/b.txt"])]
-    version: VersionNumber = None
+    version: Annotated[
+        int | str | None, described("The number or id of the version; the newest by default.", examples=[1])
+    ] = None
     expect_version: ExpectVersion = None
     author: Author = ""
     headers: Annotated[
@@ -183,12 +184,12 @@ class Copy(Command, frozen=True, tag="files.copy"):
     ] = None
 
     def value_level(self) -> int:
-        return path_level(self.path, self.to)
+        return max(path_level(self.path, self.to), condition_level(self.version, self.expect_version))
 
     def validate(self) -> None:
         check_file(self.path)
         check_file(self.to, "new path")
-        _check_version(self.version)
+        check_expected(self.version, "version", 1)
         check_expected(self.expect_version)
         check_headers(self.headers or {})
 
@@ -209,7 +210,7 @@ class Remove(Command, frozen=True, tag="files.remove"):
     only_file: Annotated[bool, described("Reject a folder with `not_found`.")] = False
 
     def value_level(self) -> int:
-        return path_level(self.path)
+        return max(path_level(self.path), condition_level(self.expect_version))
 
     def validate(self) -> None:
         check_path(self.path)
@@ -378,6 +379,12 @@ class Entry(msgspec.Struct, frozen=True):
     size_bytes: int
     version: int
     modified_ms: int
+    version_id: VersionId = ""
+
+    @property
+    def condition(self) -> int | str:
+        """The `expect_version` that matches this version: its id or, during an upgrade, its number."""
+        return self.version_id or self.version
 
 
 class Entries(msgspec.Struct, frozen=True):
@@ -404,6 +411,15 @@ class Status(msgspec.Struct, frozen=True):
     files: int
     keep_ms: int | None = None
     quota_bytes: int | None = None
+    # Unset in the results of commands, whose encoding is part of the state hash.
+    version_id: Annotated[
+        str | msgspec.UnsetType, described("From `files.stat`: a value for `expect_version`.")
+    ] = msgspec.UNSET
+
+    @property
+    def condition(self) -> int | str:
+        """The `expect_version` that matches this version: its id or, during an upgrade, its number."""
+        return self.version_id or self.version
 
 
 class Loosened(msgspec.Struct, frozen=True):
@@ -477,6 +493,12 @@ class Opened(msgspec.Struct, frozen=True):
     content: int
     segments: list[Piece]
     headers: dict[str, str]
+    version_id: VersionId = ""
+
+    @property
+    def condition(self) -> int | str:
+        """The `expect_version` that matches this version: its id or, during an upgrade, its number."""
+        return self.version_id or self.version
 
     @property
     def etag(self) -> str:

@@ -14,13 +14,15 @@ from raftos.errors import NotFound
 from raftos.state.clock import wall_of
 from raftos.state.domains.files.apply import decode_headers
 from raftos.state.domains.files.attributes import folder_attributes
+from raftos.state.domains.files.conditions import version_id
 from raftos.state.domains.files.multipart_types import Found, FoundFiles, Walk
 from raftos.state.domains.files.queries import in_one_transaction
 from raftos.state.domains.files.tree import find, missing
+from raftos.state.tally import enabled_level
 
 _ENTRIES = f"""
 SELECT e.name, e.id, lasting, {wall_of("made_ms")}, ifnull(c.bytes, 0), version,
-    iif(?, time_ms, {wall_of("time_ms")}), lower(hex(ifnull(sha256, x''))), headers
+    iif(?, time_ms, {wall_of("time_ms")}), lower(hex(ifnull(sha256, x''))), v.content, headers
 FROM file_entries AS e LEFT JOIN file_folders AS f ON f.id = e.id
 LEFT JOIN file_versions AS v ON v.file = e.id
     AND version = (SELECT max(version) FROM file_versions WHERE file = e.id)
@@ -84,6 +86,7 @@ class _Walker:
         self._visible = visible
         self._db = db
         self._query = query
+        self._level = enabled_level(db)
         self.items: list[Found] = []
 
     def add(self, found: Found) -> bool:
@@ -108,7 +111,7 @@ class _Walker:
             if not self._visible(at + name):
                 continue
             if lasting is None:
-                size_bytes, version, modified_ms, sha256 = described
+                size_bytes, version, modified_ms, sha256, content = described
                 found = Found(
                     name=at + name,
                     size_bytes=size_bytes,
@@ -116,6 +119,7 @@ class _Walker:
                     modified_ms=modified_ms,
                     sha256=sha256,
                     headers=decode_headers(headers),
+                    version_id=version_id(version, content, self._level),
                 )
                 if name != passed and not self.add(found):
                     return False
