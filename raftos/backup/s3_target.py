@@ -15,6 +15,7 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
@@ -26,6 +27,7 @@ from raftos.common.system import TRUST_STORE_REMEDY
 from raftos.errors import InvalidInput, NotFound
 
 if TYPE_CHECKING:
+    from obstore import ObjectMeta
     from obstore.store import ClientConfig
 
 CREDENTIAL_SOURCES = (
@@ -37,6 +39,14 @@ CREDENTIAL_SOURCES = (
 )
 """The variables that each source needs. Without a complete set, obstore falls back to the instance role."""
 
+ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+SIGNING_VARIABLES = (
+    "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+)  # fmt: skip
+PUT_ATTEMPTS = 4
+"""obstore retries server errors, but not the 400 with which S3 ends a stalled upload."""
+
 
 class S3Target:
     """`s3://BUCKET/PREFIX`, configured by the `AWS_*` variables. Raises InvalidInput."""
@@ -44,10 +54,13 @@ class S3Target:
     def __init__(self, url: str) -> None:
         self._url = url
         self._renewed_s: float | None = None
+        self._probe = os.urandom(16).hex()
+        """The last object that was read or written; at first, a name that no object has."""
         bucket, _, prefix = url.removeprefix("s3://").partition("/")
         if not re.fullmatch(r"[A-Za-z0-9._-]+", bucket):
             raise InvalidInput(f"{url!r} names no bucket; write s3://BUCKET/PREFIX")
         require_credentials(url)
+        _check_variables()
         options: ClientConfig = {"allow_http": True, "timeout": timedelta(minutes=10)}
         try:
             if bundle := os.environ.get("AWS_CA_BUNDLE"):
@@ -76,12 +89,38 @@ class S3Target:
     def entries(self) -> set[str]:
         with self._errors("list"):
             found = self._store.list_with_delimiter()
-        return {*found["common_prefixes"], *(each["path"] for each in found["objects"])} - {""}
+        names = {*found["common_prefixes"], *(each["path"] for each in found["objects"])} - {""}
+        if not names and self._has_probe():
+            raise TargetError(f"cannot list {self}: the response is not an S3 listing; check the endpoint")
+        return names
+
+    def _has_probe(self) -> bool:
+        """Return whether a read finds an object. obstore takes any HTML page for an empty listing."""
+        try:
+            self._store.head(self._probe)
+        except (BaseError, OSError):
+            return False
+        return True
+
+    def _list(self, folder: str) -> list[ObjectMeta]:
+        """List all objects in a folder. Raises TargetError.
+
+        obstore takes a truncated page without a token for the last one, so continue after the last name.
+        """
+        with self._errors("list", folder):
+            found = page = list(self._store.list(folder).collect())
+            while page:
+                last = max(each["path"] for each in page)
+                page = [
+                    each for each in self._store.list(folder, offset=last).collect() if each["path"] > last
+                ]
+                found += page
+        if not found:
+            self.entries()  # Raises if the endpoint's listings are not real.
+        return found
 
     def sizes(self, folder: str) -> dict[str, int]:
-        with self._errors("list", folder):
-            found = self._store.list(folder).collect()
-        return {each["path"].removeprefix(f"{folder}/"): each["size"] for each in found}
+        return {each["path"].removeprefix(f"{folder}/"): each["size"] for each in self._list(folder)}
 
     def size(self, name: str) -> int:
         with self._errors("read", name), suppress(FileNotFoundError):
@@ -90,6 +129,7 @@ class S3Target:
         raise NotFound(f"{name} is missing from {self}")
 
     def read(self, name: str, start: int = 0, length: int | None = None) -> bytes:
+        self._probe = name
         with self._errors("read", name), suppress(FileNotFoundError):
             if length is None:
                 return bytes(self._store.get(name).bytes())[start:]
@@ -100,19 +140,31 @@ class S3Target:
         self._check_lease()
         with self._errors("write", name):
             self._put(name, content)
+        self._probe = name
         self._check_lease()
 
     def _put(self, name: str, content: bytes) -> None:
         """The first write that succeeds decides whether later ones carry a checksum."""
         fallback = self._fallback
         try:
-            self._store.put(name, content, use_multipart=False)
+            self._put_with_retries(self._store, name, content)
         except (BaseError, OSError) as error:
-            if fallback is None or not re.search(r"status code: (4\d\d|501)", str(error)):
+            if fallback is None or not _may_be_about_checksum(error):
                 raise
-            fallback.put(name, content, use_multipart=False)
+            self._put_with_retries(fallback, name, content)
             self._store = fallback
         self._fallback = None
+
+    def _put_with_retries(self, store: S3Store, name: str, content: bytes) -> None:
+        for attempt in range(1, PUT_ATTEMPTS + 1):
+            try:
+                store.put(name, content, use_multipart=False)
+            except (BaseError, OSError) as error:
+                if attempt == PUT_ATTEMPTS or not _is_request_timeout(error):
+                    raise
+                self._check_lease()
+            else:
+                return
 
     def delete(self, name: str) -> None:
         self._check_lease()
@@ -128,8 +180,7 @@ class S3Target:
             self._store.delete(name)
 
     def markers(self, kind: str) -> dict[str, object]:
-        with self._errors("list", kind):
-            found = self._store.list(kind).collect()
+        found = self._list(kind)
         return {
             each["path"].removeprefix(f"{kind}/"): each["e_tag"] for each in found if each["path"] != kind
         }
@@ -173,6 +224,35 @@ def require_credentials(url: str) -> None:
         return
     names = next((each for each in CREDENTIAL_SOURCES if os.environ.get(each[0])), CREDENTIAL_SOURCES[0])
     raise InvalidInput(f"no credentials for {url}; set {' and '.join(names)}")
+
+
+def _check_variables() -> None:
+    """Raise InvalidInput for a setting that would make obstore panic. The message omits its value."""
+    for name in (*ENDPOINT_VARIABLES, *SIGNING_VARIABLES):
+        if not os.environ.get(name, "").isprintable():
+            raise InvalidInput(f"{name} contains a line break or another control character; remove it")
+    # Like obstore, use the first endpoint that is set.
+    endpoint = next((each for each in ENDPOINT_VARIABLES if each in os.environ), None)
+    if endpoint is not None and not _is_http_url(os.environ[endpoint]):
+        raise InvalidInput(f"{endpoint} must be a URL such as https://HOST or http://HOST:PORT")
+
+
+def _is_http_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        return url.scheme in {"http", "https"} and bool(url.hostname) and url.port != 0 and " " not in text
+    except ValueError:
+        return False
+
+
+def _is_request_timeout(error: Exception) -> bool:
+    return "<Code>RequestTimeout</Code>" in str(error)
+
+
+def _may_be_about_checksum(error: Exception) -> bool:
+    """Return whether the store rejected a write for a reason other than a timeout or a rate limit."""
+    is_rejected = re.search(r"status code: (?!408|429)(4\d\d|501)", str(error)) is not None
+    return is_rejected and not _is_request_timeout(error)
 
 
 def _cause(error: Exception) -> str:

@@ -6,11 +6,12 @@ import os
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
 from raftos.backup.results import TargetError
-from raftos.backup.s3_target import S3Target, require_credentials
+from raftos.backup.s3_target import PUT_ATTEMPTS, S3Target, require_credentials
 from raftos.errors import InvalidInput
 
 
@@ -20,6 +21,9 @@ class StrictBucket(BaseHTTPRequestHandler):
     def do_PUT(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         self.server.checksums.append(checksum := self.headers["x-amz-checksum-sha256"])
+        if self.server.timeouts:
+            self.server.timeouts -= 1
+            return self.answer(400, b"<Error><Code>RequestTimeout</Code></Error>")
         if self.server.rejection:
             if checksum:
                 return self.answer(self.server.rejection)
@@ -36,7 +40,23 @@ class StrictBucket(BaseHTTPRequestHandler):
         self.answer(405)
 
     def do_GET(self):
-        self.answer(200, b"<ListBucketResult></ListBucketResult>")
+        """List two objects, and never send a continuation token."""
+        if self.server.html:
+            return self.answer(200, b"<html><body>Welcome</body></html>")
+        query = dict(parse_qsl(urlsplit(self.path).query))
+        keys = sorted(path.removeprefix("/bucket/") for path in self.server.objects)
+        keys = [
+            key
+            for key in keys
+            if key.startswith(query.get("prefix", "")) and key > query.get("start-after", "")
+        ]
+        fields = "<Size>1</Size><LastModified>2027-01-01T00:00:00Z</LastModified>"
+        items = "".join(f"<Contents><Key>{key}</Key>{fields}</Contents>" for key in keys[:2])
+        truncated = f"<IsTruncated>{str(len(keys) > 2).lower()}</IsTruncated>"
+        return self.answer(200, f"<ListBucketResult>{truncated}{items}</ListBucketResult>".encode())
+
+    def do_HEAD(self):
+        self.answer(200 if self.server.html == "always" or self.path in self.server.objects else 404)
 
     def answer(self, status, body=b""):
         self.send_response(status)
@@ -59,6 +79,8 @@ def no_aws_variables(monkeypatch):
 def server(monkeypatch):
     with HTTPServer(("127.0.0.1", 0), StrictBucket) as server:
         server.objects, server.checksums, server.rejection = {}, [], None
+        server.timeouts = 0
+        server.html = None
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
@@ -121,3 +143,50 @@ def test_lock_that_is_granted_late_is_renewed_before_use(server, monkeypatch):
     with target.lock():
         target.write("a", b"1")
     assert server.objects == {"/bucket/a": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ENDPOINT_URL_S3", "127.0.0.1:{port}"),
+        ("AWS_ENDPOINT_URL_S3", "localhost"),
+        ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:port"),
+        ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:{port}\n"),
+        ("AWS_ACCESS_KEY_ID", "key\n"),
+        ("AWS_SESSION_TOKEN", "token\r"),
+    ],
+)
+def test_malformed_variable_is_named(server, monkeypatch, name, value):
+    monkeypatch.setenv(name, value.format(port=server.server_port))
+    with pytest.raises(InvalidInput, match=name):
+        S3Target("s3://bucket")
+
+
+def test_listing_continues_without_a_token(server):
+    server.objects = {f"/bucket/main/packs/{number}": b"1" for number in range(5)}
+    target = S3Target("s3://bucket/main")
+    assert set(target.sizes("packs")) == set("01234")
+    assert set(target.markers("packs")) == set("01234")
+    assert target.sizes("other") == {}
+
+
+def test_html_is_not_an_empty_listing(server):
+    target = S3Target("s3://bucket")
+    assert target.entries() == set()
+    server.html = "always"
+    with pytest.raises(TargetError, match="not an S3 listing"):
+        target.entries()
+    server.html = "for listings"
+    target.write("packs/a", b"1")
+    with pytest.raises(TargetError, match="not an S3 listing"):
+        target.sizes("packs")
+
+
+def test_upload_that_times_out_is_retried_with_its_checksum(server):
+    target = S3Target("s3://bucket")
+    server.timeouts = PUT_ATTEMPTS + 2
+    with pytest.raises(TargetError, match="RequestTimeout"):
+        target.write("a", b"1")
+    target.write("a", b"1")
+    assert server.objects == {"/bucket/a": b"1"}
+    assert all(server.checksums)
