@@ -305,8 +305,11 @@ class Connection(asyncio.Protocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         name = name.lower()
-        if name in self._headers and name == b"host":
-            self._reject(InvalidInput("a request must have exactly one Host header"))
+        if name in self._headers:
+            if name == b"host":
+                self._reject(InvalidInput("a request must have exactly one Host header"))
+            # Repeated lines form one list (RFC 9110, 5.3), which is also what S3 clients sign.
+            value = self._headers[name].rstrip() + (b"; " if name == b"cookie" else b",") + value
         self._headers[name] = value
 
     def on_headers_complete(self) -> None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 
 from raftos.api.http.connection import Request
@@ -49,7 +49,8 @@ _INCOMPLETE = "the request body is incomplete; retry the upload"
 class Body:
     """Reads and verifies the body of one upload.
 
-    `key` is the request's signing key. `algorithm` names the checksum to compute if the client sends none.
+    `key` is the request's signing key. `algorithm` names the checksum to compute, and the client may send no
+    other.
     """
 
     def __init__(self, request: Request, claim: Claim, key: bytes, run: Run, algorithm: str = "") -> None:
@@ -80,6 +81,10 @@ class Body:
         self._name = (
             expected.algorithm if expected else trailer if trailer in checksums.NAMES else algorithm.lower()
         )
+        if algorithm and self._name != algorithm.lower():
+            raise S3Error(
+                "InvalidRequest", f"the upload has the checksum {algorithm}, not {self._name.upper()}"
+            )
         self._checksum = checksums.begin(self._name) if self._name else None
 
     async def fill(self, buffer: memoryview) -> int:
@@ -124,6 +129,19 @@ class Body:
     def checksum(self) -> dict[str, str]:
         """The body's checksum as S3 headers; empty if none was computed."""
         return checksums.as_headers(self._name, self._checksum.digest()) if self._checksum else {}
+
+
+def check_digests(request: Request) -> None:
+    """Raise S3Error if a buffered body does not match its `Content-MD5` or its checksum header."""
+    headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers.items()}
+    md5 = hashlib.md5(request.body, usedforsecurity=False).digest()
+    if "content-md5" in headers and _decode_md5(headers["content-md5"]) != md5:
+        raise S3Error("BadDigest", "the body does not match Content-MD5")
+    if declared := checksums.declared_checksum(headers):
+        digest = checksums.begin(declared.algorithm)
+        digest.update(memoryview(request.body))
+        if b64encode(digest.digest()).decode() != declared.value:
+            raise S3Error("BadDigest", f"the body does not match the declared {declared.algorithm}")
 
 
 def _decode_md5(text: str) -> bytes:

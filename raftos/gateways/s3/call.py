@@ -171,6 +171,10 @@ class Call:
 
     async def read_document(self, root: str) -> Node:
         """Read, verify and parse the XML body of a PUT. Raises Malformed, S3Error."""
+        return parse(await self.read_body(), root)
+
+    async def read_body(self) -> bytes:
+        """Read and verify the small body of a PUT. Raises S3Error."""
         body = Body(self.request, self.claim, self.signing_key, self.files.store.run)
         buffer = memoryview(bytearray(MAX_DOCUMENT_BYTES + 1))
         content = buffer[: await body.fill(buffer)]
@@ -178,7 +182,7 @@ class Call:
             raise S3Error("MaxMessageLengthExceeded", f"the document exceeds {MAX_DOCUMENT_BYTES} bytes")
         body.update_hashes(content)
         body.check(Stored(b"", len(content), hashlib.sha256(content).hexdigest(), 0))
-        return parse(bytes(content), root)
+        return bytes(content)
 
     async def read_rules(self, root: str, rule: str) -> Node:
         """Authorize a change of the bucket's rules, and read them. Raises Malformed, RaftosError."""
@@ -239,6 +243,12 @@ class Call:
             if name.startswith(_UNSUPPORTED_HEADERS) and (self.key or not name.startswith("x-amz-grant")):
                 raise S3Error("NotImplemented", f"{name} requests an unsupported feature", 501)
 
+    def require_expected_owner(self) -> None:
+        """Raise S3Error if the request expects another owner than the caller, whom listings name."""
+        for name in ("x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"):
+            if self.header(name) not in {None, self.who.name}:
+                raise S3Error("AccessDenied", f"{name} must be your own login, {self.who.name}", 403)
+
     def require_standard_class(self) -> None:
         if self.header("x-amz-storage-class") not in {None, "STANDARD"}:
             raise S3Error("InvalidStorageClass", "only the storage class STANDARD is supported")
@@ -259,9 +269,13 @@ def etag_of(headers: Mapping[str, str], sha256: str) -> str:
     return headers.get("etag") or f"{sha256[:32]}-1"
 
 
-def matches_etag(condition: str, etag: str) -> bool:
-    """Whether a comma-separated list of ETags, quoted or not, contains `etag` or `*`."""
-    return any(each.strip().strip('"') in {"*", etag} for each in condition.split(","))
+def matches_etag(condition: str, etag: str, *, weak: bool = False) -> bool:
+    """Whether a comma-separated list of ETags, quoted or not, contains `etag` or `*`.
+
+    `weak` also accepts `W/"..."`, as `If-None-Match` does.
+    """
+    listed = (each.strip().removeprefix("W/" if weak else "") for each in condition.split(","))
+    return any(each.strip('"') in {"*", etag} for each in listed)
 
 
 def document(root: str, children: list[Element], headers: str = "", status: int = 200) -> Response:

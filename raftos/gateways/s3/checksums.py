@@ -101,6 +101,8 @@ def multipart_options(headers: Mapping[str, str]) -> dict[str, str]:
     """
     name = headers.get(ALGORITHM, "").lower()
     if not name:
+        if TYPE in headers:
+            raise S3Error("InvalidRequest", f"{TYPE} needs {ALGORITHM}")
         return {}
     if name not in NAMES:
         raise S3Error("InvalidRequest", f"the supported checksums are {', '.join(NAMES)}")

@@ -45,7 +45,9 @@ async def read(call: Call) -> Response:
         "Content-Security-Policy": "sandbox",
     }
     if not check_conditions(call, etag, opened.modified_ms):
-        return Response(304, b"", OCTETS, header_lines(headers), no_store=False)
+        described = opened.headers | _header_overrides(call)
+        caching = {name: described[name] for name in ("cache-control", "expires") if name in described}
+        return Response(304, b"", OCTETS, header_lines(headers | caching), no_store=False)
     status, start, stop, of_part = await _select_range(call, opened, headers)
     stored = {
         name: value
@@ -88,7 +90,7 @@ def check_conditions(call: Call, etag: str, modified_ms: int, prefix: str = "") 
     ) and modified_ms // 1000 > since:
         raise precondition("the object was modified after the given time")
     if (known := call.header(f"{prefix}if-none-match")) is not None:
-        return not matches_etag(known, etag)
+        return not matches_etag(known, etag, weak=True)
     since = _parse_http_date(call.header(f"{prefix}if-modified-since"))
     return since is None or since > time.time() or modified_ms // 1000 > since
 
@@ -107,6 +109,8 @@ async def _select_range(
     """Select the bytes to send: return the status, start, exclusive end, and a requested part's headers."""
     size_bytes = opened.size_bytes
     if "partNumber" in call.parameters:
+        if call.header("range") is not None:
+            raise S3Error("InvalidRequest", "give either Range or partNumber, not both")
         start, stop, number = _part_at(call.parameters["partNumber"], opened, headers)
         stored = await _part_headers(call, opened, number) if number else None
         _set_content_range(headers, start, stop, size_bytes)
@@ -182,6 +186,7 @@ def _header_overrides(call: Call) -> dict[str, str]:
 
 async def attributes(call: Call) -> Response:
     """GetObjectAttributes: return the requested attributes."""
+    call.require_null_version()
     opened = await call.open()
     requested = {each.strip() for each in (call.header("x-amz-object-attributes") or "").split(",")}
     found: list[Element] = []

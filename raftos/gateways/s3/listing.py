@@ -14,12 +14,15 @@ from urllib.parse import quote
 
 from raftos.api.http.responses import Response
 from raftos.errors import NotFound
+from raftos.gateways.s3.addressing import USE_PATH_STYLE
 from raftos.gateways.s3.call import EMPTY_MD5, Call, document, etag_of
 from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.xml import Element
 from raftos.state.domains import files
 
 MAX_KEYS = 1_000
+MAX_BUCKETS = 10_000
+"""Amazon's page size for ListBuckets."""
 _MAX_CHAR = "\U0010ffff"
 """The highest code point, which sorts after any other character of a key."""
 
@@ -224,7 +227,9 @@ async def versions(call: Call) -> Response:
 
 async def buckets(call: Call) -> Response:
     """ListBuckets."""
-    limit = number_in(call, "max-buckets", MAX_KEYS) or MAX_KEYS
+    if "list-type" in call.parameters:
+        raise S3Error("InvalidRequest", f"the URL names no bucket; {USE_PATH_STYLE}")
+    limit = number_in(call, "max-buckets", MAX_BUCKETS) or MAX_BUCKETS
     prefix = call.parameters.get("prefix", "")
     token = call.parameters.get("continuation-token", "")
     after = token
@@ -242,5 +247,7 @@ async def buckets(call: Call) -> Response:
     ]
     answer = [owner(call), ("Buckets", shown)]
     if len(found) > limit:
+        if not token and "max-buckets" not in call.parameters:  # Such a caller would ignore the token.
+            raise S3Error("InvalidRequest", f"there are over {limit} buckets; list them with max-buckets")
         answer.append(("ContinuationToken", found[limit - 1].name))
     return document("ListAllMyBucketsResult", answer)

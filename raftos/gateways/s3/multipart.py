@@ -20,8 +20,9 @@ from raftos.gateways.s3.call import Call, document, header_lines
 from raftos.gateways.s3.errors import S3Error
 from raftos.gateways.s3.get import span
 from raftos.gateways.s3.listing import moment, number_in, owner
+from raftos.gateways.s3.preconditions import Preconditions
 from raftos.gateways.s3.stream_copy import copy_range
-from raftos.gateways.s3.write import conflict_error, expected_version, source_of
+from raftos.gateways.s3.write import source_of
 from raftos.gateways.s3.xml import Document, Element, Malformed
 from raftos.state.command import MAX_ROWS
 from raftos.state.domains import files
@@ -169,6 +170,25 @@ def _read_list(body: bytes) -> list[dict[str, str]]:
     return requested
 
 
+def _listed_parts(
+    requested: list[dict[str, str]], uploaded: Mapping[int, files.FilePart]
+) -> list[files.FilePart]:
+    """Return the uploaded parts that a completion lists. Raises S3Error if one differs, or is too small."""
+    parts: list[files.FilePart] = []
+    for each in requested:
+        part = uploaded.get(int(each["PartNumber"]))
+        if part is None or each.get("ETag", "").strip('"') != part.headers["etag"]:
+            raise S3Error("InvalidPart", f"part {each['PartNumber']} does not exist with this ETag")
+        known = dict(checksums.elements(part.headers))
+        listed = {name: value for name, value in each.items() if name.startswith("Checksum") and value}
+        if any(known.get(name) != value for name, value in listed.items()):
+            raise S3Error("InvalidPart", f"part {each['PartNumber']} does not match the declared checksum")
+        parts.append(part)
+    if any(part.size_bytes < MIN_PART_BYTES for part in parts[:-1]):
+        raise S3Error("EntityTooSmall", f"all parts but the last must have at least {MIN_PART_BYTES} bytes")
+    return parts
+
+
 async def complete(call: Call) -> Response:
     """CompleteMultipartUpload."""
     call.allow("files.join")
@@ -178,18 +198,12 @@ async def complete(call: Call) -> Response:
     except S3Error:
         return await _completed_before(call)
     await call.require_bucket()
-    expected = await expected_version(call)
+    conditions = Preconditions.of(call)
+    await conditions.check()
+    if (kind := call.header(checksums.TYPE)) and kind.upper() != begun.headers.get(checksums.TYPE):
+        raise S3Error("BadDigest", f"the upload was not created with the checksum type {kind}")
     uploaded = await call.parts_of(begun.content)
-    parts: list[files.FilePart] = []
-    for each in requested:
-        part = uploaded.get(int(each["PartNumber"]))
-        if part is None or each.get("ETag", "").strip('"') != part.headers["etag"]:
-            raise S3Error("InvalidPart", f"part {each['PartNumber']} does not exist with this ETag")
-        if any(each.get(name, value) != value for name, value in checksums.elements(part.headers)):
-            raise S3Error("InvalidPart", f"part {each['PartNumber']} does not match the declared checksum")
-        parts.append(part)
-    if any(part.size_bytes < MIN_PART_BYTES for part in parts[:-1]):
-        raise S3Error("EntityTooSmall", f"all parts but the last must have at least {MIN_PART_BYTES} bytes")
+    parts = _listed_parts(requested, uploaded)
     size_bytes = sum(part.size_bytes for part in parts)
     if call.header("x-amz-mp-object-size") not in {None, str(size_bytes)}:
         raise S3Error("InvalidRequest", f"the parts total {size_bytes} bytes, which is not the declared size")
@@ -203,16 +217,20 @@ async def complete(call: Call) -> Response:
     etag = f"{hashlib.md5(md5s, usedforsecurity=False).hexdigest()}-{len(parts)}"
     kept = {name: value for name, value in begun.headers.items() if name not in _CHECKSUM_OPTIONS}
     headers = {**kept, "etag": etag, "parts": begun.upload.hex(), **checksum}
-    command = files.Join(begun.upload, tuple(part.content for part in parts), expected, headers=headers)
-    try:
-        await call.commit(command, files.Written)
-    except NotFound:
-        return await _completed_before(call)
-    except Conflict as error:
-        if await call.parts_of(begun.content) != uploaded:
-            return await complete(call)  # A client retry has replaced a part in the meantime.
-        raise conflict_error(error, with_condition=expected is not None) from None
-    return _completion_response(call, headers)
+
+    async def join(expected: files.Expected) -> Response:
+        command = files.Join(begun.upload, tuple(part.content for part in parts), expected, headers=headers)
+        try:
+            await call.commit(command, files.Written)
+        except NotFound:
+            return await _completed_before(call)
+        except Conflict:
+            if await call.parts_of(begun.content) != uploaded:
+                return await complete(call)  # A client retry has replaced a part in the meantime.
+            raise
+        return _completion_response(call, headers)
+
+    return await conditions.commit(join)
 
 
 _CHECKSUM_HEADERS = tuple(checksums.PREFIX + name for name in checksums.NAMES)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from contextlib import closing
 from io import BytesIO
 from pathlib import Path
@@ -155,3 +156,56 @@ def test_objects_return_from_a_backup_beside_a_newer_one(
         assert {name: restored[name] for name in headers} == headers
         assert client.files.cat("/lake/a") == b"newer"
         assert client.backup.restore_files(tmp_path / "target", "/lake").same == ["/lake/b"]
+
+
+@pytest.mark.parametrize("program", ["boto3", "aws", "rclone"])
+def test_virtual_hosted_upload_fails(keys: Member, tmp_path: Path, program: str) -> None:
+    """The member itself is the clients' HTTP proxy, so `docs.localhost` needs no name resolution."""
+    if program != "boto3" and not shutil.which(program):
+        pytest.skip(f"needs {program}")
+    endpoint = os.environ["AWS_ENDPOINT_URL_S3"]
+    if not endpoint.startswith("http:"):
+        pytest.skip("with TLS, the certificate already rejects the name")
+    named = endpoint.replace("127.0.0.1", "localhost")
+    (tmp_path / "notes.txt").write_text("hello")
+    (tmp_path / "config").write_text("[default]\ns3 =\n  addressing_style = virtual\n")
+    rclone = {
+        "TYPE": "s3",
+        "PROVIDER": "AWS",
+        "ENV_AUTH": "true",
+        "ENDPOINT": named,
+        "FORCE_PATH_STYLE": "false",
+    }
+    environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    environment |= {f"RCLONE_CONFIG_R_{name}": value for name, value in rclone.items()}
+    environment |= {"AWS_ENDPOINT_URL_S3": named, "AWS_CONFIG_FILE": "config", "HTTP_PROXY": endpoint}
+    with closing(boto3.Session().client("s3")) as s3:  # The default session caches another test's keys.
+        for bucket in ("docs", "other"):
+            s3.create_bucket(Bucket=bucket)
+        for key in ("notes.txt", "other/notes.txt"):
+            upload = f"import boto3; boto3.client('s3').upload_file('notes.txt', 'docs', '{key}')"
+            command = {
+                "boto3": [sys.executable, "-c", upload],
+                "aws": ["aws", "s3", "cp", "notes.txt", f"s3://docs/{key}"],
+                "rclone": [
+                    "rclone",
+                    "copyto",
+                    "--retries=1",
+                    "--no-check-dest",
+                    "notes.txt",
+                    f"r:docs/{key}",
+                ],
+            }[program]
+            done = subprocess.run(
+                command,
+                env=environment,
+                capture_output=True,
+                text=True,
+                check=False,
+                cwd=tmp_path,
+                timeout=60,
+            )
+            assert done.returncode != 0
+            assert "path-style" in done.stderr
+        assert [each["Name"] for each in s3.list_buckets()["Buckets"]] == ["docs", "other"]
+        assert s3.list_objects_v2(Bucket="other")["KeyCount"] == 0

@@ -65,7 +65,9 @@ class Served:
     def endpoint(self) -> str:
         return f"http://127.0.0.1:{self.api.port}"
 
-    def client(self, token: str = TOKEN, *, as_over_tls: bool = False, **config: Any) -> Any:
+    def client(
+        self, token: str = TOKEN, *, as_over_tls: bool = False, host: str = "127.0.0.1", **config: Any
+    ) -> Any:
         """Return a boto3 client for a login. With `as_over_tls`, it sends trailing checksums, as over
         HTTPS.
         """
@@ -73,7 +75,7 @@ class Served:
             found = own.access.s3_keys()
         client = boto3.client(
             "s3",
-            endpoint_url=self.endpoint.replace("http:", "https:") if as_over_tls else self.endpoint,
+            endpoint_url=f"{'https' if as_over_tls else 'http'}://{host}:{self.api.port}",
             region_name="eu-north-1",
             aws_access_key_id=found.access_key,
             aws_secret_access_key=found.secret_key,

@@ -277,7 +277,7 @@ def test_unsupported_delete_condition_keeps_the_object(s3: Any) -> None:
     s3.put_object(Bucket="docs", Key="a", Body=b"new")
     for condition in ({"IfMatchSize": 1}, {"IfMatchLastModifiedTime": 1}):
         assert code_of(s3.delete_object, Bucket="docs", Key="a", **condition) == (501, "NotImplemented")
-    for item in ({"Size": 1}, {"LastModifiedTime": 1}, {"ETag": "old"}):
+    for item in ({"Size": 1}, {"LastModifiedTime": 1}):
         answer = s3.delete_objects(Bucket="docs", Delete={"Objects": [{"Key": "a", **item}]})
         assert [each["Code"] for each in answer["Errors"]] == ["NotImplemented"]
     assert s3.get_object(Bucket="docs", Key="a")["Body"].read() == b"new"
