@@ -41,7 +41,7 @@ LONGEST_FUNCTION_LINES = 70
 
 # The allowed module names in a domain. A module may import only those listed before it.
 DOMAIN_FILES = (
-    "blocks", "spec", "waits", "causes", "instance", "settings",
+    "blocks", "spec", "conditions", "waits", "causes", "instance", "settings",
     "list_types", "attribute_types", "bucket_types", "chunk_types",
     "default_types", "event_types", "restore_types",
     "bundle_types", "multipart_types", "grants", "limit_types", "policy_types", "purge_types", "types",
@@ -317,6 +317,7 @@ def test_clients_load_only_type_definitions() -> None:
         "blocks",
         "bucket_types",
         "causes",
+        "conditions",
         "event_types",
         "instance",
         "settings",
