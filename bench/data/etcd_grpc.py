@@ -1,6 +1,6 @@
-"""The etcd gateway against etcd, both through etcd's Go client: `python -m bench.data.etcd_grpc`.
+"""The etcd gateway's rates against etcd's, both through etcd's Go client: `python -m bench.data.etcd_grpc`.
 
-Each figure is the CPU time of all three members for one operation.
+Every call has a deadline. The two systems take turns, and each figure is the median of the rounds.
 """
 
 from __future__ import annotations
@@ -9,91 +9,109 @@ import argparse
 import json
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
-from functools import partial
 from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
 
 from bench.harness.etcd import Etcd
-from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
+from bench.harness.figures import HEAD, Load, Row, line, median, parse_when_idle
 from bench.harness.network import PEERS
 from bench.harness.raftos_cluster import Raftos
-from bench.steady import wait_until_quiet
 
-LARGE = "-prefix=/large/ -keys=5000 -value-bytes=2048"
-LOADS = (
-    ("put, 256 bytes, 64 in flight", "-op=put -in-flight=64", 5.5),
-    ("get, 64 in flight", "-op=get -in-flight=64", 2.5),
-    ("single put", "-op=put", 2.0),
-    ("list 5,000 keys of 2 KiB, in pages", f"-op=list {LARGE}", 3.0),
-    ("conditional put, 2 KiB, 60 watches", f"-op=swap {LARGE} -in-flight=64 -idle-watches=59 -watched", 2.0),
+PASSWORD = "password-of-the-benchmark"  # noqa: S105 - for clusters that last a minute
+
+
+class Case(NamedTuple):
+    what: str
+    options: str
+    max_time: float | None = None
+    """The target for raftos's time, as a multiple of etcd's."""
+    on_follower: bool = False
+
+
+PLAIN = (
+    Case("gets, 64 in flight", "-op=get", 1.8),
+    Case("ranges of 100 keys, 16 in flight", "-op=range -in-flight=16", 1.3),
+    Case("puts, 64 in flight", "-op=put", 2.0),
+    Case("puts to 1,000 watches, one at a time", "-op=fanout", 3.0),
+    Case("gets through a follower", "-op=get", on_follower=True),
+    Case("puts through a follower", "-op=put", on_follower=True),
+    Case("gets on 200 connections", "-op=get -in-flight=200 -connections=200"),
+    Case("puts on 200 connections", "-op=put -in-flight=200 -connections=200"),
 )
-
-Run = Callable[[str], float]
-
-
-def cpu_ms(program: Path, endpoint: str, pids: list[int], options: str) -> float:
-    command = [str(program), f"-endpoint={endpoint}", f"-pids={','.join(map(str, pids))}", *options.split()]
-    return float(subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=600).stdout)
+SECURE = (Case("gets with TLS and logins", "-op=get"), Case("puts with TLS and logins", "-op=put"))
 
 
-def in_turns(rounds: int, *measures: Callable[[], float]) -> list[float]:
-    return list(map(median, zip(*([measure() for measure in measures] for _ in range(rounds)), strict=True)))
+class Comparison(NamedTuple):
+    program: Path
+    rounds: int
+    seconds: float
+
+    def rows(self, cases: Sequence[Case], ours: Raftos, peer: Etcd, login: str = "") -> Iterator[Row]:
+        for case in cases:
+            number = (peer.leader() + case.on_follower) % len(peer.endpoints)
+            endpoints = _etcd_endpoint(ours, on_follower=case.on_follower), peer.endpoints[number]
+            options = [*case.options.split(), f"-login={login}"]
+            rates = [[self._rate(each, options) for each in endpoints] for _ in range(self.rounds)]
+            own, other = map(median, zip(*rates, strict=True))
+            ratios = [own_rate / other_rate for own_rate, other_rate in rates]
+            yield Row(
+                what=case.what,
+                ours=own,
+                unit="/s",
+                peer=other,
+                wanted=round(1 / case.max_time, 2) if case.max_time else None,
+                note=f"{other / own:.2f} times etcd's time",
+                spread=(min(ratios), max(ratios)),
+            )
+
+    def _rate(self, endpoint: str, options: list[str]) -> float:
+        command = [str(self.program), f"-endpoints={endpoint}", f"-duration={self.seconds}s", *options]
+        done = subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=120)
+        return msgspec.json.decode(done.stdout, type=Load).check().ops_per_s
 
 
-def rows(cluster: Raftos, ours: Run, peer: Run, rounds: int) -> Iterator[Row]:
-    for run in (ours, peer):
-        run("-op=fill")
-        run(f"-op=fill {LARGE}")
-    for what, options, target in LOADS:
-        own, other = in_turns(rounds, partial(ours, options), partial(peer, options))
-        yield Row(what, own, "ms", other, target, at_most=True)
-    watched, alone = in_turns(rounds, partial(ours, "-idle-watches=1000"), partial(ours, ""))
-    yield Row("single put with 1,000 idle watches, and without", watched, "ms", alone, 1.2, at_most=True)
-    pages = []
-    for keys in (20_000, 200_000):
-        ours(f"-op=fill -prefix=/many/ -keys={keys}")
-        wait_until_quiet(cluster)  # Otherwise the CPU time includes the snapshot that the fill caused.
-        pages += in_turns(rounds, partial(ours, f"-op=page -prefix=/many/ -keys={keys}"))
-    yield Row(
-        "500 keys at a past revision, of 200,000 and 20,000", pages[1], "ms", pages[0], 1.1, at_most=True
-    )
+def _etcd_endpoint(cluster: Raftos, *, on_follower: bool) -> str:
+    node = cluster.nodes()[on_follower]
+    config = json.loads((cluster.folder / "dev/data" / node.name / "member.json").read_text())
+    return f"{'https' if config.get('tls') else 'http'}://{config['etcd_listen']}"
+
+
+def plain_rows(folder: Path, comparison: Comparison) -> Iterator[Row]:
+    with closing(Raftos(folder / "raftos")) as ours, closing(Etcd(folder / "etcd")) as peer:
+        ours.set_variable("RAFTOS_ETCD_OPEN", "true")
+        ours.start("--etcd")
+        peer.start()
+        yield from comparison.rows(PLAIN, ours, peer)
+        for op in ("put", "get"):
+            rates = [ours.load(op, 64, comparison.seconds).ops_per_s for _ in range(comparison.rounds)]
+            yield Row(f"{op}s of the native API, 64 in flight", median(rates), "/s")
+
+
+def secure_rows(folder: Path, comparison: Comparison) -> Iterator[Row]:
+    with closing(Raftos(folder / "raftos")) as ours, closing(Etcd(folder / "etcd", tls=True)) as peer:
+        ours.start("--etcd", "--tls")
+        ours.cli("user", "put", "root", "--role", "user", stdin=f"{PASSWORD}\n")
+        peer.start()
+        peer.require_login(PASSWORD)
+        yield from comparison.rows(SECURE, ours, peer, f"root:{PASSWORD}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    rounds = parse_when_idle(parser).rounds
-    with (
-        tempfile.TemporaryDirectory() as name,
-        closing(Raftos(Path(name) / "raftos")) as ours,
-        closing(Etcd(Path(name) / "etcd")) as peer,
-    ):
-        subprocess.run([PEERS / "build.sh", program := Path(name) / "etcd_cpu", "etcd_cpu"], check=True)
-        ours.set_variable("RAFTOS_ETCD_OPEN", "true")
-        ours.start("--etcd")
-        peer.start()
-        leader_config = Path(name) / "raftos/dev/data" / ours.nodes()[0].name / "member.json"
-        endpoint = json.loads(leader_config.read_text())["etcd_listen"]
-        run_ours = partial(cpu_ms, program, endpoint, ours.pids())
-        run_peer = partial(cpu_ms, program, peer.endpoints[peer.leader()], peer.pids())
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each turn")
+    arguments = parse_when_idle(parser)
+    with tempfile.TemporaryDirectory() as name:
+        comparison = Comparison(Path(name) / "etcd_load", arguments.rounds, arguments.seconds)
+        subprocess.run([PEERS / "build.sh", comparison.program], check=True)
         print(HEAD)
-        for row in rows(ours, run_ours, run_peer, rounds):
-            print(line(row), flush=True)
-        checked = subprocess.run(
-            ["etcdctl", f"--endpoints={endpoint}", "check", "perf"],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        print(
-            *(
-                text
-                for text in checked.stdout.splitlines()
-                if text.startswith(("PASS", "FAIL", "Slowest", "Stddev"))
-            ),
-            sep="\n",
-        )
+        for rows in (plain_rows, secure_rows):
+            for row in rows(Path(name) / rows.__name__, comparison):
+                print(line(row), flush=True)
 
 
 if __name__ == "__main__":

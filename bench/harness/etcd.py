@@ -6,6 +6,7 @@ The native load generator (`peers/etcd_load.go`) is built once in the working di
 from __future__ import annotations
 
 import json
+import ssl
 import subprocess
 import time
 import urllib.request
@@ -37,18 +38,27 @@ class Etcd:
     """An etcd cluster. `close()` stops every process that it started."""
 
     def __init__(
-        self, folder: Path, members: int = 3, network: Network | None = None, options: Sequence[str] = ()
+        self,
+        folder: Path,
+        members: int = 3,
+        network: Network | None = None,
+        options: Sequence[str] = (),
+        *,
+        tls: bool = False,
     ) -> None:
-        self._options = options
+        self._options = [*options, "--auto-tls", "--peer-auto-tls"] if tls else options
+        self._token = ""
+        self._tls = ssl._create_unverified_context() if tls else None  # noqa: S323, SLF001 - etcd signs its own certificates
+        scheme = "https" if tls else "http"
         self._network = network
         self._folder = folder
         folder.mkdir(parents=True)
         self._generator = folder.parent / "etcd_load"
         host = NEAR if network else FAR
         ports = network.ports(2 * members) if network else [free_port() for _ in range(2 * members)]
-        self.endpoints = [f"http://{host}:{port}" for port in ports[:members]]
-        self._listeners = [f"http://{host}:{port}" for port in ports[members:]]
-        self._peers = [f"http://{FAR}:{port}" for port in ports[members:]]
+        self.endpoints = [f"{scheme}://{host}:{port}" for port in ports[:members]]
+        self._listeners = [f"{scheme}://{host}:{port}" for port in ports[members:]]
+        self._peers = [f"{scheme}://{FAR}:{port}" for port in ports[members:]]
         self._processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
@@ -74,10 +84,23 @@ class Etcd:
             command = self._network.with_slow_syncs(command)
         return spawn(command, self._folder / f"{name}.log")
 
-    @staticmethod
-    def _post(endpoint: str, path: str, body: dict[str, Any]) -> bytes:
-        request = urllib.request.Request(f"{endpoint}{path}", data=json.dumps(body).encode())
-        with urllib.request.urlopen(request, timeout=0.5) as response:
+    def require_login(self, password: str) -> None:
+        """Enable authentication, with the user `root`."""
+        login = {"name": "root", "password": password}
+        for path, body in (
+            ("user/add", login),
+            ("role/add", {"name": "root"}),
+            ("user/grant", {"user": "root", "role": "root"}),
+            ("enable", {}),
+            ("authenticate", login),
+        ):
+            response = self._post(self.endpoints[0], f"/v3/auth/{path}", body, START_TIMEOUT_S)
+        self._token = json.loads(response)["token"]
+
+    def _post(self, endpoint: str, path: str, body: dict[str, Any], timeout_s: float = 0.5) -> bytes:
+        headers = {"Authorization": self._token} if self._token else {}
+        request = urllib.request.Request(f"{endpoint}{path}", json.dumps(body).encode(), headers)
+        with urllib.request.urlopen(request, timeout=timeout_s, context=self._tls) as response:
             return bytes(response.read())
 
     def _write(self, endpoint: str) -> bool:

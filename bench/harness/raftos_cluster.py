@@ -44,10 +44,12 @@ class Raftos:
         if python != sys.executable:  # Its members must not import raftos from the working directory.
             self._environment["PYTHONSAFEPATH"] = "1"
 
-    def cli(self, *arguments: str) -> str:
+    def cli(self, *arguments: str, stdin: str | None = None) -> str:
         """Run the CLI and return its stdout. Raises RuntimeError with its stderr on failure."""
         command = [str(self._program), *arguments]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, env=self._environment)
+        done = subprocess.run(
+            command, input=stdin, check=False, capture_output=True, text=True, env=self._environment
+        )
         if done.returncode:
             raise RuntimeError(f"{' '.join(command)} failed with {done.returncode}: {done.stderr}")
         return done.stdout

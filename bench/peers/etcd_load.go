@@ -1,14 +1,16 @@
 // A closed-loop load generator for etcd, on its native Go client.
 //
-// N workers each keep one request in flight over at most eight connections. One JSON object on stdout says
+// N workers each keep one request in flight over at most `-connections`. One JSON object on stdout says
 // what came of it. `-op failover` instead writes every 5 ms, moves to the next endpoint when a write fails,
 // and prints the largest gap between two acknowledgements. `-op watch` writes to the first endpoint, watches at
 // the second, and measures from the start of each write to its event. `-op flood` puts like a client of
 // bench/harness/flood.py: it starts when stdin is closed, and prints the count of each outcome.
+// `-op range` reads 100 keys at a time. `-op fanout` repeats a put that 1,000 watches must all receive.
 package main
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -29,16 +31,27 @@ import (
 
 const (
 	maxConnections  = 8
+	rangeKeys       = 100
+	fanoutWatches   = 1000
 	requestTimeout  = 10 * time.Second
 	failoverTimeout = 200 * time.Millisecond
 )
 
-var keys = 1000
+var (
+	keys        = 1000
+	connections = maxConnections
+	login       = ""
+)
 
 func key(number int) string { return fmt.Sprintf("key-%012d", number) }
 
 func open(endpoint string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: 2 * time.Second})
+	config := clientv3.Config{Endpoints: []string{endpoint}, DialTimeout: 2 * time.Second}
+	config.Username, config.Password, _ = strings.Cut(login, ":")
+	if strings.HasPrefix(endpoint, "https:") {
+		config.TLS = &tls.Config{InsecureSkipVerify: true} // The benchmark's own cluster, on loopback.
+	}
+	client, err := clientv3.New(config)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -56,6 +69,16 @@ func get(client *clientv3.Client, key string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_, err := client.Get(ctx, key) // linearizable is etcd's default
+	return err
+}
+
+func getRange(client *clientv3.Client, first int) error {
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	found, err := client.Get(ctx, key(first), clientv3.WithRange(key(first+rangeKeys)))
+	if err == nil && len(found.Kvs) != rangeKeys {
+		log.Fatalf("the range from %s has %d keys", key(first), len(found.Kvs))
+	}
 	return err
 }
 
@@ -129,6 +152,9 @@ func (l load) request(client *clientv3.Client, worker, turn int) (more bool, err
 	if len(l.mix) > 0 {
 		return true, mixed(client, l.mix[rand.Intn(len(l.mix))], l.value)
 	}
+	if l.op == "range" {
+		return true, getRange(client, (worker*7919+turn*104729)%(keys-rangeKeys))
+	}
 	name := key((worker*7919 + turn*104729) % keys)
 	if l.op == "get" {
 		return true, get(client, name)
@@ -194,10 +220,25 @@ func report(tallies []tally, began time.Time) {
 	})
 }
 
+// writeKeys writes the keys that get and range read, 100 in each transaction.
+func writeKeys(client *clientv3.Client, value string) {
+	for first := 0; first < keys; first += 100 {
+		var puts []clientv3.Op
+		for number := first; number < first+100 && number < keys; number++ {
+			puts = append(puts, clientv3.OpPut(key(number), value))
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+		_, err := client.Txn(ctx).Then(puts...).Commit()
+		cancel()
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
 func closedLoop(l load, endpoint string, duration time.Duration) {
-	connections := l.inFlight
-	if connections > maxConnections {
-		connections = maxConnections
+	if connections > l.inFlight {
+		connections = l.inFlight
 	}
 	clients := make([]*clientv3.Client, connections)
 	for i := range clients {
@@ -206,12 +247,8 @@ func closedLoop(l load, endpoint string, duration time.Duration) {
 			log.Fatal(err)
 		}
 	}
-	if l.op == "get" {
-		for i := 0; i < keys; i++ {
-			if err := put(clients[0], key(i), l.value, requestTimeout); err != nil {
-				log.Fatal(err)
-			}
-		}
+	if l.op == "get" || l.op == "range" {
+		writeKeys(clients[0], l.value)
 	}
 	tallies := make([]tally, l.inFlight)
 	began := time.Now()
@@ -329,14 +366,46 @@ func watch(endpoints []string, value string, duration time.Duration) {
 	report([]tally{t}, began)
 }
 
+// fanout measures from the start of each put until all watches of one client have its event.
+func fanout(endpoint, value string, duration time.Duration) {
+	writer, watcher := open(endpoint), open(endpoint)
+	var pending sync.WaitGroup
+	for number := 0; number < fanoutWatches; number++ {
+		events := watcher.Watch(context.Background(), "fanout/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		<-events
+		go func() {
+			for response := range events {
+				if response.Err() != nil {
+					log.Fatal(response.Err())
+				}
+				pending.Add(-len(response.Events))
+			}
+		}()
+	}
+	var t tally
+	began := time.Now()
+	for time.Since(began) < duration {
+		start := time.Now()
+		pending.Add(fanoutWatches)
+		if err := put(writer, "fanout/key", value, requestTimeout); err != nil {
+			log.Fatal(err)
+		}
+		pending.Wait()
+		t.latencies = append(t.latencies, time.Since(start).Nanoseconds())
+	}
+	report([]tally{t}, began)
+}
+
 func main() {
-	op := flag.String("op", "put", "put, get, fill, flood, failover, watch, or a mix such as get:95,put:5")
+	op := flag.String("op", "put", "put, get, range, fill, flood, failover, watch, fanout, or a mix such as get:95,put:5")
 	endpoints := flag.String("endpoints", "", "comma separated; all but failover and watch use the first")
 	inFlight := flag.Int("in-flight", 64, "workers, each with one request in flight")
 	duration := flag.Duration("duration", 4*time.Second, "how long (put, get, failover)")
 	size := flag.Int("value-bytes", 256, "size of a value")
 	fill := flag.Int("fill", 100000, "how many keys fill writes")
 	flag.IntVar(&keys, "keys", keys, "how many keys put and get use")
+	flag.IntVar(&connections, "connections", connections, "the most connections that the workers share")
+	flag.StringVar(&login, "login", login, "USER:PASSWORD")
 	flag.Parse()
 	value := strings.Repeat("abcdefghijklmnopqrstuvwxyz", *size/26+1)[:*size]
 	list := strings.Split(*endpoints, ",")
@@ -346,6 +415,10 @@ func main() {
 	}
 	if *op == "flood" {
 		flood(list[0], value, *inFlight, *duration)
+		return
+	}
+	if *op == "fanout" {
+		fanout(list[0], value, *duration)
 		return
 	}
 	if *op == "watch" {
