@@ -22,9 +22,7 @@ expires. Lookups use Python's keyed hash, so their timing reveals nothing about 
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -39,16 +37,13 @@ from raftos.api.routes.health import member_headers
 from raftos.errors import Fault, InvalidInput, RaftosError
 from raftos.member.member import Member
 from raftos.member.requests.proposer import Write
+from raftos.member.requests.request_batches import RequestBatches
 from raftos.rpc.base import Identity
 from raftos.state.command import RENEWALS, Command
 from raftos.state.domains.table import OFFERED
 
 MAX_HEADS = 4_096
 """Maximum cached header blocks. Each includes Content-Length, so one client needs several entries."""
-BATCH_WAIT_S = 0.001
-"""How long a batch waits for the next commands of clients that have just received a response."""
-MAX_CALLS = 256
-"""The maximum number of commands that wait for admission as one request."""
 
 _COMMANDS = {path_of(tag): kind for tag, kind in OFFERED.items() if tag not in RENEWALS}
 
@@ -90,13 +85,7 @@ class FastPath:
         self._heads: dict[bytes, CachedHead] = {}
         self.generation = 0
         """The number of times that the header cache was cleared; used to detect outdated cache entries."""
-        self._waiting: defaultdict[tuple[Identity, int], list[_QueuedCommand]] = defaultdict(list)
-        self._serving: set[asyncio.Task[None]] = set()
-        self._count = 0
-        """Number of commands waiting to be submitted."""
-        self._expected = 0
-        """Number of clients in the last batch of responses that have not sent another command yet."""
-        self._timer: asyncio.Handle | None = None
+        self._batches = RequestBatches(self._serve)
 
     def __len__(self) -> int:
         return len(self._heads)
@@ -142,32 +131,12 @@ class FastPath:
         except InvalidInput:
             return False
         call = _QueuedCommand(connection, cached.route, write, time.perf_counter())
-        self._waiting[cached.who, cached.timeout_ms].append(call)
-        self._count += 1
-        loop = asyncio.get_running_loop()
-        if self._count == max(1, self._expected):
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer = loop.call_soon(self._flush)
-        elif self._timer is None:
-            self._timer = loop.call_later(BATCH_WAIT_S, self._flush)
+        self._batches.add((cached.who, cached.timeout_ms), call)
         return True
 
-    def _flush(self) -> None:
-        """Start a task for each batch of waiting commands that share an identity and a timeout."""
-        waiting = self._waiting
-        self._waiting = defaultdict(list)
-        self._expected = max(0, self._expected - self._count)
-        self._count = 0
-        self._timer = None
-        for (who, timeout), calls in waiting.items():
-            for at in range(0, len(calls), MAX_CALLS):
-                task = asyncio.create_task(self._serve(who, timeout, calls[at : at + MAX_CALLS]))
-                self._serving.add(task)
-                task.add_done_callback(self._serving.discard)
-
-    async def _serve(self, who: Identity, timeout: int, calls: list[_QueuedCommand]) -> None:
-        """Submit a batch of commands, and send each one's response on its connection."""
+    async def _serve(self, shared: tuple[Identity, int], calls: list[_QueuedCommand]) -> None:
+        """Submit commands with the same identity and timeout, and send each response on its connection."""
+        who, timeout = shared
         deadline = time.monotonic() + timeout / 1000
         try:
             outcomes = await self._member.submit(who, [call.write for call in calls], deadline)
@@ -178,7 +147,7 @@ class FastPath:
             responses = [self._render_error(bug) for _ in calls]
         stamp = member_headers(self._member)
         now_s = time.perf_counter()
-        self._expected = len(calls)
+        self._batches.expect(len(calls))
         for call, response in zip(calls, responses, strict=True):
             response.headers += stamp
             call.connection.reply(response)

@@ -53,7 +53,8 @@ DOMAIN_FILES = (
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
     "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
     "apply_multipart", "apply_restores", "retry", "preemption", "expiry",
-    "apply_bundles", "apply_placement", "queries", "lost", "assign_new", "walk", "summaries", "buckets",
+    "apply_bundles", "apply_placement", "current",
+    "queries", "lost", "assign_new", "walk", "summaries", "buckets",
     "domain",
 )  # fmt: skip
 

@@ -134,6 +134,7 @@ def test_status_members_and_maintenance(cluster, etcdctl):
     assert etcdctl.tried("endpoint", "health").stderr.count("is healthy") == 3
     assert etcdctl("defrag").count("Finished") == 3
     assert not etcdctl("alarm", "list")
+    assert "ClusterID" in etcdctl("alarm", "list", "-w", "fields")
     etcdctl("move-leader", f"{statuses[url(follower)]['header']['member_id']:x}")
     assert cluster.leader() == follower
     assert "use `raftos user`" in etcdctl.error("user", "list")

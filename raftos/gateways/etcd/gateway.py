@@ -226,6 +226,10 @@ class _Sink:
         for part in parts:
             self._outlet.write(part)
 
+    def send_to_each(self, header: Message, watch_ids: Sequence[int], block: bytes) -> None:
+        for watch_id in watch_ids:
+            self.send({"header": header, "watch_id": watch_id}, [block])
+
     def check(self) -> None:
         if self._member.reads.out_of_contact_ms() > LOST_S * 1000:
             raise Unavailable("etcdserver: no leader")

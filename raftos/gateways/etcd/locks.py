@@ -243,6 +243,9 @@ class _FirstEvent:
         elif response.get("canceled"):
             self.finish(0)
 
+    def send_to_each(self, header: Message, watch_ids: Sequence[int], block: bytes) -> None:
+        self.send({"header": header}, [block])
+
     async def drained(self) -> None:
         """This sink is never full."""
 

@@ -77,6 +77,12 @@ def outcome(found: etcd.Found | etcd.Wrote | etcd.Removed, header: Message) -> t
             return "response_delete_range", {"header": header, "deleted": found.count, "prev_kvs": kvs}
 
 
+def only_outcome(result: etcd.Done, header: Message) -> Message:
+    """Return the response of a put or delete that ran as a transaction of its own."""
+    found: Any = result.branches[0].outcomes[0]
+    return outcome(found, header)[1]
+
+
 def transaction(result: etcd.Done, header: Message) -> Message:
     """Return a transaction's response, with nested transactions in place of their operations."""
     taken = {each.branch: each for each in result.branches}

@@ -15,9 +15,9 @@ import asyncio
 import hashlib
 import secrets
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -35,17 +35,19 @@ from raftos.errors import (
 )
 from raftos.gateways.etcd import ranges, responses, wire
 from raftos.gateways.etcd.endpoints import Endpoints
-from raftos.gateways.etcd.errors import NoLeader, NoToken
+from raftos.gateways.etcd.errors import NO_LEADER, NoToken
 from raftos.gateways.etcd.responses import Message, Paged
 from raftos.gateways.etcd.watch import RANGE, WatchHub
 from raftos.member.auth.access import AccessService
 from raftos.member.health.alarms import CORRUPT, NO_SPACE
 from raftos.member.member import Member
+from raftos.member.requests.proposer import Outcome
+from raftos.member.requests.queries import Replacement
 from raftos.rpc.access import LOGIN, LogIn
 from raftos.rpc.base import Identity
 from raftos.rpc.cluster import TRANSFER, Transfer
 from raftos.security.throttle import AuthThrottle
-from raftos.state.command import Command, Query, new_request_id
+from raftos.state.command import Command, Query, RequestIds
 from raftos.state.domains import etcd
 from raftos.state.domains.access import CHANGES
 from raftos.state.domains.access.policies import ANONYMOUS
@@ -71,7 +73,10 @@ Answer = TypeVar("Answer", bound=msgspec.Struct)
 Handler = Callable[[Any, Identity, float], Awaitable[Message | Paged]]
 """Takes the request, the client and a `time.monotonic()` deadline. Raises RaftosError."""
 
-_decode_fields = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+
+@cache
+def _result_decoder(kind: type[msgspec.Struct]) -> Callable[[bytes], Any]:
+    return msgspec.msgpack.Decoder(msgspec.defstruct("Result", [("ok", kind)])).decode
 
 
 class EtcdService:
@@ -89,6 +94,7 @@ class EtcdService:
         self._has_caught_up = False
         """Whether a linearizable read has succeeded since startup. Until then, as in etcd, no stale reads."""
         self._term = 0
+        self._ids = RequestIds()
         member.consensus.on_applied(self._forget_term)
 
     async def identify(self, token: str, deadline: float) -> Identity:
@@ -109,37 +115,84 @@ class EtcdService:
         return self.watches.latest
 
     async def commit(self, who: Identity, command: Command, kind: type[Answer], deadline: float) -> Answer:
-        """Commit a command and return its result, retrying under one request id until the deadline."""
+        """Commit a command and return its result. Raises its error."""
+        [result] = await self.commit_all(who, [command], kind, deadline)
+        if isinstance(result, RaftosError):
+            raise result
+        return result
+
+    async def commit_all(
+        self, who: Identity, commands: Sequence[Command], kind: type[Answer], deadline: float
+    ) -> list[Answer | RaftosError]:
+        """Commit commands together, retrying each under one request id until the deadline."""
+        now_ms = self.member.consensus.cluster_time_ms()
+        writes = [(self._ids.mint(now_ms), command) for command in commands]
+        outcomes = await self.member.submit(who, writes, deadline)
+        retries = {
+            at: self._retry(who, *writes[at], outcome, deadline)
+            for at, outcome in enumerate(outcomes)
+            if isinstance(outcome, RaftosError)
+        }
+        if retries:
+            for at, outcome in zip(retries, await asyncio.gather(*retries.values()), strict=True):
+                outcomes[at] = outcome
+        decode = _result_decoder(kind)
+        return [each if isinstance(each, RaftosError) else decode(each).ok for each in outcomes]
+
+    async def _retry(
+        self, who: Identity, request_id: bytes, command: Command, outcome: Outcome, deadline: float
+    ) -> Outcome:
+        """Return the final outcome of a command whose first attempt has failed."""
         consensus = self.member.consensus
-        request_id = new_request_id(consensus.cluster_time_ms())
         is_first = True
         doubt: OutcomeUnknown | None = None
-        while True:
-            [outcome] = await self.member.submit(who, [(request_id, command)], deadline)
-            if not isinstance(outcome, RaftosError):
-                return msgspec.msgpack.decode(_decode_fields(outcome)["ok"], type=kind)
+        while isinstance(outcome, RaftosError):
             is_busy = isinstance(outcome, LimitReached) and outcome.message == etcd.BUSY
             if isinstance(outcome, Expired) and is_first:
                 # This member's replicated clock has been stale since startup. Wait until it has applied the
                 # rejected entry, which updates that clock.
-                await consensus.read_barrier(deadline)
-                request_id = new_request_id(consensus.cluster_time_ms())
+                try:
+                    await consensus.read_barrier(deadline)
+                except RaftosError as error:
+                    return error
+                request_id = self._ids.mint(consensus.cluster_time_ms())
             elif isinstance(outcome, Overloaded):
-                raise doubt or outcome
+                return doubt or outcome
             elif not (is_busy or isinstance(outcome, Unavailable)) or time.monotonic() + RETRY_S >= deadline:
-                raise outcome
+                return outcome
             else:
                 await asyncio.sleep(RETRY_S)
                 if is_busy:  # The rejection is the recorded result of this request id.
-                    request_id = new_request_id(consensus.cluster_time_ms())
+                    request_id = self._ids.mint(consensus.cluster_time_ms())
             is_first = False
             doubt = outcome if isinstance(outcome, OutcomeUnknown) else doubt
+            [outcome] = await self.member.submit(who, [(request_id, command)], deadline)
+        return outcome
 
     async def query(self, who: Identity, query: Query, deadline: float, *, stale: bool = False) -> Any:
-        is_stale = stale and self._has_caught_up
-        found = await self.member.query_one(who, query, deadline, "stale" if is_stale else "linearizable")
-        self._has_caught_up = True
+        [found] = await self.query_all(who, [query], deadline, stale=stale)
+        if isinstance(found, RaftosError):
+            raise found
         return found
+
+    async def query_all(
+        self,
+        who: Identity,
+        queries: Sequence[Query],
+        deadline: float,
+        *,
+        stale: bool,
+        answer: Replacement | None = None,
+    ) -> list[Any | RaftosError]:
+        """Return each query's result or error. `answer` is as in `Member.query`."""
+        is_stale = stale and self._has_caught_up
+        results = await self.member.query(
+            who, queries, "stale" if is_stale else "linearizable", deadline, answer=answer
+        )
+        self._has_caught_up = self._has_caught_up or not all(
+            isinstance(each, RaftosError) for each in results
+        )
+        return results
 
     def _forget_term(self, _applied_index: int) -> None:
         self._term = 0
@@ -169,24 +222,25 @@ class EtcdService:
         return await self._run_single_op(who, wire.put_step(request), deadline)
 
     async def delete(self, request: wire.DeleteRangeRequest, who: Identity, deadline: float) -> Message:
-        step = etcd.Remove(request.key, request.range_end, request.prev_kv)
-        return await self._run_single_op(who, step, deadline)
+        return await self._run_single_op(who, wire.remove_step(request), deadline)
 
     async def _run_single_op(self, who: Identity, step: etcd.Put | etcd.Remove, deadline: float) -> Message:
         """Run a put or delete as a one-operation transaction, and return that operation's response."""
-        txn = etcd.Txn((etcd.Branch(success=(step,)),), alone=True)
-        done = await self.commit(who, txn, etcd.Done, deadline)
-        outcome: Any = done.branches[0].outcomes[0]
-        return responses.outcome(outcome, self.header(done.revision))[1]
+        done = await self.commit(who, wire.alone(step), etcd.Done, deadline)
+        return responses.only_outcome(done, self.header(done.revision))
 
     async def txn(self, request: wire.TxnRequest, who: Identity, deadline: float) -> Message:
         txn = wire.transaction(request)
-        if any(isinstance(step, etcd.Put | etcd.Remove) for step in txn.steps):
+        if not txn.is_read_only:
             done = await self.commit(who, txn, etcd.Done, deadline)
         else:
             self._allow_reads(who, txn)
-            txn.validate()
-            await self.current_revision(deadline)
+            txn.validate_up_to(wire.MAX_OPERATIONS)
+            if self._has_caught_up and wire.is_serializable(request):
+                self.member.trust.require()
+            else:
+                await self.current_revision(deadline)
+                self._has_caught_up = True
             self._allow_reads(self.member.authorizer.current(who), txn)
             async with self.member.admission.scanning(who, deadline):
                 _, done = await self.member.read_at_once(partial(read_transaction, txn=txn))
@@ -210,8 +264,21 @@ class EtcdService:
         return {"header": self.header(made.revision), "ID": made.id, "TTL": made.ttl_s}
 
     async def renew(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
-        lease = await self.commit(who, etcd.Renew(request.ID), etcd.Lease, deadline)
-        return {"header": self.header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s}
+        [renewed] = await self.renew_all([request], who, deadline)
+        if isinstance(renewed, RaftosError):
+            raise renewed
+        return renewed
+
+    async def renew_all(
+        self, requests: Sequence[wire.LeaseRequest], who: Identity, deadline: float
+    ) -> list[Message | RaftosError]:
+        leases = await self.commit_all(who, [etcd.Renew(each.ID) for each in requests], etcd.Lease, deadline)
+        return [
+            lease
+            if isinstance(lease, RaftosError)
+            else {"header": self.header(lease.revision), "ID": request.ID, "TTL": lease.ttl_s}
+            for request, lease in zip(requests, leases, strict=True)
+        ]
 
     async def revoke(self, request: wire.LeaseRequest, who: Identity, deadline: float) -> Message:
         done = await self.commit(who, etcd.Revoke(request.ID), etcd.Reached, deadline)
@@ -238,14 +305,13 @@ class EtcdService:
     async def status(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
         self.member.allow(who, "status")
         status = self.member.consensus.status()
-        if status.leader_id is None:
-            raise NoLeader("etcdserver: no leader")
         size_bytes = max(MIN_SIZE_BYTES, self.member.machine.tallies["state.bytes"])
         return {
             "header": self.header(self.watches.latest),
             "version": VERSION,
             "dbSize": size_bytes,
-            "leader": _etcd_id(status.leader_id),
+            "leader": _etcd_id(status.leader_id) if status.leader_id else 0,
+            "errors": [] if status.leader_id else [NO_LEADER],
             "raftIndex": status.commit_index,
             "raftTerm": status.term,
             "raftAppliedIndex": status.applied_index,
@@ -261,7 +327,7 @@ class EtcdService:
             for each in self.member.alarms()
             if each.alarm in ALARMS and request.alarm in {0, "NONE", each.alarm, ALARMS[each.alarm]}
         ]
-        return {"alarms": found}
+        return {"header": self.header(self.watches.latest), "alarms": found}
 
     async def defragment(self, _: wire.Nothing, who: Identity, _deadline: float) -> Message:
         """Succeed, since the state reuses its free pages. `raftos node compact` shrinks the file."""

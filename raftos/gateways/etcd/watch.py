@@ -2,8 +2,9 @@
 
 A member reads each new change once, encodes it once per codec, and sends it to the **synced** watches whose
 range has its key. A watch that starts in the past, or whose client reads slowly, is unsynced: it pages
-through the history by itself, and is synced again when it reaches the newest revision. All members have that
-history, so a client can resume at any of them without gaps or duplicates.
+through the history, together with the equal watches of its stream, and is synced again when it reaches the
+newest revision. All members have that history, so a client can resume at any of them without gaps or
+duplicates.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from typing import Any, Protocol
 
 import structlog
@@ -40,6 +41,11 @@ MAX_WATCHES = 100_000
 MAX_LOOP_BYTES = 4 * 1024 * 1024
 MAX_LOOP_CHANGES = 2 * etcd.MAX_PAGE
 
+SHARED_SEND_BYTES = 64 * 1024
+"""How much is sent to equal watches between two checks of their stream's room."""
+MAX_SHARING = 2_000
+"""How many unsynced watches one page serves, which bounds the work of a loop iteration."""
+
 FRAGMENT_BYTES = etcd.MAX_REQUEST_BYTES
 _FILTERS = {"NOPUT": 0, "NODELETE": 1}
 
@@ -59,6 +65,9 @@ class Sink(Protocol):
 
     def send(self, response: Message, blocks: Sequence[bytes]) -> None:
         """Send one message, with the events in `blocks`."""
+
+    def send_to_each(self, header: Message, watch_ids: Sequence[int], block: bytes) -> None:
+        """Send the same events to several watches, in a message for each."""
 
     async def drained(self) -> None:
         """Wait until the sink is not full. Raises ConnectionResetError."""
@@ -95,6 +104,15 @@ class _Watch:
     sent_s: float
     catching_up: asyncio.Task[None] | None = None
 
+    def __post_init__(self) -> None:
+        self.form = self.stream, self.request.prev_kv, *self.request.filters
+        """Watches with the same form get the same encoding of a change, on the same stream."""
+
+    @property
+    def next_page(self) -> object:
+        """Equal for the unsynced watches that need the same page."""
+        return self.form, self.since, self.request.key, self.request.range_end
+
     def wanted(self, key: bytes) -> Wanted:
         if not etcd.holds(self.request.key, self.request.range_end, key):
             return Wanted.NOTHING
@@ -129,6 +147,8 @@ class WatchHub:
         self.streams: set[WatchStream] = set()
         self.count = 0
         self._synced: RangeIndex[_Watch] = RangeIndex()
+        self._unsynced: defaultdict[object, dict[_Watch, None]] = defaultdict(dict)
+        """By `next_page`. The watches of a stream fall behind together when it is full."""
         self._revision = 0
         """The revision up to which the synced watches have been served."""
         self._is_scheduled = False
@@ -167,6 +187,7 @@ class WatchHub:
         self._synced.discard(watch, watch.request.key, watch.request.range_end)
         if watch.catching_up is not None:
             watch.catching_up.cancel()
+            self._leave_unsynced(watch)
 
     def is_current(self, watch: _Watch) -> bool:
         """Whether the hub's revision may be reported: no event is outstanding, and it is no step back."""
@@ -183,6 +204,13 @@ class WatchHub:
     def _unsync(self, watch: _Watch) -> None:
         self._synced.discard(watch, watch.request.key, watch.request.range_end)
         watch.catching_up = asyncio.create_task(self._catch_up(watch), name="etcd watch")
+        self._unsynced[watch.next_page][watch] = None
+
+    def _leave_unsynced(self, watch: _Watch) -> None:
+        page = watch.next_page
+        del self._unsynced[page][watch]
+        if not self._unsynced[page]:
+            del self._unsynced[page]
 
     def _reauthorize(self) -> None:
         for stream in list(self.streams):
@@ -222,7 +250,10 @@ class WatchHub:
         def wanted(key: bytes) -> Wanted:
             if (segment := self._synced.segment_of(key)) not in matches:
                 found = matches[segment] = self._synced.matching(key)
-                amounts[segment] = max((each.wanted(key) for each in found), default=Wanted.NOTHING)
+                if any(each.request.prev_kv for each in found):
+                    amounts[segment] = Wanted.WITH_PREVIOUS
+                else:
+                    amounts[segment] = Wanted.CHANGE if found else Wanted.NOTHING
             return amounts[segment]
 
         try:
@@ -234,8 +265,9 @@ class WatchHub:
             behind = set(self._synced) if page.compacted else set(self._deliver(page, matches))
         self._revision = page.revision
         for watch in behind:
-            watch.since = max(watch.since, since)
-            self._unsync(watch)
+            if watch.stream in self.streams:  # Delivery may have closed it.
+                watch.since = max(watch.since, since)
+                self._unsync(watch)
 
     def _deliver(self, page: etcd.Page, matches: dict[int, list[_Watch]]) -> Iterator[_Watch]:
         """Send a page to the watches that it concerns, and yield those whose client is too far behind."""
@@ -246,28 +278,41 @@ class WatchHub:
         for segment in positions:
             for watch in matches[segment]:
                 segments[watch].append(segment)
+        first_revision = self._revision + 1
+        alike: defaultdict[object, list[_Watch]] = defaultdict(list)
+        for watch, its_segments in segments.items():
+            alike[watch.form, max(watch.since, first_revision), *its_segments].append(watch)
         encoded: defaultdict[object, dict[int, bytes]] = defaultdict(dict)
         shared: dict[object, list[bytes]] = {}
-        for watch, its_segments in segments.items():
+        for watches in alike.values():
+            watch = watches[0]
             form = watch.stream.sink.encode_event, watch.request.prev_kv
-            selection = (
-                form,
-                max(watch.since, self._revision + 1),
-                tuple(watch.request.filters),
-                *its_segments,
-            )
+            selection = form, max(watch.since, first_revision), tuple(watch.request.filters), *segments[watch]
             if (own := shared.get(selection)) is None:
                 events = encoded[form]
-                matched = sorted(at for each in its_segments for at in positions[each])
+                matched = sorted(at for each in segments[watch] for at in positions[each])
                 accepted = [at for at in matched if watch.accepts(page.changes[at])]
                 events.update((at, watch.encode(page.changes[at])) for at in accepted if at not in events)
                 own = shared[selection] = list(_blocks(events[at] for at in accepted))
-            if not own or not watch.stream.guarded(watch.stream.check_login):
+            if own and watch.stream.guarded(watch.stream.check_login):
+                yield from watches[self._send_alike(watches, page.revision, own) :]
+
+    def _send_alike(self, watches: list[_Watch], revision: int, blocks: list[bytes]) -> int:
+        """Send events to watches of one stream while it has room. Return how many of the first got them."""
+        step = max(1, SHARED_SEND_BYTES // sum(map(len, blocks))) if len(blocks) == 1 else 1
+        now_s = time.monotonic()
+        for at in range(0, len(watches), step):
+            some = watches[at : at + step]
+            sink = some[0].stream.sink
+            if sink.is_full:
+                return at
+            if len(some) == 1:
+                some[0].send(revision, blocks)
                 continue
-            if watch.stream.sink.is_full:
-                yield watch
-            else:
-                watch.send(page.revision, own)
+            for watch in some:
+                watch.sent_s = now_s
+            sink.send_to_each(self.header(revision), [each.request.watch_id for each in some], blocks[0])
+        return len(watches)
 
     def _read_small(self, since: int, wanted: Callable[[bytes], Wanted]) -> etcd.Page:
         """Read a page on the event loop. Raises TooLarge, NotReady."""
@@ -313,11 +358,25 @@ class WatchHub:
                 await asyncio.sleep(0)
             blocks.append(block)
         watch.stream.check_login()
+        equal = islice(self._unsynced[watch.next_page], MAX_SHARING)
+        others = [each for each in equal if each is not watch]
         if blocks:
             watch.send(page.revision, blocks)
-        watch.since = max(watch.since, page.revision + 1)
-        self._try_sync(watch)
+            del others[self._send_alike(others, page.revision, blocks) :]
+        for each in (watch, *others):
+            self._advance(each, page.revision)
         return True
+
+    def _advance(self, watch: _Watch, revision: int) -> None:
+        """Record that an unsynced watch has its events up to a revision, and sync it if possible."""
+        task = watch.catching_up
+        assert task is not None
+        self._leave_unsynced(watch)
+        watch.since = max(watch.since, revision + 1)
+        if not self._try_sync(watch):
+            self._unsynced[watch.next_page][watch] = None
+        elif task is not asyncio.current_task():
+            task.cancel()
 
     async def _read_large(self, watch: _Watch) -> etcd.Page:
         """A revision that is too large to send counts as compacted, so that the client lists again."""
@@ -355,7 +414,9 @@ class WatchStream:
         request.key = request.key or b"\0"  # The lowest possible key.
         filters = {_FILTERS.get(str(each), each) for each in request.filters}
         request.filters = [each for each in _FILTERS.values() if each in filters]
-        if request.range_end not in {b"", b"\0"} and request.range_end <= request.key:
+        if request.start_revision < 0:
+            self.reject(revision, etcd.IS_COMPACTED)
+        elif request.range_end not in {b"", b"\0"} and request.range_end <= request.key:
             self.reject(revision, "mvcc: watcher range is empty")
         elif request.watch_id and request.watch_id in self._watches:
             self.reject(revision, "mvcc: duplicate watch ID provided on the WatchStream")
@@ -363,7 +424,7 @@ class WatchStream:
             self.reject(revision, f"etcdserver: this member has reached its limit of {MAX_WATCHES} watches")
         elif self in self._hub.streams:
             request.watch_id = request.watch_id or next(self._free_ids)
-            since = request.start_revision if request.start_revision > 0 else revision + 1
+            since = request.start_revision or revision + 1
             watch = self._watches[request.watch_id] = _Watch(self, request, since, time.monotonic())
             self.respond(request.watch_id, revision, created=True)
             self._hub.add(watch)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -23,6 +23,8 @@ Json = dict[str, Any]
 
 MAX_DEPTH = 32
 MAX_MESSAGES = 128
+MAX_OPERATIONS = 4_096
+"""The limit on the comparisons and operations of a gRPC request, and on the branches of any request."""
 _SPACE = " \t\r\n"
 _TARGETS: Sequence[etcd.Target] = ("key", "version", "created", "mod", "value")
 _ORDERS: Sequence[etcd.Order] = ("none", "ascend", "descend")
@@ -38,6 +40,7 @@ _COMPARE_NAMES = {
 }  # fmt: skip
 
 _CAMEL_HUMP = re.compile("(?<=[a-z])[A-Z]")
+_BYTES_FIELDS = frozenset({"key", "range_end", "value", "name"})
 
 Named = int | str
 
@@ -143,6 +146,10 @@ class Authenticate(msgspec.Struct):
     password: str = ""
 
 
+class HealthCheckRequest(msgspec.Struct):
+    service: str = ""
+
+
 class MoveLeaderRequest(msgspec.Struct):
     targetID: int = 0  # noqa: N815 - etcd's name
 
@@ -182,7 +189,8 @@ class ProclaimRequest(ResignRequest):
 
 def read(body: bytes, kind: type[Wanted]) -> Wanted:
     """Decode a JSON request body as `kind`. Raises InvalidInput."""
-    return _convert(lambda: _normalize(msgspec.json.decode(body or b"{}")), kind)
+    bytes_fields = () if kind is Authenticate else _BYTES_FIELDS  # Only a user's name is text.
+    return _convert(lambda: _normalize(msgspec.json.decode(body or b"{}"), bytes_fields), kind)
 
 
 def read_stream(body: bytes, kind: type[Wanted]) -> list[Wanted]:
@@ -201,20 +209,31 @@ def read_stream(body: bytes, kind: type[Wanted]) -> list[Wanted]:
     return [read(message, kind) for message in messages or [body]]
 
 
-def _normalize(value: Any) -> Any:
-    """Recursively convert camelCase field names to snake_case, and drop null fields."""
-    if isinstance(value, dict):
-        return {
-            _CAMEL_HUMP.sub(lambda hump: f"_{hump[0].lower()}", name): _normalize(each)
-            for name, each in value.items()
-            if each is not None
-        }
-    return [_normalize(each) for each in value] if isinstance(value, list) else value
+def _normalize(value: Any, bytes_fields: Container[str]) -> Any:
+    """Recursively convert field names to snake_case and base64 to its standard form, and drop null fields."""
+    if isinstance(value, list):
+        return [_normalize(each, bytes_fields) for each in value]
+    if not isinstance(value, dict):
+        return value
+    fields = {}
+    for given, each in value.items():
+        name = _CAMEL_HUMP.sub(lambda hump: f"_{hump[0].lower()}", given)
+        if isinstance(each, str) and name in bytes_fields:
+            fields[name] = _standard_base64(each)
+        elif each is not None:
+            fields[name] = _normalize(each, bytes_fields)
+    return fields
+
+
+def _standard_base64(text: str) -> str:
+    """Protobuf's JSON also allows the URL-safe alphabet, and omitting the padding."""
+    padding = "" if text.endswith("=") else "=" * (-len(text) % 4)
+    return text.replace("-", "+").replace("_", "/") + padding
 
 
 def _convert(load: Callable[[], Any], kind: type[Wanted]) -> Wanted:
     try:
-        # Non-strict mode accepts numbers as strings. Base64 is accepted with or without padding.
+        # Non-strict mode accepts numbers as strings.
         return msgspec.convert(load(), kind, strict=False, builtin_types=())
     except UNDECODABLE as error:
         raise InvalidInput(f"etcdserver: cannot read the request: {error}") from None
@@ -256,6 +275,41 @@ def put_step(request: PutRequest) -> etcd.Put:
     )
 
 
+def remove_step(request: DeleteRangeRequest) -> etcd.Remove:
+    return etcd.Remove(request.key, request.range_end, request.prev_kv)
+
+
+def alone(step: etcd.Put | etcd.Remove) -> etcd.Txn:
+    """Return the command for a put or delete outside a transaction."""
+    return etcd.Txn((etcd.Branch(success=(step,)),), alone=True)
+
+
+def may_return_much(request: object) -> bool:
+    """Whether the response can hold more than a few keys."""
+    match request:
+        case RangeRequest():
+            return bool(request.range_end) and request.limit != 1 and not request.count_only
+        case DeleteRangeRequest():
+            return bool(request.range_end) and request.prev_kv
+        case Operation():
+            return may_return_much(
+                request.request_range or request.request_delete_range or request.request_txn
+            )
+        case TxnRequest():
+            branches = (request.success, request.failure)
+            return any(len(each) > 2 or any(map(may_return_much, each)) for each in branches)
+        case _:
+            return False
+
+
+def is_serializable(request: TxnRequest) -> bool:
+    """Whether a transaction has operations, and all of them are serializable ranges."""
+    operations = [*request.success, *request.failure]
+    return bool(operations) and all(
+        each.request_range and each.request_range.serializable for each in operations
+    )
+
+
 def transaction(request: TxnRequest) -> etcd.Txn:
     """Convert a transaction to a command, flattening nested ones into branches. Raises InvalidInput."""
     branches: list[etcd.Branch] = []
@@ -278,7 +332,7 @@ def transaction(request: TxnRequest) -> etcd.Txn:
         if each.request_range is not None:
             return etcd.Find(**range_fields(each.request_range))
         if (delete := each.request_delete_range) is not None:
-            return etcd.Remove(delete.key, delete.range_end, delete.prev_kv)
+            return remove_step(delete)
         if each.request_txn is not None:
             return etcd.Nested(add_branch(_convert(lambda: each.request_txn, TxnRequest), depth + 1))
         raise InvalidInput(etcd.NO_KEY)

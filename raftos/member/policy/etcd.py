@@ -84,6 +84,10 @@ def _require_lease(db: sqlite3.Connection, who: Identity, mode: Mode, lease: int
     return first is not None
 
 
+def needs_no_audit(txn: etcd.Txn) -> bool:
+    return txn.plain_put is not None or deleted_ranges(txn) is None
+
+
 def deleted_ranges(txn: etcd.Txn) -> str | None:
     """Describe for the audit log the ranges that any branch deletes, whether or not it runs."""
     steps = [step for step in txn.steps if isinstance(step, etcd.Remove) and step.range_end]

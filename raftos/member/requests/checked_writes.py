@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from raftos.errors import RaftosError
 from raftos.levels import LEVEL
-from raftos.member.policy.rules import Check, Request, Rule, Sign
+from raftos.member.policy.rules import Check, Request, Rule
 from raftos.member.requests.proposer import Write
 from raftos.state.command import Command
 
@@ -18,7 +18,7 @@ class CheckedWrites:
     def __init__(self) -> None:
         self.admitted: dict[int, Write] = {}
         self.refused: dict[int, RaftosError] = {}
-        self.simple: dict[type[Command], tuple[Check | None, Sign | None]] = {}
+        self.simple: dict[type[Command], tuple[Check | None, Request]] = {}
         """The kinds with `Request.simple` that have passed every check once."""
         self.others: dict[int, Write] = {}
         """The admitted writes of all other kinds."""
@@ -29,8 +29,8 @@ class CheckedWrites:
         """Record a write as admitted, and note which further checks it needs."""
         self.admitted[index] = write
         _, command = write
-        if request.simple and not rule.lookup and level == LEVEL:
-            self.simple[type(command)] = rule.check, request.sign
+        if request.is_simple(command) and not rule.lookup and level == LEVEL:
+            self.simple[type(command)] = rule.check, request
             return
         self.others[index] = write
         if request.uploads and getattr(command, "upload", None):

@@ -7,8 +7,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-import msgspec
-
 from raftos.errors import RaftosError
 from raftos.member.policy.rules import Rule
 from raftos.rpc.base import Identity
@@ -22,24 +20,30 @@ TURN_S = 0.02
 LOOP_TURN_S = 0.002
 """The same on the event loop, where a longer turn would count as lag and slow down the writes."""
 
+Replacement = Callable[[sqlite3.Connection, Identity, Any], Any]
+"""A caller's own function for a query, which returns the result in the form that the caller needs."""
+
 
 class Guarded(NamedTuple):
-    """A query whose rule has a lookup or its own answer."""
+    """A query whose rule has a lookup or its own answer, or whose caller has its own function."""
 
     query: Query
     who: Identity
     rule: Rule
+    replacement: Replacement | None = None
 
     @property
     def point(self) -> bool:
         return self.query.point
 
-    def run(self, db: sqlite3.Connection, ask: Ask) -> msgspec.Struct:
+    def run(self, db: sqlite3.Connection, ask: Ask) -> Any:
         """Check the rule's lookup, and run the query or the rule's replacement for it."""
         if self.rule.lookup:
             self.rule.lookup(db, self.who, self.query)
         if self.rule.answer:
             return self.rule.answer(db, self.who, self.query)
+        if self.replacement:
+            return self.replacement(db, self.who, self.query)
         return ask(db, self.query)
 
 

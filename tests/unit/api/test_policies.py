@@ -338,6 +338,11 @@ def test_simple_commands_need_none_of_the_checks_they_skip():
     for kind, request in simple.items():
         assert request == Request(request.role, request.rule, sign=request.sign, simple=True)
         assert not {"origin", "spec"}.intersection(kind.__struct_fields__)
+    for name, request in REQUESTS.items():
+        if request.simple_if:
+            audit = {"audited": request.audited, "subject": request.subject}
+            assert request == Request(request.role, request.rule, simple_if=request.simple_if, **audit)
+            assert not {"origin", "spec"}.intersection(OFFERED[name].__struct_fields__)
 
 
 async def test_revocation_is_saved_before_it_is_acknowledged(tmp_path):

@@ -222,10 +222,9 @@ def test_only_alarms_that_etcd_knows_are_listed(tmp_path: Path, monkeypatch: pyt
         gateway, path = gateway_of(api), "/v3/maintenance/alarm"
         monkeypatch.setattr(api.member, "alarms", lambda: [Alarm("NOSPACE", ""), Alarm("LAGGING", "", "n1")])
         [member] = (await call_ok(gateway, "/v3/cluster/member/list", {}))["members"]
-        assert await call_ok(gateway, path, {}) == {
-            "alarms": [{"memberID": member["ID"], "alarm": "NOSPACE"}]
-        }
-        assert await call_ok(gateway, path, {"alarm": "CORRUPT"}) == {}
+        listed = await call_ok(gateway, path, {})
+        assert listed["alarms"] == [{"memberID": member["ID"], "alarm": "NOSPACE"}]
+        assert set(await call_ok(gateway, path, {"alarm": "CORRUPT"})) == {"header"}
         assert (await gateway.answer(make_request(path, {"action": "DEACTIVATE"}, TOKEN))).status == 400
 
     run(tmp_path, scenario)

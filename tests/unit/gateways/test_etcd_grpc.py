@@ -357,20 +357,22 @@ def test_malformed_and_truncated_frames_affect_no_other_client(served, capsys, c
     assert not caplog.records
 
 
-@pytest.mark.parametrize(("writes", "size_bytes"), [(gateway.MAX_RUNNING, 1), (connection.MAX_LARGE, 70_000)])
+@pytest.mark.parametrize(("writes", "size_bytes"), [(call.MAX_RUNNING, 1), (connection.MAX_LARGE, 70_000)])
 def test_range_and_keep_alive_do_not_wait_for_writes_of_their_connection(
     served, monkeypatch, writes, size_bytes
 ):
     started = asyncio.Semaphore(0)
     synced = asyncio.Event()
-    put = EtcdService.put
+    commit_all = EtcdService.commit_all
 
-    async def held_put(*arguments):
-        started.release()
-        await synced.wait()
-        return await put(*arguments)
+    async def held_puts(service, who, commands, *arguments):
+        if isinstance(commands[0], etcd.Txn):
+            for _ in commands:
+                started.release()
+            await synced.wait()
+        return await commit_all(service, who, commands, *arguments)
 
-    monkeypatch.setattr(EtcdService, "put", held_put)
+    monkeypatch.setattr(EtcdService, "commit_all", held_puts)
 
     async def scenario(client, *_):
         held = asyncio.gather(*(client.call("Put", key=b"z", value=bytes(size_bytes)) for _ in range(writes)))

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from raftos.gateways.etcd import responses, watch
+from raftos.gateways.etcd.grpc import short_ranges
 from raftos.gateways.etcd.range_index import RangeIndex
 from raftos.state.domains import etcd
 from tests.unit.api.harness import run
@@ -46,6 +47,7 @@ def test_large_responses_are_encoded_on_a_thread(tmp_path, monkeypatch):
 
         on_loop = await read()
         monkeypatch.setattr(responses, "MAX_LOOP_ITEMS", 5)
+        monkeypatch.setattr(short_ranges, "MAX_ROWS", 5)
         threads = calling_threads(monkeypatch, responses, "pair")
         assert await read() == on_loop
         await client.call("DeleteRange", **SPAN, prev_kv=True)

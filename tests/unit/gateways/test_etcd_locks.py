@@ -7,7 +7,6 @@ import time
 import pytest
 
 from raftos.gateways.etcd import errors, watch
-from raftos.gateways.etcd.grpc import gateway
 from raftos.state.domains import etcd
 from raftos.state.domains.access import RevokeToken
 from tests.unit.api.credentials import agreed, token_of
@@ -86,7 +85,7 @@ def held(tmp_path):
 
 
 def test_waiters_acquire_in_order_and_hold_no_slot(held, monkeypatch):
-    monkeypatch.setattr(gateway, "MAX_RUNNING", 1)
+    monkeypatch.setattr("raftos.gateways.etcd.grpc.call.MAX_RUNNING", 1)
 
     async def scenario(queue):
         streams = {}

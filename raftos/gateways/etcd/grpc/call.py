@@ -7,20 +7,32 @@ for a message, so an unauthenticated or waiting call buffers at most `WINDOW_BYT
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from raftos.api.http.buffered_body import RECEIVE_S, SMALL_BYTES
 from raftos.common.fair_queue import FairQueue, Ticket
+from raftos.errors import RaftosError
 from raftos.gateways.etcd.errors import EXHAUSTED, INTERNAL, UNIMPLEMENTED
+from raftos.gateways.etcd.grpc.parse_queue import ITERATION_S
+
+# The time for a call without a `grpc-timeout`, as in etcd, and the most that one gets.
+DEADLINE_S = 7.0
+MAX_DEADLINE_S = 60.0
+
+MAX_RUNNING = 128
+"""How many reads of a connection, and how many other unary calls, run or have an unsent response."""
 
 WINDOW_BYTES = 65_535
 """HTTP/2's default window."""
 FULL_BYTES = 1024 * 1024
 _PREFIX_BYTES = 5
 """A message starts with a compression flag and its length."""
+_TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_UNITS_S = {b"H": 3_600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
 class StatusError(Exception):
@@ -32,12 +44,22 @@ class StatusError(Exception):
         self.message = message
 
 
+def bug_status(error: Exception) -> tuple[int, str]:
+    return INTERNAL, f"etcdserver: a bug in raftos: {type(error).__name__}"
+
+
 class Slots:
     """Limits how many calls run at a time, and how many have large messages."""
 
     def __init__(self, max_large: int) -> None:
-        self.running: FairQueue | None = None
+        self._running: FairQueue | None = None
         self.large = asyncio.Semaphore(max_large)
+
+    def request(self, deadline: float, rejection: Callable[[], RaftosError]) -> Ticket:
+        """Claim a turn to run."""
+        if self._running is None:
+            self._running = FairQueue(MAX_RUNNING, rejection)
+        return self._running.request("", 0, 1, deadline)
 
 
 class Carrier(Protocol):
@@ -45,8 +67,12 @@ class Carrier(Protocol):
 
     remote: str
     certificate: dict[str, Any] | None
+    certificate_names: object
+    valid_token: bytes | None
     slots: Slots
     read_slots: Slots
+
+    async def serve(self, call: Call) -> None: ...
 
     def release(self, size_bytes: int) -> None: ...
 
@@ -69,7 +95,15 @@ class Call:
         """The handler may choose others before it receives a message."""
         self.stream_id = stream_id
         self.headers = headers
-        self.task: asyncio.Task[None]
+        self.token = headers.get(b"token") or headers.get(b"authorization", b"")
+        self.deadline = arrived_s + min(MAX_DEADLINE_S, self.timeout_s(DEADLINE_S))
+        """When a unary call times out."""
+        self.is_started = False
+        """Whether a task or a batch serves the call. Until then, it waits for its message."""
+        self.task: asyncio.Task[None] | None = None
+        """The call's own task. A batch's task is not cancelled with one of its calls."""
+        self.turn: Ticket | None = None
+        """A batched call's place among the running ones, which it keeps until its response is sent."""
         self.is_stream = False
         """Whether the call lasts until the client ends it."""
         self.is_unavailable = False
@@ -77,9 +111,9 @@ class Call:
         self.is_half_closed = False
         self.has_sent_headers = False
         self.status: tuple[int, str] | None = None
-        self.output: deque[memoryview] = deque()
+        self.output: deque[bytes | memoryview] = deque()
         self.output_bytes = 0
-        self.progress_s = time.monotonic()
+        self.progress_s = arrived_s
         """When the client last read some of the output, or had nothing to read."""
         self.input = bytearray()
         self._window_bytes = WINDOW_BYTES
@@ -91,6 +125,23 @@ class Call:
         self._written = asyncio.Event()
 
     # The handler's side
+
+    def timeout_s(self, default_s: float) -> float:
+        found = _TIMEOUT.fullmatch(self.headers.get(b"grpc-timeout", b""))
+        return int(found[1]) * _UNITS_S[found[2]] if found else default_s
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the call has waited for the parser for longer than it has left."""
+        return self.queued_s > ITERATION_S and self.queued_s > self.deadline - time.monotonic()
+
+    def serve_alone(self) -> None:
+        """Serve the call from its start in a task of its own, unless it has ended."""
+        self.is_started = True
+        if self.turn is not None:
+            self.turn.release()
+        if self.status is None:
+            self.task = asyncio.create_task(self.connection.serve(self))
 
     async def receive(self, max_bytes: int, reserve: Callable[[int], Ticket] | None = None) -> bytes | None:
         """Return the next message, or None after the last. Raises StatusError, or a rejection.
@@ -118,6 +169,15 @@ class Call:
         return message
 
     @property
+    def message_bytes(self) -> int:
+        """The size of the next message, as far as it is known. A compressed one counts as huge."""
+        return int.from_bytes(self.input[:_PREFIX_BYTES])
+
+    def peek(self) -> bytes:
+        """Return the next message, which must be complete and not compressed, without consuming it."""
+        return bytes(self.input[_PREFIX_BYTES : _PREFIX_BYTES + self.message_bytes])
+
+    @property
     def has_message(self) -> bool:
         return len(self.input) >= _PREFIX_BYTES + int.from_bytes(self.input[1:_PREFIX_BYTES])
 
@@ -142,17 +202,26 @@ class Call:
             await self.slots.large.acquire()
             self._holds_large_slot = True
 
-    def send(self, *parts: bytes) -> None:
-        """Queue one message, which is the concatenation of `parts`."""
+    def send(self, first: bytes, *rest: bytes) -> None:
+        """Queue one message, which is the concatenation of the parts."""
+        size_bytes = len(first) + sum(map(len, rest))
+        self._queue(size_bytes.to_bytes(_PREFIX_BYTES) + first)
+        for part in filter(None, rest):
+            self._queue(part)
+
+    def send_variants(self, starts: Iterable[bytes], end: bytes) -> None:
+        """Queue a message for each of `starts`, all with the same end."""
+        heads = [(len(start) + len(end)).to_bytes(_PREFIX_BYTES) + start for start in starts]
+        self._queue(end.join([*heads, b""]))
+
+    def _queue(self, data: bytes) -> None:
         if self.status is not None:
             return
         if not self.output:
             self.progress_s = time.monotonic()
-        size_bytes = sum(map(len, parts))
-        self.output.append(memoryview(size_bytes.to_bytes(_PREFIX_BYTES) + parts[0]))
-        self.output.extend(memoryview(part) for part in parts[1:] if part)
-        self.output_bytes += _PREFIX_BYTES + size_bytes
-        self.connection.flush_soon(self)
+            self.connection.flush_soon(self)
+        self.output.append(data)
+        self.output_bytes += len(data)
 
     @property
     def is_full(self) -> bool:
@@ -169,7 +238,8 @@ class Call:
         if self.status is None:
             self.status = code, message
             self.connection.flush_soon(self)
-            if self.task is not asyncio.current_task():
+            self._written.set()
+            if self.task is not None and self.task is not asyncio.current_task():
                 self.task.cancel()
             if self._reservation is not None:
                 self._reservation.release()
@@ -189,15 +259,29 @@ class Call:
         self.is_half_closed = True
         self._readable.set()
 
-    def take_output(self, max_bytes: int) -> memoryview:
-        piece = self.output.popleft()
-        if len(piece) > max_bytes:
-            self.output.appendleft(piece[max_bytes:])
-            piece = piece[:max_bytes]
-        self.output_bytes -= len(piece)
+    def take_output(self, max_bytes: int) -> bytes:
+        """Return the next frame's content, which may span many messages."""
+        pieces = []
+        while self.output and max_bytes:
+            piece = self.output.popleft()
+            if len(piece) > max_bytes:
+                self.output.appendleft(memoryview(piece)[max_bytes:])
+                piece = piece[:max_bytes]
+            pieces.append(piece)
+            max_bytes -= len(piece)
+        taken = b"".join(pieces)
+        self.output_bytes -= len(taken)
         self.progress_s = time.monotonic()
         self._written.set()
-        return piece
+        return taken
+
+    async def finished(self) -> None:
+        """Wait until the call has its status, and a unary one has little left to send."""
+        while self.status is None or (not self.is_stream and self.output_bytes > WINDOW_BYTES):
+            self._written.clear()
+            await self._written.wait()
+        if self.task is not None:
+            await asyncio.wait([self.task])
 
     def release_input(self) -> None:
         if self._withheld_bytes is not None:
@@ -207,9 +291,14 @@ class Call:
     def close(self) -> None:
         """Release everything, once the stream is closed."""
         self.status = self.status or (INTERNAL, "")
-        self.task.cancel()
+        if self.task is not None:
+            self.task.cancel()
+        if self.turn is not None:
+            self.turn.release()
         self.release_input()
         self.output.clear()
+        self.output_bytes = 0
+        self._written.set()
         self.input.clear()
         if self._reservation is not None:
             self._reservation.release()

@@ -23,8 +23,9 @@ from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
 from hyperframe.frame import GoAwayFrame
 
-from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE
-from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, Slots, StatusError
+from raftos.gateways.etcd.errors import UNAVAILABLE
+from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, Slots, StatusError, bug_status
+from raftos.gateways.etcd.grpc.header_encoder import CachingEncoder
 from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 
 MAX_STREAMS = 1_000
@@ -40,6 +41,8 @@ CONNECTION_WINDOW_BYTES = 4 * 1024 * 1024
 MAX_CONTROL_FRAMES = 2 * MAX_STREAMS
 CONTROL_FRAMES_PER_S = 100
 
+PING_REPLY_S = 0.02
+"""How long the reply to a ping waits for a response. Go clients ping after each, so this saves a write."""
 PING_AFTER_S = 60.0
 SILENT_S = 80.0
 STALLED_S = 60.0
@@ -60,17 +63,21 @@ _CONFIG = H2Configuration(
     validate_outbound_headers=False,
     normalize_outbound_headers=False,
 )
+_PING_FRAME_BYTES = 17
 _RESPONSE = ((b":status", b"200"), (b"content-type", b"application/grpc"))
-_CONTROL = (
+_CONTROL = frozenset({
     events.PingReceived, events.PingAckReceived, events.StreamReset, events.RemoteSettingsChanged,
     events.SettingsAcknowledged, events.PriorityUpdated, events.UnknownFrameReceived,
-)  # fmt: skip
+})  # fmt: skip
 
 _log = structlog.get_logger(__name__)
 
 
 class Application(Protocol):
     parse_queue: ParseQueue
+
+    def offer(self, call: Call) -> None:
+        """Start a call, or leave it until it has more input."""
 
     async def serve(self, call: Call) -> None:
         """Serve one call. Raises StatusError."""
@@ -111,6 +118,12 @@ class Http2Connection:
         self.remote = remote
         self.certificate: dict[str, Any] | None = transport.get_extra_info("peercert")
         """The client's verified certificate."""
+        self.certificate_names: object = tuple(
+            map((self.certificate or {}).get, ("issuer", "subjectAltName"))
+        )
+        """The parts of that certificate that determine the client's identity."""
+        self.valid_token: bytes | None = None
+        """The token of the last authenticated call, which is empty if it needed none."""
         self.slots = Slots(MAX_LARGE)
         self.read_slots = Slots(MAX_LARGE)
         """Separate, because a write keeps its slot while the disks sync."""
@@ -120,14 +133,18 @@ class Http2Connection:
         self._loop = asyncio.get_running_loop()
         self._calls: dict[int, Call] = {}
         self._unsent: dict[Call, None] = {}
+        self._to_offer: dict[Call, None] = {}
+        """The calls with input in the slice that is being parsed."""
         self._input: deque[tuple[float, bytes]] = deque()
         """The slices that are not parsed yet, each with its time of arrival."""
         self._slice_arrived_s = 0.0
         self._output = bytearray()
+        self._ping_timer: asyncio.TimerHandle | None = None
         self._unparsed_bytes = self._released_bytes = self._control_frames = 0
         self._is_flushing = self._is_writing_paused = self._is_reading_paused = False
         self._is_stopping = self._is_closed = self._has_pinged = False
         self._h2 = _Server(_CONFIG)
+        self._h2.encoder = CachingEncoder()
         limits = {
             SettingCodes.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
             SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADER_BYTES,
@@ -136,6 +153,7 @@ class Http2Connection:
         self._h2.decoder.max_header_list_size = MAX_HEADER_BYTES
         self._h2.initiate_connection()
         self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES - WINDOW_BYTES)
+        self.flush_soon()
 
     # Input
 
@@ -160,7 +178,8 @@ class Http2Connection:
             self._parse_slice(piece)
         if self._is_closed:
             return False
-        self.flush_soon()
+        if self._unsent:  # A window may have opened.
+            self.flush_soon()
         if self._is_reading_paused and len(self._input) < MAX_SLICES:
             self._is_reading_paused = False
             self._transport.resume_reading()
@@ -176,14 +195,23 @@ class Http2Connection:
         self._output += (reply := self._h2.data_to_send())
         # Input that has no effect is part of an incomplete frame or header block.
         self._unparsed_bytes = 0 if received or reply else self._unparsed_bytes + len(data)
-        self._control_frames += sum(isinstance(event, _CONTROL) for event in received)
+        kinds = list(map(type, received))
+        self._control_frames += sum(map(_CONTROL.__contains__, kinds))
         if self._unparsed_bytes > MAX_UNPARSED_BYTES or self._control_frames > MAX_CONTROL_FRAMES:
             self._close(ErrorCodes.ENHANCE_YOUR_CALM)
-        elif any(isinstance(event, events.ConnectionTerminated) for event in received):
+        elif events.ConnectionTerminated in kinds:
             self._close(ErrorCodes.NO_ERROR)
         else:
             for event in received:
                 self._handle(event)
+            for call in self._to_offer:
+                if not call.is_started and call.status is None:
+                    self._application.offer(call)
+            self._to_offer.clear()
+            if len(reply) == _PING_FRAME_BYTES and events.PingReceived in kinds:
+                self._flush_later()
+            elif self._output:
+                self.flush_soon()
 
     def _handle(self, event: events.Event) -> None:
         if isinstance(event, events.RequestReceived):
@@ -192,10 +220,12 @@ class Http2Connection:
             if call := self._calls.get(event.stream_id):
                 call.queued_s = time.monotonic() - self._slice_arrived_s
                 call.feed(event.data, event.flow_controlled_length)
+                self._to_offer[call] = None
             else:
                 self.release(event.flow_controlled_length)
         elif isinstance(event, events.StreamEnded) and (call := self._calls.get(event.stream_id)):
             call.half_close()
+            self._to_offer[call] = None
         elif isinstance(event, events.StreamReset) and (call := self._calls.get(event.stream_id)):
             self._drop(call)
 
@@ -203,22 +233,24 @@ class Http2Connection:
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
         if is_grpc and not self._is_stopping:
             call = self._calls[stream_id] = Call(self, stream_id, headers, self._slice_arrived_s)
-            call.task = self._loop.create_task(self._serve(call))
+            self._to_offer[call] = None
             return
+        self.flush_soon()
         with suppress(H2Error):  # The client has reset the stream already.
             # A gRPC client retries a refused call at another member.
             self._h2.reset_stream(
                 stream_id, ErrorCodes.REFUSED_STREAM if is_grpc else ErrorCodes.HTTP_1_1_REQUIRED
             )
 
-    async def _serve(self, call: Call) -> None:
+    async def serve(self, call: Call) -> None:
+        """Serve a call by itself, and end it."""
         try:
             await self._application.serve(call)
         except StatusError as status:
             call.end(status.code, status.message)
         except Exception as error:  # noqa: BLE001 - a bug must not break the connection
             _log.exception("internal error while serving an etcd call")
-            call.end(INTERNAL, f"etcdserver: a bug in raftos: {type(error).__name__}")
+            call.end(*bug_status(error))
         else:
             call.end(0)
 
@@ -243,6 +275,15 @@ class Http2Connection:
         if not self._is_flushing:
             self._is_flushing = True
             self._loop.call_soon(self._flush)
+
+    def _flush_later(self) -> None:
+        if self._ping_timer is None:
+            self._ping_timer = self._loop.call_later(PING_REPLY_S, self._flush_overdue)
+
+    def _flush_overdue(self) -> None:
+        self._ping_timer = None
+        if self._output:
+            self.flush_soon()
 
     def _flush(self) -> None:
         self._is_flushing = False
@@ -333,6 +374,8 @@ class Http2Connection:
                 self._h2.reset_stream(call.stream_id, ErrorCodes.CANCEL)
                 self._drop(call)
                 self.flush_soon()
+            elif not call.is_started:  # Its own task limits the wait for its message.
+                call.serve_alone()
             elif call.status is None:
                 self._application.check(call)
 
@@ -342,8 +385,10 @@ class Http2Connection:
         for call in self._calls.values():
             if call.is_stream:
                 call.end(UNAVAILABLE, "etcdserver: server stopped")
-        if self._calls:
-            await asyncio.wait([call.task for call in self._calls.values()])
+            elif not call.is_started:
+                call.serve_alone()
+        for call in list(self._calls.values()):
+            await call.finished()
         self._flush()
         self._close(ErrorCodes.NO_ERROR)
 

@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 import msgspec
-from google.protobuf.message import DecodeError
 
 from raftos.api.http.buffered_body import SMALL_BYTES
 from raftos.api.http.responses import calls_for_failover
-from raftos.common.fair_queue import FairQueue, Ticket
-from raftos.errors import Denied, InvalidInput, RaftosError, TooLarge, Unauthorized
+from raftos.common.fair_queue import Ticket
+from raftos.errors import Denied, RaftosError, TooLarge, Unauthorized
 from raftos.gateways.etcd import errors, wire
 from raftos.gateways.etcd.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, NoLeader
-from raftos.gateways.etcd.grpc.call import WINDOW_BYTES, Call, StatusError
-from raftos.gateways.etcd.grpc.messages import MESSAGES
-from raftos.gateways.etcd.grpc.parse_queue import ITERATION_S, ParseQueue
+from raftos.gateways.etcd.grpc.batches import CallBatches
+from raftos.gateways.etcd.grpc.call import DEADLINE_S, WINDOW_BYTES, Call, StatusError
+from raftos.gateways.etcd.grpc.codec import decode, encode
+from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 from raftos.gateways.etcd.locks import LockService
 from raftos.gateways.etcd.responses import Message, Paged, encoded
 from raftos.gateways.etcd.service import EtcdService, Handler
@@ -30,10 +29,6 @@ from raftos.rpc.base import Identity
 from raftos.security.keys import CERTIFICATE_URI
 from raftos.state.domains import etcd
 
-# The time for a call without a `grpc-timeout`, as in etcd, and the most that one gets.
-DEADLINE_S = 7.0
-MAX_DEADLINE_S = 60.0
-
 RECEIVE_S = 30.0
 LOST_S = 3.0
 """Calls end when this member has had no leader for this long, so that the client fails over."""
@@ -41,14 +36,12 @@ MAX_MESSAGE_BYTES = 2 * 1024 * 1024
 MAX_STREAM_MESSAGE_BYTES = 32 * 1024
 MAX_LOGIN_BYTES = 4 * 1024
 MAX_RANGE_BYTES = 256 * 1024 * 1024
-MAX_OPERATIONS = 4_096
-"""The limit on the comparisons and operations of a request, nested ones included, while it is decoded."""
-MAX_RUNNING = 128
-"""How many reads of a connection, and how many other unary calls, run or have an unsent response."""
 MAX_RENEWALS = 128
 """How many renewals of one stream are in flight."""
 
 _PACKAGE = "/etcdserverpb."
+_HEALTH_CHECK = "/grpc.health.v1.Health/Check"
+_HEALTH_WATCH = "/grpc.health.v1.Health/Watch"
 _LOCK = "/v3lockpb.Lock/"
 _ELECTION = "/v3electionpb.Election/"
 _READS = frozenset(
@@ -61,8 +54,6 @@ _READS = frozenset(
         f"{_ELECTION}Leader",
     }
 )
-_TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
-_UNITS_S = {b"H": 3_600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _INSTEAD = {
     "Maintenance/Snapshot": "`raftos backup create`",
     "Maintenance/Hash": "`raftos status`, which compares the members' state",
@@ -73,9 +64,6 @@ _INSTEAD = {
     "Auth/": "`raftos user`",
 }
 """What replaces the methods that start with each prefix; the first match wins."""
-_REQUESTS: dict[str, Any] = {name: getattr(wire, name, None) for name in MESSAGES} | {
-    "LeaseGrantRequest": wire.LeaseRequest
-}
 
 
 class Method(NamedTuple):
@@ -92,6 +80,7 @@ class GrpcGateway:
         self._service = service
         self._member = service.member
         self.parse_queue = ParseQueue()
+        self.offer = CallBatches(service, self).offer
         self._next_check_s = 0.0
         self._streams: dict[str, Callable[[Call, Identity], Awaitable[None]]] = {
             "Watch/Watch": self._watch,
@@ -130,38 +119,48 @@ class GrpcGateway:
 
     async def serve(self, call: Call) -> None:
         name = call.headers.get(b":path", b"").decode("latin-1").removeprefix(_PACKAGE)
+        if name in {_HEALTH_CHECK, _HEALTH_WATCH}:
+            await _report_health(call, is_watch=name == _HEALTH_WATCH)
+            return
         if name not in self.methods and name not in self._streams:
             raise StatusError(UNIMPLEMENTED, _not_implemented(name))
         if name in _READS:
             call.slots = call.connection.read_slots
-        deadline = call.arrived_s + min(MAX_DEADLINE_S, _timeout_s(call, DEADLINE_S))
         who = Identity("", address=call.connection.remote)
         try:
             if _requires_leader(call) and self._has_lost_leader():
                 raise NoLeader(errors.NO_LEADER)
             if name == "Auth/Authenticate":
-                await self._serve_unary(call, self.methods[name], who, deadline, MAX_LOGIN_BYTES)
+                await self._serve_unary(call, self.methods[name], who, MAX_LOGIN_BYTES)
                 return
-            who = await self._identify(call, deadline)
-            who = msgspec.structs.replace(who, connection=id(call.connection))
+            who = await self.identify(call)
+            call.connection.valid_token = call.token if who.grants.rate is None else None
             self._member.rate_limiter.admit(who)
             if name in self._streams:
                 call.is_stream = True
                 await self._streams[name](call, who)
             else:
-                await self._serve_unary(call, self.methods[name], who, deadline, MAX_MESSAGE_BYTES)
+                await self._serve_unary(call, self.methods[name], who, MAX_MESSAGE_BYTES)
         except RaftosError as error:
-            if isinstance(error, Unauthorized | Denied):
-                self._service.refusals.note("credential", call.connection.remote, error.message)
-            confirmed = await self._member.authorizer.confirmed(who, error, deadline)
-            call.is_unavailable = calls_for_failover(confirmed)
-            raise StatusError(*errors.status_of(confirmed)) from None
+            raise StatusError(*await self.status_of(call, who, error)) from None
+
+    async def status_of(self, call: Call, who: Identity, error: RaftosError) -> tuple[int, str]:
+        """Record a call's error, and return its status."""
+        if isinstance(error, Unauthorized | Denied):
+            self._service.refusals.note("credential", call.connection.remote, error.message)
+        confirmed = await self._member.authorizer.confirmed(who, error, call.deadline)
+        call.is_unavailable = calls_for_failover(confirmed)
+        return errors.status_of(confirmed)
 
     def check(self, call: Call) -> None:
         if self._has_lost_leader():
             # clientv3 gives up a watch on "no leader", and resumes it elsewhere on any other such error.
             is_given_up = call.is_stream and _requires_leader(call)
             call.end(UNAVAILABLE, errors.NO_LEADER if is_given_up else errors.TIMED_OUT)
+
+    @property
+    def can_serve_all(self) -> bool:
+        return not self._member.lost and not self._has_lost_leader()
 
     def _cannot_serve(self, request: object) -> bool:
         """Whether the client should send this request to another member."""
@@ -174,9 +173,13 @@ class GrpcGateway:
             self._next_check_s = now_s + LOST_S - self._member.reads.out_of_contact_ms() / 1000
         return now_s >= self._next_check_s
 
-    async def _identify(self, call: Call, deadline: float) -> Identity:
+    async def identify(self, call: Call) -> Identity:
+        who = await self._authenticate(call, call.deadline)
+        return msgspec.structs.replace(who, connection=id(call.connection))
+
+    async def _authenticate(self, call: Call, deadline: float) -> Identity:
         """Authenticate by the token, or else by the client certificate."""
-        token = call.headers.get(b"token") or call.headers.get(b"authorization", b"")
+        token = call.token
         if self._service.is_open and b"origin" in call.headers:
             raise Denied("web pages may not use this listener")
         if not token and not self._service.is_open:
@@ -196,9 +199,8 @@ class GrpcGateway:
             )
         return who
 
-    async def _serve_unary(
-        self, call: Call, method: Method, who: Identity, deadline: float, max_bytes: int
-    ) -> None:
+    async def _serve_unary(self, call: Call, method: Method, who: Identity, max_bytes: int) -> None:
+        deadline = call.deadline
         admission = self._member.admission
 
         def reserve(size_bytes: int) -> Ticket:
@@ -206,53 +208,50 @@ class GrpcGateway:
             return admission.bodies.request(who.principal, who.connection, size_bytes, deadline, held_bytes)
 
         data = await _receive_one(call, max_bytes, reserve)
-        if call.queued_s > max(ITERATION_S, deadline - time.monotonic()):
-            raise admission.rejection()  # It has waited for the parser for longer than it has left.
-        request = _decode(method.request, data)
-        encode = partial(_encode, method.response)
-        if _may_return_much(request):
+        if call.is_late:
+            raise admission.rejection()
+        request = decode(method.request, data)
+        if wire.may_return_much(request):
             await call.reserve_large_slot()
-        if call.slots.running is None:
-            call.slots.running = FairQueue(MAX_RUNNING, admission.rejection)
-        async with call.slots.running.request("", 0, 1, deadline):
+        async with call.slots.request(deadline, admission.rejection):
             if self._cannot_serve(request):
                 raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
             result = await method.handler(request, who, deadline)
             if isinstance(result, Paged):
                 call.send(*await _encode_pages(result))
             else:
-                call.send(await encoded(encode, result))
+                call.send(await encoded(partial(encode, method.response), result))
             del result
             await call.drained(WINDOW_BYTES)
 
     async def _receive_small(self, call: Call, kind: str) -> Any:
-        request = _decode(kind, await _receive_one(call, SMALL_BYTES))
+        request = decode(kind, await _receive_one(call, SMALL_BYTES))
         if self._cannot_serve(request):
             raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
         return request
 
     async def _wait(self, method: Method, call: Call, who: Identity) -> None:
         request = await self._receive_small(call, method.request)
-        deadline = call.arrived_s + _timeout_s(call, etcd.MAX_TTL_S)
+        deadline = call.arrived_s + call.timeout_s(etcd.MAX_TTL_S)
         try:
             async with asyncio.timeout(deadline - time.monotonic()):
                 result = await method.handler(request, who, deadline)
         except TimeoutError:
             raise StatusError(errors.DEADLINE_EXCEEDED, "context deadline exceeded") from None
         assert not isinstance(result, Paged)
-        call.send(_encode(method.response, result))
+        call.send(encode(method.response, result))
 
     async def _observe(self, call: Call, who: Identity) -> None:
         request = await self._receive_small(call, "LeaderRequest")
         async for leader in self._locks.observe(request.name, who):
-            call.send(_encode("LeaderResponse", leader))
+            call.send(encode("LeaderResponse", leader))
             await call.drained()
 
     async def _watch(self, call: Call, who: Identity) -> None:
         with closing(self._service.watches.open(_Sink(call), who)) as stream:
             stream.ended.add_done_callback(partial(_end_with, call))
             while (data := await call.receive(MAX_STREAM_MESSAGE_BYTES)) is not None:
-                await self._handle_watch_request(stream, _decode("WatchRequest", data))
+                await self._handle_watch_request(stream, decode("WatchRequest", data))
                 await call.drained()
                 await asyncio.sleep(0)
             await asyncio.Future()  # A half-closed stream keeps its watches.
@@ -279,11 +278,11 @@ class GrpcGateway:
             who = self._member.still_allow(who, "etcd.renew")
             self._member.rate_limiter.admit(who)
             deadline = time.monotonic() + DEADLINE_S
-            renewals = [self._service.renew(_decode("LeaseRequest", data), who, deadline) for data in batch]
-            for renewed in await asyncio.gather(*renewals, return_exceptions=True):
-                if isinstance(renewed, BaseException):
+            requests = [decode("LeaseRequest", data) for data in batch]
+            for renewed in await self._service.renew_all(requests, who, deadline):
+                if isinstance(renewed, RaftosError):
                     raise renewed
-                call.send(_encode("LeaseResponse", renewed))
+                call.send(encode("LeaseResponse", renewed))
             await call.drained()
 
 
@@ -293,20 +292,40 @@ class _Sink:
 
     @staticmethod
     def encode_event(event: Message) -> bytes:
-        return _encode("WatchResponse", {"events": [_encode("Event", event)]})
+        return encode("WatchResponse", {"events": [encode("Event", event)]})
 
     @property
     def is_full(self) -> bool:
         return self._call.is_full
 
     def send(self, response: Message, blocks: Sequence[bytes]) -> None:
-        self._call.send(b"".join([_encode("WatchResponse", response), *blocks[:1]]), *blocks[1:])
+        self._call.send(b"".join([encode("WatchResponse", response), *blocks[:1]]), *blocks[1:])
+
+    def send_to_each(self, header: Message, watch_ids: Sequence[int], block: bytes) -> None:
+        shared = encode("WatchResponse", {"header": header}) + block
+        self._call.send_variants(map(_encoded_watch_id, watch_ids), shared)
 
     async def drained(self) -> None:
         await self._call.drained()
 
     def check(self) -> None:
         """`GrpcGateway.check` covers all calls."""
+
+
+@lru_cache(16_384)  # Ids count from 0 on each stream, so all streams share these.
+def _encoded_watch_id(watch_id: int) -> bytes:
+    return encode("WatchResponse", {"watch_id": watch_id})
+
+
+async def _report_health(call: Call, *, is_watch: bool) -> None:
+    """Serve gRPC's health service. As in etcd, it needs no login, and only shows that the member is live."""
+    request = decode("HealthCheckRequest", await _receive_one(call, MAX_LOGIN_BYTES))
+    if request.service and not is_watch:
+        raise StatusError(errors.NOT_FOUND, "unknown service")
+    call.send(encode("HealthCheckResponse", {"status": "SERVICE_UNKNOWN" if request.service else "SERVING"}))
+    if is_watch:
+        call.is_stream = True
+        await asyncio.Future()
 
 
 def _end_with(call: Call, ended: asyncio.Future[RaftosError | None]) -> None:
@@ -336,69 +355,21 @@ async def _receive_batch(call: Call) -> list[bytes]:
 
 async def _encode_pages(response: Paged) -> list[bytes]:
     """Protobuf merges concatenated messages, so the pages together are one response."""
-    encode = partial(_encode, "RangeResponse")
-    parts = [await encoded(encode, response.first)]
+    encode_page = partial(encode, "RangeResponse")
+    parts = [await encoded(encode_page, response.first)]
     async for page in response.rest:
-        parts.append(await encoded(encode, page))
+        parts.append(await encoded(encode_page, page))
         if sum(map(len, parts)) > MAX_RANGE_BYTES:
             raise TooLarge(f"etcdserver: the response would exceed {MAX_RANGE_BYTES >> 20} MiB; set a limit")
     return parts
 
 
-def _encode(name: str, message: Message) -> bytes:
-    data: bytes = MESSAGES[name](**message).SerializeToString()
-    return data
-
-
-def _decode(name: str, data: bytes) -> Any:
-    """Decode a request as the struct of wire.py with its name. Raises StatusError, InvalidInput."""
-    left = MAX_OPERATIONS
-
-    def convert(message: Any) -> Any:
-        nonlocal left
-        if (left := left - 1) < 0:
-            raise InvalidInput(etcd.TOO_MANY_STEPS)
-        fields = {}
-        for field, value in message.ListFields():
-            if field.message_type is None:
-                fields[field.name] = list(value) if field.is_repeated else value
-            else:
-                fields[field.name] = list(map(convert, value)) if field.is_repeated else convert(value)
-        return _REQUESTS[message.DESCRIPTOR.name](**fields)
-
-    try:
-        return convert(MESSAGES[name].FromString(data))
-    except DecodeError:
-        raise StatusError(INTERNAL, "grpc: error unmarshalling request") from None
-
-
 def _needs_quorum(request: object) -> bool:
     if isinstance(request, wire.RangeRequest):
         return not request.serializable
+    if isinstance(request, wire.TxnRequest):
+        return not wire.is_serializable(request)
     return not isinstance(request, wire.Nothing | wire.AlarmRequest)
-
-
-def _may_return_much(request: object) -> bool:
-    """Whether the response can hold more than a few keys."""
-    match request:
-        case wire.RangeRequest():
-            return bool(request.range_end) and request.limit != 1 and not request.count_only
-        case wire.DeleteRangeRequest():
-            return bool(request.range_end) and request.prev_kv
-        case wire.Operation():
-            return _may_return_much(
-                request.request_range or request.request_delete_range or request.request_txn
-            )
-        case wire.TxnRequest():
-            branches = (request.success, request.failure)
-            return any(len(each) > 2 or any(map(_may_return_much, each)) for each in branches)
-        case _:
-            return False
-
-
-def _timeout_s(call: Call, default_s: float) -> float:
-    found = _TIMEOUT.fullmatch(call.headers.get(b"grpc-timeout", b""))
-    return int(found[1]) * _UNITS_S[found[2]] if found else default_s
 
 
 def _requires_leader(call: Call) -> bool:

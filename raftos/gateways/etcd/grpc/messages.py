@@ -19,6 +19,7 @@ ENUMS = {
     "FilterType": "NOPUT NODELETE",
     "AlarmAction": "GET ACTIVATE DEACTIVATE",
     "AlarmType": "NONE NOSPACE CORRUPT",
+    "ServingStatus": "UNKNOWN SERVING NOT_SERVING SERVICE_UNKNOWN",
 }
 _HEADER = "1 header ResponseHeader"
 FIELDS = {
@@ -33,6 +34,7 @@ FIELDS = {
         9 count_only bool, 10 min_mod_revision int64, 11 max_mod_revision int64,
         12 min_create_revision int64, 13 max_create_revision int64""",
     "RangeResponse": f"{_HEADER}, 2 kvs KeyValue[], 3 more bool, 4 count int64",
+    "EncodedRangeResponse": f"{_HEADER}, 2 kvs bytes[], 3 more bool, 4 count int64",
     "PutRequest": """1 key bytes, 2 value bytes, 3 lease int64, 4 prev_kv bool, 5 ignore_value bool,
         6 ignore_lease bool""",
     "PutResponse": f"{_HEADER}, 2 prev_kv KeyValue",
@@ -64,7 +66,7 @@ FIELDS = {
     "Member": "1 ID uint64, 2 name string, 3 peerURLs string[], 4 clientURLs string[]",
     "MemberListResponse": f"{_HEADER}, 2 members Member[]",
     "StatusResponse": f"""{_HEADER}, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64,
-        6 raftTerm uint64, 7 raftAppliedIndex uint64, 9 dbSizeInUse int64""",
+        6 raftTerm uint64, 7 raftAppliedIndex uint64, 8 errors string[], 9 dbSizeInUse int64""",
     "AlarmRequest": "1 action AlarmAction, 3 alarm AlarmType",
     "AlarmMember": "1 memberID uint64, 2 alarm AlarmType",
     "AlarmResponse": f"{_HEADER}, 2 alarms AlarmMember[]",
@@ -72,6 +74,9 @@ FIELDS = {
     "Authenticate": "1 name string, 2 password string",
     "AuthenticateResponse": f"{_HEADER}, 2 token string",
     "AuthStatusResponse": f"{_HEADER}, 2 enabled bool, 3 authRevision uint64",
+    # gRPC's health service
+    "HealthCheckRequest": "1 service string",
+    "HealthCheckResponse": "1 status ServingStatus",
     # Locks and elections
     "LockRequest": "1 name bytes, 2 lease int64",
     "LockResponse": f"{_HEADER}, 2 key bytes",

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 
 ITERATION_S = 0.01
-"""Serving the parsed calls takes about four times as long again."""
+"""Serving the parsed calls takes up to about four times as long again."""
 
 
 class ParseQueue:

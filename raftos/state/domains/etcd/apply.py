@@ -78,6 +78,7 @@ RESULT_BYTES_PER_ROW = 2_048
 
 _RANGED = (Compare, Find, Remove)
 _SUPERSEDE = f"UPDATE etcd_rows SET until = ? WHERE key = ? AND until = {NEWEST}"  # noqa: S608 - constants, here and below
+_LINEAGE = f"SELECT created, version FROM etcd_rows WHERE key = ? AND {CURRENT}"  # noqa: S608
 _INSERT = "INSERT INTO etcd_rows (mod, sub, key, created, version, lease, until, value"
 _WRITE = f"{_INSERT}) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, ?)"
 _WRITE_SEPARATE = f"{_INSERT}, value_id) VALUES (?, ?, ?, ?, ?, ?, {NEWEST}, x'', ?)"
@@ -168,12 +169,14 @@ class _Writer:
         self.rows += len(keys)
 
     def put(self, step: Put) -> Wrote:
-        old = self.current(step.key, with_value=step.prev or step.keep_value)
+        needs_old = step.prev or step.keep_value or step.keep_lease
+        old = self.current(step.key, with_value=step.prev or step.keep_value) if needs_old else None
         value = old.value if old and step.keep_value else step.value
         lease = old.lease if old and step.keep_lease else step.lease
         mod = self.before + 1
         run = self.context.run
-        row = (mod, self.rows, step.key, old.created if old else mod, old.version + 1 if old else 1, lease)
+        created, version = self.db.execute(_LINEAGE, (step.key,)).fetchone() or (mod, 0)
+        row = (mod, self.rows, step.key, created, version + 1, lease)
         run(_SUPERSEDE, (mod, step.key))
         if self.layout is INLINE or not value:
             run(_WRITE, (*row, value))
@@ -274,6 +277,14 @@ def _response_bytes(writer: _Writer, steps: Sequence[Step]) -> int:
 
 def apply_txn(db: sqlite3.Connection, command: Txn, context: Context) -> Result:
     writer = _Writer(db, context)
+    put = command.plain_put
+    if put is not None:  # Nothing can reject it, and it returns no keys.
+        wrote = writer.put(put)
+        return Ok(Done(writer.done(), [Taken(0, succeeded=True, outcomes=[wrote])]))
+    return _run_branches(db, writer, command, context)
+
+
+def _run_branches(db: sqlite3.Connection, writer: _Writer, command: Txn, context: Context) -> Result:
     for branch in command.branches:
         writer.count_ranges(branch.compare)
     taken = choose_branches(db, writer.layout, command)

@@ -161,8 +161,32 @@ class Txn(Command, frozen=True, tag="etcd.txn"):
         """The steps of all branches, whether or not they will run."""
         return [step for branch in self.branches for step in (*branch.success, *branch.failure)]
 
+    @property
+    def is_read_only(self) -> bool:
+        return not any(isinstance(step, Put | Remove) for step in self.steps)
+
+    @property
+    def plain_put(self) -> Put | None:
+        """The only step, if that is an unconditional put without a lease or options."""
+        if len(self.branches) != 1:
+            return None
+        branch = self.branches[0]
+        if len(branch.success) != 1 or branch.compare or branch.failure:
+            return None
+        put = branch.success[0]
+        if type(put) is not Put or put.lease or put.prev or put.keep_value or put.keep_lease:
+            return None
+        return put
+
     def validate(self) -> None:
-        check_count("branches", len(self.branches), 1, MAX_STEPS)
+        put = self.plain_put
+        is_valid_put = put is not None and put.key and len(put.key) + len(put.value) <= MAX_REQUEST_BYTES
+        if not is_valid_put:
+            self.validate_up_to(MAX_STEPS)
+
+    def validate_up_to(self, max_branches: int) -> None:
+        """Validate with this limit on branches. Only a transaction outside the log may exceed `MAX_STEPS`."""
+        check_count("branches", len(self.branches), 1, max_branches)
         known: set[int] = set()
         for place, branch in enumerate(self.branches):
             for step in (*branch.success, *branch.failure):
@@ -343,6 +367,11 @@ class Range(Query, frozen=True, tag="etcd.range"):
     page_bytes: Annotated[
         int | msgspec.UnsetType, described("Stop after about this many bytes, and set `more`.")
     ] = msgspec.UNSET
+
+    @property
+    def listing(self) -> bool:  # type: ignore[override]
+        """A caller that asks for pages expects many keys."""
+        return self.page_bytes is msgspec.UNSET
 
     @property
     def point(self) -> bool:  # type: ignore[override]
