@@ -7,7 +7,7 @@ import pytest
 from h2.events import PingAckReceived
 from hpack import Encoder
 
-from raftos.errors import OutcomeUnknown
+from raftos.errors import NoQuorum, OutcomeUnknown
 from raftos.gateways.etcd import watch
 from raftos.gateways.etcd.grpc import call, connection, short_ranges
 from raftos.gateways.etcd.grpc.batches import CallBatches
@@ -22,6 +22,7 @@ NOT_FOUND = 5
 DENIED = 7
 EXHAUSTED = 8
 INTERNAL = 13
+UNAVAILABLE = 14
 UNAUTHENTICATED = 16
 
 
@@ -134,6 +135,19 @@ def test_batched_read_is_authorized_again_after_its_barrier(served, monkeypatch,
         monkeypatch.setattr(api.member.consensus, "read_barrier", barrier_with_change)
         assert await codes(client, made.token, *[get(b"own/a", range_end)] * 2) == [DENIED] * 2
         assert sizes == [2]
+
+    served(scenario)
+
+
+@pytest.mark.parametrize("range_end", [b"", b"z"])
+def test_only_serializable_reads_of_a_batch_skip_the_barrier(served, monkeypatch, range_end):
+    async def scenario(client, api, *_):
+        async def no_quorum(*_arguments, **_options):
+            raise NoQuorum("no leader")
+
+        monkeypatch.setattr(api.member.consensus, "read_barrier", no_quorum)
+        reads = get(b"a", range_end, serializable=True), get(b"a", range_end)
+        assert await codes(client, TOKEN, *reads) == [OK, UNAVAILABLE]
 
     served(scenario)
 

@@ -278,3 +278,23 @@ def test_ranges_history_and_leases_are_read_through_indexes(feeder: Feeder) -> N
     assert any("COVERING INDEX etcd_live" in step for step in plan(count_keys, values))
     assert sum("TEMP B-TREE" in step for step in plan(select, values)) == 1  # Only superseded rows.
     db.close()
+
+
+def test_shortcut_for_plain_puts_changes_no_result_or_row(feeders, monkeypatch: pytest.MonkeyPatch) -> None:
+    def outcome() -> object:
+        feeder = feeders()
+        enabled(feeder.machine)
+        random = Random(1)
+        results = feeder.do(Grant(7, 10))
+        for _ in range(300):
+            key = random.choice([b"a", b"b", b"c"])
+            value = random.choice([b"", b"value"])
+            step = random.choice(
+                [Put(key, value), Put(key, value, 7), Put(key, keep_value=True), Remove(key)]
+            )
+            results += feeder.do(Txn((Branch(success=(step,)),), alone=random.random() < 0.5))
+        return results, feeder.rows(), feeder.machine.state_hash
+
+    with_shortcut = outcome()
+    monkeypatch.setattr(Txn, "plain_put", None)
+    assert outcome() == with_shortcut
