@@ -195,8 +195,10 @@ def test_several_messages_in_one_body_get_the_same_responses(sides: tuple[Side, 
         side.call("/v3/lease/grant", {"ID": 41, "TTL": 600})
         for each in (first, second):
             side.call("/v3/kv/put", {"key": each})
+        status, alarms = side.call("/v3/maintenance/alarm", {})
+        alarms.pop("header", None)  # etcd 3.4 sends none, unlike 3.5.
         return [
-            side.call("/v3/maintenance/alarm", {}),
+            (status, alarms),
             side.stream("/v3/lease/keepalive", [{"ID": 41}, {"ID": 42}], 2),
             sorted(
                 side.stream("/v3/watch", watches, 10), key=lambda each: each["result"].get("watch_id", "")

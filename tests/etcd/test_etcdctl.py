@@ -184,6 +184,7 @@ def test_calls_end_without_a_leader(cluster, tmp_path):
     first, *others = cluster.members
     alone, _ = client(cluster, tmp_path / "alone", members=[first])
     alone("put", "alone", "1")
+    alone("get", "alone")  # A member serves serializable reads only after a linearizable one.
     cluster.kill(*others)
     try:
         # A write that arrives in the first 3 s is started, and times out.

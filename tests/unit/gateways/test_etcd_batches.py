@@ -8,9 +8,10 @@ from h2.events import PingAckReceived
 from hpack import Encoder
 
 from raftos.errors import NoQuorum, OutcomeUnknown
-from raftos.gateways.etcd import watch
+from raftos.gateways.etcd import errors, watch
 from raftos.gateways.etcd.grpc import call, connection, short_ranges
 from raftos.gateways.etcd.grpc.batches import CallBatches
+from raftos.gateways.etcd.grpc.gateway import GrpcGateway
 from raftos.gateways.etcd.grpc.header_encoder import CachingEncoder
 from raftos.gateways.etcd.grpc.messages import MESSAGES
 from tests.unit.api.harness import TOKEN
@@ -191,6 +192,19 @@ def test_batch_that_fails_after_its_proposal_is_applied_once(served, monkeypatch
         monkeypatch.setattr(api.member, "submit", fail_once)
         assert await codes(client, TOKEN, put(b"a"), put(b"b")) == [code] * 2
         assert [each.version for each in (await client.call("Range", key=b"a", range_end=b"c")).kvs] == [1, 1]
+
+    served(scenario)
+
+
+def test_lost_leader_lets_clients_repeat_only_writes_that_were_not_proposed(served, monkeypatch):
+    async def scenario(client, api, _admin, listener):
+        monkeypatch.setattr(api.member, "submit", lambda *_: asyncio.Future())
+        streams = send_together(client, TOKEN, *[put(b"k")] * (call.MAX_RUNNING + 1))
+        await client.call("Range", key=b"k")
+        monkeypatch.setattr(GrpcGateway, "_has_lost_leader", lambda _: True)
+        listener.connections[0].check_timeouts(0)
+        messages = [(await client.ended(stream))[1] for stream in streams]
+        assert messages == [errors.TIMED_OUT] * call.MAX_RUNNING + [errors.NOT_STARTED]
 
     served(scenario)
 

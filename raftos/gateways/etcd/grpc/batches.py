@@ -163,6 +163,8 @@ class CallBatches:
         return who if who.grants.rate is None and self._gateway.can_serve_all else None
 
     async def _run(self, key: _Key, batch: list[_Queued], who: Identity) -> None:
+        for each in batch:
+            each.call.may_have_effect = True
         deadline = min([each.call.deadline for each in batch])
         if key.kind is _Kind.WRITE:
             failures = await self._write(batch, who, deadline)

@@ -100,6 +100,8 @@ class Call:
         """When a unary call times out."""
         self.is_started = False
         """Whether a task or a batch serves the call. Until then, it waits for its message."""
+        self.may_have_effect = False
+        """Whether a unary call has reached the member, after which its client must not repeat a write."""
         self.task: asyncio.Task[None] | None = None
         """The call's own task. A batch's task is not cancelled with one of its calls."""
         self.turn: Ticket | None = None

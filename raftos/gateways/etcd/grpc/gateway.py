@@ -153,10 +153,13 @@ class GrpcGateway:
         return errors.status_of(confirmed)
 
     def check(self, call: Call) -> None:
-        if self._has_lost_leader():
+        if not self._has_lost_leader():
+            return
+        if call.is_stream:
             # clientv3 gives up a watch on "no leader", and resumes it elsewhere on any other such error.
-            is_given_up = call.is_stream and _requires_leader(call)
-            call.end(UNAVAILABLE, errors.NO_LEADER if is_given_up else errors.TIMED_OUT)
+            call.end(UNAVAILABLE, errors.NO_LEADER if _requires_leader(call) else errors.TIMED_OUT)
+        else:
+            call.end(UNAVAILABLE, errors.TIMED_OUT if call.may_have_effect else errors.NOT_STARTED)
 
     @property
     def can_serve_all(self) -> bool:
@@ -216,6 +219,7 @@ class GrpcGateway:
         async with call.slots.request(deadline, admission.rejection):
             if self._cannot_serve(request):
                 raise StatusError(UNAVAILABLE, errors.NOT_STARTED)
+            call.may_have_effect = True
             result = await method.handler(request, who, deadline)
             if isinstance(result, Paged):
                 call.send(*await _encode_pages(result))
