@@ -1,4 +1,7 @@
-"""Delta transfer, and syncs of unchanged trees: `python -m bench.files.sync [--mib N] [--files N]`."""
+"""Delta transfer, and syncs of unchanged trees: `python -m bench.files.sync [--mib N] [--files N]`.
+
+With `--targets`, it instead compares an unchanged sync with rsync and `rclone bisync`, and times `--watch`.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +9,12 @@ import argparse
 import os
 import re
 import shutil
+import subprocess
+import sys
 import tempfile
-from contextlib import closing
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import patch
@@ -15,7 +22,7 @@ from urllib.parse import urlsplit
 
 from bench.files.backup import measure, wait_for_replicas
 from bench.files.contents import cpu_time_s, make_random_file
-from bench.harness.figures import median, parse_when_idle
+from bench.harness.figures import HEAD, Row, line, median, parse_when_idle
 from bench.harness.raftos_cluster import Raftos
 from raftos import Client
 from raftos.client.files import chunker
@@ -23,6 +30,10 @@ from raftos.levels import LEVEL
 
 ROUNDS = 6
 ROUND_BYTES = 128 * 2**20
+TARGET_FILES = 20_000
+SYNC = (str(Path(sys.executable).with_name("raftos")), "fs", "sync")
+SETTLE_S = 2.5
+"""Longer than a file counts as recently changed, and than a watch waits before it acts."""
 
 
 def upload_s(cluster: Raftos, client: Client, file: Path) -> float:
@@ -60,10 +71,14 @@ def delta(cluster: Raftos, home: Path, size_bytes: int) -> None:
     print(f"one byte inserted: {sent_bytes / 2**20:.1f} MiB sent ({sent_bytes / size_bytes:.2%})")
 
 
-def unchanged(cluster: Raftos, home: Path, count: int) -> None:
+def make_tree(tree: Path, count: int) -> None:
     for number in range(count):
-        (folder := home / "tree" / str(number // 100)).mkdir(parents=True, exist_ok=True)
+        (folder := tree / str(number // 100)).mkdir(parents=True, exist_ok=True)
         (folder / f"{number}.txt").write_text(str(number))
+
+
+def unchanged(cluster: Raftos, home: Path, count: int) -> None:
+    make_tree(home / "tree", count)
     command = ("fs", "sync", str(home / "tree"), "/tree")
     _, first_mib = measure(cluster, home, *command)
     wait_for_replicas(cluster)
@@ -99,14 +114,107 @@ def client_requests(endpoints: list[str], token: str) -> float:
     return total
 
 
+def run_s(*command: str | Path) -> float:
+    began_s = time.monotonic()
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    return time.monotonic() - began_s
+
+
+def against_rsync(tree: Path, copy: Path) -> Iterator[Row]:
+    """Time whole commands in turns. The last row is that of `--both`."""
+    directions = {
+        "up": (tree, "/tree"),
+        "--down": ("--down", "/tree", copy),
+        "--both": ("--both", tree, "/tree"),
+    }
+    rsync = ("rsync", "-a", f"{tree}/", f"{copy}/")
+    for name, arguments in directions.items():
+        run_s(*SYNC, *arguments)  # Fill the hash cache.
+        rounds = [(run_s(*SYNC, *arguments), run_s(*rsync)) for _ in range(3)]
+        ours_s = median([each[0] for each in rounds])
+        peer_s = median([each[1] for each in rounds])
+        yield Row(f"unchanged sync ({name}), against rsync", ours_s, "s", peer_s, 4.0, at_most=True)
+
+
+def bisync_s(tree: Path, work: Path) -> float:
+    """Time rclone with the options that spare it a request for each file."""
+    with Client() as client:
+        keys = client.access.s3_keys()
+    remote = {
+        "TYPE": "s3",
+        "PROVIDER": "Other",
+        "ENDPOINT": keys.endpoint,
+        "ACCESS_KEY_ID": keys.access_key,
+        "SECRET_ACCESS_KEY": keys.secret_key,
+    }
+    options = ("--config=/dev/null", "--quiet", "--fast-list", "--use-server-modtime", f"--workdir={work}")
+    with patch.dict(os.environ, {f"RCLONE_CONFIG_R_{name}": value for name, value in remote.items()}):
+        os.environ.pop("AWS_CA_BUNDLE", None)  # Some versions of rclone fail with it.
+        run_s("rclone", "bisync", *options, "--resync", "--size-only", tree, "r:tree")
+        return run_s("rclone", "bisync", *options, tree, "r:tree")
+
+
+def watched_edits(cluster: Raftos, tree: Path, copy: Path) -> Iterator[Row]:
+    """Time edits from one watching client to another, and take the CPU time of both and the members."""
+    with ExitStack() as stack:
+        pids = cluster.pids()
+        for directory in (tree, copy):
+            command = (*SYNC, "--both", "--watch", str(directory), "/tree")
+            watcher = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+            stack.callback(watcher.terminate)
+            assert watcher.stdout is not None
+            watcher.stdout.readline()
+            pids.append(watcher.pid)
+        edit_s(tree, copy, "warm")
+        time.sleep(SETTLE_S)
+        before_s = cpu_time_s(pids)
+        delays_s = [edit_s(tree, copy, f"edit {number}") for number in range(ROUNDS)]
+        cpu_ms = 1000 * (cpu_time_s(pids) - before_s) / ROUNDS
+    yield Row("an edit reaches another watching client", median(delays_s), "s", wanted=2.0, at_most=True)
+    yield Row("CPU time for each edit, with the idle time between", cpu_ms, "ms")
+
+
+def edit_s(tree: Path, copy: Path, text: str) -> float:
+    began_s = time.monotonic()
+    (tree / "0/0.txt").write_text(text)
+    while (copy / "0/0.txt").read_text() != text:
+        if time.monotonic() > began_s + 60:
+            raise TimeoutError("the edit did not arrive")
+        time.sleep(0.02)
+    return time.monotonic() - began_s
+
+
+def targets(cluster: Raftos, home: Path, count: int) -> None:
+    tree = home.with_name("tree")
+    copy = home.with_name("copy")
+    make_tree(tree, count)
+    with patch.dict(os.environ, RAFTOS_HOME=str(home)):
+        run_s(*SYNC, tree, "/tree")
+        run_s(*SYNC, "--down", "/tree", copy)
+        wait_for_replicas(cluster)
+        time.sleep(SETTLE_S)
+        print(f"{count} files\n{HEAD}")
+        for row in against_rsync(tree, copy):
+            print(line(row), flush=True)
+        peer_s = bisync_s(tree, home / "bisync")
+        print(line(Row("the same, against `rclone bisync`", row.ours, "s", peer_s, 0.5, at_most=True)))
+        for row in watched_edits(cluster, tree, copy):
+            print(line(row), flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--mib", type=int, default=256, help="the size of the large file")
-    parser.add_argument("--files", type=int, default=10_000, help="a tenth as many are measured too")
+    parser.add_argument("--files", type=int, help="10,000 and a tenth of that; 20,000 with --targets")
+    parser.add_argument("--targets", action="store_true", help="needs rsync and rclone")
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name, closing(Raftos(home := Path(name) / "home")) as cluster:
         cluster.start()
-        for count in (arguments.files // 10, arguments.files):
+        if arguments.targets:
+            targets(cluster, home, arguments.files or TARGET_FILES)
+            return
+        files = arguments.files or 10_000
+        for count in (files // 10, files):
             unchanged(cluster, home, count)
         for count in (40, 1_000):
             requests_per_file(cluster, home, count)

@@ -41,10 +41,18 @@ def _scope() -> str:
 def _delete_abandoned(directory: Path) -> None:
     with suppress(OSError), os.scandir(directory) as entries:
         for entry in entries:
-            if name := PART_NAME.fullmatch(entry.name):
-                with suppress(OSError):
-                    if _is_abandoned(entry.stat(follow_symlinks=False), *name.groups()):
-                        Path(entry).unlink()
+            if PART_NAME.fullmatch(entry.name):
+                delete_if_abandoned(Path(entry))
+
+
+def delete_if_abandoned(part: Path) -> bool:
+    """Delete a temporary file if its process has died. Returns whether it did."""
+    name = PART_NAME.fullmatch(part.name)
+    with suppress(OSError):
+        if name and _is_abandoned(part.lstat(), *name.groups()):
+            part.unlink()
+            return True
+    return False
 
 
 def _is_abandoned(status: os.stat_result, scope: str, pid: str) -> bool:

@@ -17,7 +17,8 @@ from pathlib import Path, PurePath
 from typing import Any, NamedTuple, TypeVar
 
 from raftos.client.blocking import blocking
-from raftos.client.files import READ_AT_ONCE, AsyncFiles, BlockingFiles
+from raftos.client.files import AsyncFiles, BlockingFiles
+from raftos.client.files.batch_transfers import READ_AT_ONCE
 from raftos.client.files.small_downloads import download_small, summing
 from raftos.client.files.trees import batches
 from raftos.client.files.upload import INLINE_BYTES

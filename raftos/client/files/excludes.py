@@ -37,6 +37,12 @@ class Excludes:
             (each[0] == "-", *_compile(form)) for each in signed for form in _expand(each[2:]) if form
         ]
 
+    def without(self, name: str | None) -> Excludes:
+        """Also exclude the entry with exactly this name, if any, whatever the patterns say."""
+        if name is not None:
+            self._rules.insert(0, (True, re.compile(rf"^{re.escape(name)}\Z"), False))
+        return self
+
     def match(self, name: str, *, is_folder: bool) -> bool:
         """Whether an entry is excluded.
 

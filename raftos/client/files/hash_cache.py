@@ -31,15 +31,33 @@ def signature_of(status: os.stat_result, now_ns: int) -> str:
     return f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
 
 
-class HashCache:
-    """The cache of one local directory. Signatures must be taken before the file is read."""
+def cache_file(directory: Path) -> Path:
+    """Return the file of a directory's cache. The names of its lock and its records start alike."""
+    return home() / "sync" / sha256(os.fsencode(directory.resolve())).hexdigest()[:32]
 
-    def __init__(self, directory: Path) -> None:
-        self._file = home() / "sync" / sha256(os.fsencode(directory.resolve())).hexdigest()[:32]
+
+def make_cache_folder() -> None:
+    home().mkdir(0o700, parents=True, exist_ok=True)
+    (home() / "sync").mkdir(0o700, exist_ok=True)
+
+
+def cache_folder_in(directory: Path) -> str | None:
+    """Return the name that the folder of caches has in a directory, if it is inside. Each sync changes it."""
+    with suppress(ValueError):
+        return f"/{(home() / 'sync').resolve().relative_to(directory.resolve()).as_posix()}"
+    return None
+
+
+class HashCache:
+    """The cache of one local directory, or of none. Signatures must be taken before the file is read."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._file = None if directory is None else cache_file(directory)
         self._old: dict[str, tuple[str, str]] = {}
         self._new: dict[str, tuple[str, str]] = {}
-        with suppress(OSError, ValueError):
-            self._old = _decode(self._file.read_bytes())
+        if self._file is not None:
+            with suppress(OSError, ValueError):
+                self._old = _decode(self._file.read_bytes())
 
     def get(self, name: str, signature: str) -> str:
         """Return the content's digest; empty if it is unknown."""
@@ -56,12 +74,11 @@ class HashCache:
 
     def save(self) -> None:
         """Write the entries that this run used to disk. Errors are ignored."""
-        if self._new == self._old:
+        if self._file is None or self._new == self._old:
             return
         part = self._file.with_suffix(f".{os.getpid()}-{time.monotonic_ns()}")
-        with suppress(OSError):
-            home().mkdir(0o700, parents=True, exist_ok=True)
-            part.parent.mkdir(0o700, exist_ok=True)
+        with suppress(OSError, UnicodeError):
+            make_cache_folder()
             try:
                 part.write_bytes(msgspec.msgpack.encode(self._new))
                 part.replace(self._file)

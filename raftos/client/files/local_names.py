@@ -6,9 +6,11 @@ specially. File systems on Windows and macOS are assumed to ignore case, as they
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 import unicodedata
+from pathlib import Path
 
 _FORBIDDEN = re.compile(r'[\\:*?"<>|\x00-\x1f]')
 _DEVICE = re.compile(r"(CON|PRN|AUX|NUL|CONIN\$|CONOUT\$|(COM|LPT)[0-9¹²³]) *(\..*)?", re.IGNORECASE)
@@ -20,6 +22,7 @@ class LocalNames:
     def __init__(self, platform: str = sys.platform) -> None:
         self._platform = platform
         self._taken: dict[str, str] = {}
+        self.has_limits = platform in {"win32", "darwin"}
 
     def key(self, name: str) -> str:
         """Return a name in the form in which this system compares it.
@@ -32,7 +35,7 @@ class LocalNames:
 
     def reserve(self, name: str) -> str | None:
         """Reserve a name and its parents, or return the reason why it cannot be stored."""
-        if self._platform not in {"win32", "darwin"}:
+        if not self.has_limits:
             return None
         path = ""
         for part in name.removeprefix("/").split("/"):
@@ -42,6 +45,18 @@ class LocalNames:
             if (other := self._taken.setdefault(self.key(path), path)) != path:
                 return f"this system does not distinguish {path[1:]!r} from {other[1:]!r}"
         return None
+
+
+def is_alias(path: Path) -> bool:
+    """Whether a path leads to an entry whose name differs from it in case or Unicode form. Raises OSError."""
+    name = path.name
+    others = {name.swapcase(), unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)} - {
+        name
+    }
+    # The directory may be large, so it is listed only if the filesystem accepts another spelling.
+    if not (os.path.lexists(path) and any(os.path.lexists(path.with_name(each)) for each in others)):
+        return False
+    return name not in os.listdir(path.parent)  # noqa: PTH208 - only the names are needed
 
 
 def _windows_problem(part: str) -> str | None:

@@ -29,6 +29,10 @@ class RemoteFiles(Protocol):
 
     async def mkdir(self, path: str) -> Status: ...
 
+    async def put(
+        self, path: str, content: Path, *, expect_version: Expected, preserve: bool
+    ) -> Uploaded: ...
+
     async def rm(self, path: str, *, expect_version: Expected) -> Removed: ...
 
     async def put_many(

@@ -18,6 +18,7 @@ from raftos.client.files.remote import RemoteFiles
 from raftos.client.files.sender import Sender
 from raftos.errors import Conflict, Denied, NotFound, Unavailable
 from raftos.rpc.chunks import LACKING, FindLacking, LostVersion
+from raftos.rpc.cluster import STATUS, ShowStatus
 from raftos.state.domains.files import (
     MAX_CHUNKS,
     Drop,
@@ -41,6 +42,11 @@ class Extent(NamedTuple):
     size_bytes: int
     name: bytes
     group: int
+
+
+async def may_lack_contents(core: Core) -> bool:
+    """Whether a member knows of missing or damaged chunks, or the cluster is too old to say."""
+    return (await core.ask(STATUS, ShowStatus())).bad_replicas != 0
 
 
 async def resend(core: Core, sender: Sender, copies: Mapping[str, Path]) -> tuple[int, int]:

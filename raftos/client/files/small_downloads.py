@@ -12,7 +12,7 @@ from raftos.client.bulk_rpc import call_with_failover
 from raftos.client.core import Core
 from raftos.client.files.download import Downloaded, Progress
 from raftos.client.files.staging import Staging
-from raftos.errors import RaftosError
+from raftos.errors import Conflict, RaftosError
 from raftos.rpc.chunks import GET_MANY, MAX_READ_FILES, GetMany, ReadFile
 from raftos.state.domains.files import Attributes
 
@@ -36,7 +36,12 @@ def summing(progress: Progress | None) -> Callable[[int], None]:
 
 
 async def download_small(
-    core: Core, items: Sequence[Item], report: Callable[[int], None], *, preserve: bool
+    core: Core,
+    items: Sequence[Item],
+    report: Callable[[int], None],
+    *,
+    preserve: bool,
+    new_staging: Callable[[], Staging] = Staging,
 ) -> dict[Item, Downloaded]:
     """Download small files in batches, and return those written. `report` gets the size of each."""
     done: dict[Item, Downloaded] = {}
@@ -57,9 +62,9 @@ async def download_small(
 
     async def commit(staging: Staging, written: dict[Item, Downloaded]) -> None:
         """Put the staged files in place, and report them as done."""
-        with suppress(OSError):
+        with suppress(OSError, Conflict):
             await asyncio.to_thread(staging.commit)
-            done.update(written)
+        done.update({item: each for item, each in written.items() if item[1] in staging.committed})
         for item in filter(done.__contains__, written):
             report(done[item].size_bytes)
 
@@ -79,7 +84,7 @@ async def download_small(
         await commit(staging, written)
 
     workers = {
-        asyncio.create_task(work(each)): each for each in [Staging() for _ in range(BATCHES_IN_FLIGHT)]
+        asyncio.create_task(work(each)): each for each in [new_staging() for _ in range(BATCHES_IN_FLIGHT)]
     }
     try:
         await asyncio.gather(*workers)

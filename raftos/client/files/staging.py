@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -18,10 +18,16 @@ from raftos.state.domains.files import Attributes
 
 
 class Staging:
-    """Temporary files that `commit` syncs together and renames. `close` deletes the others, on any thread."""
+    """Temporary files that `commit` syncs together and renames. `close` deletes the others, on any thread.
 
-    def __init__(self) -> None:
-        self._parts: dict[Path, tuple[Path, Attributes | None]] = {}
+    `check` gets a temporary file and its target just before the rename, and raises Conflict to prevent it.
+    """
+
+    def __init__(self, check: Callable[[Path, Path], None] | None = None) -> None:
+        self._check = check
+        self._parts: dict[Path, tuple[Path, Path, Attributes | None]] = {}
+        self.committed: set[Path] = set()
+        """The targets that are durably in place, as `open` got them."""
 
     @contextmanager
     def open(self, target: Path, attributes: Attributes | None = None) -> Iterator[BinaryIO]:
@@ -31,7 +37,9 @@ class Staging:
                 raise InvalidInput(f"{target} is a directory; specify a file in it")
             with target.open("wb") as device:
                 yield device
+            self.committed.add(target)
             return
+        given = target
         target = Path(os.path.realpath(target))  # Replace a symlink's target, not the link.
         part = new_part(target)
         # If a mode is to be restored, only the owner can read the temporary file until that mode is set.
@@ -46,24 +54,29 @@ class Staging:
                         # Keep the replaced file's owner and group, so that they can still read the new file.
                         os.fchown(file.fileno(), former.st_uid, former.st_gid)
                 yield file
-            self._parts[part] = target, attributes
+            self._parts[part] = given, target, attributes
         except BaseException:
             part.unlink(missing_ok=True)
             raise
 
     def commit(self) -> None:
-        """Put the files in place durably. Blocks. Raises OSError, and may then have replaced only some."""
+        """Put the files in place durably. Blocks. After OSError or Conflict, see `committed`."""
         parts = self._parts.copy()
+        replaced: dict[Path, Path] = {}
         try:
             sync_paths(parts)
-            for part, (target, attributes) in parts.items():
+            for part, (given, target, attributes) in parts.items():
                 if attributes is not None:
                     restore(part, attributes)
+                if self._check is not None:
+                    self._check(part, given)
                 part.replace(target)
                 self._parts.pop(part, None)
-            sync_paths({target.parent for target, _ in parts.values()})
+                replaced[given] = target
         finally:
             self.close()
+            sync_paths({target.parent for target in replaced.values()})
+            self.committed.update(replaced)
 
     def close(self) -> None:
         """Delete the temporary files that were not committed."""

@@ -213,6 +213,7 @@ class ClusterMonitor:
             cluster_id=self._config.cluster_id,
             rotation=rotation,
             restore=self._restore_state(reports),
+            bad_replicas=_bad_replicas(stores.values()) if stores else None,
         )
 
     def _restore_state(self, reports: Mapping[str, Report]) -> str | None:
@@ -392,3 +393,7 @@ def _state_of(
     if member_id in status.removed:
         return "removed"
     return record.state if record and record.state != "alive" else "unreachable"
+
+
+def _bad_replicas(stores: Iterable[StoreReport]) -> int:
+    return sum(sum(store.lacking.values()) + store.damaged for store in stores)

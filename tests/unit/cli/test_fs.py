@@ -216,7 +216,7 @@ def test_dry_run_changes_nothing_and_excluded_files_are_not_deleted(raftos, fold
     raftos("fs", "sync", "site", "/www", "--exclude", "img/")
     (folder / "site/img/x.o").touch()
     before = attributes(folder)
-    down = ("fs", "sync", "--down", "--delete", "--exclude", "*.o")
+    down = ("fs", "sync", "--down", "--delete", "--force", "--exclude", "*.o")
     assert "delete img/logo" in raftos(*down, "-n", "/www", "site").stdout
     assert [raftos(*down, path, "site").exit_code for path in ("", "/typo", "/www/index.html")] == [2, 3, 4]
     assert attributes(folder) == before

@@ -10,7 +10,8 @@ import pytest
 
 from raftos import Client
 from raftos.client import contexts
-from raftos.client.files import dir_sync, hash_cache
+from raftos.client.files import hash_cache
+from raftos.client.files.dir_sync import comparison
 from tests.trees import read, write
 
 pytestmark = pytest.mark.usefixtures("file_cluster")
@@ -182,8 +183,8 @@ def test_include_and_exclude_from(raftos):
 
 
 def test_unchanged_tree_is_not_read_again(raftos, monkeypatch):
-    hashed, sha256_of = [], dir_sync._sha256_of
-    monkeypatch.setattr(dir_sync, "_sha256_of", lambda file: hashed.append(file.name) or sha256_of(file))
+    hashed, sha256_of = [], comparison.sha256_of
+    monkeypatch.setattr(comparison, "sha256_of", lambda file: hashed.append(file.name) or sha256_of(file))
     monkeypatch.setattr(hash_cache, "RECENT_NS", 3600 * 10**9)
     sync(raftos, "tree", "/recent")
     sync(raftos, "tree", "/recent")

@@ -97,7 +97,7 @@ def test_download_keeps_a_folder_that_is_missing_for_a_moment(tmp_path, local, m
         await fs.sync(local, "/d", exclude=["extra"])
         moves = partial(fs.mv, "/d", "/moved"), partial(fs.mv, "/moved", "/d")
         during_stored_listing(monkeypatch, fs, ("/d/sub", cursor), *moves)
-        done = await fs.sync(local, "/d", down=True, delete=True)
+        done = await fs.sync(local, "/d", down=True, delete=True, force=True)
         assert files_in(local) == NAMES - {"extra"}
         assert done.sent == 0
         assert done.deleted == 1
@@ -168,7 +168,7 @@ def test_upload_deletes_nothing_after_it_failed_to_create_a_folder(tmp_path, loc
 
 @pytest.mark.slow
 def test_download_skips_a_name_that_differs_only_in_case(tmp_path, local, monkeypatch):
-    monkeypatch.setattr("raftos.client.files.tree_copy.LocalNames", partial(LocalNames, "darwin"))
+    monkeypatch.setattr("raftos.client.files.dir_sync.listing.LocalNames", partial(LocalNames, "darwin"))
 
     async def scenario(_api, client):
         for path in ("/d/TOP", "/d/top"):

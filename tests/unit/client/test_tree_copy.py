@@ -4,20 +4,21 @@ import os
 
 import pytest
 
+from raftos.client.files.dir_sync import transfers
 from raftos.client.files.salvage import has_contents
 from raftos.errors import Conflict, NotFound, RaftosError
 from tests.unit.api.restricted import client_of, restricted_token, run
 
 
-def before_transfer(fs, monkeypatch, change):
+def before_transfer(monkeypatch, change):
     """Await `change()` between the listing of a download and its transfer."""
-    get_many = fs.get_many
+    download_many = transfers.download_many
 
     async def delayed(*arguments, **options):
         await change()
-        return await get_many(*arguments, **options)
+        return await download_many(*arguments, **options)
 
-    monkeypatch.setattr(fs, "get_many", delayed)
+    monkeypatch.setattr(transfers, "download_many", delayed)
 
 
 def test_sync_keeps_a_local_file_created_after_the_listing(tmp_path, monkeypatch):
@@ -30,7 +31,7 @@ def test_sync_keeps_a_local_file_created_after_the_listing(tmp_path, monkeypatch
 
     async def scenario(_api, client):
         await client.files.put("/d/f", b"f")
-        before_transfer(client.files, monkeypatch, create)
+        before_transfer(monkeypatch, create)
         with pytest.raises(RaftosError, match="not empty"):
             await client.files.sync(extra.parent, "/d", down=True, delete=True)
 
@@ -45,7 +46,7 @@ def test_sync_keeps_the_local_copy_of_a_file_that_vanishes(tmp_path, monkeypatch
 
     async def scenario(_api, client):
         await client.files.put("/d/f", b"stored")
-        before_transfer(client.files, monkeypatch, lambda: client.files.rm("/d/f"))
+        before_transfer(monkeypatch, lambda: client.files.rm("/d/f"))
         done = await client.files.sync(file.parent, "/d", down=True, delete=True)
         assert done.sent == 0
         assert done.vanished == ("/d/f",)

@@ -1,0 +1,395 @@
+"""Runs one sync in any direction: list, compare, plan, record the intent, change, and record the result.
+
+Nothing is deleted until every file that is not obstructed has been transferred. The record has each intended
+change before it is made, so the sync after a kill can tell it from a user's change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+
+import msgspec
+
+from raftos.client.core import Core
+from raftos.client.files.dir_sync.comparison import Comparison
+from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, accept_destination
+from raftos.client.files.dir_sync.listing import Listing, Scope, list_sides
+from raftos.client.files.dir_sync.plan import Plan, Work
+from raftos.client.files.dir_sync.record import Record, locked
+from raftos.client.files.dir_sync.transfers import SyncDownload, SyncUpload
+from raftos.client.files.dir_sync.types import ConflictCopy, Options, Skipped, Synced
+from raftos.client.files.hash_cache import HashCache
+from raftos.client.files.remote import RemoteFiles
+from raftos.client.files.salvage import may_lack_contents, resend
+from raftos.client.files.sender import Sender
+from raftos.client.files.tree_copy import BATCH, parents_of
+from raftos.client.files.trees import TreeEntry, batches, is_within, lineage
+from raftos.client.files.upload import Progress
+from raftos.common.conflict_names import conflict_name
+from raftos.common.wording import first_messages
+from raftos.errors import Denied, InvalidInput, RaftosError, error_for
+from raftos.rpc.cluster import MEMBERS, ShowMembers
+from raftos.state.domains.files import Attributes
+
+SHOWN_ERRORS = 10
+CHANGED = "it changed in the destination since the last sync; --force overrides that, and --both keeps both"
+RESTORED = "the cluster has been restored or replaced since the last sync"
+
+log = logging.getLogger("raftos.client.files.dir_sync")
+
+
+class NeedsWholeTree(Exception):
+    """A sync of some names has found no record."""
+
+
+async def synchronize(
+    files: RemoteFiles, core: Core, sender: Sender, options: Options, progress: Progress | None
+) -> Synced:
+    """Synchronize a local directory and a stored folder; implements `AsyncFiles.sync`."""
+    async with nullcontext() if options.dry_run else locked(options.local, core.timeout_s):
+        sync = Sync(files, core, sender, options, progress)
+        done = await sync.run()
+    log_problems(done)
+    if sync.errors:
+        raise combined(sync.errors)
+    return done
+
+
+def combined(errors: Sequence[RaftosError]) -> RaftosError:
+    message = first_messages([error.message for error in errors], SHOWN_ERRORS)
+    return error_for(errors[0].code, message, errors[0].leader)
+
+
+def log_problems(done: Synced) -> None:
+    for each in (*done.skipped, *(Skipped(path, "it has vanished") for path in done.vanished)):
+        log.warning("the sync skipped %r: %s", each.path, each.reason)
+    for conflict in done.conflicts:
+        log.warning("both sides changed %r; the local version is %r", conflict.path, conflict.copy)
+    if done.over_limit:
+        log.warning("the sync skipped deletions (%d) because of `max_delete`", done.over_limit)
+
+
+class Sync:
+    """One run. The caller holds the directory's lock, and reports `errors`."""
+
+    _listing: Listing
+    _record: Record
+    _cache: HashCache
+    _compared: Comparison
+
+    def __init__(
+        self, files: RemoteFiles, core: Core, sender: Sender, options: Options, progress: Progress | None
+    ) -> None:
+        self._core = core
+        self._sender = sender
+        self._options = options
+        places = (files, core, sender, options.local, options.remote, progress)
+        self._upload = SyncUpload(*places, links=options.links)
+        self._download = SyncDownload(*places, links=options.links)
+        self.errors: list[RaftosError] = []
+        self._upload.errors = self.errors
+        self._download.errors = self.errors
+        self._recorded: dict[str, Seen] = {}
+        self._is_restored = False
+        self._conflicts: list[ConflictCopy] = []
+        self.unsettled: set[str] = set()
+        """The local files that were left out because they are being written."""
+        self.unfinished: set[str] = set()
+        """The names whose planned change was not made."""
+
+    async def run(self, scope: Scope = None, quiet_s: float = 0) -> Synced:
+        """Sync a scope, without the local files written within `quiet_s`. Raises NeedsWholeTree."""
+        options = self._options
+        cluster = await self._core.ask(MEMBERS, ShowMembers())
+        folder = options.remote.rstrip("/")
+        self._record = Record(options.local, folder, cluster=cluster.cluster, cluster_id=cluster.cluster_id)
+        recorded = await asyncio.to_thread(self._record.read, scope)
+        if recorded is None and scope is not None:
+            raise NeedsWholeTree
+        self._is_restored = recorded is None and self._record.has_predecessor()
+        if self._is_restored and options.both and not options.force:
+            raise InvalidInput(f"{RESTORED}, so nothing was changed; add --force once to merge both sides")
+        self._recorded = recorded or {}
+        self._listing = await list_sides(self._core, options, scope)
+        self._cache = await asyncio.to_thread(HashCache, options.local if scope is None else None)
+        try:
+            await self._compare(quiet_s, is_first=recorded is None)
+            plan = await self._plan(scope)
+            result = self._summarize(plan)
+            if options.dry_run:
+                changes = tuple(each for work in plan.works for each in work.changes())
+                return msgspec.structs.replace(result, changes=changes)
+            return await self._apply(plan, result, is_whole=scope is None)
+        finally:
+            await asyncio.to_thread(self._cache.save)
+
+    # Planning
+
+    async def _compare(self, quiet_s: float, *, is_first: bool) -> None:
+        options = self._options
+        listing = self._listing
+        if options.direction != "down":
+            listing.skip_unstorable()
+        if options.direction != "up":
+            listing.skip_unwritable(self._recorded)
+        if quiet_s:
+            listing.note_unsettled(quiet_s)
+            self.unsettled = listing.unsettled
+        is_mirror = not options.both and (options.force or (is_first and not self._is_restored))
+        self._compared = compared = Comparison(listing, self._recorded)
+        await compared.complete(self._core, self._cache, is_mirror=is_mirror)
+        if is_mirror:
+            for name in compared.stored if options.direction == "up" else compared.local:
+                compared.seen[name] = accept_destination(
+                    options.direction,
+                    compared.seen.get(name, UNSEEN),
+                    compared.local.get(name, ABSENT),
+                    compared.stored.get(name, ABSENT),
+                )
+
+    async def _plan(self, scope: Scope) -> Plan:
+        options = self._options
+        if options.both:
+            await self._check_both_sides(scope)
+        plan = Plan(self._listing, self._compared)
+        if plan.conflicts:
+            await asyncio.to_thread(self._rename_conflicts, plan.conflicts)
+            plan = Plan(self._listing, self._compared)
+        work = plan.works[0]
+        is_one_way_deletion = options.delete and not options.both and (work.delete or plan.kept)
+        if options.max_delete is not None:
+            plan.limit_deletions(options.max_delete)
+        elif is_one_way_deletion and await self._is_empty(work, scope):
+            source = self._copy_for(work).source_path("")
+            raise InvalidInput(
+                f"the source {source!r} has no files, so nothing was changed; check the path, and that its "
+                f"disk is mounted. To empty the destination, add --max-delete {len(work.delete + plan.kept)}"
+            )
+        return plan
+
+    async def _is_empty(self, work: Work, scope: Scope) -> bool:
+        """Whether the source of some work has no files."""
+        if not all(entry.is_folder for entry in work.source.nodes.values()):
+            return False
+        return scope is None or not await asyncio.to_thread(self._record.has_file_outside, scope)
+
+    async def _check_both_sides(self, scope: Scope) -> None:
+        """Raise InvalidInput if a side has lost all its files. With `force`, forget the record instead."""
+        listing = self._listing
+        seen = self._compared.seen
+        if self._options.force:
+            seen.update(dict.fromkeys(seen, UNSEEN))
+        for work, path in (
+            (Work("stored", listing.local, listing.stored, str), str(self._options.local)),
+            (Work("local", listing.stored, listing.local, str), self._options.remote),
+        ):
+            exists = bool(work.source.nodes)
+            at_risk = work.target.nodes if exists else seen
+            if any(seen.get(name, UNSEEN).is_common_file for name in at_risk) and await self._is_empty(
+                work, scope
+            ):
+                raise InvalidInput(
+                    f"{path!r} had files at the last sync and is now {'empty' if exists else 'missing'}, so "
+                    "nothing was changed; check the path, and that its disk is mounted. Add --force once to "
+                    "copy the files back, or delete them on the other side too"
+                )
+            if not exists:
+                seen.update(dict.fromkeys(seen, UNSEEN))
+
+    def _rename_conflicts(self, names: Sequence[str]) -> None:
+        """Give the local entries the names of conflict copies, which then count as new. Blocks."""
+        listing = self._listing
+        copies: dict[str, str] = {}
+        for name in sorted(names):
+            if is_within(name, copies):
+                continue
+            folder, _, base = name.rpartition("/")
+            copy = f"{folder}/{conflict_name(base)}"
+            try:
+                if not self._options.dry_run:
+                    listing.local_path(name).rename(listing.local_path(copy))
+            except OSError as error:
+                listing.local.skip(name, f"both sides changed it, and it cannot be renamed: {error.strerror}")
+            else:
+                copies[name] = copy
+                self._conflicts.append(ConflictCopy(name[1:], copy[1:]))
+        for name in list(listing.local.nodes):
+            for top in copies.keys() & lineage(name):
+                moved = copies[top] + name.removeprefix(top)
+                listing.local.nodes[moved] = listing.local.nodes.pop(name)
+                self._compared.local[moved] = self._compared.local.pop(name)
+
+    def _copy_for(self, work: Work) -> SyncUpload | SyncDownload:
+        return self._upload if work.side == "stored" else self._download
+
+    def _summarize(self, plan: Plan) -> Synced:
+        """Return the result that the plan has if all of it succeeds, without the bytes."""
+        listing = self._listing
+        options = self._options
+        skipped = []
+        vanished: list[str] = []
+        for work in plan.works:
+            source_path = self._copy_for(work).source_path
+            skipped += [Skipped(source_path(name), why) for name, why in work.source.skipped.items()]
+            vanished += map(source_path, sorted(work.source.vanished & work.target.nodes.keys()))
+        if options.delete and options.direction == "up":
+            skipped += [
+                Skipped(listing.remote_path(name), why) for name, why in listing.stored.skipped.items()
+            ]
+        if options.delete and options.direction == "down":
+            unreadable = sorted(listing.local.unreadable - listing.stored.skipped.keys())
+            skipped += [
+                Skipped(self._upload.source_path(name), listing.local.skipped[name]) for name in unreadable
+            ]
+        destination = self._upload if options.down else self._download
+        reason = f"{RESTORED}; --force overrides that" if self._is_restored else CHANGED
+        skipped += [Skipped(destination.source_path(name), reason) for name in plan.kept]
+        received = _count_files(listing.stored.nodes, plan.down.send)
+        return Synced(
+            sent=_count_files(listing.local.nodes, plan.up.send) + received,
+            received=received,
+            same=_count_files(listing.local.nodes, plan.same),
+            deleted=sum(_count_files(work.target.nodes, work.delete) for work in plan.works),
+            sent_bytes=0,
+            skipped=tuple(skipped),
+            newer=plan.newer,
+            updated=sum(_count_files(work.target.nodes, work.update) for work in plan.works),
+            vanished=tuple(vanished),
+            over_limit=plan.over_limit,
+            conflicts=tuple(self._conflicts),
+        )
+
+    # Applying a plan
+
+    async def _apply(self, plan: Plan, result: Synced, *, is_whole: bool) -> Synced:
+        options = self._options
+        is_forced = options.force and not options.both
+        self._upload.begin(self._cache, is_forced=is_forced)
+        self._download.begin(self._compared, is_forced=is_forced)
+        for work in plan.works:
+            self._copy_for(work).source = work.source
+            self._copy_for(work).target = work.target
+        if plan.up.send:
+            await self._sender.prepare(self._listing.remote_path(""))
+        uploads = _files_among(plan.up.source.nodes, plan.up.send)
+        downloads = _files_among(plan.down.source.nodes, plan.down.send)
+        deletions = {name for work in plan.works for name in _files_among(work.target.nodes, work.delete)}
+        await self._save(self._intentions(plan))
+        try:
+            repaired, sent_bytes = await self._repair(plan) if is_whole else (0, 0)
+            sent_bytes += await self._change(plan)
+        finally:
+            done = self._upload.done | self._download.done
+            await self._save(done)
+        self.unfinished = {name for work in plan.works for name in (*work.send, *work.delete)} - done.keys()
+        vanished = [
+            each.source_path(name) for each in (self._upload, self._download) for name in each.vanished
+        ]
+        return msgspec.structs.replace(
+            result,
+            sent=result.sent + repaired - len(self.unfinished & (uploads | downloads)),
+            received=len(downloads - self.unfinished),
+            deleted=len(deletions - self.unfinished),
+            same=result.same - repaired,
+            sent_bytes=sent_bytes,
+            vanished=(*result.vanished, *vanished),
+        )
+
+    def _intentions(self, plan: Plan) -> dict[str, Seen]:
+        """Return the record as it is before any change, with the changes that are about to be made."""
+        compared = self._compared
+        nodes = self._listing.local.nodes
+        record = compared.seen | dict.fromkeys(plan.forgotten, UNSEEN)
+        changing_mode = {*plan.up.update, *plan.down.update}
+        for name in plan.same:
+            mode = record.get(name, UNSEEN).mode if name in changing_mode else nodes[name].attributes.mode
+            record[name] = Seen(compared.local[name], compared.stored[name], mode)
+        for work in plan.works:
+            source = compared.local if work.side == "stored" else compared.stored
+            for name in (*work.send, *work.delete):
+                seen = record.get(name, UNSEEN)
+                record[name] = msgspec.structs.replace(
+                    seen, changing=work.side, intended=source.get(name, ABSENT)
+                )
+        return record
+
+    async def _save(self, entries: dict[str, Seen]) -> None:
+        changes = {name: seen for name, seen in entries.items() if seen != self._recorded.get(name, UNSEEN)}
+        if changes:
+            await asyncio.to_thread(self._record.write, changes)
+            self._recorded |= changes
+
+    async def _repair(self, plan: Plan) -> tuple[int, int]:
+        """Resend the lost contents of equal files. Returns their count and bytes."""
+        listing = self._listing
+        repaired = 0
+        sent_bytes = 0
+        if self._options.down or not (self._options.force or await may_lack_contents(self._core)):
+            return repaired, sent_bytes
+        nodes = listing.local.nodes
+        names = [name for name in plan.same if not (nodes[name].is_folder or nodes[name].is_link)]
+        with suppress(Denied):  # A policy denies access to chunks.
+            for batch in batches(names, BATCH):
+                copies = {listing.remote_path(name): listing.local_path(name) for name in batch}
+                count, size_bytes = await resend(self._core, self._sender, copies)
+                repaired += count
+                sent_bytes += size_bytes
+        return repaired, sent_bytes
+
+    async def _change(self, plan: Plan) -> int:
+        """Make the planned changes, and return the bytes transferred."""
+        if self._options.both:
+            self._share_folder_modes(plan)
+        obstructed = {work: work.obstructed(work.delete) for work in plan.works}
+        sent_bytes = 0
+        for work in plan.works:
+            sent_bytes += await self._send(work, [name for name in work.send if name not in obstructed[work]])
+        for work in plan.works:
+            if work.delete and not self.errors:
+                await self._copy_for(work).delete(work.delete)
+                sent_bytes += 0 if self.errors else await self._send(work, sorted(obstructed[work]))
+        for work in plan.works:
+            await self._set_attributes(plan, work)
+        return sent_bytes
+
+    async def _send(self, work: Work, names: Sequence[str]) -> int:
+        if work.side == "stored":
+            return sum(each.sent_bytes for each in await self._upload.copy(names))
+        return sum(each.size_bytes for each in await self._download.copy(names))
+
+    def _share_folder_modes(self, plan: Plan) -> None:
+        """Give each folder one mode and no time in both trees: each side's changes set its folders' times."""
+        listing = self._listing
+        from_stored = {*plan.down.update, *plan.down.send} - {""}
+        for name in {*listing.local.folders(), *listing.stored.folders()}:
+            entries = [tree.nodes.get(name) for tree in (listing.local, listing.stored)]
+            modes = [each.attributes.mode for each in entries if each is not None and each.is_folder]
+            mode = modes[-1] if name in from_stored else modes[0]
+            for tree in (listing.local, listing.stored):
+                if name in tree.nodes and tree.nodes[name].is_folder:
+                    tree.nodes[name] = TreeEntry(True, Attributes(mode))
+
+    async def _set_attributes(self, plan: Plan, work: Work) -> None:
+        """Set the attributes that differ, and those of the folders that the changes have touched."""
+        copy = self._copy_for(work)
+        nodes = work.source.nodes
+        touched = {*work.update, *copy.done, *parents_of([*work.send, *work.delete])}
+        present = {*plan.same, *self._upload.done, *self._download.done}
+        folders = [name for name in sorted(touched & present) if name in nodes and nodes[name].is_folder]
+        if work.side == "stored":
+            folders = [name for name in folders if name in work.update or name in copy.done]
+        await copy.set_attributes([name for name in work.update if not nodes[name].is_folder], folders)
+        for name in [] if self.errors else work.update:
+            compared = self._compared
+            copy.done[name] = Seen(compared.local[name], compared.stored[name], nodes[name].attributes.mode)
+
+
+def _count_files(nodes: dict[str, TreeEntry], names: Sequence[str]) -> int:
+    return len(_files_among(nodes, names))
+
+
+def _files_among(nodes: dict[str, TreeEntry], names: Sequence[str]) -> set[str]:
+    return {name for name in names if not nodes[name].is_folder}

@@ -1,0 +1,154 @@
+"""Lists both sides of a sync, whole or in part, and marks the entries that it must leave alone.
+
+A **scope** is a set of names, each with everything below it. Their parents are folders on both sides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Container
+from contextlib import suppress
+from pathlib import Path
+
+from raftos.client.core import Core
+from raftos.client.files.dir_sync.types import Options
+from raftos.client.files.local_names import LocalNames
+from raftos.client.files.trees import Tree, is_within, lineage, path_problem, scan_local, scan_remote
+from raftos.common.part_files import PART_NAME, delete_if_abandoned
+from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.state.domains.files import Stat, Status, check_path
+
+Scope = Collection[str] | None
+"""None stands for the whole tree."""
+
+
+class Listing:
+    """Both trees. One without nodes does not exist."""
+
+    def __init__(self, options: Options, local: Tree, stored: Tree) -> None:
+        self.options = options
+        self.local = local
+        self.stored = stored
+        self.unsettled: set[str] = set()
+        """Local files that are still being written."""
+        self.local_key = LocalNames().key
+
+    def local_path(self, name: str) -> Path:
+        return self.options.local / name[1:]
+
+    def remote_path(self, name: str) -> str:
+        return self.options.remote.rstrip("/") + name or "/"
+
+    def untouchable(self) -> set[str]:
+        """Return the names at and below which an absent entry proves no deletion, so nothing may change."""
+        direction = self.options.direction
+        sources = {"up": [self.local], "down": [self.stored], "both": [self.local, self.stored]}[direction]
+        names = set(self.unsettled)
+        for tree in sources:
+            names |= tree.skipped.keys() | tree.vanished
+            if direction == "both":
+                names |= tree.protected - tree.nodes.keys()
+        return names
+
+    def note_unsettled(self, quiet_s: float) -> None:
+        """Leave out the local files that were written within `quiet_s`."""
+        now_ns = time.time_ns()
+        nodes = self.local.nodes
+        self.unsettled = {
+            name for name in self.local.files() if 0 <= now_ns - nodes[name].mtime_ns < quiet_s * 10**9
+        }
+
+    def skip_unstorable(self) -> None:
+        """Skip the local names that the cluster cannot store."""
+
+        def problem(name: str) -> str | None:
+            try:
+                if name not in self.stored.nodes:
+                    check_path(self.remote_path(name))
+            except InvalidInput as error:
+                return error.message
+            return None
+
+        self.local.skip_all(problem)
+
+    def skip_unwritable(self, synced: Container[str]) -> None:
+        """Skip the stored names that this host cannot create. Of similar names, a `synced` one stays."""
+        local = self.local
+        stored = self.stored
+        key = self.local_key
+        names = LocalNames()
+        if names.has_limits:
+            for name in sorted(stored.nodes, key=lambda name: (name not in synced, name)):
+                if problem := names.reserve(name):
+                    stored.skip(name, problem)
+        if local.unreadable:
+            unreadable = {key(name): local.skipped[name] for name in local.unreadable}
+            stored.skip_all(lambda name: unreadable.get(key(name)))
+        # On a system that ignores case, an excluded entry can also be in the way.
+        blocked = set(map(key, local.protected - local.nodes.keys()))
+        for name in [name for name in stored.nodes if blocked and is_within(key(name), blocked)]:
+            stored.skip(name, "a local link, special file or excluded entry is in the way")
+
+
+async def list_sides(core: Core, options: Options, scope: Scope) -> Listing:
+    """List both sides. Raises OSError, InvalidInput, NotFound (the source), Conflict (a file)."""
+    check_path(options.remote.rstrip("/") or "/")
+    local, stored = await asyncio.gather(
+        asyncio.to_thread(_list_local, options, scope), _list_stored(core, options, scope)
+    )
+    if not (local.nodes or stored.nodes):
+        raise NotFound(f"there is neither a directory {str(options.local)!r} nor a folder {options.remote!r}")
+    return Listing(options, local, stored)
+
+
+def _list_local(options: Options, scope: Scope) -> Tree:
+    is_upload = options.direction == "up"
+    if not (is_upload or options.local.exists()):
+        return Tree()
+    tree = scan_local(options.local, options.excludes, follow=is_upload, links=options.links, scope=scope)
+    # The temporary files of downloads are neither changes nor in anyone's way once their process has died.
+    for name in [name for name in tree.nodes if name.endswith(".part")]:
+        if PART_NAME.fullmatch(name.rpartition("/")[2]) and not tree.nodes[name].is_folder:
+            del tree.nodes[name]
+            if options.dry_run or not delete_if_abandoned(options.local / name[1:]):
+                tree.protect(name)
+    return tree
+
+
+async def _list_stored(core: Core, options: Options, scope: Scope) -> Tree:
+    root = options.remote.rstrip("/")
+    try:
+        if (await core.query(Stat(root or "/"), Status)).kind != "folder":
+            raise Conflict(f"{root!r} is a file; specify a folder")
+    except NotFound:
+        if options.direction == "down":
+            raise
+        return Tree()
+    tree = await scan_remote(core, root, options.excludes, links=options.links, scope=scope)
+    if not tree.nodes:
+        raise NotFound(f"there is no folder {root!r}")
+    if tree.vanished:
+        await core.query(Stat(root or "/"), Status)  # Raises if it is gone too.
+    return tree
+
+
+async def scope_of(core: Core, options: Options, names: Collection[str]) -> Scope:
+    """Return the smallest scope that covers these changed names."""
+    root = options.remote.rstrip("/")
+
+    async def is_shared_folder(name: str) -> bool:
+        path = options.local / name[1:]
+        if (name and path.is_symlink()) or not path.is_dir() or options.excludes.match(name, is_folder=True):
+            return False
+        with suppress(NotFound, Conflict):
+            remote = root + name or "/"
+            return not path_problem(remote) and (await core.query(Stat(remote), Status)).kind == "folder"
+        return False
+
+    if "" in names or not await is_shared_folder(""):
+        return None
+    parents = list({each for name in names for each in lineage(name.rpartition("/")[0])})
+    shared = await asyncio.gather(*map(is_shared_folder, parents))
+    tops = {*names, *(name for name, is_shared in zip(parents, shared, strict=True) if not is_shared)}
+    return {name for name in tops if not is_within(name.rpartition("/")[0], tops)}

@@ -1,0 +1,142 @@
+"""Stores what a sync last saw, for one directory, cluster and folder, and locks the directory.
+
+A record is an SQLite file, so that a watch reads and writes only the names that change. A damaged record
+counts as none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sqlite3
+import time
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+from contextlib import asynccontextmanager, closing, contextmanager
+from hashlib import sha256
+from pathlib import Path
+
+from raftos.client.files.dir_sync.decision import FOLDER, UNSEEN, Seen
+from raftos.client.files.hash_cache import cache_file, make_cache_folder
+from raftos.client.files.trees import is_within, lineage
+from raftos.common.portable import lock_file
+from raftos.errors import Conflict, RaftosError
+
+LOCK_POLL_S = 0.05
+
+_SCHEMA = """CREATE TABLE IF NOT EXISTS seen (
+    name BLOB PRIMARY KEY, local TEXT NOT NULL, stored TEXT NOT NULL, mode INTEGER, changing TEXT,
+    intended TEXT NOT NULL) WITHOUT ROWID"""
+_SELECT = "SELECT name, local, stored, mode, changing, intended FROM seen"
+_REPLACE = "REPLACE INTO seen (name, local, stored, mode, changing, intended) VALUES (?, ?, ?, ?, ?, ?)"
+_NOT_DAMAGE = ("SQLITE_BUSY", "SQLITE_CANTOPEN", "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_READONLY")
+"""The errors after which the record may be intact. To ignore it then would overwrite unseen changes."""
+
+
+class Record:
+    """The methods block, and raise RaftosError if the disk fails."""
+
+    def __init__(self, directory: Path, folder: str, *, cluster: str, cluster_id: str) -> None:
+        cache = cache_file(directory)
+        self._stem = f"{cache.name}-{_short_hash(f'{cluster} {folder}')}"
+        self._file = cache.with_name(f"{self._stem}-{_short_hash(cluster_id)}.record")
+        self._is_damaged = False
+
+    def read(self, scope: Collection[str] | None = None) -> dict[str, Seen] | None:
+        """Return all entries, or those at, above and below the names in `scope`. None without a record."""
+        if not self._file.exists():
+            return None
+        try:
+            with self._open() as db:
+                rows = db.execute(_SELECT) if scope is None else _rows_around(db, scope)
+                return {os.fsdecode(row[0]): Seen(*row[1:]) for row in rows}
+        except (sqlite3.DatabaseError, TypeError, UnicodeError):
+            self._is_damaged = True
+            return None
+
+    def has_file_outside(self, scope: Collection[str]) -> bool:
+        """Whether both sides had a file that is neither at nor below the names in `scope`."""
+        query = "SELECT name FROM seen WHERE local != '' AND stored NOT IN ('', ?)"
+        with self._open() as db:
+            return any(not is_within(os.fsdecode(name), scope) for (name,) in db.execute(query, (FOLDER,)))
+
+    def has_predecessor(self) -> bool:
+        """Whether there is a record for a cluster of the same name with another id, as before a restore."""
+        return any(each != self._file for each in self._file.parent.glob(f"{self._stem}-*.record"))
+
+    def write(self, changes: Mapping[str, Seen]) -> None:
+        """Replace these entries atomically and durably. UNSEEN deletes one."""
+        rows = [
+            (os.fsencode(name), seen.local, seen.stored, seen.mode, seen.changing, seen.intended)
+            for name, seen in changes.items()
+            if seen != UNSEEN
+        ]
+        deleted = [(os.fsencode(name),) for name, seen in changes.items() if seen == UNSEEN]
+        if self._is_damaged:
+            self._file.unlink(missing_ok=True)
+            self._is_damaged = False
+        try:
+            with self._open() as db, db:
+                db.execute("BEGIN IMMEDIATE")
+                db.execute(_SCHEMA)
+                db.executemany(_REPLACE, rows)
+                db.executemany("DELETE FROM seen WHERE name = ?", deleted)
+        except sqlite3.DatabaseError as error:
+            raise RaftosError(f"the sync's record {self._file} is damaged ({error}); delete it") from error
+
+    @contextmanager
+    def _open(self) -> Iterator[sqlite3.Connection]:
+        try:
+            with closing(sqlite3.connect(self._file, isolation_level=None)) as db:
+                yield db
+        except sqlite3.OperationalError as error:
+            if getattr(error, "sqlite_errorname", "").startswith(_NOT_DAMAGE):
+                raise _unusable(self._file, str(error)) from error
+            raise
+
+
+def _rows_around(db: sqlite3.Connection, scope: Collection[str]) -> sqlite3.Cursor:
+    """Select the rows at, above and below some names."""
+    # "0" follows "/", and a zero byte makes the next possible name.
+    ranges = [(f"{name}/", f"{name}0") for name in scope]
+    ranges += {(each, f"{each}\0") for name in scope for each in ("", *lineage(name))}
+    db.execute("CREATE TEMP TABLE ranges (low BLOB, high BLOB)")
+    db.executemany("INSERT INTO ranges (low, high) VALUES (?, ?)", [[*map(os.fsencode, r)] for r in ranges])
+    return db.execute(
+        _SELECT.replace("FROM", "FROM ranges CROSS JOIN") + " WHERE name >= low AND name < high"
+    )
+
+
+def _short_hash(text: str) -> str:
+    return sha256(os.fsencode(text)).hexdigest()[:16]
+
+
+def _unusable(file: Path, cause: str | None) -> RaftosError:
+    return RaftosError(
+        f"cannot record the sync in {file.parent}: {cause}; free space, or set RAFTOS_HOME to a writable path"
+    )
+
+
+@asynccontextmanager
+async def locked(directory: Path, timeout_s: float) -> AsyncIterator[None]:
+    """Exclude other syncs of a directory. Raises Conflict if one still runs after `timeout_s`."""
+    file = cache_file(directory).with_suffix(".lock")
+    try:
+        make_cache_folder()
+        lock = file.open("ab")
+    except OSError as error:
+        raise _unusable(file, error.strerror) from error
+    deadline = time.monotonic() + timeout_s
+    with lock:
+        while not _try_lock(lock.fileno()):
+            if time.monotonic() > deadline:
+                raise Conflict(f"another sync of {str(directory)!r} is running; stop it, or wait for it")
+            await asyncio.sleep(LOCK_POLL_S)
+        yield
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        lock_file(descriptor)
+    except BlockingIOError:
+        return False
+    return True

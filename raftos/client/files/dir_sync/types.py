@@ -1,0 +1,96 @@
+"""The options and results of a sync."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from raftos.client.files.excludes import Excludes
+from raftos.errors import InvalidInput
+
+Direction = Literal["up", "down", "both"]
+Side = Literal["local", "stored"]
+Action = Literal["create", "send", "update", "delete"]
+
+
+class Options(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of `AsyncFiles.sync`. Raises InvalidInput."""
+
+    local: Path
+    remote: str
+    excludes: Excludes
+    down: bool
+    both: bool
+    delete: bool
+    links: bool
+    update: bool
+    force: bool
+    max_delete: int | None
+    dry_run: bool = False
+
+    def __post_init__(self) -> None:
+        if self.max_delete is not None and self.max_delete < 0:
+            raise InvalidInput("`max_delete` must be at least 0, or None for no limit")
+        if self.both and (self.down or self.update):
+            raise InvalidInput(
+                "`down` and `update` are for one-way syncs, and cannot be combined with `both`"
+            )
+
+    @property
+    def direction(self) -> Direction:
+        if self.both:
+            return "both"
+        return "down" if self.down else "up"
+
+
+class Skipped(msgspec.Struct, frozen=True):
+    """An entry that was neither copied nor deleted, by its full path."""
+
+    path: str
+    reason: str
+
+
+class Change(msgspec.Struct, frozen=True):
+    """A planned change to one side. `path` is relative, and a folder's ends in `/`.
+
+    `update` sets only attributes.
+    """
+
+    action: Action
+    path: str
+    side: Side = "stored"
+
+
+class ConflictCopy(msgspec.Struct, frozen=True):
+    """Both sides changed `path`, so the local version is now `copy`. Both paths are relative."""
+
+    path: str
+    copy: str
+
+
+class Synced(msgspec.Struct, frozen=True):
+    """Counts of sent, unchanged and deleted files, the bytes transferred, and skipped entries.
+
+    `sent` counts the transfers in either direction, and `received` the downloads among them.
+    `updated` counts the unchanged files that got another mode or time. Only a dry run lists `changes`.
+    `attributes_kept` is always true. `newer` counts
+    the files that `update` kept, and `vanished` lists those deleted from the source during the sync.
+    `over_limit` counts the files and folders that were not deleted because of `max_delete`.
+    `skipped` includes the files that a one-way sync kept because they changed in the destination.
+    """
+
+    sent: int
+    same: int
+    deleted: int
+    sent_bytes: int
+    skipped: tuple[Skipped, ...] = ()
+    updated: int = 0
+    changes: tuple[Change, ...] = ()
+    attributes_kept: bool = True
+    newer: int = 0
+    vanished: tuple[str, ...] = ()
+    over_limit: int = 0
+    received: int = 0
+    conflicts: tuple[ConflictCopy, ...] = ()

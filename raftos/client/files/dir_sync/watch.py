@@ -1,0 +1,245 @@
+"""Keeps a sync running: it follows local and cluster events, and syncs the names that they mention.
+
+Events only say where to look, so a lost one delays a change and cannot corrupt it. The whole tree is compared
+at the start, at intervals, and whenever events may have been lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+
+import msgspec
+
+from raftos.client.core import Core
+from raftos.client.events import Event, EventSource, Wanted
+from raftos.client.files.dir_sync.engine import NeedsWholeTree, Sync, combined, log, log_problems
+from raftos.client.files.dir_sync.listing import scope_of
+from raftos.client.files.dir_sync.record import locked
+from raftos.client.files.dir_sync.types import Options, Synced
+from raftos.client.files.trees import lineage
+from raftos.client.following import AsyncFollowing
+from raftos.common.backoff import backoff
+from raftos.common.part_files import PART_NAME
+from raftos.common.portable import uptime_s
+from raftos.errors import Conflict, Denied, InvalidInput, NotFound, RaftosError, Unauthorized, needs_extra
+
+QUIET_S = 1.0
+"""A local file is left alone until it has not changed for this long, because it may be half written."""
+TICK_S = 0.05
+RESCAN_S = 300.0
+"""Bounds the delay of a change without an event, as on a network filesystem."""
+PAUSE_S = 5.0
+"""A tick that takes this long means that the host slept, or that the process was stopped."""
+MAX_NAMES = 2_000
+"""Beyond this, one listing is cheaper than a lookup of each name, and the kernel may have dropped events."""
+MAX_RETRY_S = 30.0
+WHOLE_TREE = ""
+
+
+class Watch:
+    """One `AsyncFiles.sync_watch`. `new_sync` makes a run with the given options."""
+
+    def __init__(self, core: Core, options: Options, new_sync: Callable[[Options], Sync]) -> None:
+        if find_spec("watchfiles") is None and not options.down:
+            raise InvalidInput(f"watching a directory {needs_extra('watch')}")
+        self._core = core
+        self._options = options
+        self._new_sync = new_sync
+        self._root = options.remote.rstrip("/")
+        self._due: dict[str, float] = {}
+        """The changed names, each with the time from which it may be synced."""
+        self._failed: set[str] = set()
+        """Retried apart from later changes, whose deletions a lasting failure would block."""
+        self._retry_at = math.inf
+        self._pauses = backoff(QUIET_S, MAX_RETRY_S)
+        self._rescan_at = math.inf
+        self._directory_id: tuple[int, int] | None = None
+        self._has_synced = False
+
+    async def results(self) -> AsyncGenerator[Synced]:
+        """Yield the result of the first run, and of each later one that has something to report."""
+        async with locked(self._options.local, self._core.timeout_s):
+            followers = [asyncio.create_task(self._follow_cluster(each)) for each in self._subscriptions()]
+            if not self._options.down:
+                followers.append(asyncio.create_task(self._follow_directory()))
+            try:
+                names: Collection[str] = {WHOLE_TREE}
+                while True:
+                    is_first = not self._has_synced
+                    done = await self._sync(names)
+                    if done is not None and (is_first or _is_news(done)):
+                        log_problems(done)
+                        yield done
+                    names = await self._next_names(followers)
+            finally:
+                for each in followers:
+                    each.cancel()
+                await asyncio.gather(*followers, return_exceptions=True)
+
+    async def _next_names(self, followers: Sequence[asyncio.Task[None]]) -> set[str]:
+        """Wait until names are due, and return them. Raises the error that has ended a follower."""
+        while True:
+            before_s = uptime_s()
+            ended, _ = await asyncio.wait(followers, timeout=TICK_S, return_when=asyncio.FIRST_COMPLETED)
+            for each in ended:
+                each.result()
+            now_s = uptime_s()
+            if now_s - before_s > PAUSE_S or now_s >= self._rescan_at:
+                self._rescan_at = math.inf
+                self._note(WHOLE_TREE)
+            names = {name for name, due_s in self._due.items() if due_s <= now_s}
+            if names:
+                self._due = {name: due_s for name, due_s in self._due.items() if name not in names}
+                return names
+            if now_s >= self._retry_at:
+                names = self._failed
+                self._failed = set()
+                self._retry_at = math.inf
+                return names
+
+    async def _sync(self, names: Collection[str]) -> Synced | None:
+        """Sync these names, and schedule what remains. Raises only the errors that need the user."""
+        sync = self._new_sync(self._options)
+        try:
+            is_whole = len(names) > MAX_NAMES or _identity(self._options.local) != self._directory_id
+            scope = None if is_whole else await scope_of(self._core, self._options, names)
+            directory_id = _identity(self._options.local)
+            done = await sync.run(scope, QUIET_S)
+        except NeedsWholeTree:
+            self._note(WHOLE_TREE)
+            return None
+        except (InvalidInput, Unauthorized, Denied):
+            raise
+        except (RaftosError, OSError) as error:
+            if isinstance(error, NotFound | Conflict | OSError) and not self._has_synced:
+                raise
+            self._retry(names, error)
+            return None
+        self._has_synced = True
+        if self._options.both:  # Another merge would undo deletions.
+            self._options = msgspec.structs.replace(self._options, force=False)
+        if scope is None:
+            self._directory_id = directory_id
+            self._rescan_at = uptime_s() + RESCAN_S
+        for name in sync.unsettled:
+            self._note(name, QUIET_S / 4)
+        if sync.errors:
+            self._retry(sync.unfinished or names, combined(sync.errors))
+            return done
+        if not self._failed:
+            self._pauses = backoff(QUIET_S, MAX_RETRY_S)
+        return done
+
+    def _retry(self, names: Collection[str], error: Exception) -> None:
+        log.error("the sync will be retried: %s", error)
+        if not self._failed:
+            self._retry_at = uptime_s() + next(self._pauses)
+        self._failed.update(names)
+
+    def _note(self, name: str, delay_s: float = 0) -> None:
+        """Schedule a changed name, unless it is inside an excluded folder."""
+        parents = lineage(name.rpartition("/")[0])
+        if not any(self._options.excludes.match(each, is_folder=True) for each in parents):
+            self._due[name] = max(self._due.get(name, 0), uptime_s() + delay_s)
+
+    # Events
+
+    def _subscriptions(self) -> list[Wanted]:
+        if self._options.direction == "up":
+            return []
+        # A prefix would hide moves into the folder, and moves and deletions of the folders above it.
+        return [
+            Wanted(topics=("files.written", "files.made", "inodes.changed"), prefix=f"{self._root}/"),
+            Wanted(topics=("files.moved", "files.removed")),
+        ]
+
+    async def _follow_cluster(self, wanted: Wanted) -> None:
+        for pause_s in backoff(QUIET_S, MAX_RETRY_S):
+            try:
+                source = EventSource(self._core, wanted, lambda event: event)
+                async with AsyncFollowing(self._core, source) as events:
+                    self._note(WHOLE_TREE)  # The stream has nothing from before it was connected.
+                    async for event in events:
+                        self._note_event(event)
+            except (InvalidInput, Unauthorized, Denied):
+                raise
+            except RaftosError:  # Such as compacted events. A sync reports an outage.
+                await asyncio.sleep(pause_s)
+            else:
+                raise InvalidInput("the client is closed")
+
+    def _note_event(self, event: Event) -> None:
+        for path in filter(None, (event.fields.get("path"), event.fields.get("to"))):
+            if path.startswith(f"{self._root}/"):
+                name = path.removeprefix(self._root)
+                if not (event.type == "inodes.changed" and self._is_directory(name)):
+                    self._note(name)
+            elif f"{self._root}/".startswith(f"{path}/"):
+                self._note(WHOLE_TREE)
+
+    async def _follow_directory(self) -> None:
+        """Follow the directory's events, again whenever it has been replaced, as by a mount."""
+        for pause_s in backoff(TICK_S, MAX_RETRY_S):
+            try:
+                await self._follow_current_directory()
+            except FileNotFoundError:  # A sync creates the directory, or reports it.
+                await asyncio.sleep(min(pause_s, QUIET_S))
+            except (OSError, RuntimeError, ExceptionGroup) as error:  # Such as the kernel's limit on watches.
+                log.error(
+                    "cannot watch %r, so it is compared at intervals: %s", str(self._options.local), error
+                )
+                await asyncio.sleep(pause_s)
+                self._note(WHOLE_TREE)
+
+    async def _follow_current_directory(self) -> None:
+        import watchfiles
+
+        directory = self._options.local.resolve()
+        identity = _identity(directory)
+        is_new = True
+        async for changes in watchfiles.awatch(
+            directory,
+            watch_filter=None,
+            debounce=round(TICK_S * 2000),
+            step=round(TICK_S * 1000),
+            rust_timeout=round(QUIET_S * 1000),
+            yield_on_timeout=True,
+            ignore_permission_denied=True,
+        ):
+            if is_new:
+                is_new = False
+                self._note(WHOLE_TREE)
+            for change, path in changes:
+                self._note_local(directory, Path(path), is_modified=change == watchfiles.Change.modified)
+            if _identity(self._options.local) != identity:
+                self._note(WHOLE_TREE, QUIET_S)
+                return
+
+    def _note_local(self, directory: Path, path: Path, *, is_modified: bool) -> None:
+        if directory not in path.parents or PART_NAME.fullmatch(path.name):
+            return
+        name = f"/{path.relative_to(directory).as_posix()}"
+        if not (is_modified and self._is_directory(name)):
+            self._note(name, QUIET_S)
+
+    def _is_directory(self, name: str) -> bool:
+        # A directory's mode and time wait for a rescan, or each change in it would list all of it.
+        return os.path.isdir(self._options.local / name[1:])  # noqa: PTH112 - never raises
+
+
+def _identity(directory: Path) -> tuple[int, int] | None:
+    """Return what changes when a directory is replaced, or its disk is unmounted. None if it is missing."""
+    with suppress(OSError):
+        status = directory.stat()
+        return status.st_dev, status.st_ino
+    return None
+
+
+def _is_news(done: Synced) -> bool:
+    return any((done.sent, done.deleted, done.updated, done.skipped, done.conflicts, done.over_limit))

@@ -1,0 +1,133 @@
+"""`fs sync` on a folder that two people share."""
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.trees import read, write
+
+pytestmark = pytest.mark.usefixtures("file_cluster")
+FILES = {"plan.md": "plan", "budget.md": "budget", "sub/c": "c"}
+
+
+@pytest.fixture
+def sync(raftos, tmp_path, monkeypatch):
+    """The command, after `ann` and `bob` have synced with `/proj`."""
+
+    def run(arguments, code=0):
+        done = raftos("fs", "sync", *arguments.split())
+        assert done.exit_code == code, done.stderr
+        return done
+
+    monkeypatch.chdir(tmp_path)
+    write({f"ann/{name}": text for name, text in FILES.items()})
+    run("ann /proj")
+    run("--down /proj bob")
+    return run
+
+
+def settle(sync, options=""):
+    for name in ("ann", "bob", "ann"):
+        sync(f"--both {options} {name} /proj")
+
+
+def test_upload_keeps_the_changes_of_others(sync, raftos):
+    write({"bob/plan.md": "by bob", "bob/new": "new", "ann/budget.md": "by ann"})
+    sync("bob /proj")
+    for _ in range(2):
+        errors = sync("--delete ann /proj", 1).stderr
+        assert "/proj/plan.md" in errors
+        assert "/proj/new" in errors
+    assert raftos("fs", "cat", "/proj/plan.md", "/proj/budget.md", "/proj/new").stdout == "by bobby annnew"
+    sync("--force --delete ann /proj")
+    sync("--down /proj copy")
+    assert read("copy") == read("ann")
+
+
+def test_download_keeps_local_changes(sync):
+    write({"bob/plan.md": "by bob", "bob/sub/c": "by bob", "ann/budget.md": "by ann"})
+    shutil.rmtree("ann/sub")
+    sync("--delete ann /proj")
+    assert "bob/plan.md" in sync("--down --delete /proj bob", 1).stderr
+    assert read("bob") == {"plan.md": "by bob", "sub/c": "by bob", "budget.md": "by ann"}
+    sync("--down --delete --force /proj bob")
+    assert read("bob") == read("ann")
+
+
+def test_one_way_sync_restores_a_deleted_copy(sync):
+    Path("bob/plan.md").unlink()
+    sync("--down /proj bob")
+    assert read("bob") == FILES
+
+
+def test_conflict_leaves_a_copy_on_both_sides(sync):
+    write({"ann/plan.md": "by ann", "bob/plan.md": "by bob"})
+    sync("--both ann /proj")
+    assert "local  send   plan.md" in sync("--both -n bob /proj", 1).stdout
+    assert read("bob") == FILES | {"plan.md": "by bob"}
+    [copy] = re.findall(r"plan\.md\.conflict-\d{8}T\d{6}Z-\w{4}", sync("--both bob /proj", 1).stderr)
+    settle(sync)
+    assert read("ann") == read("bob") == FILES | {"plan.md": "by ann", copy: "by bob"}
+
+
+def test_edit_wins_over_the_deletion_of_its_folder(sync):
+    shutil.rmtree("ann/sub")
+    Path("ann/plan.md").unlink()
+    write({"bob/sub/c": "edited"})
+    settle(sync)
+    assert read("ann") == read("bob") == {"budget.md": "budget", "sub/c": "edited"}
+
+
+def test_modes_links_and_empty_directories_travel_both_ways(sync):
+    Path("ann/plan.md").chmod(0o700)
+    Path("bob/sub").chmod(0o750)
+    Path("ann/link").symlink_to("plan.md")
+    Path("bob/empty").mkdir()
+    write({"ann/x.o": ""})
+    settle(sync, "--links --exclude *.o")
+    assert Path("bob/plan.md").stat().st_mode & 0o777 == 0o700
+    assert Path("ann/sub").stat().st_mode & 0o777 == 0o750
+    assert Path("bob/link").readlink() == Path("plan.md")
+    assert not Path("bob/x.o").exists()
+    Path("ann/empty").rmdir()
+    Path("bob/link").unlink()
+    settle(sync, "--links --exclude *.o")
+    assert not Path("bob/empty").exists()
+    assert not os.path.lexists("ann/link")
+
+
+def test_new_exclude_and_new_link_delete_nothing(sync):
+    Path("ann/sub").rename("elsewhere")
+    Path("ann/sub").symlink_to("../elsewhere")
+    sync("--both --exclude plan.md ann /proj", 1)
+    sync("--both bob /proj")
+    assert read("bob") == FILES
+
+
+def test_limit_on_deletions_counts_both_sides(sync):
+    Path("ann/plan.md").unlink()
+    Path("bob/budget.md").unlink()
+    sync("--both ann /proj")
+    assert "1 deletion" in sync("--both --max-delete 1 bob /proj", 1).stderr
+    settle(sync)
+    assert read("ann") == read("bob") == {"sub/c": "c"}
+
+
+@pytest.mark.parametrize("side", ["local", "stored"])
+@pytest.mark.parametrize("state", ["missing", "empty"])
+def test_side_without_files_deletes_nothing(sync, raftos, side, state):
+    shutil.rmtree("ann") if side == "local" else raftos("fs", "rm", "-r", "/proj")
+    if state == "empty":
+        Path("ann").mkdir() if side == "local" else raftos("fs", "mkdir", "/proj")
+    assert re.search(f"is now {state}.*--force", sync("--both --max-delete 9 ann /proj", 2).stderr)
+    sync("--both --force ann /proj")
+    settle(sync)
+    assert read("ann") == read("bob") == FILES
+
+
+@pytest.mark.parametrize("options", ["--both --down", "--both --update", "--watch --dry-run"])
+def test_contradicting_options_are_rejected(sync, options):
+    assert "cannot be combined" in sync(f"{options} ann /proj", 2).stderr

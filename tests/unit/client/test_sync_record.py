@@ -1,0 +1,213 @@
+"""What a sync does with its record, and when something changes or fails while it runs."""
+
+# ruff: noqa: ASYNC240 - the test is the user, who edits files between the calls
+
+import asyncio
+import errno
+import os
+import shutil
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from raftos.client.files.dir_sync import engine, transfers
+from raftos.client.files.dir_sync.record import Record, locked
+from raftos.client.files.local_names import is_alias
+from raftos.common.home import home
+from raftos.errors import Conflict, InvalidInput, RaftosError
+from raftos.rpc.cluster import MEMBERS
+from raftos.state.domains.files import Open
+from tests.trees import read, write
+from tests.unit.api.restricted import client_of, run
+
+FILES = {"a": "a", "b": "b", "sub/c": "c"}
+
+
+@pytest.fixture
+def synced(tmp_path, monkeypatch):
+    """Run `scenario(api, files)` after a two-way sync of `local` with `/d`."""
+    monkeypatch.setenv("RAFTOS_HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    write({f"local/{name}": text for name, text in FILES.items()})
+
+    def after_sync(scenario):
+        async def whole(api, client):
+            await client.files.sync("local", "/d", both=True)
+            await scenario(api, client.files)
+
+        run(tmp_path, whole)
+
+    return after_sync
+
+
+def after_planning(monkeypatch, change):
+    apply = engine.Sync._apply
+
+    async def late(*arguments, **options):
+        monkeypatch.setattr(engine.Sync, "_apply", apply)
+        await change()
+        return await apply(*arguments, **options)
+
+    monkeypatch.setattr(engine.Sync, "_apply", late)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_local_edit_during_a_sync_stays(synced, monkeypatch, is_deleted):
+    async def edit():
+        before = Path("local/a").stat()
+        write({"local/a": "z"})
+        os.utime("local/a", ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    async def scenario(_api, fs):
+        await (fs.rm("/d/a") if is_deleted else fs.put("/d/a", b"theirs"))
+        for path in ("/d/A", "/d/b"):
+            await fs.put(path, b"theirs")
+        after_planning(monkeypatch, edit)
+        with pytest.raises(Conflict, match=r"^[^;]*'local/a' changed during the sync[^;]*;[^;]*$"):
+            await fs.sync("local", "/d", both=True)
+        assert read("local") == FILES | {"a": "z", "A": "theirs", "b": "theirs"}
+
+    synced(scenario)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_file_that_is_stored_again_during_a_sync_stays(synced, monkeypatch, is_deleted):
+    async def scenario(_api, fs):
+        async def replace():
+            await fs.put("/other", b"theirs")
+            await fs.rm("/d/a")
+            await fs.mv("/other", "/d/a")  # It has the same version number.
+
+        Path("local/a").unlink() if is_deleted else write({"local/a": "mine"})
+        after_planning(monkeypatch, replace)
+        with pytest.raises(Conflict):
+            await fs.sync("local", "/d", both=True)
+        assert await fs.cat("/d/a") == b"theirs"
+
+    synced(scenario)
+
+
+@pytest.mark.parametrize("options", [{"both": True}, {"delete": True}])
+def test_undo_after_a_killed_sync_is_carried(synced, monkeypatch, options):
+    async def scenario(_api, fs):
+        write({"local/a": "mistake"})
+        Path("local/b").unlink()
+        with monkeypatch.context() as patch:
+
+            async def die(*_arguments):
+                patch.setattr(Record, "write", lambda *_: None)
+
+            patch.setattr(engine.Sync, "_set_attributes", die)
+            await fs.sync("local", "/d", **options)
+        write({"local/a": "a", "local/b": "b"})
+        assert (await fs.sync("local", "/d", **options)).sent == 2
+        assert read("local") == FILES
+
+    synced(scenario)
+
+
+def test_full_disk_loses_nothing(synced, monkeypatch):
+    def fail(_paths):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    async def scenario(_api, fs):
+        await fs.put("/d/a", b"theirs")
+        await fs.rm("/d/b")
+        write({"local/a": "mine"})
+        with monkeypatch.context() as patch:
+            patch.setattr("raftos.client.files.staging.sync_paths", fail)
+            with pytest.raises(RaftosError, match="No space"):
+                await fs.sync("local", "/d", both=True)
+        await fs.sync("local", "/d", both=True)
+        assert sorted(read("local").values()) == ["c", "mine", "theirs"]
+
+    synced(scenario)
+
+
+@pytest.mark.parametrize(
+    "damage", [Path.unlink, lambda file: os.truncate(file, 5000), lambda file: file.write_text("x" * 999)]
+)
+def test_damaged_record_counts_as_none(synced, damage):
+    async def scenario(_api, fs):
+        [record] = home().glob("sync/*.record")
+        damage(record)
+        Path("local/a").unlink()
+        await fs.rm("/d/b")
+        assert (await fs.sync("local", "/d", both=True)).deleted == 0
+        assert read("local") == FILES
+        Path("local/a").unlink()
+        assert (await fs.sync("local", "/d", both=True)).deleted == 1
+
+    synced(scenario)
+
+
+def test_restored_cluster_overwrites_and_deletes_nothing(synced, monkeypatch):
+    async def scenario(_api, fs):
+        ask = fs._core.ask
+
+        async def with_new_id(verb, request):
+            answer = await ask(verb, request)
+            return msgspec.structs.replace(answer, cluster_id="new") if verb is MEMBERS else answer
+
+        await fs.put("/d/a", b"older")
+        await fs.rm("/d/b")
+        monkeypatch.setattr(fs._core, "ask", with_new_id)
+        with pytest.raises(InvalidInput, match=r"restored.*--force"):
+            await fs.sync("local", "/d", both=True)
+        done = await fs.sync("local", "/d", down=True, delete=True)
+        assert [each.path for each in done.skipped] == ["local/a", "local/b"]
+        assert read("local") == FILES
+        await fs.sync("local", "/d", both=True, force=True)
+        assert sorted(read("local").values()) == ["a", "b", "c", "older"]
+
+    synced(scenario)
+
+
+def test_syncs_of_one_directory_exclude_each_other(synced):
+    async def scenario(api, fs):
+        async with locked(Path("local"), 0), client_of(api, timeout_s=0.2) as impatient:
+            with pytest.raises(Conflict, match="another sync"):
+                await impatient.files.sync("./local/", "/other")
+        results = await asyncio.gather(fs.sync("local", "/other"), fs.sync("local", "/other"))
+        assert sorted(each.sent for each in results) == [0, 3]
+
+    synced(scenario)
+
+
+def test_own_records_are_not_synced(synced):
+    async def scenario(_api, fs):
+        shutil.copytree("local", home() / "local")
+        await fs.sync(home(), "/home")
+        assert [each.name async for each in fs.ls("/home")] == ["local"]
+
+    synced(scenario)
+
+
+def test_unchanged_sync_opens_no_stored_file(synced, monkeypatch):
+    async def scenario(_api, fs):
+        query = fs._core.query
+        asked = []
+        monkeypatch.setattr(
+            fs._core, "query", lambda *args, **more: asked.append(args[0]) or query(*args, **more)
+        )
+        assert (await fs.sync("local", "/d")).same == 3
+        assert not any(isinstance(each, Open) for each in asked)
+
+    synced(scenario)
+
+
+def test_name_that_the_filesystem_takes_for_another_is_reported(synced, monkeypatch):
+    lexists = os.path.lexists
+
+    async def scenario(_api, fs):
+        await fs.put("/d/A", b"theirs")
+        monkeypatch.setattr(
+            transfers.os.path, "lexists", lambda path: lexists(Path(path).with_name(Path(path).name.lower()))
+        )
+        assert not is_alias(Path("local/a"))
+        with pytest.raises(Conflict, match="differs only in case"):
+            await fs.sync("local", "/d", both=True)
+        assert read("local") == FILES
+
+    synced(scenario)

@@ -1,0 +1,131 @@
+"""`sync_watch` in each direction."""
+
+# ruff: noqa: ASYNC240 - the test is the user, who edits files between the calls
+
+import asyncio
+import os
+import shutil
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from raftos.client.files.dir_sync import engine, watch
+from raftos.errors import InvalidInput, NoQuorum
+from tests.trees import read, write
+from tests.unit.api.restricted import run
+from tests.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+
+@pytest.fixture(autouse=True)
+def _directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(watch, "QUIET_S", 0.2)
+    write({"ann/a": "a", "ann/sub/b": "b", "ann/other/c": "c"})
+
+
+@asynccontextmanager
+async def watching(fs, local, **options):
+    results = []
+
+    async def follow():
+        async for done in fs.sync_watch(local, "/d", **options):
+            results.append(done)  # noqa: PERF401 - the test reads it meanwhile
+
+    task = asyncio.create_task(follow())
+    try:
+        await until(lambda: results or task.done())
+        yield task
+    finally:
+        task.cancel()
+        with suppress(asyncio.CancelledError, InvalidInput):
+            await task
+
+
+def has(directory, files):
+    with suppress(OSError):
+        return read(directory) == files
+
+
+@pytest.mark.parametrize(
+    ("ann", "bob"), [({"both": True}, {"both": True}), ({"delete": True}, {"down": True, "delete": True})]
+)
+def test_changes_arrive_without_a_listing_of_the_tree(tmp_path, monkeypatch, ann, bob):
+    listed = []
+    list_sides = engine.list_sides
+
+    async def noting(*arguments):
+        listing = await list_sides(*arguments)
+        listed.extend(listing.local.nodes | listing.stored.nodes)
+        return listing
+
+    async def scenario(_api, client):
+        fs = client.files
+        async with watching(fs, "ann", exclude=["*.o"], **ann), watching(fs, "bob", **bob):
+            await until(lambda: has("bob", read("ann")))
+            await asyncio.sleep(5 * watch.QUIET_S)  # Each stream causes one more listing when it connects.
+            monkeypatch.setattr(engine, "list_sides", noting)
+            write({"ann/new/deep/d": "d", "ann/draft": "saved", "ann/x.o": ""})
+            Path("ann/draft").replace("ann/a")
+            Path("ann/sub").rename("ann/moved")
+            await until(lambda: has("bob", {"a": "saved", "moved/b": "b", "other/c": "c", "new/deep/d": "d"}))
+            Path("ann/a").unlink()
+            shutil.rmtree("ann/new")
+            write({"ann/a/e": "e", "ann/new": "file"})
+            await until(lambda: has("bob", {"a/e": "e", "moved/b": "b", "other/c": "c", "new": "file"}))
+            await fs.put("/outside/f", b"f")
+            await fs.mv("/outside", "/d/inside")
+            await until(Path("bob/inside/f").exists)
+            assert not Path("bob/sub").exists()
+            assert "/other/c" not in listed
+
+    run(tmp_path, scenario)
+
+
+def test_file_that_is_being_written_waits(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch, "QUIET_S", 3600)
+    os.utime("ann/a", (0, 0))
+
+    async def scenario(_api, client):
+        async with watching(client.files, "ann"):
+            assert await client.files.version("/d/a") == 1
+            assert await client.files.version("/d/sub/b") == 0
+
+    run(tmp_path, scenario)
+
+
+def test_outage_and_lost_events_only_delay_a_change(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch, "RESCAN_S", 0.3)
+    monkeypatch.setattr(watch.Watch, "_note_event", lambda *_: None)
+    failures = [NoQuorum("no leader")] * 2
+    list_sides = engine.list_sides
+
+    async def failing(*arguments):
+        if failures:
+            raise failures.pop()
+        return await list_sides(*arguments)
+
+    async def scenario(_api, client):
+        async with watching(client.files, "ann", both=True):
+            monkeypatch.setattr(engine, "list_sides", failing)
+            await client.files.put("/d/new", b"new")
+            await until(Path("ann/new").exists)
+            assert not failures
+
+    run(tmp_path, scenario)
+
+
+def test_replaced_directory_deletes_nothing(tmp_path):
+    async def scenario(_api, client):
+        await client.files.sync("ann", "/d")
+        async with watching(client.files, "ann", both=True) as task:
+            Path("ann").rename("unmounted")
+            Path("ann").mkdir()
+            await client.files.put("/d/new", b"new")
+            await until(task.done)
+            assert isinstance(task.exception(), InvalidInput)
+        assert (await client.files.du("/d")).files == 4
+
+    run(tmp_path, scenario)
