@@ -71,7 +71,7 @@ def test_image_is_small_and_does_not_run_as_root(containers: Engine) -> None:
 
 
 def test_image_has_what_the_manual_uses(containers: Engine) -> None:
-    modules = "obstore, opentelemetry.sdk, ssl, starlark, textual, zeroconf"
+    modules = "obstore, opentelemetry.sdk, ssl, starlark, textual, watchfiles, zeroconf"
     check = f"import {modules}; assert ssl.create_default_context().cert_store_stats()['x509_ca'] > 100"
     script = f'uv --version && git --version && tmux -V && haproxy -v && python -c "{check}"'
     containers.podman("run", "--rm", "--network=none", "--entrypoint=sh", IMAGE, "-c", script)

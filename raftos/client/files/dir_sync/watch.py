@@ -10,7 +10,7 @@ import asyncio
 import math
 import os
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from raftos.client.core import Core
 from raftos.client.events import Event, EventSource, Wanted
 from raftos.client.files.dir_sync.engine import NeedsWholeTree, Sync, combined, log, log_problems
 from raftos.client.files.dir_sync.listing import scope_of
+from raftos.client.files.dir_sync.local_events import local_events
 from raftos.client.files.dir_sync.record import locked
 from raftos.client.files.dir_sync.types import Options, Synced
 from raftos.client.files.trees import lineage
@@ -190,7 +191,7 @@ class Watch:
                 await self._follow_current_directory()
             except FileNotFoundError:  # A sync creates the directory, or reports it.
                 await asyncio.sleep(min(pause_s, QUIET_S))
-            except (OSError, RuntimeError, ExceptionGroup) as error:  # Such as the kernel's limit on watches.
+            except (OSError, RuntimeError) as error:  # Such as the kernel's limit on watches.
                 log.error(
                     "cannot watch %r, so it is compared at intervals: %s", str(self._options.local), error
                 )
@@ -198,28 +199,19 @@ class Watch:
                 self._note(WHOLE_TREE)
 
     async def _follow_current_directory(self) -> None:
-        import watchfiles
-
-        directory = self._options.local.resolve()
+        directory = self._options.local.resolve(strict=True)
         identity = _identity(directory)
         is_new = True
-        async for changes in watchfiles.awatch(
-            directory,
-            watch_filter=None,
-            debounce=round(TICK_S * 2000),
-            step=round(TICK_S * 1000),
-            rust_timeout=round(QUIET_S * 1000),
-            yield_on_timeout=True,
-            ignore_permission_denied=True,
-        ):
-            if is_new:
-                is_new = False
-                self._note(WHOLE_TREE)
-            for change, path in changes:
-                self._note_local(directory, Path(path), is_modified=change == watchfiles.Change.modified)
-            if _identity(self._options.local) != identity:
-                self._note(WHOLE_TREE, QUIET_S)
-                return
+        async with aclosing(local_events(directory)) as groups:
+            async for events in groups:
+                if is_new:  # There are no events from before the watch began.
+                    is_new = False
+                    self._note(WHOLE_TREE)
+                for event in events:
+                    self._note_local(directory, event.path, is_modified=event.is_modified)
+                if _identity(self._options.local) != identity:
+                    self._note(WHOLE_TREE, QUIET_S)
+                    return
 
     def _note_local(self, directory: Path, path: Path, *, is_modified: bool) -> None:
         if directory not in path.parents or PART_NAME.fullmatch(path.name):
