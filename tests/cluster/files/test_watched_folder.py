@@ -69,6 +69,7 @@ def test_watching_clients_end_equal(idle, tmp_path):
     idle.start()
     (ann / "repo").mkdir(parents=True)
     (ann / "notes").mkdir()
+    bob.mkdir()
     git(ann, "init", "-q")
     commit(ann, 0)
     save(ann / "notes/plan.md", "first")
