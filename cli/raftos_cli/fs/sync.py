@@ -87,10 +87,10 @@ def sync(
     watch: bool = False,
     force: bool = False,
 ) -> None:
-    """Upload changes in a directory, download them with --down, or do both with --both.
+    """Upload changes in a directory, download them, or do both.
 
-    A file that changed in DESTINATION since the last sync stays and is reported, with exit code 1. So is the
-    conflict copy that --both makes if both sides changed a file.
+    A file that changed in DESTINATION since the last sync stays and is reported, with exit code 1. With
+    --both, a file that both sides changed gets a conflict copy, also with exit code 1.
 
     Modes, modification times and empty directories are kept. Special files, unreadable directories and
     names that cannot be stored are skipped and reported, with exit code 1. Without --links, so are links that

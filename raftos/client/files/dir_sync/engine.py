@@ -14,6 +14,7 @@ from contextlib import nullcontext, suppress
 import msgspec
 
 from raftos.client.core import Core
+from raftos.client.files.conflict_names import conflict_name
 from raftos.client.files.dir_sync.comparison import Comparison
 from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, accept_destination
 from raftos.client.files.dir_sync.listing import Listing, Scope, list_sides
@@ -28,7 +29,6 @@ from raftos.client.files.sender import Sender
 from raftos.client.files.tree_copy import BATCH, parents_of
 from raftos.client.files.trees import TreeEntry, batches, is_within, lineage
 from raftos.client.files.upload import Progress
-from raftos.common.conflict_names import conflict_name
 from raftos.common.wording import first_messages
 from raftos.errors import Denied, InvalidInput, RaftosError, error_for
 from raftos.rpc.cluster import MEMBERS, ShowMembers
