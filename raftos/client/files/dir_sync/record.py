@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sqlite3
 import time
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, closing, contextmanager
 from hashlib import sha256
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from raftos.client.files.dir_sync.decision import FOLDER, UNSEEN, Seen
 from raftos.client.files.hash_cache import cache_file, make_cache_folder
 from raftos.client.files.trees import is_within, lineage
 from raftos.common.portable import lock_file
 from raftos.errors import Conflict, RaftosError
+
+if TYPE_CHECKING:
+    import sqlite3
 
 LOCK_POLL_S = 0.05
 
@@ -32,8 +35,12 @@ _NOT_DAMAGE = ("SQLITE_BUSY", "SQLITE_CANTOPEN", "SQLITE_FULL", "SQLITE_IOERR", 
 """The errors after which the record may be intact. To ignore it then would overwrite unseen changes."""
 
 
+class _DamagedError(OSError):
+    """SQLite cannot make sense of the file."""
+
+
 class Record:
-    """The methods block, and raise RaftosError if the disk fails."""
+    """The methods block, and raise RaftosError or OSError if the disk fails."""
 
     def __init__(self, directory: Path, folder: str, *, cluster: str, cluster_id: str) -> None:
         cache = cache_file(directory)
@@ -49,7 +56,7 @@ class Record:
             with self._open() as db:
                 rows = db.execute(_SELECT) if scope is None else _rows_around(db, scope)
                 return {os.fsdecode(row[0]): Seen(*row[1:]) for row in rows}
-        except (sqlite3.DatabaseError, TypeError, UnicodeError):
+        except (_DamagedError, TypeError, UnicodeError):
             self._is_damaged = True
             return None
 
@@ -74,24 +81,23 @@ class Record:
         if self._is_damaged:
             self._file.unlink(missing_ok=True)
             self._is_damaged = False
-        try:
-            with self._open() as db, db:
-                db.execute("BEGIN IMMEDIATE")
-                db.execute(_SCHEMA)
-                db.executemany(_REPLACE, rows)
-                db.executemany("DELETE FROM seen WHERE name = ?", deleted)
-        except sqlite3.DatabaseError as error:
-            raise RaftosError(f"the sync's record {self._file} is damaged ({error}); delete it") from error
+        with self._open() as db, db:
+            db.execute("BEGIN IMMEDIATE")
+            db.execute(_SCHEMA)
+            db.executemany(_REPLACE, rows)
+            db.executemany("DELETE FROM seen WHERE name = ?", deleted)
 
     @contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:
+        import sqlite3  # No other part of the client needs it.
+
         try:
             with closing(sqlite3.connect(self._file, isolation_level=None)) as db:
                 yield db
-        except sqlite3.OperationalError as error:
+        except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorname", "").startswith(_NOT_DAMAGE):
                 raise _unusable(self._file, str(error)) from error
-            raise
+            raise _DamagedError(f"the sync's record {self._file} is damaged ({error}); delete it") from error
 
 
 def _rows_around(db: sqlite3.Connection, scope: Collection[str]) -> sqlite3.Cursor:
