@@ -103,7 +103,7 @@ def secure_rows(folder: Path, comparison: Comparison) -> Iterator[Row]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each turn")
+    parser.add_argument("--seconds", type=float, default=1.5, help="of each turn")
     arguments = parse_when_idle(parser)
     with tempfile.TemporaryDirectory() as name:
         comparison = Comparison(Path(name) / "etcd_load", arguments.rounds, arguments.seconds)
