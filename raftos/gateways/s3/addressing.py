@@ -1,55 +1,37 @@
-"""Recognizes virtual-hosted requests, which name their bucket in `Host`, and rejects them.
+"""Rejects virtual-hosted requests, which name their bucket in `Host`.
 
-Read in path style, such a request would address another bucket or key. A host is virtual if it is not a name
-of the member, and either ends in one (`docs.localhost`) or starts with an existing bucket's name.
+Read in path style, such a request would address another bucket or key. Nothing in a request tells
+`BUCKET.DOMAIN` from an endpoint's own name, so a host name with a dot must be one of the member's names.
 """
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import lru_cache
 
-from raftos.api.http.connection import Request
-from raftos.errors import Denied, InvalidInput, NotFound
-from raftos.gateways.s3.call import Call
 from raftos.gateways.s3.errors import S3Error
-from raftos.member.policy.files import require_visible
-from raftos.state.domains import files
+from raftos.state.limits import shown
 
 USE_PATH_STYLE = "use path-style addressing (HOST/BUCKET/KEY)"
-_MAX_HOST_CHARS = 253
-"""The limit of DNS, which also bounds the lookups for one request."""
 
 
 class Addressing:
     """Checks the `Host` of requests against the member's `names`."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        self._names = {"localhost", "127.0.0.1", *(name.lower().removesuffix(".") for name in names)}
+        self._names = {name.lower().removesuffix(".") for name in names}
 
-    def check_domain(self, request: Request) -> None:
-        """Raise S3Error if the host is a subdomain of one of the member's names."""
-        for bucket, domain in self._splits(request):
-            if domain in self._names:
-                raise _virtual_host(bucket, domain)
-
-    async def check_bucket(self, call: Call) -> None:
-        """Raise S3Error if the host starts with a bucket that the caller can see."""
-        for bucket, domain in self._splits(call.request):
-            with suppress(Denied, InvalidInput, NotFound):
-                files.check_path(f"/{bucket}")
-                require_visible(call.who, f"/{bucket}")
-                if (await call.files.groups.ask(files.Stat(f"/{bucket}"))).kind == "folder":
-                    raise _virtual_host(bucket, domain)
-
-    def _splits(self, request: Request) -> list[tuple[str, str]]:
-        """Return every way to read the host as BUCKET.DOMAIN; none for an address or a member's name."""
-        host = (request.header(b"host") or "").partition(":")[0].lower().removesuffix(".")[:_MAX_HOST_CHARS]
-        if host in self._names or _is_address(host):
-            return []
-        return [(host[:at], host[at + 1 :]) for at, character in enumerate(host) if character == "." and at]
+    def check(self, host: str) -> None:
+        """Raise S3Error if a `Host` header could start with a bucket's name."""
+        # Of an IPv6 address, this leaves a part without a dot.
+        name = host.partition(":")[0].lower().removesuffix(".")
+        if "." in name and name not in self._names and not _is_address(name):
+            raise S3Error(
+                "InvalidRequest",
+                f"virtual-hosted requests are not supported; {USE_PATH_STYLE}. If {shown(name)} is the "
+                "endpoint itself, add it to the members' `names` setting",
+            )
 
 
 @lru_cache(maxsize=64)
@@ -59,11 +41,3 @@ def _is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def _virtual_host(bucket: str, domain: str) -> S3Error:
-    return S3Error(
-        "InvalidRequest",
-        f"virtual-hosted requests are not supported; {USE_PATH_STYLE}. If {bucket}.{domain} is the endpoint "
-        "itself, add it to the members' `names` setting",
-    )

@@ -13,7 +13,10 @@ import pytest
 from botocore.exceptions import ClientError
 
 from raftos.gateways.s3 import listing
+from raftos.gateways.s3.addressing import Addressing
 from raftos.gateways.s3.call import Call
+from raftos.gateways.s3.errors import S3Error
+from raftos.node.hostnames import dns_forms
 from raftos.state.domains import files
 from tests.unit.gateways.s3_harness import MIB, code_of, s3, served
 
@@ -71,18 +74,47 @@ def test_virtual_hosted_request_is_rejected(s3, at_host, host, bucket):
 
 
 @pytest.mark.parametrize("host", ["localhost", "undeclared"])
-def test_virtual_hosted_request_for_a_missing_bucket_is_rejected(at_host, host):
+def test_virtual_hosted_request_for_a_missing_bucket_is_rejected(s3, at_host, host):
     client = at_host(host, "virtual")
-    with pytest.raises(ClientError, match="path-style"):
-        client.put_object(Bucket="missing", Key="notes.txt", Body=b"hello")
+    before = contents(s3)
+    for key in ("notes.txt", "docs/notes.txt"):
+        for body in (b"", b"hello"):
+            with pytest.raises(ClientError, match="path-style"):
+                client.put_object(Bucket="missing", Key=key, Body=body)
+    assert contents(s3) == before
     with pytest.raises(ClientError, match="path-style"):
         client.list_objects_v2(Bucket="missing")
 
 
-@pytest.mark.parametrize("host", ["localhost", "docs", "storage.undeclared"])
-def test_path_style_works_under_any_other_name(s3, at_host, host):
+@pytest.mark.parametrize("host", ["localhost", "docs"])
+def test_path_style_works_under_any_name_without_a_dot(s3, at_host, host):
     at_host(host, "path").put_object(**DOCS, Key="named", Body=host.encode())
     assert read(s3, "named") == host.encode()
+
+
+ADDRESSING = Addressing(["Docs.Example.com", "*.s3.example.com", *dns_forms("raftos-members.shop.svc", "")])
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        "docs.example.COM.:443",
+        "raftos.shop",
+        "raftos.shop.svc.cluster.local:4001",
+        "10.0.0.1:4001",
+        "[::1]:4001",
+        "[::ffff:10.0.0.1]",
+        "db1.",
+    ],
+)
+def test_listed_name_or_address_is_an_endpoint(host):
+    ADDRESSING.check(host)
+
+
+@pytest.mark.parametrize("host", ["a.docs.example.com", "a.s3.example.com", "example.com", "a.10.0.0.1"])
+def test_unlisted_name_is_rejected_with_both_remedies(host):
+    with pytest.raises(S3Error, match=f"path-style.*{host}.*`names`"):
+        ADDRESSING.check(f"{host}:4001")
 
 
 def test_one_of_concurrent_conditional_deletes_succeeds(s3):
