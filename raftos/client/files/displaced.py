@@ -29,9 +29,9 @@ async def restore_version(core: Core, path: str, version: int, to: str | None) -
     """Restore a version from a path's history, or a displaced file; implements `AsyncFiles.restore`."""
     command = Restore(path, version, to)
     command.validate()
-    current = 0
+    current: int | str = 0
     with suppress(NotFound):
-        current = (await core.query(Stat(path), Status)).version
+        current = (await core.query(Stat(path), Status)).condition
     page = await core.query(ListDeleted(path), DeletedFiles)
     deleted = [each for each in page.items if each.path == path]
     # Without a current file, the path's history is that of the latest deletion.
@@ -53,7 +53,7 @@ async def _is_in_history(core: Core, path: str, version: int) -> bool:
     return False
 
 
-async def _restore_displaced(core: Core, file: DeletedFile, to: str, *, expect_version: int) -> Status:
+async def _restore_displaced(core: Core, file: DeletedFile, to: str, *, expect_version: int | str) -> Status:
     item = RestoreItem(
         path=file.path,
         to=to,

@@ -90,6 +90,7 @@ def test_version_ids_need_their_level():
         files.Commit(upload, "/a", 0, "0" * 64, "1-a"),
         files.CommitMany(upload, (files.Bundled("/a", 0, 1, "0" * 64, "1-a"),)),
         files.Join(upload, (1,), "1-a"),
+        files.RestoreMany((files.RestoreItem("/a", "/b", 0, 1, 1, "1-a"),)),
     ):
         assert required_level(command) == VERSION_IDS_SINCE
 

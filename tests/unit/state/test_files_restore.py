@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from raftos.errors import InvalidInput, NotFound, Unavailable
-from raftos.levels import RESTORE_AT_SINCE
+from raftos.levels import RESTORE_AT_SINCE, VERSION_IDS_SINCE
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
 from tests.unit.state.file_history import DELETIONS, cluster, purge, retain, wait, write_and_remove
@@ -70,6 +70,35 @@ def test_concurrent_write_wins(cluster, removed):
         result = restore(cluster, "/d", at_ms, meanwhile=lambda text=text: put(cluster, "/d/e/f", text))
         assert result.skipped == {"/d/e/f": "changed"}
         assert read(cluster, "/d/e/f") == text
+
+
+def test_new_file_with_the_planned_version_number_stays(cluster):
+    put(cluster, "/d/f", "a")
+    at_ms = tick(cluster)
+    cluster.ok(files.Move("/d/f", "/moved"))
+    put(cluster, "/d/f", "b")
+
+    def replace():
+        cluster.ok(files.Move("/d/f", "/away"))
+        put(cluster, "/d/f", "c")
+
+    result = restore(cluster, "/d", at_ms, follow_moves=True, meanwhile=replace)
+    assert result.skipped == {"/d/f": "changed"}
+    assert read(cluster, "/d/f") == "c"
+    assert restore(cluster, "/d", at_ms, follow_moves=True).replaced == ["/d/f"]
+    assert read(cluster, "/d/f") == "a"
+
+
+@pytest.mark.parametrize("level", [VERSION_IDS_SINCE - 1, VERSION_IDS_SINCE])
+def test_planned_items_keep_the_numbers_that_released_clients_decode(feeders, level):
+    cluster = feeders()
+    enabled(cluster.machine, level)
+    put(cluster, "/f", "a")
+    at_ms = tick(cluster)
+    put(cluster, "/f", "b")
+    [item] = cluster.ask(files.PlanRestore("/f", at_ms)).items
+    assert item.expect_version == 2
+    assert restore(cluster, "/f", at_ms).replaced == ["/f"]
 
 
 @DELETIONS

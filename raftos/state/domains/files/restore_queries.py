@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from raftos.errors import InvalidInput, NotFound, TooLarge
 from raftos.state.clock import cluster_time_of, wall_of
+from raftos.state.domains.files.conditions import version_id
 from raftos.state.domains.files.contents import VERSION
 from raftos.state.domains.files.gaps import NOT_RETAINED, version_before
 from raftos.state.domains.files.history import predecessors
@@ -36,6 +37,7 @@ from raftos.state.domains.files.retention import FILE, current
 from raftos.state.domains.files.spec import check_path
 from raftos.state.domains.files.tree import Spot, find, folder_of, rules_of
 from raftos.state.limits import shown
+from raftos.state.tally import enabled_level
 
 MAX_OCCUPANTS = 5_000
 """A page starts no further path after this many occupants."""
@@ -152,6 +154,7 @@ def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
     keep_ms = rules_of([*top.chain, top.folder] if top.folder else top.chain).keep_ms
     plan = RestorePlan([], {}, min([keep_ms, *_retentions_ms(db, paths)]), cursor)
     base = query.path.removesuffix("/")
+    level = enabled_level(db)
     planned = set()
     for origin, source in _sources(db, paths, at_ms, follow_moves=isinstance(query, PlanMoved)):
         is_folder = not source.version
@@ -167,6 +170,10 @@ def plan_restore(db: sqlite3.Connection, query: PlanRestore) -> RestorePlan:
             plan.skipped[to] = "too_long"
         elif step:
             plan.items.append(step)
+            if target.file is not None:
+                version, content, _ = current(db, target.file)
+                if replaced := version_id(version, content, level):
+                    plan.version_ids[to] = replaced
     return plan
 
 

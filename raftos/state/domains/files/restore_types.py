@@ -12,6 +12,7 @@ import msgspec
 
 from raftos.levels import MOVE_HISTORY_SINCE, RESTORE_AT_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Query, described
+from raftos.state.domains.files.conditions import check_expected, condition_level
 from raftos.state.domains.files.spec import Author, Path, check_file, check_path
 from raftos.state.limits import check_count, check_number
 
@@ -32,7 +33,9 @@ class RestoreItem(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     deletion: Annotated[int, described("The id of the deletion; 0 for a file that exists.")]
     subject: Annotated[int, described("The id of the file or folder.", minimum=1)]
     version: Annotated[int, described("The version; 0 for a folder.", minimum=0)]
-    expect_version: Annotated[int, described("The destination's version; 0 if it is new.", minimum=0)] = 0
+    expect_version: Annotated[
+        int | str, described("The destination's version number or id; 0 if it is new.")
+    ] = 0
 
 
 class RestoreMany(Command, frozen=True, tag="files.restore_many"):
@@ -46,6 +49,9 @@ class RestoreMany(Command, frozen=True, tag="files.restore_many"):
     items: Annotated[tuple[RestoreItem, ...], described("The items.", minItems=1, maxItems=MAX_RESTORED)]
     author: Author = ""
 
+    def value_level(self) -> int:
+        return condition_level(*(item.expect_version for item in self.items))
+
     def validate(self) -> None:
         check_count("items", len(self.items), 1, MAX_RESTORED)
         for item in self.items:
@@ -54,7 +60,7 @@ class RestoreMany(Command, frozen=True, tag="files.restore_many"):
             check_number("deletion", abs(item.deletion), 0)
             check_number("subject", item.subject, 1)
             check_number("version", item.version, 0)
-            check_number("expect_version", item.expect_version, 0)
+            check_expected(item.expect_version)
 
 
 RestoreOutcome = Literal["ok", "not_retained", "changed", "blocked", "over_quota", "too_long"]
@@ -147,13 +153,16 @@ class PlanMoved(PlanRestore, frozen=True, tag="files.plan_moved"):
 class RestorePlan(msgspec.Struct, frozen=True):
     """A page of items, and the destinations that cannot be restored.
 
-    `keep_ms` is the shortest retention of the path and of the page's folders.
+    `keep_ms` is the shortest retention of the path and of the page's folders. `version_ids` has the
+    `version_id` of each destination that exists. Send it as the item's `expect_version`, because a number can
+    also match a later file.
     """
 
     items: list[RestoreItem]
     skipped: dict[str, RestoreOutcome]
     keep_ms: int
     next: str | None = None
+    version_ids: dict[str, str] = {}
 
 
 class ListMoves(Query, frozen=True, tag="files.moves"):
