@@ -163,7 +163,7 @@ async def _old_staged(
 
     def removals(page: list[files.Entry], db: sqlite3.Connection) -> list[files.Remove]:
         return [
-            files.Remove(f"{folder}/{each.name}", False, each.version)
+            files.Remove(f"{folder}/{each.name}", False, each.condition)
             for each in page
             if each.modified_ms < by_time.since_ms(each.modified_ms)
             and re.fullmatch("[0-9a-f]{64}", each.name)
@@ -184,7 +184,7 @@ async def _old_runs(
     holds = _Holds(flows, before_ms)
     async for page in _pages(query, folder):
         if batch := [
-            files.Remove(f"{folder}/{each.name}", True, each.version or None)
+            files.Remove(f"{folder}/{each.name}", True, each.condition or None)
             for each in page
             if re.fullmatch("[0-9]{1,13}", each.name)
             and int(each.name) not in own
@@ -214,7 +214,7 @@ async def _unused_pinned(query: Read, folders: set[str], before_ms: int) -> Asyn
             if not page:
                 yield [files.Remove(folder)]
             elif old := [each for each in page if each.modified_ms < before_ms]:
-                yield [files.Remove(f"{folder}/{each.name}", False, each.version or None) for each in old]
+                yield [files.Remove(f"{folder}/{each.name}", False, each.condition or None) for each in old]
 
 
 async def _is_stored(query: Read, submission: str) -> bool:

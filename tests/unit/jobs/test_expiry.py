@@ -104,6 +104,26 @@ async def cluster(tmp_path, monkeypatch):
         yield Ann(api, monkeypatch)
 
 
+@pytest.mark.parametrize("path", [SCRIPT, f"pinned-{0:016}/{HASH}"])
+async def test_file_staged_again_survives_an_outdated_plan(tmp_path, monkeypatch, path):
+    staged_again = []
+
+    async def outdated(ask, read, now_ms):
+        async for batch in plan(ask, read, now_ms + 2 * KEEP_MS):
+            if not staged_again:
+                moved = await ann.api.post("/v1/files/move", {"path": f"/.jobs/ann/{path}", "to": "/away"})
+                assert moved.status == 200
+                await ann.write(path)
+                staged_again.append(path)
+                yield batch
+
+    async with cluster(tmp_path, monkeypatch) as ann:
+        await ann.write(path)
+        monkeypatch.setattr(job_expiry, "plan", outdated)
+        assert await ann.left_after(1) == {path}
+        assert staged_again
+
+
 @pytest.mark.slow
 async def test_copy_of_output_expires_with_its_task(tmp_path, monkeypatch):
     async with cluster(tmp_path, monkeypatch) as ann:

@@ -4,14 +4,15 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raftos.errors import InvalidInput, NotFound, Unavailable
+from raftos.client.files.displaced import restore_version
+from raftos.errors import Conflict, InvalidInput, NotFound, Unavailable
 from raftos.levels import RESTORE_AT_SINCE, VERSION_IDS_SINCE
 from raftos.state.domains import files
 from tests.unit.enabling import enabled
 from tests.unit.state.file_history import DELETIONS, cluster, purge, retain, wait, write_and_remove
 from tests.unit.state.files import HOUR_MS, chunks_known, put, put_many, settle
 from tests.unit.state.multipart import read
-from tests.unit.state.restoring import deleted, restore, tick
+from tests.unit.state.restoring import Transport, deleted, restore, tick
 
 __all__ = ["cluster"]  # Imported fixtures.
 
@@ -87,6 +88,26 @@ def test_new_file_with_the_planned_version_number_stays(cluster):
     assert read(cluster, "/d/f") == "c"
     assert restore(cluster, "/d", at_ms, follow_moves=True).replaced == ["/d/f"]
     assert read(cluster, "/d/f") == "a"
+
+
+async def test_restore_of_a_displaced_file_keeps_a_new_file_with_the_same_number(cluster):
+    class Core(Transport):
+        async def query(self, query, _kind):
+            return cluster.ask(query)
+
+    def replace():
+        cluster.ok(files.Move("/d/f", "/away"))
+        for _ in range(number):
+            put(cluster, "/e/f", "c")
+        cluster.ok(files.Move("/e", "/d"))
+
+    put(cluster, "/d/f", "a")
+    put(cluster, "/other", "b")
+    cluster.ok(files.Move("/other", "/d/f", replace=True))
+    number = cluster.ask(files.Stat("/d/f")).version
+    with pytest.raises(Conflict, match="has just changed"):
+        await restore_version(Core(cluster, 1, replace), "/d/f", 1, None)
+    assert read(cluster, "/d/f") == "c"
 
 
 @pytest.mark.parametrize("level", [VERSION_IDS_SINCE - 1, VERSION_IDS_SINCE])
