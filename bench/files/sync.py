@@ -147,7 +147,8 @@ def bisync_s(tree: Path, work: Path) -> float:
         "ACCESS_KEY_ID": keys.access_key,
         "SECRET_ACCESS_KEY": keys.secret_key,
     }
-    options = ("--config=/dev/null", "--quiet", "--fast-list", "--use-server-modtime", f"--workdir={work}")
+    options = ["--config=/dev/null", "--quiet", f"--workdir={work}"]
+    options += ["--fast-list", "--use-server-modtime", "--ignore-checksum"]
     with patch.dict(os.environ, {f"RCLONE_CONFIG_R_{name}": value for name, value in remote.items()}):
         os.environ.pop("AWS_CA_BUNDLE", None)  # Some versions of rclone fail with it.
         run_s("rclone", "bisync", *options, "--resync", "--size-only", tree, "r:tree")

@@ -65,7 +65,9 @@ def test_changes_arrive_without_a_listing_of_the_tree(tmp_path, monkeypatch, ann
         fs = client.files
         async with watching(fs, "ann", exclude=["*.o"], **ann), watching(fs, "bob", **bob):
             await until(lambda: has("bob", read("ann")))
-            await asyncio.sleep(5 * watch.QUIET_S)  # Each stream causes one more listing when it connects.
+            for text in ("1", "2"):  # Meanwhile, each stream causes one more listing when it connects.
+                write({"ann/a": text})
+                await until(lambda: has("bob", read("ann")))
             monkeypatch.setattr(engine, "list_sides", noting)
             write({"ann/new/deep/d": "d", "ann/draft": "saved", "ann/x.o": ""})
             Path("ann/draft").replace("ann/a")

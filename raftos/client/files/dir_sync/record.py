@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 LOCK_POLL_S = 0.05
 
+_ENCODING = ("utf-8", "surrogatepass")
+"""A local name need not be valid Unicode."""
 _SCHEMA = """CREATE TABLE IF NOT EXISTS seen (
     name BLOB PRIMARY KEY, local TEXT NOT NULL, stored TEXT NOT NULL, mode INTEGER, changing TEXT,
     intended TEXT NOT NULL) WITHOUT ROWID"""
@@ -54,9 +56,14 @@ class Record:
             return None
         try:
             with self._open() as db:
+                if scope is None and db.execute("PRAGMA quick_check").fetchone() != ("ok",):
+                    raise _DamagedError  # noqa: TRY301 - a query can return nonsense without an error
                 rows = db.execute(_SELECT) if scope is None else _rows_around(db, scope)
-                return {os.fsdecode(row[0]): Seen(*row[1:]) for row in rows}
-        except (_DamagedError, TypeError, UnicodeError):
+                return {
+                    name.decode(*_ENCODING): Seen(local, stored, mode, changing, intended)
+                    for name, local, stored, mode, changing, intended in rows
+                }
+        except (_DamagedError, AttributeError, UnicodeError):
             self._is_damaged = True
             return None
 
@@ -64,7 +71,9 @@ class Record:
         """Whether both sides had a file that is neither at nor below the names in `scope`."""
         query = "SELECT name FROM seen WHERE local != '' AND stored NOT IN ('', ?)"
         with self._open() as db:
-            return any(not is_within(os.fsdecode(name), scope) for (name,) in db.execute(query, (FOLDER,)))
+            return any(
+                not is_within(name.decode(*_ENCODING), scope) for (name,) in db.execute(query, (FOLDER,))
+            )
 
     def has_predecessor(self) -> bool:
         """Whether there is a record for a cluster of the same name with another id, as before a restore."""
@@ -73,11 +82,11 @@ class Record:
     def write(self, changes: Mapping[str, Seen]) -> None:
         """Replace these entries atomically and durably. UNSEEN deletes one."""
         rows = [
-            (os.fsencode(name), seen.local, seen.stored, seen.mode, seen.changing, seen.intended)
+            (name.encode(*_ENCODING), seen.local, seen.stored, seen.mode, seen.changing, seen.intended)
             for name, seen in changes.items()
             if seen != UNSEEN
         ]
-        deleted = [(os.fsencode(name),) for name, seen in changes.items() if seen == UNSEEN]
+        deleted = [(name.encode(*_ENCODING),) for name, seen in changes.items() if seen == UNSEEN]
         if self._is_damaged:
             self._file.unlink(missing_ok=True)
             self._is_damaged = False
@@ -106,7 +115,10 @@ def _rows_around(db: sqlite3.Connection, scope: Collection[str]) -> sqlite3.Curs
     ranges = [(f"{name}/", f"{name}0") for name in scope]
     ranges += {(each, f"{each}\0") for name in scope for each in ("", *lineage(name))}
     db.execute("CREATE TEMP TABLE ranges (low BLOB, high BLOB)")
-    db.executemany("INSERT INTO ranges (low, high) VALUES (?, ?)", [[*map(os.fsencode, r)] for r in ranges])
+    db.executemany(
+        "INSERT INTO ranges (low, high) VALUES (?, ?)",
+        [(low.encode(*_ENCODING), high.encode(*_ENCODING)) for low, high in ranges],
+    )
     return db.execute(
         _SELECT.replace("FROM", "FROM ranges CROSS JOIN") + " WHERE name >= low AND name < high"
     )
