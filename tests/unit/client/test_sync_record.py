@@ -107,6 +107,16 @@ def test_undo_after_a_killed_sync_is_carried(synced, monkeypatch, options):
     synced(scenario)
 
 
+def test_new_mode_of_an_entry_that_is_deleted_during_a_sync_is_no_error(synced, monkeypatch):
+    async def scenario(_api, fs):
+        Path("local/sub").chmod(0o700)
+        after_planning(monkeypatch, lambda: fs.rm("/d/sub", recursive=True))
+        await fs.sync("local", "/d", both=True)
+        assert (await fs.sync("local", "/d", both=True)).deleted == 1
+
+    synced(scenario)
+
+
 def test_full_disk_loses_nothing(synced, monkeypatch):
     def fail(_paths):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -89,6 +89,10 @@ class SyncUpload(TreeUpload):
         for name in emptied | (deleted & self.done.keys()):
             nodes.pop(name, None)
 
+    def _note_failed_update(self, error: RaftosError) -> None:
+        if not isinstance(error, NotFound):  # The next sync sees that another client has deleted the entry.
+            super()._note_failed_update(error)
+
     async def _delete_one(self, name: str) -> None:
         path = self.remote_path(name)
         try:
