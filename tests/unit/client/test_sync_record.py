@@ -152,13 +152,14 @@ def test_damaged_record_counts_as_none(synced, damage):
     synced(scenario)
 
 
-def test_restored_cluster_overwrites_and_deletes_nothing(synced, monkeypatch):
+@pytest.mark.parametrize("renamed", [{}, {"cluster": "old"}])
+def test_restored_cluster_overwrites_and_deletes_nothing(synced, monkeypatch, renamed):
     async def scenario(_api, fs):
         ask = fs._core.ask
 
         async def with_new_id(verb, request):
             answer = await ask(verb, request)
-            return msgspec.structs.replace(answer, cluster_id="new") if verb is MEMBERS else answer
+            return msgspec.structs.replace(answer, cluster_id="new", **renamed) if verb is MEMBERS else answer
 
         await fs.put("/d/a", b"older")
         await fs.rm("/d/b")

@@ -109,7 +109,9 @@ class Sync:
         recorded = await asyncio.to_thread(self._record.read, scope)
         if recorded is None and scope is not None:
             raise NeedsWholeTree
-        self._is_restored = recorded is None and self._record.has_predecessor()
+        # A restore may rename the cluster. But one directory is often uploaded to several clusters.
+        of_any_name = options.direction != "up"
+        self._is_restored = recorded is None and self._record.has_predecessor(of_any_name=of_any_name)
         if self._is_restored and options.both and not options.force:
             raise InvalidInput(f"{RESTORED}, so nothing was changed; add --force once to merge both sides")
         self._recorded = recorded or {}

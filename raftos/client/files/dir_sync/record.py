@@ -46,8 +46,9 @@ class Record:
 
     def __init__(self, directory: Path, folder: str, *, cluster: str, cluster_id: str) -> None:
         cache = cache_file(directory)
-        self._stem = f"{cache.name}-{_short_hash(f'{cluster} {folder}')}"
-        self._file = cache.with_name(f"{self._stem}-{_short_hash(cluster_id)}.record")
+        self._stem = f"{cache.name}-{_short_hash(folder)}"
+        self._cluster = _short_hash(cluster)
+        self._file = cache.with_name(f"{self._stem}-{self._cluster}-{_short_hash(cluster_id)}.record")
         self._is_damaged = False
 
     def read(self, scope: Collection[str] | None = None) -> dict[str, Seen] | None:
@@ -75,9 +76,10 @@ class Record:
                 not is_within(name.decode(*_ENCODING), scope) for (name,) in db.execute(query, (FOLDER,))
             )
 
-    def has_predecessor(self) -> bool:
-        """Whether there is a record for a cluster of the same name with another id, as before a restore."""
-        return any(each != self._file for each in self._file.parent.glob(f"{self._stem}-*.record"))
+    def has_predecessor(self, *, of_any_name: bool) -> bool:
+        """Whether the directory and folder have a record for another cluster id, as before a restore."""
+        pattern = f"{self._stem}-{'*' if of_any_name else self._cluster}-*.record"
+        return any(each != self._file for each in self._file.parent.glob(pattern))
 
     def write(self, changes: Mapping[str, Seen]) -> None:
         """Replace these entries atomically and durably. UNSEEN deletes one."""
