@@ -32,7 +32,7 @@ from raftos.gateways.etcd import wire
 from raftos.gateways.etcd.errors import body_of, refusal
 from raftos.gateways.etcd.locks import LockService, oldest_key
 from raftos.gateways.etcd.responses import Message, Paged, encoded
-from raftos.gateways.etcd.service import CLUSTER_VERSION, VERSION, EtcdService, Handler
+from raftos.gateways.etcd.service import CLUSTER_VERSION, VERSION, EtcdService, Handler, with_address
 from raftos.gateways.etcd.watch import RANGE
 from raftos.member.auth.access import AccessService
 from raftos.member.member import Member
@@ -169,7 +169,8 @@ class Gateway:
                 raise Denied("etcdserver: permission denied: web pages may not use this listener")
         elif name in OPEN:
             return Identity("", address=request.remote)
-        return await self.service.identify(request.header(b"authorization") or "", deadline)
+        who = await self.service.identify(request.header(b"authorization") or "", deadline)
+        return with_address(who, request.remote)
 
     async def _watch(
         self, requests: list[wire.WatchRequest], who: Identity, deadline: float

@@ -401,6 +401,11 @@ class EtcdService:
         return {"header": self.header(self.watches.latest), "token": str(token)}
 
 
+def with_address(who: Identity, address: str) -> Identity:
+    """Add the client's address for the audit log. As in the native API, viewers and users have none."""
+    return who if who.role in {"viewer", "user"} else msgspec.structs.replace(who, address=address)
+
+
 def new_lease_id() -> int:
     return secrets.randbelow(2**62) + 1
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 from h2.events import PingAckReceived
-from hpack import Encoder
+from hpack import Decoder, Encoder
 
 from raftos.errors import NoQuorum, OutcomeUnknown
 from raftos.gateways.etcd import errors, watch
@@ -16,6 +16,7 @@ from raftos.gateways.etcd.grpc.header_encoder import CachingEncoder
 from raftos.gateways.etcd.grpc.messages import MESSAGES
 from tests.unit.api.harness import TOKEN
 from tests.unit.api.restricted import restricted_token, run
+from tests.unit.gateways.etcd_harness import call_ok, gateway_of, text
 from tests.unit.gateways.grpc_client import WATCH, framed, listening
 
 OK = 0
@@ -377,3 +378,48 @@ def test_cached_header_blocks_equal_those_of_hpack():
         if random.random() < 0.1:
             headers.append((b"grpc-message", b"%d" % random.randrange(200)))
         assert caching.encode(iter(headers)) == plain.encode(headers)
+
+
+@pytest.mark.parametrize("sizes_bytes", [(2**32 - 1,), (0, 0), (100, 4_096, 4_096), (8_192, 0, 2**20)])
+def test_header_table_stays_small_and_in_step_whatever_sizes_the_client_sets(sizes_bytes):
+    encoder = CachingEncoder()
+    decoder = Decoder()
+    status = [(b"grpc-status", b"12")]
+    for _ in range(2):
+        decoder.decode(encoder.encode(status))
+    for size_bytes in sizes_bytes:
+        encoder.header_table_size = decoder.max_allowed_table_size = size_bytes
+    for number in range(200):
+        for headers in (status, [(b"grpc-message", b"%0100d" % number)]):
+            assert decoder.decode(encoder.encode(headers), raw=True) == headers
+    assert decoder.header_table_size == encoder.header_table_size == min(sizes_bytes[-1], 4_096)
+
+
+def test_gets_of_a_large_value_take_turns_and_delay_no_small_one(served):
+    async def scenario(client, _api, _admin, listener):
+        value = Random(1).randbytes(300_000)
+        await client.call("Put", key=b"large", value=value)
+        streams = send_together(client, TOKEN, *[get(b"large")] * 12)
+        client.paused.update(streams)
+        await client.until(lambda: any(client.data[each] for each in streams))
+        assert await codes(client, TOKEN, get(b"small"), get(bytes(10_000))) == [OK] * 2
+        unsent = [each for each in listener.connections[0]._calls.values() if each.output]
+        assert len(unsent) == connection.MAX_LARGE
+        for stream in streams:
+            client.resume(stream)
+        for stream in streams:
+            assert (await client.receive(stream, "RangeResponse")).kvs[0].value == value
+
+    served(scenario)
+
+
+def test_audit_entry_of_an_admin_has_its_address(served, monkeypatch):
+    async def scenario(client, api, *_):
+        addresses = []
+        monkeypatch.setattr(api.member.writes, "audit", lambda *entry: addresses.append(entry[1]))
+        await client.call("DeleteRange", key=b"a", range_end=b"b")
+        await client.call("DeleteRange", key=b"a", range_end=b"b", prev_kv=True)
+        await call_ok(gateway_of(api), "/v3/kv/deleterange", {"key": text(b"a"), "range_end": text(b"b")})
+        assert addresses == ["127.0.0.1", "127.0.0.1", "10.0.0.9"]
+
+    served(scenario)

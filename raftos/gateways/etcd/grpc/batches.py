@@ -201,6 +201,7 @@ class CallBatches:
             if isinstance(found, RaftosError):
                 failures.append((call, found))
             elif found is None:
+                call.has_large_value = not query.range_end
                 call.serve_alone()
             else:
                 revision, pairs = found

@@ -102,6 +102,8 @@ class Call:
         """Whether a task or a batch serves the call. Until then, it waits for its message."""
         self.may_have_effect = False
         """Whether a unary call has reached the member, after which its client must not repeat a write."""
+        self.has_large_value = False
+        """Whether a batch has found that the value of the requested key is large."""
         self.task: asyncio.Task[None] | None = None
         """The call's own task. A batch's task is not cancelled with one of its calls."""
         self.turn: Ticket | None = None

@@ -23,7 +23,7 @@ from raftos.gateways.etcd.grpc.codec import decode, encode
 from raftos.gateways.etcd.grpc.parse_queue import ParseQueue
 from raftos.gateways.etcd.locks import LockService
 from raftos.gateways.etcd.responses import Message, Paged, encoded
-from raftos.gateways.etcd.service import EtcdService, Handler
+from raftos.gateways.etcd.service import EtcdService, Handler, with_address
 from raftos.gateways.etcd.watch import WatchStream
 from raftos.rpc.base import Identity
 from raftos.security.keys import CERTIFICATE_URI
@@ -178,7 +178,9 @@ class GrpcGateway:
 
     async def identify(self, call: Call) -> Identity:
         who = await self._authenticate(call, call.deadline)
-        return msgspec.structs.replace(who, connection=id(call.connection))
+        return msgspec.structs.replace(
+            with_address(who, call.connection.remote), connection=id(call.connection)
+        )
 
     async def _authenticate(self, call: Call, deadline: float) -> Identity:
         """Authenticate by the token, or else by the client certificate."""
@@ -214,7 +216,7 @@ class GrpcGateway:
         if call.is_late:
             raise admission.rejection()
         request = decode(method.request, data)
-        if wire.may_return_much(request):
+        if call.has_large_value or wire.may_return_much(request):
             await call.reserve_large_slot()
         async with call.slots.request(deadline, admission.rejection):
             if self._cannot_serve(request):

@@ -8,6 +8,8 @@ from hpack import Encoder
 
 MAX_BLOCKS = 16
 """Enough for the headers, and for the trailers of the usual statuses."""
+MAX_TABLE_BYTES = 4_096
+"""HTTP/2's default. A client may allow 4 GiB, which error messages would fill."""
 _INDEXED = 0x80
 """The bit that marks a reference to the header table (RFC 7541, 6.1)."""
 
@@ -18,6 +20,17 @@ class CachingEncoder(Encoder):
     def __init__(self) -> None:
         super().__init__()
         self._blocks: dict[tuple[Any, ...], bytes] = {}
+
+    @property
+    def header_table_size(self) -> int:
+        return self.header_table.maxsize
+
+    @header_table_size.setter
+    def header_table_size(self, allowed_bytes: int) -> None:
+        size_bytes = min(allowed_bytes, MAX_TABLE_BYTES)
+        if size_bytes != self.header_table.maxsize:  # For an equal size, hpack would drop a pending update.
+            self.header_table.maxsize = size_bytes
+            self.table_size_changes.append(size_bytes)
 
     def encode(self, headers: Any, huffman: bool = True) -> bytes:
         fields = tuple(headers)

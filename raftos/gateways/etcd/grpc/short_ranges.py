@@ -13,11 +13,12 @@ from raftos.gateways.etcd.grpc.messages import MESSAGES
 from raftos.rpc.base import Identity
 from raftos.state.domains import etcd
 from raftos.state.domains.etcd import current
+from raftos.state.domains.etcd.rows import Layout
 from raftos.state.machine import Machine
 from raftos.state.short_reader import MAX_ROWS
 
 MAX_RANGE_BYTES = 128 * 1024
-"""A connection can have `MAX_RUNNING` such responses unsent. A larger range needs a large slot."""
+"""A connection can have `MAX_RUNNING` such responses unsent. A larger one needs a large slot."""
 MAX_CACHE_BYTES = 16 * 1024 * 1024
 """About 30,000 pairs with values of 256 bytes. A full cache is emptied."""
 ENTRY_BYTES = 200
@@ -52,7 +53,8 @@ class ShortRanges:
         cache = self._cache
         revision, layout = current.position(db)
         if not query.range_end:
-            return EncodedRange(revision, [_encode(row) for row in current.key_rows(db, layout, query.key)])
+            rows = _small_key_rows(db, layout, query.key)
+            return None if rows is None else EncodedRange(revision, list(map(_encode, rows)))
         ids = current.row_ids(db, layout, query, MAX_ROWS + 1)
         if len(ids) > MAX_ROWS:
             return None
@@ -70,6 +72,17 @@ class ShortRanges:
         if cache.size_bytes > MAX_CACHE_BYTES:
             self._clear()
         return EncodedRange(revision, pairs) if size_bytes <= MAX_RANGE_BYTES else None
+
+
+def _small_key_rows(db: sqlite3.Connection, layout: Layout, key: bytes) -> list[current.Row] | None:
+    """Return a key's current row, if any. Return None for a large value, without loading it."""
+    length_limit = db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, MAX_RANGE_BYTES)
+    try:
+        return current.key_rows(db, layout, key)
+    except sqlite3.DataError:  # SQLITE_TOOBIG
+        return None
+    finally:
+        db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, length_limit)
 
 
 def _encode(row: current.Row) -> bytes:
