@@ -128,6 +128,8 @@ def sync(
     with run.client() as client, progress_bar() as progress:
         done = client.files.sync(local, remote(folder), progress=progress, dry_run=dry_run, **options)
     run.output.data(done, partial(summary, done))
+    if not done.recorded:
+        run.output.warn("RAFTOS_HOME is not writable, so the sync cannot notice changes in the destination")
     for path in done.vanished:
         run.output.warn(f"{path!r} vanished during the sync")
     fail_with(run, _problems(done))

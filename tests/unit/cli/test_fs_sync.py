@@ -131,3 +131,22 @@ def test_side_without_files_deletes_nothing(sync, raftos, side, state):
 @pytest.mark.parametrize("options", ["--both --down", "--both --update", "--watch --dry-run"])
 def test_contradicting_options_are_rejected(sync, options):
     assert "cannot be combined" in sync(f"{options} ann /proj", 2).stderr
+
+
+@pytest.mark.parametrize("command", ["ann /proj", "--down /proj bob"])
+def test_sync_with_more_excludes_forgets_nothing(sync, command):
+    sync(f"--exclude sub/ --exclude plan.md {command}")
+    write({"ann/plan.md": "new plan", "ann/sub/c": "new c"})
+    sync("ann /proj")
+    sync("--down /proj bob")
+    assert read("bob") == read("ann")
+
+
+def test_conflict_does_not_move_excluded_files_to_a_name_that_is_uploaded(sync, raftos):
+    shutil.rmtree("ann/sub")
+    write({"ann/sub": "a file", "bob/sub/secret": "secret", "bob/sub/c": "by bob"})
+    sync("--both ann /proj")
+    for _ in range(2):
+        assert "bob/sub" in sync("--both --exclude /sub/secret bob /proj", 1).stderr
+    assert not raftos("fs", "find", "/proj", "--name", "secret").stdout
+    assert read("bob/sub") == {"secret": "secret", "c": "by bob"}

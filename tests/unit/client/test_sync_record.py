@@ -222,3 +222,44 @@ def test_name_that_the_filesystem_takes_for_another_is_reported(synced, monkeypa
         assert read("local") == FILES
 
     synced(scenario)
+
+
+def test_failed_sync_names_its_conflict_copies(synced, monkeypatch):
+    def fail(_paths):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    async def scenario(_api, fs):
+        await fs.put("/d/a", b"theirs")
+        write({"local/a": "mine"})
+        monkeypatch.setattr("raftos.client.files.staging.sync_paths", fail)
+        with pytest.raises(RaftosError, match=r"No space.*'a\.conflict-"):
+            await fs.sync("local", "/d", both=True)
+
+    synced(scenario)
+
+
+def test_only_one_way_syncs_work_without_a_writable_home(synced, monkeypatch):
+    async def scenario(_api, fs):
+        monkeypatch.setenv("RAFTOS_HOME", os.devnull)
+        write({"local/a": "new", "copy/a": "old"})
+        assert not (await fs.sync("local", "/d")).recorded
+        await fs.sync("copy", "/d", down=True)
+        assert read("copy") == FILES | {"a": "new"}
+        with pytest.raises(RaftosError, match="RAFTOS_HOME"):
+            await fs.sync("local", "/d", both=True)
+
+    synced(scenario)
+
+
+def test_record_that_has_become_read_only_is_not_ignored(synced, monkeypatch):
+    def fail():
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+
+    async def scenario(_api, fs):
+        await fs.put("/d/a", b"theirs")
+        monkeypatch.setattr("raftos.client.files.dir_sync.record.make_cache_folder", fail)
+        with pytest.raises(RaftosError, match="RAFTOS_HOME"):
+            await fs.sync("local", "/d")
+        assert await fs.cat("/d/a") == b"theirs"
+
+    synced(scenario)

@@ -19,7 +19,7 @@ from raftos.client.files.dir_sync.comparison import Comparison
 from raftos.client.files.dir_sync.decision import ABSENT, UNSEEN, Seen, accept_destination
 from raftos.client.files.dir_sync.listing import Listing, Scope, list_sides
 from raftos.client.files.dir_sync.plan import Plan, Work
-from raftos.client.files.dir_sync.record import Record, locked
+from raftos.client.files.dir_sync.record import Record, is_unrecordable, locked
 from raftos.client.files.dir_sync.transfers import SyncDownload, SyncUpload
 from raftos.client.files.dir_sync.types import ConflictCopy, Options, Skipped, Synced
 from raftos.client.files.hash_cache import HashCache
@@ -36,7 +36,7 @@ from raftos.state.domains.files import Attributes
 
 SHOWN_ERRORS = 10
 CHANGED = "it changed in the destination since the last sync; --force overrides that, and --both keeps both"
-RESTORED = "the cluster has been restored or replaced since the last sync"
+RESTORED = "the last sync was with another cluster, or this one has been restored"
 
 log = logging.getLogger("raftos.client.files.dir_sync")
 
@@ -49,12 +49,18 @@ async def synchronize(
     files: RemoteFiles, core: Core, sender: Sender, options: Options, progress: Progress | None
 ) -> Synced:
     """Synchronize a local directory and a stored folder; implements `AsyncFiles.sync`."""
-    async with nullcontext() if options.dry_run else locked(options.local, core.timeout_s):
-        sync = Sync(files, core, sender, options, progress)
+    # Without a record, each two-way sync would undo deletions and take edits for conflicts.
+    is_recorded = options.both or not is_unrecordable(options.local)
+    is_locked = is_recorded and not options.dry_run
+    async with locked(options.local, core.timeout_s) if is_locked else nullcontext():
+        sync = Sync(files, core, sender, options, progress, is_recorded=is_recorded)
         done = await sync.run()
     log_problems(done)
     if sync.errors:
-        raise combined(sync.errors)
+        error = combined(sync.errors)
+        # The next sync takes a conflict copy for a new file, so only this one can report it.
+        message = "; ".join([error.message, *map(_describe, done.conflicts)])
+        raise error_for(error.code, message, error.leader)
     return done
 
 
@@ -63,11 +69,17 @@ def combined(errors: Sequence[RaftosError]) -> RaftosError:
     return error_for(errors[0].code, message, errors[0].leader)
 
 
+def _describe(conflict: ConflictCopy) -> str:
+    return f"both sides changed {conflict.path!r}; the local version is {conflict.copy!r}"
+
+
 def log_problems(done: Synced) -> None:
+    if not done.recorded:
+        log.warning("RAFTOS_HOME is not writable, so the sync cannot notice changes in the destination")
     for each in (*done.skipped, *(Skipped(path, "it has vanished") for path in done.vanished)):
         log.warning("the sync skipped %r: %s", each.path, each.reason)
     for conflict in done.conflicts:
-        log.warning("both sides changed %r; the local version is %r", conflict.path, conflict.copy)
+        log.warning("%s", _describe(conflict))
     if done.over_limit:
         log.warning("the sync skipped deletions (%d) because of `max_delete`", done.over_limit)
 
@@ -81,8 +93,16 @@ class Sync:
     _compared: Comparison
 
     def __init__(
-        self, files: RemoteFiles, core: Core, sender: Sender, options: Options, progress: Progress | None
+        self,
+        files: RemoteFiles,
+        core: Core,
+        sender: Sender,
+        options: Options,
+        progress: Progress | None,
+        *,
+        is_recorded: bool = True,
     ) -> None:
+        self._is_recorded = is_recorded
         self._core = core
         self._sender = sender
         self._options = options
@@ -106,12 +126,13 @@ class Sync:
         cluster = await self._core.ask(MEMBERS, ShowMembers())
         folder = options.remote.rstrip("/")
         self._record = Record(options.local, folder, cluster=cluster.cluster, cluster_id=cluster.cluster_id)
-        recorded = await asyncio.to_thread(self._record.read, scope)
+        recorded = await asyncio.to_thread(self._record.read, scope) if self._is_recorded else None
         if recorded is None and scope is not None:
             raise NeedsWholeTree
         # A restore may rename the cluster. But one directory is often uploaded to several clusters.
         of_any_name = options.direction != "up"
-        self._is_restored = recorded is None and self._record.has_predecessor(of_any_name=of_any_name)
+        if recorded is None and self._is_recorded:
+            self._is_restored = self._record.has_predecessor(of_any_name=of_any_name)
         if self._is_restored and options.both and not options.force:
             raise InvalidInput(f"{RESTORED}, so nothing was changed; add --force once to merge both sides")
         self._recorded = recorded or {}
@@ -208,6 +229,11 @@ class Sync:
         for name in sorted(names):
             if is_within(name, copies):
                 continue
+            if name in listing.local.protected:  # Under another name, a pattern may no longer exclude them.
+                listing.local.skip(
+                    name, "both sides changed it, and it has excluded or skipped entries; move it away"
+                )
+                continue
             folder, _, base = name.rpartition("/")
             copy = f"{folder}/{conflict_name(base)}"
             try:
@@ -262,6 +288,7 @@ class Sync:
             vanished=tuple(vanished),
             over_limit=plan.over_limit,
             conflicts=tuple(self._conflicts),
+            recorded=self._is_recorded,
         )
 
     # Applying a plan
@@ -320,7 +347,7 @@ class Sync:
 
     async def _save(self, entries: dict[str, Seen]) -> None:
         changes = {name: seen for name, seen in entries.items() if seen != self._recorded.get(name, UNSEEN)}
-        if changes:
+        if changes and self._is_recorded:
             await asyncio.to_thread(self._record.write, changes)
             self._recorded |= changes
 

@@ -47,9 +47,13 @@ class Listing:
         names = set(self.unsettled)
         for tree in sources:
             names |= tree.skipped.keys() | tree.vanished
-            if direction == "both":
-                names |= tree.protected - tree.nodes.keys()
+        if direction == "both":
+            names |= self.unlisted()
         return names
+
+    def unlisted(self) -> set[str]:
+        """Return the excluded and skipped names of both sides, about which this sync learns nothing."""
+        return {name for tree in (self.local, self.stored) for name in tree.protected - tree.nodes.keys()}
 
     def note_unsettled(self, quiet_s: float) -> None:
         """Leave out the local files that were written within `quiet_s`."""

@@ -80,6 +80,7 @@ class Plan:
         seen = self._comparison.seen
         direction = self._options.direction
         untouchable = self._listing.untouchable()
+        unlisted = self._listing.unlisted()
         for name in sorted(local | stored | seen):
             if untouchable and is_within(name, untouchable):
                 continue
@@ -91,7 +92,7 @@ class Plan:
             ):
                 case "same" if name in local:
                     self._add_same(name)
-                case "same":
+                case "same" if not is_within(name, unlisted):
                     self.forgotten.append(name)
                 case "upload":
                     self._add_transfer(self.up, name)

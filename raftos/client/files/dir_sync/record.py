@@ -7,10 +7,11 @@ counts as none.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import time
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -128,6 +129,19 @@ def _rows_around(db: sqlite3.Connection, scope: Collection[str]) -> sqlite3.Curs
 
 def _short_hash(text: str) -> str:
     return sha256(os.fsencode(text)).hexdigest()[:16]
+
+
+def is_unrecordable(directory: Path) -> bool:
+    """Whether a directory has no record, and this user may not create one, as in a read-only container."""
+    cache = cache_file(directory)
+    with suppress(OSError):
+        if any(cache.parent.glob(f"{cache.name}-*.record")):
+            return False
+    try:
+        make_cache_folder()
+    except OSError as error:
+        return error.errno not in {errno.ENOSPC, errno.EDQUOT}
+    return not os.access(cache.parent, os.W_OK)
 
 
 def _unusable(file: Path, cause: str | None) -> RaftosError:

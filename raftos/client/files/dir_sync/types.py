@@ -79,6 +79,7 @@ class Synced(msgspec.Struct, frozen=True):
     the files that `update` kept, and `vanished` lists those deleted from the source during the sync.
     `over_limit` counts the files and folders that were not deleted because of `max_delete`.
     `skipped` includes the files that a one-way sync kept because they changed in the destination.
+    `recorded` is false if `RAFTOS_HOME` is not writable, so that every one-way sync is a first sync.
     """
 
     sent: int
@@ -94,3 +95,4 @@ class Synced(msgspec.Struct, frozen=True):
     over_limit: int = 0
     received: int = 0
     conflicts: tuple[ConflictCopy, ...] = ()
+    recorded: bool = True
