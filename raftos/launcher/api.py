@@ -81,7 +81,7 @@ class Api(threading.local):
         headers = {"Content-Length": str(len(body)), "Content-Type": "application/json"}
         return self._request("POST", f"/v1/{name}", json.load, BytesIO(body), headers)
 
-    def upload(self, path: str, file: IO[bytes]) -> int:
+    def upload(self, path: str, file: IO[bytes], *, is_executable: bool = False) -> int:
         """Store a file, and return its version. It is read twice, and rejected if the readings differ."""
         size_bytes = file.seek(0, os.SEEK_END)
         digest = _sha256(file, size_bytes)
@@ -89,6 +89,8 @@ class Api(threading.local):
             "Content-Length": str(size_bytes),
             "Content-Digest": f"sha-256=:{base64.b64encode(digest).decode()}:",
         }
+        if is_executable:
+            headers["Raftos-Attributes"] = "mode=755"
         try:
             written = self._request("PUT", _CONTENT + quote(os.fsencode(path)), json.load, file, headers)
         except JobError as error:

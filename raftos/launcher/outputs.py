@@ -34,14 +34,16 @@ def store_tree(api: Api, directory: Path, folder: str, *, follow_links: bool) ->
             if local.is_symlink() and not follow_links:
                 problems.append(f"{name!r} is a link, which a container cannot store")
             elif local.is_file():
+                is_executable = bool(local.stat().st_mode & 0o100)
                 with local.open("rb", buffering=0) as file:
-                    api.upload(f"{folder}/{name}", file)
-                if local.stat().st_mode & 0o100:
+                    api.upload(f"{folder}/{name}", file, is_executable=is_executable)
+                if is_executable:
                     modes["executable"].append(name)
             elif local.is_symlink() or not local.is_dir():
                 problems.append(f"{name!r} is not a file, a directory or a link to a file")
             elif not any(local.iterdir()):
                 name.encode()
+                api.command("files/mkdir", path=f"{folder}/{name}")
                 modes["directories"].append(name)
         except UnreachableError:
             raise

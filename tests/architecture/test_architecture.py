@@ -51,10 +51,10 @@ DOMAIN_FILES = (
     "move_queries", "retention", "empty_folders", "seals",
     "unreachable", "purge_queue", "purge", "metering", "admission", "occupants", "restore_queries",
     "lifecycle", "defaults", "backups", "status", "locks", "naming", "owners", "groups", "losses",
-    "departed", "drivers", "replication", "runs", "apply", "attributes", "steps", "contracts", "drop",
-    "apply_multipart", "apply_restores", "retry", "preemption", "expiry",
+    "departed", "drivers", "replication", "runs", "outputs", "apply", "attributes", "steps", "contracts",
+    "drop", "apply_multipart", "apply_restores", "retry", "preemption", "expiry",
     "apply_bundles", "apply_placement", "current",
-    "queries", "lost", "assign_new", "walk", "summaries", "buckets",
+    "queries", "lost", "assign_new", "walk", "tree_copy", "summaries", "buckets",
     "domain",
 )  # fmt: skip
 
@@ -66,7 +66,7 @@ DOMAIN_USES = {
     "ledger": {"access"},
     "members": {"authority"},
     "usage": {"access", "ledger", "tasks"},
-    "tasks": {"access", "agents"},
+    "tasks": {"access", "agents", "files"},
     "sessions": {"access", "agents", "tasks"},
     "services": {"access", "agents", "secrets", "tasks", "volumes"},
     "volumes": {"access", "agents"},

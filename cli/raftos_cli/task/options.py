@@ -76,10 +76,10 @@ def _flag(option: Option) -> click.Parameter:
     )
 
 
-def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
+def task_options(kind: Kind, *, without: str = "", **helps: str) -> Callable[[Callback], Callback]:
     """Return a decorator that adds the flags that `task_arguments` reads.
 
-    `helps` replace their help, by name.
+    `without` names an option to leave out. `helps` replace their help, by name.
     """
 
     def build() -> list[click.Parameter]:
@@ -88,6 +88,7 @@ def task_options(kind: Kind, **helps: str) -> Callable[[Callback], Callback]:
         flags = [
             _flag(each._replace(help=helps.get(each.name.replace("-", "_"), each.help)))
             for each in options_of(kind)
+            if each.name != without
         ]
         flags.insert([each.name for each in flags].index("env") + 1, ENV_FILE)
         if kind == "task":
@@ -114,7 +115,7 @@ def task_arguments(kind: Kind, options: dict[str, Any]) -> dict[str, Any]:
     from raftos.client.options.table import options_of, to_arguments
 
     options = {**options, "env": (*read_env_files(options["env_file"]).items(), *options["env"])}
-    values = {each: options[each.name.replace("-", "_")] for each in options_of(kind)}
+    values = {each: options.get(each.name.replace("-", "_")) for each in options_of(kind)}
     return to_arguments({option: value for option, value in values.items() if value not in (None, ())})
 
 

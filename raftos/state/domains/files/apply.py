@@ -266,11 +266,18 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
     rejected = check_target(db, target, command.expect_version, content.size_bytes)
     if rejected := rejected or check_retained(db, target.path, content.size_bytes, context):
         return rejected
-    add_content_reference(db, content.number)
-    replicate_content(db, content.number, target.chain, context)
     if command.headers is not None:
         content = content._replace(headers=encode_headers(command.headers))
-    return Ok(write(db, target, content, command.author, context))
+    return Ok(write_copy(db, target, content, command.author, context))
+
+
+def write_copy(
+    db: sqlite3.Connection, spot: Spot, content: Content, author: str, context: Context
+) -> Written:
+    """Write another file's content as the next version at `spot`."""
+    add_content_reference(db, content.number)
+    replicate_content(db, content.number, spot.chain, context)
+    return write(db, spot, content, author, context)
 
 
 def content_of(db: sqlite3.Connection, file: int, version: int | None, context: Context) -> Content | None:

@@ -39,6 +39,7 @@ from raftos.state.domains.tasks.lifecycle import (
 )
 from raftos.state.domains.tasks.metering import meter
 from raftos.state.domains.tasks.naming import identity_of, stored_key
+from raftos.state.domains.tasks.outputs import check_destination, store_outputs
 from raftos.state.domains.tasks.owners import LaunchCheck
 from raftos.state.domains.tasks.spec import (
     ASSIGNED,
@@ -117,6 +118,8 @@ def apply_submit(
     if isinstance(waits_for, Rejected):
         return waits_for
     if rejected := _check_task_quota(count, context) or check_launch_allowed(db, origin, command.spec):
+        return rejected
+    if rejected := check_destination(db, origin, command.spec):
         return rejected
     admission = Admission(db, origin, context.level)
     # The planner decides how many instances a service has. Those over a limit stay pending, and say why.
@@ -349,6 +352,7 @@ _SET_REASON = "UPDATE tasks SET reason = ? WHERE id = ?"
 def apply_finish(db: sqlite3.Connection, command: Finish, context: Context) -> Result:
     """Record the reported outcomes of attempts, and end or requeue their tasks."""
     endings = {item.task: item for item in command.items}
+    endings |= {item.task: item for item in store_outputs(db, endings.values(), context)}
     meter(db, endings.values(), context)
     successes = [item for item in endings.values() if item.exit_code == 0]
     db.executemany(

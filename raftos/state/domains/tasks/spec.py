@@ -24,6 +24,7 @@ from raftos.levels import (
     FAILURE_OPTIONS_SINCE,
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
+    OUTPUT_FOLDERS_SINCE,
     PAUSE_SINCE,
     PREEMPTION_SINCE,
     PRINCIPALS_SINCE,
@@ -75,6 +76,10 @@ MAX_RETRIES = 1_000
 MAX_TIME_MS = 10 * 365 * 24 * 3_600_000
 DEFAULT_STOP_TIMEOUT_MS = 10_000
 MAX_STOP_TIMEOUT_MS = 24 * 3_600_000
+MAX_OUTPUT_ENTRIES = 10_000
+"""The files and empty folders that one task stores in `output_to`. Other writes wait for that copy."""
+SERIES_VARIABLE = "RAFTOS_JOB_SERIES"
+"""Shared by the runs whose results complete each other in `output_to`. By default the submission's id."""
 MAX_BULK = 1_000
 """The maximum number of tasks that one scheduler command, such as `tasks.assign`, may name."""
 CORE = 1_000
@@ -273,6 +278,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("Once this many tasks of a fully submitted array have failed, cancel the rest.", minimum=1),
         since(FAILURE_OPTIONS_SINCE),
     ] = None
+    output_to: Annotated[
+        str | None,
+        described("For a job: the folder in the file store that gets each successful task's outputs."),
+        since(OUTPUT_FOLDERS_SINCE),
+    ] = None
 
     @property
     def has_launcher_token(self) -> bool:
@@ -375,6 +385,12 @@ def check_spec(spec: Spec) -> None:
     if spec.output_limit_bytes is not None:
         check_number("output_limit_bytes", spec.output_limit_bytes, DEFAULT_OUTPUT_BYTES, MAX_OUTPUT_BYTES)
     _check_failure_options(spec)
+    _check_output_folder(spec)
+
+
+def _check_output_folder(spec: Spec) -> None:
+    if spec.output_to is not None and not spec.has_manifest:
+        raise InvalidInput("only a job has outputs to store; use `raftos run`, or give a script")
 
 
 def _check_failure_options(spec: Spec) -> None:

@@ -15,6 +15,7 @@ from raftos.state.domains.tasks import MAX_BULK, Submit
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.lifecycle import cancel_submission, decode_kept
+from raftos.state.domains.tasks.outputs import check_destination
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
 from raftos.state.domains.triggers.types import (
@@ -123,6 +124,8 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
         return record
     if reason := principals.image_rejection(db, record.origin, command.spec.image):
         return Rejected("denied", f"the trigger cannot run: {reason}")
+    if rejected := check_destination(db, record.origin, command.spec):
+        return rejected
     admission = Admission(db, record.origin, context.level)
     if rejected := admission.check_work(command.spec, command.priority) or admission.check_queue(
         command.count or 1, is_later=True

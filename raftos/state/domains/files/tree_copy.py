@@ -1,0 +1,135 @@
+"""Copies a folder's contents into another folder atomically: `plan_copy` validates all, and `copy` writes.
+
+One revision can name only 255 new entries (`tree.ID_BITS`), so each copied entry takes a revision of its own.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from typing import NamedTuple
+
+from raftos.errors import InvalidInput
+from raftos.state.command import Rejected
+from raftos.state.domain import Context
+from raftos.state.domains.files.apply import (
+    Content,
+    apply_mkdir,
+    check_target,
+    content_of,
+    decode_headers,
+    encode_headers,
+    write_copy,
+)
+from raftos.state.domains.files.charges import check_retained
+from raftos.state.domains.files.multipart_types import Walk
+from raftos.state.domains.files.spec import check_path
+from raftos.state.domains.files.tree import Folder, Spot, check_ancestors, check_room, find
+from raftos.state.domains.files.types import Mkdir
+from raftos.state.domains.files.walk import walk_visible
+from raftos.state.limits import shown
+from raftos.state.tally import STATE_BYTES
+
+ROWS_PER_ENTRY = 10
+"""About what a copy writes: the entry, its version, the content's references and the folders' totals."""
+
+
+class PlannedEntry(NamedTuple):
+    to: str
+    content: Content | None
+    """None for a folder."""
+    replaced_headers: dict[str, str]
+    """The headers of the file that it replaces."""
+
+
+def check_folder(db: sqlite3.Connection, path: str) -> Rejected | None:
+    """Reject a path that is not a folder, and cannot become one."""
+    try:
+        check_path(path)
+    except InvalidInput as error:
+        return Rejected(error.code, error.message)
+    spot = find(db, path)
+    if spot.file is not None:
+        return Rejected("conflict", f"{shown(path)} is a file, not a folder")
+    return check_ancestors(spot)
+
+
+def plan_copy(
+    db: sqlite3.Connection, source: str, to: str, max_entries: int, context: Context
+) -> list[PlannedEntry] | Rejected:
+    """Return the entries to write, or why one of them cannot be. A missing source has no entries."""
+    if find(db, source).folder is None:
+        return []
+    page = walk_visible(db, Walk(source, limit=max_entries), lambda _name: True)
+    if page.more:
+        return Rejected(
+            "too_large", f"there are more than {max_entries:,} entries; pack them into an archive"
+        )
+    if page.items and context.counts[STATE_BYTES] >= context.most[STATE_BYTES]:
+        return Rejected("no_space", "the state is full; delete something, or raise the quota `state.bytes`")
+    context.expect_rows(len(page.items) * ROWS_PER_ENTRY)
+    growth = _Growth()
+    entries = []
+    for found in page.items:
+        name = found.name.removesuffix("/")
+        path = f"{to.rstrip('/')}/{name}"
+        if found.version:
+            entry = _plan_file(db, find(db, f"{source}/{name}"), path, growth, context)
+        else:
+            entry = check_folder(db, path) or PlannedEntry(path, None, {})
+        if isinstance(entry, Rejected):
+            return entry
+        entries.append(entry)
+    return growth.check(db) or entries
+
+
+class _Growth:
+    """The bytes that a whole copy adds to each existing folder."""
+
+    def __init__(self) -> None:
+        self._folders: dict[int, Folder] = {}
+        self._bytes: Counter[int] = Counter()
+
+    def add(self, chain: list[Folder], size_bytes: int) -> None:
+        for folder in chain:
+            self._folders[folder.number] = folder
+            self._bytes[folder.number] += size_bytes
+
+    def check(self, db: sqlite3.Connection) -> Rejected | None:
+        rejections = (check_room(db, [each], self._bytes[number]) for number, each in self._folders.items())
+        return next(filter(None, rejections), None)
+
+
+def _plan_file(
+    db: sqlite3.Connection, source: Spot, to: str, growth: _Growth, context: Context
+) -> PlannedEntry | Rejected:
+    try:
+        check_path(to)
+    except InvalidInput as error:
+        return Rejected(error.code, error.message)
+    assert source.file is not None
+    content = content_of(db, source.file, None, context)
+    assert content is not None
+    target = find(db, to)
+    if rejected := check_target(db, target, None, 0) or check_retained(db, to, content.size_bytes, context):
+        return rejected
+    replaced = None if target.file is None else content_of(db, target.file, None, context)
+    growth.add(target.chain, content.size_bytes - (replaced.size_bytes if replaced else 0))
+    return PlannedEntry(to, content, decode_headers(replaced.headers) if replaced else {})
+
+
+def copy(
+    db: sqlite3.Connection,
+    entries: list[PlannedEntry],
+    headers: dict[str, str],
+    author: str,
+    context: Context,
+) -> None:
+    """Write the planned entries. Each file keeps its headers, and gets `headers` too."""
+    for entry in entries:
+        if entry.content is None:
+            apply_mkdir(db, Mkdir(entry.to), context)
+        else:
+            merged = encode_headers(decode_headers(entry.content.headers) | headers)
+            write_copy(db, find(db, entry.to), entry.content._replace(headers=merged), author, context)
+        context.revision += 1
