@@ -294,6 +294,7 @@ def test_status_lists_unreachable_voters_with_null_values(tmp_path: Path) -> Non
             "cluster_id",
             "rotation",
             "restore",
+            "bad_replicas",
         ]
         assert [(each["kind"], each["node"]) for each in status["blockers"]] == [("member", "n3")]
         assert [alarm["alarm"] for alarm in status["alarms"]] == ["NO_SPARE"]

@@ -47,6 +47,7 @@ ASYNC_ONLY = {
     "deleted_pages",
     "map_pages",
     "output",
+    "find_pages",
     "pages",
     "tree_pages",
 }
