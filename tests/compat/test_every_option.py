@@ -21,6 +21,7 @@ GUESSES = ("2", "32MiB", "INT")
 VALUES = {
     "memory": "32MiB", "output-limit": "32MiB", "port": "http", "secret": "password", "image": "debian",
     "secret-file": "password=file", "cwd": "/", "lost-after": "1m", "node": "n1", "stop-signal": "INT",
+    "notify": "ops",
 }  # fmt: skip
 NEEDS = {"together": {"count": 2}, "parallel": {"count": 2}}
 SERVICE_OPTIONS = {
@@ -69,6 +70,7 @@ def home():
 def client(release, home):
     with upgraded(release, home, "--nodes", "1") as client:
         client.secrets.set("password", "x")
+        client.chat.create("ops")
         client.tasks.set_defaults(on_disconnect="pause")
         client.files.put("/data", b"x" * 100_000)
         client.services.run("live", ["sleep", "3000"], stop_timeout_s=30, secret_files=["password=file"])

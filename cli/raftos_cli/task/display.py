@@ -137,6 +137,7 @@ def description(
         "tasks": state_text(found) if found.states else None,
         "needs": ", ".join(amount_text(name, amount) for name, amount in found.needs.items()),
         "where": " ".join(f"{name}={value}" for name, value in found.where.items()) or None,
+        "notify": _notify_text(found),
         "preemptible": "yes" if found.preemptible else "no",
         "checkpoint": checkpoint and _checkpoint_text(checkpoint),
         "outputs": OUTPUTS_MISSING if checkpoint and checkpoint.outputs_discarded else None,
@@ -160,6 +161,13 @@ def description(
 def _attempt_text(attempt: TaskAttempt) -> str:
     text = f"{attempt.node}: {attempt.reason or attempt.state}"
     return f"{text} (exit code {attempt.exit_code})" if attempt.exit_code else text
+
+
+def _notify_text(found: TaskDetail) -> str | None:
+    """Name the room, and what became of the message once the work has ended."""
+    if not found.notify:
+        return None
+    return found.notify if found.notice == "due" else f"{found.notify} (message {found.notice})"
 
 
 def _retry_text(found: TaskDetail) -> str | None:

@@ -28,7 +28,7 @@ from raftos.common.textinput import read_text
 from raftos.errors import InvalidInput
 from raftos.launcher.layout import STEPS_FOLDER
 from raftos.state.domains.tasks import spec
-from raftos.state.domains.tasks.types import Submit
+from raftos.state.domains.tasks.types import MAX_NAME_BYTES, Submit
 
 MAX_STEPS = 1_000
 MAX_NAME_CHARACTERS = 100
@@ -87,10 +87,13 @@ class PlannedFlow(NamedTuple):
     orders: dict[str, bytes]
 
 
-def plan_flow(file: Path, folder: str, *, definition: str | None = None) -> PlannedFlow:
+def plan_flow(
+    file: Path, folder: str, *, definition: str | None = None, notify: str | None = None
+) -> PlannedFlow:
     """Plan a run from `folder`. Raises InvalidInput.
 
     `definition` is `trigger/NAME` for a trigger's plan, which depends only on contents.
+    `notify` overrides the file's key.
     """
     is_scheduled = definition is not None
     try:
@@ -104,10 +107,13 @@ def plan_flow(file: Path, folder: str, *, definition: str | None = None) -> Plan
     projects = dict[object, Project]()
     with _prefixed(str(file)):
         document = parse_toml(text)
-        keys = match_keys(document, ["name", "steps", *_SHARED_KEYS], ("extra", "group"), {})
+        keys = match_keys(document, ["name", "notify", "steps", *_SHARED_KEYS], ("extra", "group"), {})
         title = document.get("name", "")
         if not isinstance(title, str) or len(title) > MAX_NAME_CHARACTERS:
             raise InvalidInput(f"`name` must be a string of at most {MAX_NAME_CHARACTERS} characters")
+        room = document.get("notify") if notify is None else notify
+        if room is not None and not (isinstance(room, str) and room):
+            raise InvalidInput("`notify` must be the name of a chat room")
         shared = {key: document[keys[key]] for key in _SHARED_KEYS if key in keys}
         for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
@@ -119,7 +125,17 @@ def plan_flow(file: Path, folder: str, *, definition: str | None = None) -> Plan
                     )
                 contents.update(package.contents)
                 orders.update(package.order_files(definition=definition))
-    return PlannedFlow(Manifest(title or file.stem, os.urandom(16).hex(), planned), contents, orders)
+    title = title or file.stem
+    if room is not None:
+        planned = [_with_notice(step, room, title) for step in planned]
+    return PlannedFlow(Manifest(title, os.urandom(16).hex(), planned), contents, orders)
+
+
+def _with_notice(step: PlannedStep, room: str, title: str) -> PlannedStep:
+    """Give a step its flow's room and name, from which the cluster posts one message for all steps."""
+    printable = "".join(each if each.isprintable() else " " for each in title)
+    name = printable.encode()[:MAX_NAME_BYTES].decode(errors="ignore")
+    return msgspec.structs.replace(step, arguments={**step.arguments, "notify": room, "name": name})
 
 
 def _plan_step(name: str, step: Step, package: Package, folder: str, *, is_scheduled: bool) -> PlannedStep:

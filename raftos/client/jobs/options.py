@@ -51,6 +51,7 @@ class JobOptions(TypedDict, total=False):
     exclude_nodes: Sequence[str]
     retry_delay_s: Duration | None
     max_failures: int | None
+    notify: str | None
     output_to: str | None
 
 

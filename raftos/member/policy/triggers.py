@@ -13,6 +13,8 @@ def check_launch(who: Identity, command: TriggerCommand) -> None:
     """Authorize a command that can start a trigger's runs."""
     who.grants.require("write", "trigger", command.name)
     who.grants.require("write", "tasks")
+    if isinstance(command, PutTrigger) and command.spec.notify:
+        who.grants.require("write", "chat", command.spec.notify)
 
 
 def list_triggers(db: sqlite3.Connection, who: Identity, query: ListTriggers) -> Triggers:

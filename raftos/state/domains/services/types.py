@@ -36,7 +36,7 @@ from raftos.state.domains.services.settings import (
     check_label,
     check_routes,
 )
-from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, check_spec
+from raftos.state.domains.tasks import MAX_TEXT_BYTES, Spec, check_no_notify, check_spec
 from raftos.state.domains.tasks.spec import check_mount_path
 from raftos.state.domains.tasks.types import Task
 from raftos.state.domains.volumes import MAX_VOLUMES_PER_SERVICE, check_volume_name
@@ -116,6 +116,7 @@ class PutService(ServiceCommand, frozen=True, tag="services.put"):
             self._check_volumes(self.volumes)
         check_text("`before` command", self.before or "", MAX_BEFORE_BYTES, layout=True)
         check_spec(spec)
+        check_no_notify(spec)
         self.settings.validate()
         check_number("if_revision", self.if_revision or 0, 0)
         if self.settings.mode == "external":

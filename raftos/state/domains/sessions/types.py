@@ -19,6 +19,7 @@ from raftos.state.domains.tasks.spec import (
     Spec,
     Where,
     check_id,
+    check_no_notify,
     check_spec,
 )
 from raftos.state.features import since as since_level
@@ -89,6 +90,7 @@ class OpenSession(Command, frozen=True, tag="sessions.open"):
     def validate(self) -> None:
         spec = self.task_spec()
         check_spec(spec)
+        check_no_notify(spec)
         if spec.needs["cpu"] < MIN_CPU or spec.needs["memory"] < MIN_MEMORY_BYTES:
             raise InvalidInput("a session needs at least 0.01 cores and 16 MiB of memory")
         _check_duration(self.duration_ms)

@@ -19,6 +19,7 @@ from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, deposed
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.agents import ISOLATED
+from raftos.state.domains.tasks import notices
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.causes import UNREACHABLE
 from raftos.state.domains.tasks.defaults import KEEPS_LOGS, PAUSES, PREEMPTIBLE
@@ -121,6 +122,8 @@ def apply_submit(
         return rejected
     if rejected := check_destination(db, origin, command.spec):
         return rejected
+    if rejected := notices.room_rejection(db, origin, command.spec.notify):
+        return rejected
     admission = Admission(db, origin, context.level)
     # The planner decides how many instances a service has. Those over a limit stay pending, and say why.
     if service is None and (
@@ -152,8 +155,28 @@ def apply_submit(
         keeps_logs=spec.keep_logs or bool(context.counts.get(KEEPS_LOGS)),
         preemptible=not (service or session) and _is_preemptible(spec, context),
     )
+    _insert(db, command, kept, key, count, waits_for, context)
+    notices.add(db, kept, command.key, context)
+    first = 1 if is_array else 0
+    _add_tasks(db, number, first, count, command.items, context)
+    context.emit(TasksSubmitted(str(number), first, count, bool(waits_for), demand_of(kept)))
+    return Ok(Submitted(str(number), count))
+
+
+def _insert(
+    db: sqlite3.Connection,
+    command: Submit,
+    kept: StoredSubmission,
+    key: str | None,
+    count: int,
+    waits_for: list[int],
+    context: Context,
+) -> None:
+    """Insert the row of a new submission, and its dependencies."""
+    number = context.revision
+    origin = kept.origin
     blob = encode_compact(kept)
-    counts = (count, count, command.more, len(waits_for), spec.retries, spec.losses)
+    counts = (count, count, command.more, len(waits_for), kept.spec.retries, kept.spec.losses)
     row = (number, *counts, context.time_ms, key, blob)
     if context.level >= NAMES_SINCE:
         db.execute(_NEW_NAMED, (*row, origin and origin.number, *identity_of(kept, command.key), kept.owner))
@@ -163,10 +186,6 @@ def apply_submit(
         db.execute(_NEW_OWNED, (*row, origin.number))
     db.executemany(_WAIT, [(each, number) for each in waits_for])
     context.counts[STATE_BYTES] += ROW_BYTES + len(blob)
-    first = 1 if is_array else 0
-    _add_tasks(db, number, first, count, command.items, context)
-    context.emit(TasksSubmitted(str(number), first, count, bool(waits_for), demand_of(kept)))
-    return Ok(Submitted(str(number), count))
 
 
 def _unfinished_dependencies(db: sqlite3.Connection, names: Sequence[str]) -> list[int] | Rejected:

@@ -35,6 +35,7 @@ from raftos.state.domains.tasks.defaults import (
 from raftos.state.domains.tasks.expiry import Archive, apply_archive
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
+from raftos.state.domains.tasks.notices import Notify, apply_notify
 from raftos.state.domains.tasks.owners import CancelRevoked, apply_cancel_revoked
 from raftos.state.domains.tasks.preemption import Preempt, apply_preempt
 from raftos.state.domains.tasks.queries import due, list_tasks, show
@@ -225,6 +226,7 @@ DOMAIN = Domain(
         Settle: apply_settle,
         Trim: apply_trim,
         Archive: apply_archive,
+        Notify: apply_notify,
         CancelRevoked: apply_cancel_revoked,
         RestartGroup: apply_restart_group,
         SetDefaults: apply_set_defaults,
@@ -241,7 +243,7 @@ DOMAIN = Domain(
     answers={
         **ANSWERS,
         **SUMMARY_ANSWERS,
-        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Archive), Done),
+        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Archive, Notify), Done),
     },
     events=(
         TasksSubmitted,

@@ -24,9 +24,9 @@ _DRIVER = re.compile(
 def inherits_uid(db: sqlite3.Connection, command: Submit, origin: Origin) -> bool:
     """Whether a driver submits a step, or the next driver, of a run that has its owner's own uid."""
     kind, _, task = origin.delegate.partition(":")
-    if kind != "task" or not (driver := _load(db, task)) or not (run := _run_of(driver.spec)):
+    if kind != "task" or not (driver := _load(db, task)) or not (run := run_of(driver.spec)):
         return False
-    if not (command.key or "").startswith(f"flow/{run}") and _run_of(command.spec) != run:
+    if not (command.key or "").startswith(f"flow/{run}") and run_of(command.spec) != run:
         return False
     earlier = [found for each in (*driver.after, *command.after) if (found := _load(db, each))]
     return bool(earlier) and all(
@@ -34,7 +34,7 @@ def inherits_uid(db: sqlite3.Connection, command: Submit, origin: Origin) -> boo
     )
 
 
-def _run_of(spec: Spec) -> str | None:
+def run_of(spec: Spec) -> str | None:
     """Return the id of the flow run that a spec drives; None if it is not a flow's driver."""
     found = _DRIVER.fullmatch("\0".join(spec.argv))
     return found[1] if found and not spec.env else None

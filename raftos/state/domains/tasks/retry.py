@@ -18,6 +18,7 @@ from raftos.levels import ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_RETRY_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
+from raftos.state.domains.tasks import notices
 from raftos.state.domains.tasks.groups import restart
 from raftos.state.domains.tasks.lifecycle import (
     CANCELLING,
@@ -113,6 +114,7 @@ def apply_retry(db: sqlite3.Connection, command: Retry, context: Context) -> Res
         changed = encode_compact(kept)
         db.execute("UPDATE submissions SET kept = ? WHERE id = ?", (changed, submission))
         context.counts[STATE_BYTES] += len(changed) - len(blob)
+    notices.renew(db, submission, context)
     more = _has_more(db, rows, last, context)
     waits = _renew_dependencies(db, submission, kept, context, is_live=not ending and ended_ms is None)
     if size == 1 or context.level < WHOLE_RETRY_SINCE:

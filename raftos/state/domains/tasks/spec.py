@@ -24,6 +24,7 @@ from raftos.levels import (
     FAILURE_OPTIONS_SINCE,
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
+    NOTICES_SINCE,
     OUTPUT_FOLDERS_SINCE,
     PAUSE_SINCE,
     PREEMPTION_SINCE,
@@ -283,6 +284,11 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
         described("For a job: the folder in the file store that gets each successful task's outputs."),
         since(OUTPUT_FOLDERS_SINCE),
     ] = None
+    notify: Annotated[
+        str | None,
+        described("The chat room that gets one message if the work fails."),
+        since(NOTICES_SINCE),
+    ] = None
 
     @property
     def has_launcher_token(self) -> bool:
@@ -338,6 +344,8 @@ def agent_spec(spec: Spec, level: int = TASKS_SINCE) -> Spec:
     """Return the spec for a node of feature level `level`, without the options that only members need."""
     if spec.exclude_nodes or spec.max_failures or spec.retry_delay_ms is not None:
         spec = msgspec.structs.replace(spec, exclude_nodes=(), max_failures=None, retry_delay_ms=None)
+    if spec.notify is not None:
+        spec = msgspec.structs.replace(spec, notify=None)
     return without_hints(spec, level)
 
 
@@ -400,6 +408,14 @@ def _check_failure_options(spec: Spec) -> None:
         check_number("retry_delay_ms", spec.retry_delay_ms, 0, MAX_TIME_MS)
     if spec.max_failures is not None:
         check_number("max_failures", spec.max_failures, 1, MAX_ARRAY)
+    if spec.notify is not None:
+        check_name("room to notify", spec.notify, MAX_TEXT_BYTES)
+
+
+def check_no_notify(spec: Spec) -> None:
+    """Raise InvalidInput if a service or session, which has no end to report, names a room."""
+    if spec.notify is not None:
+        raise InvalidInput("`notify` is for tasks, jobs, flows and triggers; omit it")
 
 
 def check_id(name: str, *, whole: bool = False) -> None:

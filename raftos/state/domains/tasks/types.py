@@ -518,6 +518,13 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     has_service_lease: Annotated[
         bool | msgspec.UnsetType, described("Set for a service's task that has a lease, such as a singleton.")
     ] = msgspec.UNSET
+    notify: Annotated[str | msgspec.UnsetType, described("The room for its failure notice.")] = msgspec.UNSET
+    notice: Annotated[
+        str | msgspec.UnsetType,
+        described(
+            "With `notify`: `due` until the work ends; then `posted`, `not needed` or `not posted: WHY`."
+        ),
+    ] = msgspec.UNSET
 
 
 ANSWERS: Answers = {

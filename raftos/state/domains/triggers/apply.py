@@ -15,6 +15,7 @@ from raftos.state.domains.tasks import MAX_BULK, Submit
 from raftos.state.domains.tasks.admission import Admission
 from raftos.state.domains.tasks.apply import apply_submit
 from raftos.state.domains.tasks.lifecycle import cancel_submission, decode_kept
+from raftos.state.domains.tasks.notices import room_rejection
 from raftos.state.domains.tasks.outputs import check_destination
 from raftos.state.domains.triggers import records, runs
 from raftos.state.domains.triggers.records import Occurrence, Settings, TriggerRecord
@@ -125,6 +126,8 @@ def apply_put(db: sqlite3.Connection, command: PutTrigger, context: Context) -> 
     if reason := principals.image_rejection(db, record.origin, command.spec.image):
         return Rejected("denied", f"the trigger cannot run: {reason}")
     if rejected := check_destination(db, record.origin, command.spec):
+        return rejected
+    if rejected := room_rejection(db, record.origin, command.spec.notify):
         return rejected
     admission = Admission(db, record.origin, context.level)
     if rejected := admission.check_work(command.spec, command.priority) or admission.check_queue(

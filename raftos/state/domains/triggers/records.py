@@ -12,6 +12,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
 from raftos.state.domains.access.policies import grants_of
 from raftos.state.domains.tasks import Spec
+from raftos.state.domains.tasks.notices import room_rejection
 from raftos.state.domains.triggers.types import (
     KEPT_RUNS,
     Overlap,
@@ -146,8 +147,11 @@ def blocking_run(db: sqlite3.Connection, record: TriggerRecord) -> int | None:
 
 def suspension(db: sqlite3.Connection, record: TriggerRecord) -> str | None:
     """Return why the owner cannot run the trigger now, or None if it can."""
-    if reason := principals.launch_rejection(db, record.origin, spec_of(db, record.name).image):
+    spec = spec_of(db, record.name)
+    if reason := principals.launch_rejection(db, record.origin, spec.image):
         return reason
+    if rejected := room_rejection(db, record.origin, spec.notify):
+        return rejected.message
     grants = grants_of(db, record.origin.principal)
     if grants.allows("write", "tasks", "") and grants.allows("write", "trigger", record.name):
         return None

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftos.levels import OLDER_RUNS_SINCE
+from raftos.levels import NOTICES_SINCE, OLDER_RUNS_SINCE
 from raftos.state.domain import Context
-from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING, waits
+from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING, parts, waits
 from raftos.state.domains.triggers.records import Outcome, TriggerRecord
 from raftos.state.domains.triggers.types import KEPT_RUNS
+from raftos.state.tally import enabled_level
 
 MAX_REASON_CHARACTERS = 200
 MAX_OLDER_RUNS = 500
@@ -33,6 +34,9 @@ def state_of(db: sqlite3.Connection, record: TriggerRecord, run: int) -> Outcome
         return Outcome("pending", waits.as_reason(waits_for))
     if not failed:
         return Outcome("cancelled" if cancelled else "succeeded", ended_ms=ended_ms)
+    repaired_ms = parts.repaired_ms(db, run, ended_ms) if enabled_level(db) >= NOTICES_SINCE else None
+    if repaired_ms is not None:
+        return Outcome("succeeded", ended_ms=repaired_ms)
     code, reason = db.execute(_FAILURE, (run,)).fetchone() or (None, "")
     # With a code, the reason is the task's last line of output, which is for its owner only.
     cause = f"exit code {code}" if code else reason or ""
@@ -51,7 +55,7 @@ def _unfinished(db: sqlite3.Connection, runs: list[int]) -> set[int]:
 
 
 def unrecorded(db: sqlite3.Connection, record: TriggerRecord) -> dict[int, Outcome]:
-    """The current states of runs without an outcome, and of the failed run if `task retry` has changed it.
+    """The current states of runs without an outcome, and of the failed run if a retry has changed it.
 
     Older runs are left out until they end, except the last two. Those include the oldest unfinished run.
     """
