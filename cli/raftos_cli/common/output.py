@@ -161,16 +161,16 @@ def print_table(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> Non
 
 def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> list[str]:
     """Render a table as lines that fit the width of stdout. Rich's tables take 0.5 ms per row."""
-    texts = [
-        [column.title for column in columns],
-        *([one_line(cell(value)) for value in row] for row in rows),
-    ]
-    widths = [max(map(_width_of, each)) for each in zip(*texts, strict=True)]
-    if sys.stdout.isatty():
-        _shrink(columns, widths)
+    titles = [column.title for column in columns]
+    by_column = [_cells(values) for values in zip(titles, *rows, strict=True)]
+    if not sys.stdout.isatty():
+        padded = map(_padded, columns, by_column)
+        return [(" " * GAP).join(row).rstrip() for row in zip(*padded, strict=True)]
+    widths = [max(map(_width_of, each)) for each in by_column]
+    _shrink(columns, widths)
     has_colour = coloured(sys.stdout)
     lines = []
-    for number, row in enumerate(texts):
+    for number, row in enumerate(zip(*by_column, strict=True)):
         for parts in zip_longest(*map(_fit, row, columns, widths), fillvalue=""):
             line = ""
             for part, text, column, width in zip(parts, row, columns, widths, strict=True):
@@ -180,6 +180,22 @@ def table_lines(columns: Sequence[Column], rows: Sequence[Sequence[Any]]) -> lis
                 line += (padding + shown if column.number else shown + padding) + " " * GAP
             lines.append(line.rstrip())
     return lines
+
+
+def _cells(values: Sequence[Any]) -> list[str]:
+    """Format and sanitize one column."""
+    texts = [value if type(value) is str else cell(value) for value in values]
+    return texts if "".join(texts).isprintable() else [one_line(text) for text in texts]
+
+
+def _padded(column: Column, texts: list[str]) -> list[str]:
+    """Pad the cells of a column to one width. Long lists need this: in a pipe nothing is cut or styled."""
+    pad = str.rjust if column.number else str.ljust
+    if "".join(texts).isascii():
+        width = max(map(len, texts))
+        return [pad(text, width) for text in texts]
+    width = max(map(_width_of, texts))
+    return [pad(text, width + len(text) - _width_of(text)) for text in texts]
 
 
 def _width_of(text: str) -> int:

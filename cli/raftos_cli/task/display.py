@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ from raftos_cli.common.sizes import amount_text, readable_size
 
 if TYPE_CHECKING:
     from raftos.client.jobs.checkpoints import StoredCheckpoint
+    from raftos.client.tasks.usage import ArrayUsage, UsageSpread
     from raftos.state.domains.tasks.types import Task, TaskAttempt, TaskDetail
 
 COLUMNS = (
@@ -35,22 +37,22 @@ COLUMNS = (
 )
 
 
-def print_tasks(tasks: Iterable[Task]) -> None:
-    """Print a table; it has the columns ITEM and REASON if any task has one, or a later batch may."""
+def print_tasks(tasks: Iterable[Task], *, is_sorted: bool = False) -> None:
+    """Print a table. It has each of the optional columns if any task has a value, or a later batch may."""
     now_ms = time.time() * 1000
     pages = batches(tasks)
     first = next(pages, [])
     optional = {
-        title: value_of
-        for title, value_of in {"ITEM": _item, "REASON": _reason}.items()
+        column: value_of
+        for column, value_of in _OPTIONAL_COLUMNS.items()
         if len(first) == BATCH or any(map(value_of, first))
     }
     rows = (
         [*_row(each, now_ms), *(value_of(each) for value_of in optional.values())]
         for batch in chain([first], pages)
-        for each in _grouped_by_service(batch)
+        for each in (batch if is_sorted else _grouped_by_service(batch))
     )
-    print_rows([*COLUMNS, *(Column(title, wraps=True) for title in optional)], rows)
+    print_rows([*COLUMNS, *optional], rows)
 
 
 def _grouped_by_service(tasks: Sequence[Task]) -> list[Task]:
@@ -66,6 +68,31 @@ def _item(task: Task) -> str | None:
 
 def _reason(task: Task) -> str | None:
     return f"waits for {task.waits_for}" if task.waits_for else task.reason or None
+
+
+def _elapsed(task: Task) -> str | None:
+    return _seconds(task.usage.wall_ms) if task.usage else None
+
+
+def _cpu(task: Task) -> str | None:
+    return _seconds(task.usage.cpu_ms) if task.usage else None
+
+
+def _memory(task: Task) -> str | None:
+    return readable_size(task.usage.peak_memory) if task.usage else None
+
+
+def _seconds(time_ms: int) -> str:
+    return f"{time_ms / 1000:.1f} s"
+
+
+_OPTIONAL_COLUMNS = {
+    Column("TIME", number=True): _elapsed,
+    Column("CPU", number=True): _cpu,
+    Column("MEMORY", number=True): _memory,
+    Column("ITEM", wraps=True): _item,
+    Column("REASON", wraps=True): _reason,
+}
 
 
 def outcome_line(done: TaskDetail) -> str:
@@ -101,6 +128,7 @@ def _row(found: Task, now_ms: float) -> list[Any]:
     ]
 
 
+@lru_cache(16)  # The tasks of an array share their command.
 def without_launcher(command: str) -> str:
     """Return a job's own command, without the launcher's prefix."""
     return re.sub(r"^raftos-job '?/\.jobs/.*?/[0-9a-f]{64}'? ", "", command)
@@ -116,7 +144,11 @@ def age_text(age_ms: float) -> str:
 
 
 def description(
-    found: TaskDetail, *, is_node_down: bool = False, checkpoint: StoredCheckpoint | None = None
+    found: TaskDetail,
+    *,
+    is_node_down: bool = False,
+    checkpoint: StoredCheckpoint | None = None,
+    usage: ArrayUsage | None = None,
 ) -> str:
     """Format a task's details and attempts for `task show`."""
     facts: dict[str, Any] = {
@@ -149,6 +181,7 @@ def description(
         "secrets": " ".join(f"{name}={variable}" for variable, name in found.secrets.items()) or None,
         "result": None if found.result is None else sanitize_json(msgspec.json.encode(found.result).decode()),
         "used": _usage_text(found),
+        **(_array_usage_facts(usage) if usage else {}),
     }
     width = max(map(len, facts)) + 2
     lines = [f"{name:<{width}}{value}" for name, value in facts.items() if value is not None]
@@ -200,5 +233,17 @@ def _usage_text(found: TaskDetail) -> str | None:
     if found.usage is None:
         return None
     used = found.usage
-    times = f"{used.wall_ms / 1000:.1f} s, CPU {used.cpu_ms / 1000:.1f} s"
-    return f"{times}, memory {readable_size(used.peak_memory)}"
+    return f"{_seconds(used.wall_ms)}, CPU {_seconds(used.cpu_ms)}, memory {readable_size(used.peak_memory)}"
+
+
+def _array_usage_facts(usage: ArrayUsage) -> dict[str, str]:
+    """Return the median and the largest value of each measure, by its title."""
+    measures: dict[str, tuple[UsageSpread, Callable[[int], str]]] = {
+        "time": (usage.wall_ms, _seconds),
+        "CPU time": (usage.cpu_ms, _seconds),
+        "memory": (usage.peak_memory, readable_size),
+    }
+    return {
+        title: f"median {text(spread.median)}, largest {text(spread.largest)} (task {spread.largest_task})"
+        for title, (spread, text) in measures.items()
+    }

@@ -28,7 +28,7 @@ async def require_same_work(tasks: AsyncTasks, command: Submit, holder: str, ite
         return
     async for page in tasks.pages(submission=holder):
         found = {task.id: task.item for task in page}
-        shortened = [name for name, item in found.items() if len(item or "") >= MAX_COMMAND_CHARACTERS]
+        shortened = [name for name, item in found.items() if len(item or "") == MAX_COMMAND_CHARACTERS]
         found |= {task.id: task.item for task in await tasks.show_many(shortened)}
         for name, item in found.items():
             number = int(name.partition(".")[2] or 0)

@@ -64,3 +64,14 @@ async def test_map_reserves_resources_and_yields_in_the_order_of_its_items() -> 
         assert first.needs == {"cpu": 2000, "memory": 2**30}
         [[last]] = await collected(client.tasks.attend(first.id))
         assert last.state == "cancelled"
+
+
+async def test_sorted_listing_applies_its_limit_last_and_has_whole_items() -> None:
+    items = [f"{number:04}".ljust(300, "x") for number in range(MAX_COUNT + 5)]
+    async with AsyncClient() as client:
+        array = (await client.tasks.submit(["true"], items=items)).id
+        listed = client.tasks.list(submission=array, sort="item", limit=2)
+        assert [each.item async for each in listed] == items[:2]
+        assert await client.tasks.usage(array) is None
+        with pytest.raises(InvalidInput):
+            await anext(client.tasks.list(sort="size"))

@@ -6,8 +6,10 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from raftos.levels import TASK_OUTPUT_SINCE
 from raftos.state.command import MAX_ROWS, Query, described
 from raftos.state.domains.tasks.spec import MAX_TEXT_BYTES, Id, check_id
+from raftos.state.features import since
 from raftos.state.limits import check_number, check_text
 
 State = Literal["pending", "assigned", "running", "succeeded", "failed", "cancelled"]
@@ -77,6 +79,18 @@ class ListSubmissions(Query, frozen=True, tag="tasks.submissions"):
             check_id(self.cursor, whole=True)
 
 
+class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Time and memory that an attempt used."""
+
+    wall_ms: Annotated[int, described("The attempt's elapsed time.")] = 0
+    cpu_ms: Annotated[int, described("CPU time, including child processes.")] = 0
+    memory_mib_s: Annotated[int, described("Memory in use, in MiB, times seconds.")] = 0
+    peak_memory: Annotated[int, described("Peak memory, in bytes.")] = 0
+    output_bytes: Annotated[
+        int, described("The size of its stdout and stderr."), since(TASK_OUTPUT_SINCE)
+    ] = 0
+
+
 class Task(msgspec.Struct, frozen=True):
     """A task in a listing. `since_ms` is when it entered its current state."""
 
@@ -91,8 +105,9 @@ class Task(msgspec.Struct, frozen=True):
     kind: Kind = "task"
     name: str = ""
     owner: str = ""
-    item: Annotated[str | None, described("Its item, truncated to 200 characters.")] = None
+    item: str | None = None
     waits_for: str | None = None
+    usage: Annotated[Usage | None, described("What its last attempt used, once it has finished.")] = None
 
 
 class Page(msgspec.Struct, frozen=True):

@@ -25,7 +25,6 @@ from raftos.levels import (
     FORCED_CANCEL_SINCE,
     NAMES_SINCE,
     RETRY_CHANGES_SINCE,
-    TASK_OUTPUT_SINCE,
     TASKS_SINCE,
 )
 from raftos.state.command import Answers, Command, Query, described
@@ -50,6 +49,7 @@ from raftos.state.domains.tasks.list_types import State as State
 from raftos.state.domains.tasks.list_types import SubmissionPage as SubmissionPage
 from raftos.state.domains.tasks.list_types import SubmissionRow as SubmissionRow
 from raftos.state.domains.tasks.list_types import Task as Task
+from raftos.state.domains.tasks.list_types import Usage as Usage
 from raftos.state.domains.tasks.spec import (
     MAX_AFTER,
     MAX_BULK,
@@ -68,7 +68,7 @@ from raftos.state.limits import check_count, check_name, check_number
 
 MAX_NAME_BYTES = 64
 MAX_COMMAND_CHARACTERS = 200
-"""A listing shortens commands and items to this length."""
+"""A listing shortens commands to this length, and members before 0.12.0 shorten items too."""
 MAX_SHOWN_ATTEMPTS = 100
 """The maximum number of a task's latest attempts that `tasks.show` returns."""
 
@@ -314,18 +314,6 @@ class Start(Command, frozen=True, tag="tasks.start"):
     items: Annotated[tuple[Starting, ...], described("The attempts.", maxItems=MAX_BULK)]
 
     validate = _check_bulk
-
-
-class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Time and memory that an attempt used."""
-
-    wall_ms: Annotated[int, described("The attempt's elapsed time.")] = 0
-    cpu_ms: Annotated[int, described("CPU time, including child processes.")] = 0
-    memory_mib_s: Annotated[int, described("Memory in use, in MiB, times seconds.")] = 0
-    peak_memory: Annotated[int, described("Peak memory, in bytes.")] = 0
-    output_bytes: Annotated[
-        int, described("The size of its stdout and stderr."), since(TASK_OUTPUT_SINCE)
-    ] = 0
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True):
