@@ -9,21 +9,30 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from raftos.client.core import Core
-from raftos.client.options.spec import finished
+from raftos.client.options.spec import build_spec, finished
 from raftos.client.options.table import job_arguments
 from raftos.client.volumes import warn_of_namesakes
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput
 from raftos.rpc.definitions import COMPARE, CompareDefinition, Difference
 from raftos.state.domains.services import PutService
+from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import PutTrigger
 
 Put = TypeVar("Put", PutService, PutTrigger)
+_OF_BOTH = ("notify", "output_to")
+"""Options that the task which submits a trigger's array gets too. The cluster then checks them at once."""
 
 
 def _qualified_name(command: PutService | PutTrigger) -> str:
     kind = "service" if isinstance(command, PutService) else "trigger"
     return f"{kind}/{command.name}"
+
+
+def _has_stored_inputs(options: Mapping[str, Any]) -> bool:
+    from raftos.client.jobs.stored_files import is_stored
+
+    return options.get("each_file") is not None or any(map(is_stored, options.get("inputs") or ()))
 
 
 async def staged(
@@ -42,7 +51,7 @@ async def staged(
         return replace(command, spec=spec)
     script = options.get("script")
     given = {name: value for name, value in job_arguments(options).items() if value}
-    if not (script or given):
+    if not (script or given or _has_stored_inputs(options)):
         return replace(command, spec=finished(command.spec))
     from raftos.client.files import AsyncFiles
     from raftos.client.jobs import AsyncJobs
@@ -50,7 +59,15 @@ async def staged(
 
     if not (script or argv or "module" in given or command.spec.image):
         raise InvalidInput("give the script or command together with its inputs")
-    replace(command, spec=replace(command.spec, argv=("script", *argv))).validate()  # Before uploading.
+    unstaged = replace(command.spec, argv=("script", *argv), output_to=None)  # It has no manifest yet.
+    replace(command, spec=unstaged).validate()  # Before uploading.
+    if definition.startswith("trigger/") and _has_stored_inputs(options):
+        from raftos.client.flows.scheduled import stage_job
+
+        # The options describe the tasks that each run submits, not the task that submits them.
+        base = build_spec("trigger", Spec(()), {key: options.get(key) for key in _OF_BOTH})
+        spec = await stage_job(core, command.name, argv, options, base, upload=upload)
+        return replace(command, spec=spec, count=None)
     is_array = bool(options.get("count"))
     jobs = AsyncJobs(core, AsyncFiles(core), AsyncTasks(core), definition=definition, is_array=is_array)
     spec = await jobs.stage(

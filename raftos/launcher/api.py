@@ -114,7 +114,7 @@ class Api(threading.local):
         if written["sha256"] != digests[-1].hexdigest():
             raise JobError(f"{path} was damaged during the upload")
 
-    def download(self, path: str, file: IO[bytes]) -> str:
+    def download(self, path: str, file: IO[bytes], **parameters: object) -> str:
         """Write a stored file to `file`, and return its SHA-256."""
 
         def receive(response: HTTPResponse) -> str:
@@ -131,7 +131,8 @@ class Api(threading.local):
                 raise ConnectionError("the download was interrupted")
             return digest.hexdigest()
 
-        return str(self._request("GET", _CONTENT + quote(path), receive))
+        query = f"?{urlencode(parameters)}" if parameters else ""
+        return str(self._request("GET", _CONTENT + quote(path) + query, receive))
 
     def download_if_any(self, path: str, file: IO[bytes]) -> str | None:
         """Like `download`, but returns None if the file does not exist."""

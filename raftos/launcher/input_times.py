@@ -29,6 +29,8 @@ def read_ages(staged: StagedFiles, manifest: layout.Manifest, manifest_sha256: s
     if sha256:
         order = staged.read_json(sha256)
     elif layout.has_several_inputs(manifest):
+        if stored := manifest.get("stored"):
+            manifest_sha256 = stored["package"]
         if definition := _definition():
             order = staged.read_json_if_any(layout.order_name(manifest_sha256, definition))
         if order is None:

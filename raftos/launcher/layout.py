@@ -51,10 +51,12 @@ AUTO_CHECKPOINT_VARIABLE = "RAFTOS_AUTO_CHECKPOINT"
 """If `true`, the program survives being killed at any moment, so every state of its files may be stored."""
 ORDER_VARIABLE = "RAFTOS_JOB_ORDER"
 """The hash of the job's Order."""
+INPUTS_VARIABLE = "RAFTOS_JOB_INPUTS"
+"""The Merkle root of the job's stored inputs (`proofs.py`)."""
 UV_VARIABLE = "RAFTOS_JOB_UV"
 AFTER_VARIABLE = "RAFTOS_FLOW_AFTER"
 REUSED_VARIABLE = "RAFTOS_FLOW_REUSED"
-"""For a step that runs only some items: the hash of the list with a reused task or null for each item."""
+"""For a job that runs only some items: the hash of the list with a reused task or null for each item."""
 TOKEN_VARIABLE = "RAFTOS_JOB_TOKEN"  # noqa: S105 - a name
 ACCESS_VARIABLE = "RAFTOS_TOKEN"
 TOKEN_VARIABLES = (ACCESS_VARIABLE, TOKEN_VARIABLE)
@@ -126,6 +128,21 @@ MODES_SUFFIX = ".json"
 
 FileTable = dict[str, tuple[str, bool]]
 """Maps a relative path to its SHA-256 (empty for a directory) and whether the file is executable."""
+StoredFile = tuple[str, int, str, bool]
+"""A path in the file store, its content id (0 for a folder), its SHA-256 if known, and the executable bit."""
+StoredTable = dict[str, StoredFile]
+"""Stored inputs, by their relative paths in the task."""
+
+
+class StoredInputs(TypedDict):
+    shared: str
+    """The hash of the StoredTable of every task; empty if there is none."""
+    shards: list[str]
+    """Hashes of JSON objects from item to StoredTable."""
+    roots: list[str]
+    """The Merkle roots of those files. INPUTS_VARIABLE is the root above them."""
+    package: str
+    """The hash of the manifest without this entry, after which its Order is named."""
 
 
 class Modes(TypedDict):
@@ -160,6 +177,13 @@ class Manifest(TypedDict):
     """The workspace member in which the job runs. `files` are relative to it."""
     selection: NotRequired[dict[str, Any]]
     """The options `package`, `extras` and `groups`, which a service's update retains."""
+    stored: NotRequired[StoredInputs]
+    stored_names: NotRequired[list[str]]
+    """The stored paths and the pattern as they were given."""
+    output_to: NotRequired[str]
+    """For `run --reuse`, which cannot read it from the spec."""
+    reused: NotRequired[str]
+    """The hash of the record of `run --reuse`. Only clients read it."""
 
 
 class Order(TypedDict):

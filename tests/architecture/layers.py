@@ -44,7 +44,7 @@ MAY_IMPORT = {
         "common.mounts", "common.local_cluster", "encryption.fscrypt",
     },
     "client": {
-        "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.unused",
+        "bundled.catalog", "bundled.dask_tls", "launcher.layout", "launcher.proofs", "launcher.unused",
         "ledger", "client.http", "backup", "chunks.content", "rpc", "security", "state.tally",
         *VOCABULARY, *FOUNDATION,
     },
@@ -97,6 +97,7 @@ MAY_IMPORT = {
         "common.timers", "member.health.monitor", "member.health.alarms", "member.health.reports",
         "member.handlers.trigger_sources", "member.requests.proposer", "member.requests.batcher",
         "member.health.quarantine", "member.handlers.beacons", "member.admission", "launcher.layout",
+        "launcher.proofs",
         "ledger", "security.keys", "security.passwords", "security.jwt", "consensus", "state", "rpc",
         "levels", "config", "errors", "common.system", "member.health.maintenance", "security.certificates",
         "security.throttle",
@@ -183,6 +184,7 @@ WIRING = {"raftos/state/domains/table.py", "raftos/member/policy/table.py", "raf
 ADD_ON_EXCEPTIONS = {
     ("control/expiry.py", "etcd"): "a full round of expired leases is followed by the next immediately",
     ("member/auth/access.py", "secrets"): "a JWT names the secrets that its tasks may read",
+    ("member/policy/files.py", "jobs"): "a job's token reads only the job's stored inputs",
     ("member/auth/credentials.py", "jobs"): "a job's token is limited to the job's directories",
     **{
         ("member/handlers/dependents.py", add_on): "removing a user lists everything that the user owns"

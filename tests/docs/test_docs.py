@@ -120,6 +120,7 @@ def test_every_environment_variable_is_documented() -> None:
         "RAFTOS_PROJECT_SITE",
         "RAFTOS_TASK_PORT_DASK",
         "RAFTOS_TASK_PORT_WORKER",
+        "RAFTOS_JOB_INPUTS",
         "RAFTOS_JOB_ORDER",
         "RAFTOS_TRANSFER_KEY",
         "RAFTOS_SECOND_TRANSFER_KEY",

@@ -11,7 +11,7 @@ from raftos_cli.common.base import DeferredOptions, Parsed, WholeNumber
 
 if TYPE_CHECKING:
     from raftos.client.fanout import FanOut
-    from raftos.client.options.table import Option
+    from raftos.client.options.table import Kind, Option
 
 Callback = Callable[..., Any]
 
@@ -37,18 +37,19 @@ def _flag(option: Option) -> click.Parameter:
     return click.Option(names, type=value_type, multiple=is_list, metavar=option.metavar, help=option.help)
 
 
-def _deferred(name: str | None) -> Callable[[Callback], Callback]:
+def _deferred(name: str | None, kind: Kind = "task") -> Callable[[Callback], Callback]:
     """Return a decorator that adds the job option with this name, or all of them."""
 
     def build() -> list[click.Parameter]:
         from raftos.client.options.table import JOB_OPTIONS
 
-        return [_flag(each) for each in JOB_OPTIONS if name in {None, each.name}]
+        return [_flag(each) for each in JOB_OPTIONS if name in {None, each.name} and kind in each.kinds]
 
     return click.option("--job-options", cls=DeferredOptions, build=build)
 
 
 job_options = _deferred(None)
+service_job_options = _deferred(None, "service")
 keep_logs_option = _deferred("keep-logs")
 
 

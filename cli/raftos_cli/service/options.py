@@ -9,7 +9,7 @@ import click
 
 from raftos.errors import InvalidInput
 from raftos_cli.common.base import Duration, Pair, Text, WholeNumber
-from raftos_cli.job.options import job_options
+from raftos_cli.job.options import service_job_options
 from raftos_cli.task.options import task_arguments, task_options
 
 Callback = Callable[..., Any]
@@ -71,7 +71,7 @@ _OPTIONS = (
     click.option(
         "--script", type=click.Path(), metavar="FILE", help="Run this local script; CMD is its arguments."
     ),
-    job_options,
+    service_job_options,
     click.option(
         "--volume",
         "volumes",

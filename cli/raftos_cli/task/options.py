@@ -137,6 +137,8 @@ def _items(options: dict[str, Any]) -> list[str] | None:
     if (options["count"] or 0) > MAX_ARRAY:
         raise InvalidInput(f"--count is at most {MAX_ARRAY:,}; submit several arrays")
     if options["each"] is None:
+        if options.get("each_file") is not None and not options["null"]:
+            return None
         if (
             options["null"]
             or options["placeholders"]

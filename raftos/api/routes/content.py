@@ -61,6 +61,7 @@ class Chosen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     version: int | None = None
     content: int | None = None
+    proof: str | msgspec.UnsetType = msgspec.UNSET
     consistency: Consistency = "linearizable"
 
 
@@ -127,7 +128,7 @@ class ContentRoutes:
         if params.content is not None:
             if request.method not in {"GET", "HEAD"} or params.version is not None:
                 raise InvalidInput("`content` is only for downloads without `version`")
-            query = checked(inodes.OpenContent(path_in(request), params.content))
+            query = checked(inodes.OpenContent(path_in(request), params.content, params.proof))
         until = deadline(request, self._member.config.request_timeout_ms)
         found = await self._member.query_one(request.who, query, until, params.consistency)
         assert isinstance(found, files.Opened)

@@ -118,7 +118,7 @@ def plan_flow(
         for name, step in _ordered_steps(document.get("steps", {}), shared).items():
             with _prefixed(f"step {name}"):
                 package = _package(step, file, hashes, projects)
-                planned.append(_plan_step(name, step, package, folder, is_scheduled=is_scheduled))
+                planned.append(plan_step(name, step, package, folder, is_scheduled=is_scheduled))
                 if any(each.name == step.source and (each.count or each.source) for each in planned):
                     raise InvalidInput(
                         f"`each` needs the result of a single task, but {step.source} is an array"
@@ -138,14 +138,14 @@ def _with_notice(step: PlannedStep, room: str, title: str) -> PlannedStep:
     return msgspec.structs.replace(step, arguments={**step.arguments, "notify": room, "name": name})
 
 
-def _plan_step(name: str, step: Step, package: Package, folder: str, *, is_scheduled: bool) -> PlannedStep:
+def plan_step(name: str, step: Step, package: Package, folder: str, *, is_scheduled: bool) -> PlannedStep:
     """Return a step's task arguments, with the digests by which a later run can reuse it."""
     arguments = task_arguments(package, folder, step.options)
-    count = _checked_count(arguments)
+    count = _checked_count(arguments, has_all_items=not (package.stored and package.stored.each_file))
     relevant = {key: value for key, value in arguments.items() if key not in {*_PLACEMENT, "argv", "items"}}
     if package.mentions("RAFTOS_TASK_COUNT"):
         relevant["count"] = count
-    digest = _digest(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
+    digest = digest_of(package.shared_digest(), package.command, relevant, sorted(step.after), step.source)
     if not is_scheduled:
         arguments = with_local_state(arguments, package)
     if step.source:
@@ -158,18 +158,25 @@ def _plan_step(name: str, step: Step, package: Package, folder: str, *, is_sched
             digest=digest,
             source=step.source,
             template=tuple(package.command),
+            stored=package.stored,
         )
     uses_index = package.mentions("RAFTOS_TASK_INDEX")
     items = tuple(
-        _digest(item, package.item_inputs.get(item), at if uses_index else None)
+        digest_of(item, package.item_inputs.get(item), at if uses_index else None)
         for at, item in enumerate(package.items or ())
     )
     return PlannedStep(
-        name, after=step.after, count=count, arguments=arguments, digest=digest, item_digests=items
+        name,
+        after=step.after,
+        count=count,
+        arguments=arguments,
+        digest=digest,
+        item_digests=items,
+        stored=package.stored,
     )
 
 
-def _digest(*values: object) -> str:
+def digest_of(*values: object) -> str:
     return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest()[:32]
 
 
@@ -302,7 +309,7 @@ def _own_pattern(file: Path, project: str | None) -> list[str]:
     return ["/" + glob.escape((directory.relative_to(root) / file.name).as_posix())]
 
 
-def _checked_count(arguments: dict[str, Any]) -> int | None:
+def _checked_count(arguments: dict[str, Any], *, has_all_items: bool) -> int | None:
     """Return the size of a step's array.
 
     Applies the cluster's checks now, before an earlier step is submitted.
@@ -312,7 +319,7 @@ def _checked_count(arguments: dict[str, Any]) -> int | None:
     if items and "count" in arguments:
         raise InvalidInput("`count` and `each` are mutually exclusive")
     count: int | None = len(items) or arguments.get("count") or (together if together > 1 else None)
-    if (count or 1) % together:
+    if has_all_items and (count or 1) % together:
         raise InvalidInput(f"the number of tasks must be a multiple of `together`, {together}")
     for item in items:
         spec.check_argument_size(item)

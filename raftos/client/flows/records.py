@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from raftos.client.jobs.stored_inputs import StoredRequest
 from raftos.client.secrets import secret_paths, secret_variables
 from raftos.state.domains.tasks.types import State
 
@@ -39,6 +40,10 @@ class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """The step whose result has the items."""
     template: tuple[str, ...] = ()
     """With `source`: the command as it was written, against which the items are validated."""
+    stored: StoredRequest | None = None
+    """The stored inputs whose versions are not fixed yet. A run's manifest has none."""
+    is_plain_job: bool = False
+    """It is a trigger's script, which gets no more access than any other job."""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):

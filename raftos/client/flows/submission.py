@@ -42,6 +42,8 @@ def step_arguments(
         AFTER_VARIABLE: msgspec.json.encode(sources).decode(),
         "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
     }
+    if planned.is_plain_job:
+        del arguments["env"][AFTER_VARIABLE]
     if step.reused:
         arguments["env"][REUSED_VARIABLE] = step.reused
     if any(each.reused for each in (step, *earlier)):

@@ -62,4 +62,5 @@ class SubmitOptions(JobOptions, ScriptOptions, total=False):
 class RunOptions(SubmitOptions, total=False):
     """All options of `jobs.submit`."""
 
+    reuse: str | None
     progress: Progress | None

@@ -398,4 +398,7 @@ def _as_launcher(who: Identity, spec: Spec, task: int) -> Identity:
         return tuple(sorted(f"files:{each}/" for each in folders if who.grants.allows(mode, "files", each)))
 
     grants = Grants(True, granted("read", *readable), granted("write", own), who.grants.rate)
+    if inputs := spec.env.get(layout.INPUTS_VARIABLE):
+        permissions |= roles.READS_INPUTS
+        who = msgspec.structs.replace(who, stored_inputs=(inputs, who.grants))
     return msgspec.structs.replace(who, grants=grants, launcher_permissions=permissions)

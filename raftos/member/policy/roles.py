@@ -34,6 +34,8 @@ LAUNCHER = frozenset(
 )
 STEP_LAUNCHER = LAUNCHER | {"files.stat", "files.list", "tasks.show"}
 """What the token of a job launcher may send, and that of a flow's step that depends on others."""
+READS_INPUTS = frozenset({"inodes.open"})
+"""What it may also send if its job has stored inputs."""
 
 
 def rule_for(who: Identity, name: str) -> Rule:

@@ -39,6 +39,11 @@ def version_id(version: int, content: int | None, level: int = VERSION_IDS_SINCE
     return f"{version}-{content:x}" if content and level >= VERSION_IDS_SINCE else ""
 
 
+def content_of(version: str) -> int:
+    """Return the content id in a version id, for `inodes.open`."""
+    return int(version.partition("-")[2], 16)
+
+
 def is_expected(expected: Expected, version: int, content: int) -> bool:
     """Return whether a version meets a condition. For a missing file, both numbers are 0."""
     if isinstance(expected, str):

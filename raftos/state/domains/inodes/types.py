@@ -255,6 +255,9 @@ class OpenContent(InodeQuery, frozen=True, tag="inodes.open"):
     """Open the contents of a retained version as version 0, even if its file has left the path."""
 
     content: Annotated[int, described("The content id.", minimum=0)]
+    proof: Annotated[
+        str | msgspec.UnsetType, described("For a job's launcher: shows that it is an input of the job.")
+    ] = msgspec.UNSET
 
 
 class GetLayout(OpenContent, frozen=True, tag="inodes.layout"):

@@ -1,0 +1,123 @@
+"""Finds the current versions of the stored files that a job names. It reads only metadata."""
+
+from __future__ import annotations
+
+import asyncio
+import posixpath
+import re
+from concurrent.futures import wait
+from typing import NamedTuple
+
+from raftos.client.core import Core
+from raftos.client.files.excludes import Excludes
+from raftos.common.patterns import expand
+from raftos.errors import Conflict, InvalidInput, NotFound
+from raftos.launcher.layout import StoredFile, StoredTable
+from raftos.state.domains import files
+from raftos.state.domains.files.attribute_types import is_link
+from raftos.state.domains.files.conditions import content_of
+
+SCHEME = "raftos://"
+_SPECIAL = re.compile(r"[*?\[\\]")
+_CHECK_LOOP_S = 0.5
+"""How soon a thread that waits for a listing notices that its client has been closed."""
+
+
+def is_stored(given: object) -> bool:
+    return isinstance(given, str) and given.startswith(SCHEME)
+
+
+def path_of(url: str) -> str:
+    """Return the path in the file store that a URL or a path names, as fsspec does. Raises InvalidInput."""
+    path = url.removeprefix(SCHEME)
+    if is_stored(url) and re.search("^[^/]*[@:]|[?&]token=", path):
+        raise InvalidInput("write a stored input as raftos:///PATH, without a host or a token")
+    return posixpath.normpath("/" + path.lstrip("/"))
+
+
+class _Entry(NamedTuple):
+    name: str
+    kind: str
+    found: files.Found
+
+
+async def files_at(core: Core, path: str, excludes: Excludes) -> StoredTable:
+    """Return a file, or all that is in a folder, under its last component. Raises InvalidInput, Denied."""
+    top = posixpath.basename(path)
+    try:
+        return {top: _version_of(path, await core.query(files.Open(path), files.Opened))}
+    except NotFound:
+        raise InvalidInput(f"the input {SCHEME + path!r} does not exist") from None
+    except Conflict:  # It is a folder, and the caller may read all of it.
+        pass
+    table: StoredTable = {top: (path, 0, "", False)}
+    for found in await _walk(core, path, deep=True):
+        name = f"{top}/{found.name}"
+        if _is_excluded(name, excludes):
+            continue
+        inner = f"{path}/{found.name}"
+        is_folder = name.endswith("/")
+        table[name.removesuffix("/")] = (inner, 0, "", False) if is_folder else _version_of(inner, found)
+    return table
+
+
+async def files_matching(core: Core, pattern: str, excludes: Excludes) -> StoredTable:
+    """Return the files that match, sorted, by their paths without the first slash. Raises as `files_at`."""
+    loop = asyncio.get_running_loop()
+
+    def list_folder(folder: str) -> list[_Entry]:
+        listing = asyncio.run_coroutine_threadsafe(_entries(core, folder.removesuffix("/") or "/"), loop)
+        while not wait([listing], _CHECK_LOOP_S).done:
+            if listing.cancelled() or not loop.is_running():
+                raise Conflict("the client was closed")
+        return listing.result()
+
+    if pattern.endswith("/"):
+        raise InvalidInput(f"{pattern!r} matches only folders; for their files, write {pattern + '*'!r}")
+    pattern = path_of(pattern)
+    special = _SPECIAL.search(pattern)
+    base = pattern[: pattern.rfind("/", 0, special.start() if special else None) + 1]
+    matches = await asyncio.to_thread(expand, base, pattern.removeprefix(base), list_folder, dot_files=True)
+    return {
+        path[1:]: _version_of(path, entry.found)
+        for path, entry in matches.items()
+        if entry.kind == "file" and not _is_excluded(path[1:], excludes)
+    }
+
+
+async def _entries(core: Core, folder: str) -> list[_Entry]:
+    try:
+        listed = await _walk(core, folder, deep=False)
+    except NotFound:  # A folder can vanish with its last file.
+        return []
+    return [
+        _Entry(found.name.removesuffix("/"), "folder" if found.name.endswith("/") else "file", found)
+        for found in listed
+    ]
+
+
+async def _walk(core: Core, folder: str, *, deep: bool) -> list[files.Found]:
+    listed: list[files.Found] = []
+    while True:
+        after = listed[-1].name if listed else ""
+        page = await core.query(files.Walk(folder, after=after, deep=deep), files.FoundFiles)
+        listed += page.items
+        if not page.more:
+            return listed
+
+
+def _is_excluded(name: str, excludes: Excludes) -> bool:
+    """Whether a name, or a folder above it, is excluded. A folder's name ends in a slash."""
+    folders = (name[:at] for at, character in enumerate(name) if character == "/")
+    if any(excludes.match(f"/{folder}", is_folder=True) for folder in folders):
+        return True
+    return not name.endswith("/") and excludes.match(f"/{name}", is_folder=False)
+
+
+def _version_of(path: str, found: files.Found | files.Opened) -> StoredFile:
+    if not found.version_id:
+        raise Conflict("stored inputs need feature level 13; finish the cluster's upgrade first")
+    if is_link(found.headers, found.size_bytes):
+        raise InvalidInput(f"the input {path!r} is a symbolic link; name its target, or use --exclude")
+    mode = files.Attributes.from_headers(found.headers).mode or 0
+    return (path, content_of(found.version_id), found.sha256, bool(mode & 0o100))

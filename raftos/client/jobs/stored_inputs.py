@@ -1,0 +1,158 @@
+"""Fixes the versions of a job's stored inputs, and adds them to its manifest.
+
+A package only names them, so that a trigger can pin it once and fix other versions for each run.
+Nothing is copied: a task reads a version for as long as its folder retains it, and not after a purge.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import PurePosixPath
+from typing import Any, NamedTuple
+
+import msgspec
+
+from raftos.client.core import Core
+from raftos.client.files.excludes import Excludes
+from raftos.client.jobs.stored_files import files_at, files_matching
+from raftos.client.tasks.arrays import check_array
+from raftos.client.tasks.template import compile_command
+from raftos.errors import InvalidInput, TooLarge
+from raftos.launcher import layout, proofs
+
+MAX_INPUTS = 100_000
+ITEMS_PER_SHARD = 200
+
+
+class StoredRequest(msgspec.Struct, frozen=True):
+    """The stored files that a package names, and what is needed to add them to it."""
+
+    paths: tuple[str, ...]
+    each_file: str | None
+    exclude: tuple[str, ...]
+    manifest: dict[str, Any]
+    template: tuple[str, ...]
+    """The command as it was written, against which the items are validated."""
+    uses_position: bool
+    """Whether a task's result may depend on its index, or on the size of its array."""
+
+
+class FixedJob(NamedTuple):
+    """A job with the versions of its stored inputs."""
+
+    arguments: dict[str, Any]
+    """For `tasks.submit`. If `each_file` has no match, `items` is empty."""
+    manifest: Mapping[str, Any]
+    contents: dict[str, bytes]
+    """The further files to stage, by hash."""
+    shared: layout.StoredTable
+    own: dict[str, layout.StoredTable]
+    """The inputs of single items."""
+
+
+def add_content(contents: dict[str, bytes], value: object) -> str:
+    """Add a value as JSON to the files to stage, and return its hash."""
+    encoded = msgspec.json.encode(value, order="sorted")
+    sha256 = hashlib.sha256(encoded).hexdigest()
+    contents[sha256] = encoded
+    return sha256
+
+
+def with_manifest(arguments: Mapping[str, Any], sha256: str, env: Mapping[str, str]) -> dict[str, Any]:
+    """Return a job's arguments with another manifest from the same folder, and with more variables."""
+    program, path, *command = arguments["argv"]
+    argv = (program, f"{posixpath.dirname(path)}/{sha256}", *command)
+    return {**arguments, "argv": argv, "env": {**arguments.get("env", {}), **env}}
+
+
+def versions_in(table: layout.StoredTable) -> dict[str, str]:
+    """Return what identifies each file's bytes, by name. A multipart upload has no SHA-256."""
+    return {name: sha256 or str(content) for name, (_, content, sha256, _) in table.items()}
+
+
+def no_match(pattern: str) -> InvalidInput:
+    return InvalidInput(f"no stored file matches {pattern!r}, so nothing was submitted")
+
+
+async def fix_versions(core: Core, request: StoredRequest, arguments: Mapping[str, Any]) -> FixedJob:
+    """Look up the stored inputs for these arguments of `tasks.submit`. Raises InvalidInput, Denied."""
+    excludes = Excludes(request.exclude)
+    named: layout.StoredTable = {}
+    for path in request.paths:
+        named |= await files_at(core, path, excludes)
+    if request.each_file is None:
+        shared, own = _distribute(named, arguments.get("items", ()))
+    else:
+        matches = await files_matching(core, request.each_file, excludes)
+        shared = named
+        own = _by_item(matches, shared)
+        arguments = {**arguments, "items": [*own]}
+        if own:
+            check_array(None, [*own], arguments.get("together"))
+            compile_command(request.template, [*own], quote="always")
+    if len(named) > MAX_INPUTS:
+        raise TooLarge(f"a job has at most {MAX_INPUTS:,} input files; pack them into archives")
+    _check_names([*shared, *(name for table in own.values() for name in table)], request.manifest["files"])
+    contents: dict[str, bytes] = {}
+    inputs = _encode(shared, own, request.manifest, contents)
+    manifest = {**request.manifest, "stored": inputs}
+    root = proofs.Tree(map(bytes.fromhex, inputs["roots"])).root.hex()
+    fixed = with_manifest(arguments, add_content(contents, manifest), {layout.INPUTS_VARIABLE: root})
+    return FixedJob(fixed, manifest, contents, shared, own)
+
+
+def _by_item(matches: layout.StoredTable, shared: layout.StoredTable) -> dict[str, layout.StoredTable]:
+    """Make an item of each match. It is the file's path in the task, and never looks like an option."""
+    own = {}
+    for name, entry in matches.items():
+        other = shared.get(name)
+        if other and other[0] != entry[0]:
+            raise InvalidInput(f"the inputs {other[0]!r} and {entry[0]!r} would both be named {name!r}")
+        own[f"./{name}" if name.startswith("-") else name] = {} if other else {name: entry}
+    return own
+
+
+def _distribute(
+    table: layout.StoredTable, items: Sequence[str]
+) -> tuple[layout.StoredTable, dict[str, layout.StoredTable]]:
+    """Give each file to the items that name it or one of its folders, or else to all tasks."""
+    spellings: dict[str, set[str]] = {}
+    for item in items:
+        spellings.setdefault(posixpath.normpath(item), set()).add(item)
+    shared: layout.StoredTable = {}
+    own: dict[str, layout.StoredTable] = {}
+    for name, entry in table.items():
+        paths = (name, *PurePosixPath(name).parents) if items else ()
+        owners = [item for each in paths for item in spellings.get(str(each), ())]
+        for target in [own.setdefault(item, {}) for item in owners] or [shared]:
+            target[name] = entry
+    return shared, own
+
+
+def _check_names(names: Iterable[str], local: Mapping[str, object]) -> None:
+    for name in names:
+        if {"", ".", ".."}.intersection(name.split("/")):
+            raise InvalidInput(f"the stored input {name!r} cannot be a local file's path; rename it")
+        if name in local:
+            raise InvalidInput(f"a stored input and a local file would both be named {name!r}; rename one")
+
+
+def _encode(
+    shared: layout.StoredTable,
+    own: Mapping[str, layout.StoredTable],
+    manifest: Mapping[str, Any],
+    contents: dict[str, bytes],
+) -> layout.StoredInputs:
+    """Add the tables of stored inputs to `contents`, and return the manifest's entry for them."""
+    shards: list[dict[str, layout.StoredTable]] = [{} for _ in range(0, len(own), ITEMS_PER_SHARD)]
+    for item, table in own.items():
+        shards[layout.shard_of(item, len(shards))][item] = table
+    trees = [proofs.tree_of([shared]), *(proofs.tree_of(shard.values()) for shard in shards)]
+    return layout.StoredInputs(
+        shared=add_content(contents, shared) if shared else "",
+        shards=[add_content(contents, shard) for shard in shards],
+        roots=[tree.root.hex() for tree in trees],
+        package=add_content({}, manifest),
+    )

@@ -1,0 +1,225 @@
+"""Stored files as the inputs of a restricted user's jobs, flows and triggers, and `run --reuse`."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from raftos.errors import Conflict, Denied, InvalidInput
+from raftos_cli.main import root
+from tests.cluster.harness.agents import client_of_token, needs_root
+from tests.cluster.harness.team import team_cluster
+from tests.trees import write
+
+pytestmark = [needs_root, pytest.mark.nightly, pytest.mark.timeout(240)]
+
+QUOTE = 'printf \'"%s"\' "$(cat "$@")" > $RAFTOS_RESULT'
+"""Returns the contents of its arguments."""
+PICKY = f'grep -q bad "$1" && exit 1; cp "$1" $RAFTOS_OUTPUT; {QUOTE}'
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    with team_cluster(tmp_path_factory.mktemp("team")) as made:
+        with made[0].client() as admin:
+            admin.access.set_policy("nightly", write=["trigger:nightly"])
+            [token] = (each for each in admin.access.tokens() if each.name == "ann")
+            for policy in ("personal", "nightly"):
+                admin.access.attach_policy(policy, f"token:{token.id}")
+        yield made
+
+
+@pytest.fixture
+def ann(team, project):
+    write({"quote.sh": QUOTE, "picky.sh": PICKY})
+    with client_of_token(*team) as client:
+        yield client
+
+
+@pytest.fixture
+def home(request):
+    return "/home/ann/" + re.sub(r"\W", "", request.node.name)
+
+
+@pytest.fixture
+def cli(team, monkeypatch):
+    monkeypatch.setenv("RAFTOS_TOKEN", team[1])
+    monkeypatch.setenv("RAFTOS_ENDPOINTS", team[0].members[0].endpoint)
+    return lambda *words: CliRunner().invoke(root, words)
+
+
+def store(client, folder, contents):
+    for name, text in contents.items():
+        client.files.put(f"{folder}/{name}", text.encode())
+
+
+def results(client, job):
+    """By the last component of each item: the result, or the reason of a failure."""
+    client.tasks.wait(job)
+    tasks = client.tasks.show_many([task.id for task in client.tasks.list(submission=job)])
+    return {(task.item or "").rpartition("/")[2]: task.result or task.reason for task in tasks}
+
+
+def test_file_and_folder_appear_under_their_base_names(ann, home):
+    store(ann, home, {"model": "m", "data/a/b": "b", "data/empty": "", "data/skip.tmp": "x"})
+    ann.files.mkdir(f"{home}/data/folder")
+    write({"job.sh": f"[ -d data/folder ] && [ ! -e data/skip.tmp ] && {QUOTE}"})
+    inputs = [f"raftos://{home}/model", f"raftos://{home}/data/"]
+    args = [inputs[0], f"raftos://{home}/data/a/b", "data/empty"]
+    assert ann.jobs.run("job.sh", args, inputs=inputs, exclude=["*.tmp"]).result == "mb"
+
+
+def test_names_of_files_stay_text(ann, home):
+    names = ["a b", "$(exit 1)", "it's", "{}", "é;x", "*", "a?b#c%41"]
+    store(ann, home, {name: str(at) for at, name in enumerate(names)})
+    write({"job.sh": 'exec "$@"'})
+    command = ["sh", "-c", 'printf \'"%s"\' "$(cat {})" > $RAFTOS_RESULT']
+    job = ann.jobs.submit("job.sh", command, each_file=f"{home}/*")
+    assert results(ann, job.id) == {name: str(at) for at, name in enumerate(names)}
+
+
+def test_task_gets_the_version_of_its_submission_unless_it_was_purged(ann, home):
+    store(ann, home, {name: name for name in ("replaced", "deleted", "moved", "purged")})
+    gate = ann.tasks.submit(["sh", "-c", "until raftos kv get ann/gate; do sleep 0.2; done"], access="user")
+    job = ann.jobs.submit("quote.sh", ["{}"], each_file=f"{home}/*", after=[gate.id])
+    ann.files.mv(f"{home}/moved", f"{home}/elsewhere")
+    store(ann, home, {"replaced": "new", "moved": "new"})
+    ann.files.rm(f"{home}/deleted")
+    ann.files.rm(f"{home}/purged")
+    ann.files.purge(f"{home}/purged")
+    ann.kv.put("ann/gate", "open")
+    found = results(ann, job.id)
+    assert "was purged" in found.pop("purged")
+    assert found == {name: name for name in ("replaced", "deleted", "moved")}
+
+
+def test_missing_input_or_grant_fails_before_anything_runs(team, ann, home):
+    with team[0].client() as admin:
+        admin.files.put("/home/bob/secret", b"s")
+    before = [row.id for row in ann.tasks.submissions()]
+    for options, error in [
+        ({"inputs": [f"raftos://{home}/none"]}, InvalidInput),
+        ({"each_file": f"{home}/*"}, InvalidInput),
+        ({"each_file": "/home/ann/*", "count": 2}, InvalidInput),
+        ({"inputs": ["raftos:///home/bob/secret"]}, Denied),
+        ({"inputs": ["raftos:///home"]}, Denied),
+        ({"each_file": "/home/bob/*"}, Denied),
+    ]:
+        with pytest.raises(error):
+            ann.jobs.submit("quote.sh", **options)
+    with pytest.raises(Denied):
+        ann.triggers.add("nightly", script="quote.sh", cron="@daily", each_file="/home/bob/*")
+    with pytest.raises(InvalidInput, match="stored inputs"):
+        ann.services.apply("denied", script="quote.sh", inputs=["raftos:///home/ann"])
+    assert [row.id for row in ann.tasks.submissions()] == before
+
+
+def test_reuse_runs_only_failed_changed_and_new_items(ann, cli, home):
+    store(ann, home, {"a": "a", "b": "bad", "c": "c", "same": "same"})
+    run = ("run", "picky.sh", "--each-file", f"{home}/*", "-o", "json")
+    first = json.loads(cli(*run, "-d", "--", "{}").stdout)["id"]
+    assert ann.tasks.wait(first).state == "failed"
+    assert f"--reuse {first}" in cli("task", "retry", first).stderr
+    ann.tasks.wait(first)
+    write({"picky.sh": PICKY.replace("bad", "worse")})
+    store(ann, home, {"c": "changed", "d": "worse", "same": "same"})
+    second = ann.jobs.submit("picky.sh", ["{}"], each_file=f"{home}/*", reuse="picky.sh")
+    assert second.reused == 2
+    assert results(ann, second.id).keys() == {"b", "c", "d"}
+    store(ann, home, {"d": "d"})
+    third = ann.jobs.submit("picky.sh", ["{}"], each_file=f"{home}/*", reuse=second.id)
+    assert results(ann, third.id) == {"d": "d"}
+    for directory in ("out", "again"):
+        ran = cli(*run[:-2], "--reuse", "picky.sh", "--output-dir", directory, "--", "{}")
+        assert ran.exit_code == 0, ran.stderr
+        assert "Reusing 5 of 5 tasks" in ran.stderr
+        fetched = {path.name: path.read_text() for path in Path(directory).iterdir()}
+        assert fetched == {"a": "a", "b": "bad", "c": "changed", "d": "d", "same": "same"}
+    with pytest.raises(InvalidInput, match="reuses"):
+        ann.jobs.gather(third.id, merge="list")
+
+
+def test_reuse_compares_local_and_shared_inputs(ann, home):
+    store(ann, home, {"model": "1"})
+    write({"in/a": "a", "in/b": "b"})
+    options = {"items": ["in/a", "in/b"], "inputs": ["in", f"raftos://{home}/model"]}
+    first = ann.jobs.run("quote.sh", ["{}", "model"], **options)
+    write({"in/b": "B"})
+    second = ann.jobs.submit("quote.sh", ["{}", "model"], reuse=first.id, **options)
+    assert results(ann, second.id) == {"b": "B1"}
+    store(ann, home, {"model": "2"})
+    third = ann.jobs.submit("quote.sh", ["{}", "model"], reuse=second.id, **options)
+    assert results(ann, third.id) == {"a": "a2", "b": "B2"}
+
+
+def test_reuse_continues_one_output_folder(ann, home):
+    write({"job.sh": "echo $1 > $RAFTOS_OUTPUT/${1%.*}"})
+    first = ann.jobs.run("job.sh", ["{}"], items=["a.png"], output_to=f"{home}/one")
+    clash = ann.jobs.submit(
+        "job.sh", ["{}"], items=["a.png", "a.jpg"], output_to=f"{home}/one", reuse=first.id
+    )
+    assert "both wrote" in results(ann, clash.id)["a.jpg"]
+    ann.jobs.run("job.sh", ["{}"], items=["a.png"], output_to=f"{home}/two", reuse=first.id)
+    assert ann.files.cat(f"{home}/two/a") == b"a.png\n"
+
+
+def test_reuse_keeps_the_indexes_of_a_count(ann):
+    script = (
+        '[ $RAFTOS_TASK_INDEX -lt $1 ] && echo "[$RAFTOS_TASK_INDEX,$RAFTOS_TASK_COUNT]" > $RAFTOS_RESULT'
+    )
+    write({"job.sh": script})
+    job = ann.jobs.run("job.sh", ["1"], count=3)
+    job = ann.jobs.run("job.sh", ["2"], count=3, reuse=job.id)
+    job = ann.jobs.submit("job.sh", ["3"], count=3, reuse=job.id)
+    assert results(ann, job.id) == {"": [2, 3]}
+    with pytest.raises(InvalidInput, match="count of 3"):
+        ann.jobs.submit("job.sh", count=4, reuse=job.id)
+    waiting = ann.jobs.submit("job.sh", count=3, where={"no": "node"})
+    with pytest.raises(Conflict, match="has not ended"):
+        ann.jobs.submit("job.sh", count=3, reuse=waiting.id)
+    ann.tasks.cancel(waiting.id)
+
+
+def test_flow_reruns_only_changed_stored_files(ann, home):
+    store(ann, home, {"in/a": "a", "in/b": "b", "model": "1"})
+    step = f'script = "quote.sh"\nargs = ["{{}}", "model"]\ninputs = ["raftos://{home}/model"]'
+    write({"flow.toml": f'[steps.each]\n{step}\neach-file = "{home}/in/*"'})
+    first = ann.flows.wait(ann.flows.submit("flow.toml").id)
+    assert results(ann, first.steps[0].task) == {"a": "a1", "b": "b1"}
+    store(ann, home, {"in/b": "B"})
+    second = ann.flows.wait(ann.flows.submit("flow.toml", reuse=first.id).id)
+    assert results(ann, second.steps[0].task) == {"b": "B1"}
+
+
+def test_trigger_finds_the_files_of_each_run(ann, cli, home):
+    trigger = f'script = "picky.sh"\nargs = ["{{}}"]\ncron = "@yearly"\neach-file = "{home}/*"'
+    write({"all.toml": f'[trigger.nightly]\n{trigger}\noutput-to = "{home}-out"'})
+    applied = cli("apply", "-f", "all.toml")
+    assert applied.exit_code == 0, applied.stderr
+
+    def fire():
+        return ann.tasks.wait(ann.triggers.fire("nightly").id)
+
+    empty = fire()
+    assert empty.state == "succeeded", empty.reason
+    assert not ann.tasks.submissions(kind="step", name="nightly")
+    store(ann, home, {"a": "a", "b": "bad"})
+    assert not ann.triggers.apply(
+        "nightly",
+        ["{}"],
+        script="picky.sh",
+        cron="@yearly",
+        each_file=f"{home}/*",
+        output_to=f"{home}-out",
+    ).changes
+    assert fire().state == "failed"
+    [array] = ann.tasks.submissions(kind="step", name="nightly")
+    assert "RAFTOS_FLOW_AFTER" not in ann.tasks.show(array.id).env
+    assert cli("logs", "nightly").exit_code == 0
+    repair = ann.jobs.submit("quote.sh", ["{}"], each_file=f"{home}/*", reuse="nightly")
+    assert results(ann, repair.id) == {"b": "bad"}
+    store(ann, home, {"b": "b"})
+    assert fire().state == "succeeded"
+    assert [entry.name for entry in ann.files.ls(f"{home}-out")] == ["a", "b"]
