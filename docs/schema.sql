@@ -6,6 +6,15 @@
 -- Everything else is in the `SCHEMA` of a module below raftos/state/, and exists in every state.
 -- The tables that FTS5 creates for each virtual table are omitted.
 
+CREATE TABLE agent_drains (  -- level 13
+    name TEXT PRIMARY KEY,
+    begun_by TEXT NOT NULL,
+    since_ms INTEGER,
+    reason TEXT NOT NULL,
+    deadline_ms INTEGER,
+    removed_ms INTEGER
+) STRICT, WITHOUT ROWID;
+
 CREATE TABLE agents (
     name TEXT PRIMARY KEY,
     id TEXT NOT NULL UNIQUE,
@@ -689,7 +698,11 @@ CREATE TABLE submissions (
     kind TEXT,  -- level 5
     name TEXT,  -- level 5
     owner TEXT,  -- level 5
-    archived INTEGER  -- level 9
+    archived INTEGER,  -- level 9
+    part_of TEXT,  -- level 13
+    started_ms INTEGER,  -- level 13
+    notice TEXT,  -- level 13
+    cancelled_by TEXT  -- level 13
 ) STRICT;
 CREATE INDEX submissions_archived ON submissions (ended_ms) WHERE archived;  -- level 9
 CREATE INDEX submissions_cancelled ON submissions (id) WHERE cancelled > 0;  -- level 5
@@ -701,8 +714,11 @@ CREATE INDEX submissions_failed ON submissions (id) WHERE failed > 0;  -- level 
 CREATE UNIQUE INDEX submissions_key ON submissions (key) WHERE key IS NOT NULL;
 CREATE INDEX submissions_kind ON submissions (kind);  -- level 5
 CREATE INDEX submissions_name ON submissions (name);  -- level 5
+CREATE INDEX submissions_notices ON submissions (id) WHERE notice = 'due' AND ended_ms IS NOT
+    NULL;  -- level 13
 CREATE INDEX submissions_open ON submissions (id) WHERE ended_ms IS NULL;  -- level 5
 CREATE INDEX submissions_owner ON submissions (owner);  -- level 5
+CREATE INDEX submissions_parts ON submissions (part_of, ended_ms) WHERE part_of IS NOT NULL;  -- level 13
 CREATE INDEX submissions_principal ON submissions (principal) WHERE principal > 0;  -- level 4
 CREATE INDEX submissions_sessions ON submissions (id) WHERE session_ms IS NOT NULL;  -- level 4
 CREATE INDEX submissions_unfinished ON submissions (principal) WHERE principal > 0 AND ended_ms IS
@@ -791,7 +807,8 @@ CREATE TABLE tasks (
     usage BLOB,
     result BLOB,
     item BLOB,
-    metered_ms INTEGER NOT NULL DEFAULT 0  -- level 4
+    metered_ms INTEGER NOT NULL DEFAULT 0,  -- level 4
+    cancelled_by TEXT  -- level 13
 ) STRICT;
 CREATE INDEX tasks_open ON tasks (id) WHERE state < 4;
 CREATE INDEX tasks_running ON tasks (id) WHERE state IN (2, 3);  -- level 4

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftos.errors import REJOIN_ADVICE, Denied, InvalidInput, NotFound, RaftosError
-from raftos_cli.common.base import Group, Invocation, Text, pass_invocation
+from raftos_cli.common.base import Duration, Group, Invocation, Text, pass_invocation
 from raftos_cli.common.confirm import confirm_in_cluster, yes_option
+from raftos_cli.common.drains import drain_text
 from raftos_cli.common.names import machines, nodes
 from raftos_cli.common.output import Column, print_table
 from raftos_cli.common.phases import phases
@@ -19,7 +20,7 @@ from raftos_cli.common.removal import remove_member
 from raftos_cli.common.show import facts_text
 from raftos_cli.common.sizes import listed, readable_size
 from raftos_cli.common.unconfirmed import warn_of_unconfirmed
-from raftos_cli.status import fetch_status, node_order, skew, state_of
+from raftos_cli.status import drain_remarks, fetch_status, node_order, skew, state_of
 
 if TYPE_CHECKING:
     from raftos.client import Client
@@ -71,6 +72,8 @@ def ls(run: Invocation) -> None:
         print_table(COLUMNS, [[each[name] for name in names] for each in ordered])
 
     run.output.data({"nodes": value["nodes"]}, table)
+    for message in drain_remarks(value):
+        run.output.say(message)
     if error is not None:
         raise error
 
@@ -94,7 +97,8 @@ def show(run: Invocation, name: str) -> None:
         names = listed(each["name"] for each in value["nodes"])
         raise NotFound(f"the cluster has no member {name!r}; it has {names}")
     found = {**found, **_scheduling_info(run, found["name"])}
-    run.output.record(found, found["name"], lambda: facts_text(found))
+    drain = found["drain"] and drain_text(found["drain"])
+    run.output.record(found, found["name"], lambda: facts_text({**found, "drain": drain}))
     if found.get("admin_only"):
         run.output.say(ADMIN_ONLY.format(name=found["name"]))
     for message in skew(value):
@@ -187,6 +191,8 @@ def remove(run: Invocation, name: str, yes: bool, force: bool, cancel: bool) -> 
             f"these users have a home that exists only on {name}: {users}; see `raftos volume export --home`"
         )
     _warn_of_leftovers(run, name)
+    if _scheduling_info(run, name).get("draining"):
+        run.output.say(f"A new node named {name} will start drained; `raftos node undrain {name}` ends that.")
     confirm_in_cluster(run, f"Remove {name} permanently?", yes=yes)
     with run.client(run.chosen_timeout_s or REMOVE_TIMEOUT_S) as client:
         try:
@@ -285,23 +291,32 @@ def compact(run: Invocation, name: str | None) -> None:
     "drain",
     examples="""
         raftos node drain n2 --wait
+        raftos node drain n2 --deadline 30m --reason 'new disk'
         raftos node undrain n2
     """,
 )
 @click.argument("name", type=Text(), shell_complete=machines)
+@click.option("--reason", type=Text(), metavar="TEXT", help="Why; `raftos status` shows it.")
+@click.option(
+    "--deadline",
+    type=Duration(or_none=True),
+    metavar="DURATION",
+    help="Stop the tasks that remain after this time; they run elsewhere.",
+)
 @click.option("--wait", is_flag=True, help="Wait until its last task has finished.")
 @pass_invocation
-def drain(run: Invocation, name: str, wait: bool) -> None:
+def drain(run: Invocation, name: str, reason: str | None, deadline: float | None, wait: bool) -> None:
     """Stop scheduling new tasks on the node NAME.
 
-    Running tasks continue until they finish, and service instances move to other nodes.
+    Running tasks continue until they finish, and service instances move to other nodes. The drain lasts until
+    `node undrain`, even if the node is replaced by one of the same name.
     """
     if pinned := _volumes_on(run, name):
         run.output.warn(
             f"the instances that use these volumes stay on {name} until they are stopped or moved: {pinned}"
         )
     with run.client() as client:
-        drained = client.machines.drain(name)
+        drained = client.machines.drain(name, reason=reason, deadline_s=deadline)
         if wait:
             with run.limited_wait(f"the work on {name}", f"task ls --node {name}"):
                 while left := sum(1 for _ in _unfinished(client, name)):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftos.client.arguments import normalized
+from raftos.client.arguments import Duration, normalized, seconds
 from raftos.client.blocking import Blocking, blocking
 from raftos.client.core import Core
 from raftos.client.removal import require_no_volumes
@@ -51,9 +51,16 @@ class AsyncMachines:
         """Show one node. Raises NotFound."""
         return await self._core.query(Get(name), Agent, stale=stale)
 
-    async def drain(self, name: str) -> Agent:
-        """Stop scheduling new tasks on a node; running tasks continue. Raises NotFound."""
-        return await self._core.command(Drain(name), Agent)
+    async def drain(
+        self, name: str, *, reason: str | None = None, deadline_s: Duration | None = None
+    ) -> Agent:
+        """Stop scheduling new tasks on a node, and on a replacement with its name. Raises NotFound.
+
+        Running tasks continue, but at most for `deadline_s`. They then run elsewhere, without using a retry.
+        `reason` is shown wherever the drain is.
+        """
+        deadline_ms = None if deadline_s is None else round(seconds("deadline_s", deadline_s) * 1000)
+        return await self._core.command(Drain(name, reason, deadline_ms), Agent)
 
     async def undrain(self, name: str) -> Agent:
         """Resume scheduling tasks on a node. Raises NotFound."""

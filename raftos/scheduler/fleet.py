@@ -17,15 +17,22 @@ MAX_NAMED = 5
 
 
 class Fleet:
-    def __init__(self, nodes: Mapping[str, Node]) -> None:
+    def __init__(self, nodes: Mapping[str, Node], *, with_drained: bool = False) -> None:
         self._all = nodes
+        self._with_drained = with_drained
         self.obstacles: dict[int, str] = {}
         """The results of `obstacle` that the last explanation used, by shape."""
 
     @cached_property
     def nodes(self) -> list[Node]:
         """The nodes that accept tasks."""
-        return [node for node in self._all.values() if node.alive and not node.draining]
+        alive = (node for node in self._all.values() if node.alive)
+        return [node for node in alive if not node.draining or (self._with_drained and _is_drained(node))]
+
+    @cached_property
+    def _undrained(self) -> Fleet:
+        """The fleet as it would be if operators ended their drains."""
+        return Fleet(self._all, with_drained=True)
 
     @cached_property
     def names(self) -> set[str]:
@@ -70,6 +77,18 @@ class Fleet:
         return len(self._sizes) // 2 + len(self.nodes) // 16
 
     def obstacle(self, demand: Demand) -> str:
+        """Describe what keeps a demand off every node: drains, or a requirement. Empty if nothing does."""
+        obstacle = self.unmet_requirement(demand)
+        undrained = self._undrained
+        if not obstacle or len(undrained.nodes) == len(self.nodes) or undrained.unmet_requirement(demand):
+            return obstacle
+        drained = (node for node in undrained.nodes if node.draining and has_labels(node, demand))
+        names = sorted(node.name for node in drained if count_fitting(node.capacity, demand))
+        more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+        named = ", ".join(names[:MAX_NAMED]) + more
+        return f"a node that is not drained; it can run on {named} after `raftos node undrain`"
+
+    def unmet_requirement(self, demand: Demand) -> str:
         """Describe the requirement that no node meets, with the closest node; empty if a node meets all."""
         if not self.nodes:
             return "a node that accepts tasks; none is available"
@@ -114,3 +133,8 @@ def _excess(node: Node, demand: Demand) -> tuple[float, str]:
     """The highest ratio of a demanded resource to the node's capacity, and that resource's name."""
     # A missing resource counts as half a unit, which is further away than any real amount.
     return max((amount / (node.capacity.get(name, 0) or 0.5), name) for name, amount in demand.needs.items())
+
+
+def _is_drained(node: Node) -> bool:
+    """Whether an operator has drained the node, which is otherwise closed only while it shuts down."""
+    return node.agent is not None and node.agent.draining

@@ -65,6 +65,9 @@ def node_metrics(cache: SchedulerCache, left: Container[str] = ()) -> Iterator[M
     yield _gauge("agents_down", "Agents that are down.", "", [((), sum(not node.alive for node in agents))])
     draining = (((node.name,), node.draining) for node in known)
     yield _gauge("node_draining", "1 while a node is drained.", "node", draining)
+    drains = ((node.name, node.agent.drain) for node in known if node.agent and node.agent.drain)
+    starts = (((name, drain.by, drain.reason), (drain.since_ms or 0) / 1000) for name, drain in drains)
+    yield _gauge("node_drain_start_time_seconds", "When a node's drain began.", "node by reason", starts)
     unstarted: Counter[tuple[str, str]] = Counter()
     for task in cache.unstarted:
         for resource, amount in cache.queues[task >> NUMBER_BITS].demand.needs.items():

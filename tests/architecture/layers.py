@@ -200,6 +200,8 @@ ADD_ON_EXCEPTIONS = {
     },
     ("member/member.py", "secrets"): "handlers, policies and the scheduler share the member's cipher",
     ("member/policy/files.py", "mount"): "an inode is authorized by the rules for its file's path",
+    ("member/policy/interventions.py", "services"): "a change to another's service is audited with its owner",
+    ("member/policy/interventions.py", "triggers"): "a change to another's trigger is audited with its owner",
     ("member/policy/tasks.py", "jobs"): "a task's output is copied to its owner's folder for jobs",
     ("member/policy/tasks.py", "sessions"): "a session is a task, and is listed by the same rule",
     ("member/rotation/dependents.py", "jobs"): "the launcher always follows a rotation",

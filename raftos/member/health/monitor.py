@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, Literal
@@ -38,7 +38,7 @@ from raftos.member.health.reports import (
 )
 from raftos.rpc.chunks import StoreReport
 from raftos.rpc.cluster import Alarm, Blocker, Node, Status
-from raftos.state.domains.agents import ENCRYPTED, Agent
+from raftos.state.domains.agents import ENCRYPTED, Agent, DrainStatus
 from raftos.state.machine import Machine
 from raftos.state.tally import SCHEDULING
 
@@ -157,7 +157,7 @@ class ClusterMonitor:
     # Status and alarms.
 
     async def status(
-        self, agents: Iterable[Agent], *, with_blockers: bool = True, rotation: str | None = None
+        self, agents: Sequence[Agent], *, with_blockers: bool = True, rotation: str | None = None
     ) -> Status:
         """Poll all members and return the cluster status, in about 300 ms at most."""
         readings = await self.readings()
@@ -196,13 +196,19 @@ class ClusterMonitor:
             or "nothing is left to copy"
             for each in placed.leaving.intersection(self.member_ids())
         }
+        drains = {agent.name: agent.drain or DrainStatus() for agent in agents if agent.draining}
         return Status(
             cluster=self._config.cluster,
             leader=names.get(newest.leader_id, newest.leader_id) if newest.leader_id else None,
             term=newest.term,
             commit_index=max(report.commit_index for report in reports.values()),
             nodes=[
-                msgspec.structs.replace(node, forecast=forecasts.get(node.name), leaving=leaving.get(node.id))
+                msgspec.structs.replace(
+                    node,
+                    forecast=forecasts.get(node.name),
+                    leaving=leaving.get(node.id),
+                    drain=drains.get(node.name),
+                )
                 for node in sorted(nodes, key=lambda node: node.name) + others
             ],
             alarms=raised(inputs),

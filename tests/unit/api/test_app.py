@@ -409,7 +409,7 @@ def test_internal_commands_are_not_exposed(tmp_path: Path) -> None:
         "ledger.expire", "ledger.store_contract", "ledger.record_call", "usage.meter", "usage.charge",
         "triggers.advance", "triggers.checkpoint", "triggers.review", "sessions.expire",
         "agents.lead", "agents.register", "agents.mark", "agents.expire",
-        "tasks.assign_new", "tasks.preempt",
+        "tasks.assign_new", "tasks.preempt", "tasks.evict",
         "tasks.assign", "tasks.recall", "tasks.start", "tasks.finish", "tasks.lose", "tasks.explain",
         "tasks.archive", "tasks.notify",
         "tasks.settle", "tasks.trim", "access.use", "access.expire", "access.derive_token",

@@ -376,7 +376,7 @@ def test_audit_records_operator_actions_and_their_results(tmp_path: Path) -> Non
         assert [(each["who"], each["action"], each["subject"], each["result"]) for each in items] == [
             ("somebody", "quota.set", "kv.keys", "ok"),
             ("somebody", "cluster.remove", "nobody", "not_found"),
-            ("somebody", "access.create_token", "shop", "ok"),
+            ("somebody", "access.create_token", "shop as viewer", "ok"),
             ("somebody", "exec.stop", "n1", "not_found"),
             ("", "refused", "3 times: credential", "ok"),
         ]

@@ -15,7 +15,7 @@ pytestmark = [
 COMMANDS = {
     "kv": "put get del ls txn import export",
     "lock": "renew release show",
-    "fs": "ls tree mkdir rm mv cp stat log restore du purge set put get cat sync",
+    "fs": "ls tree find diff mkdir rm mv cp stat log restore du purge set put get cat sync",
     "secret": "get ls rm",
     "chat": "create archive send edit redact history search read readers",
     "flow": "show cancel",

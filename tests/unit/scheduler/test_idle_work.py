@@ -132,7 +132,7 @@ def test_opening_a_session_decodes_only_matching_nodes(cluster, monkeypatch):
     cluster.node("a")
     decoded = calls_of(monkeypatch, agent_domain, "_agent")
     open_session(cluster)
-    assert {row[0] for row in decoded} == {"n1"}
+    assert {name for _, name, *_ in decoded} == {"n1"}
 
 
 def test_session_is_not_loaded_before_it_is_due(cluster, monkeypatch):

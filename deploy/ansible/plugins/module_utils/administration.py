@@ -86,7 +86,10 @@ def remove_live_member(name: str, timeout_s: float, *, force: bool) -> Json:
     return cluster_lock.acquire(timeout_s).then("remove_node", name=name, timeout_s=timeout_s, force=force)
 
 
-def remove_node(name: str, timeout_s: float, *, force: bool, lock_token: int | None = None) -> Json:
+def remove_node(
+    name: str, timeout_s: float, *, force: bool, lock_token: int | None = None, undrain: bool = False
+) -> Json:
+    """With `undrain`, a later node of this name does not inherit the drain."""
     command = ["node", "remove", name, "--yes", "--wait-timeout=30s"]
     if force:
         command.append("--force")
@@ -105,6 +108,8 @@ def remove_node(name: str, timeout_s: float, *, force: bool, lock_token: int | N
 
     with cluster_lock.holding(lock_token) as renew:
         wait_for(f"the removal of {name}", probe, timeout_s)
+    if undrain:
+        call("node", "undrain", name, check=False)  # It fails if the name has no drain.
     return {"warnings": warnings}
 
 

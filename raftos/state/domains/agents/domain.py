@@ -14,7 +14,7 @@ from raftos.state.clock import wall_of
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context, Domain, deposed
-from raftos.state.domains.agents import departed
+from raftos.state.domains.agents import departed, drains
 from raftos.state.domains.agents.types import (
     AGENTS,
     ANSWERS,
@@ -92,7 +92,7 @@ _DELETE = "DELETE FROM agents WHERE name = ?"
 def find_agent(db: sqlite3.Connection, name: str) -> Agent | None:
     """Return the agent with this node name, if any."""
     row = db.execute(_BY_NAME, (name,)).fetchone()
-    return _agent(*row) if row else None
+    return _agent(db, *row) if row else None
 
 
 def with_id(db: sqlite3.Connection, agent_id: str) -> Agent | None:
@@ -102,6 +102,7 @@ def with_id(db: sqlite3.Connection, agent_id: str) -> Agent | None:
 
 
 def _agent(
+    db: sqlite3.Connection,
     name: str,
     agent_id: str,
     endpoint: str,
@@ -126,6 +127,7 @@ def _agent(
         level=rest.level,
         address=rest.address or msgspec.UNSET,
         holder=rest.holder,
+        drain=(drains.status_of(db, name) if draining else None) or msgspec.UNSET,
     )
 
 
@@ -186,7 +188,7 @@ def apply_register(db: sqlite3.Connection, command: Register, context: Context) 
         context.counts[AGENTS] += 1
     if is_renamed:
         departed.delete(db, registered[0], context)
-    draining = agent is not None and agent.draining
+    draining = agent.draining if agent else drains.inherit(db, command.name, context)
     optional = tuple(takewhile(lambda value: value is not msgspec.UNSET, (command.level, command.address)))
     if command.holder:
         optional = (command.level or TASKS_SINCE, command.address or "", command.holder)
@@ -215,22 +217,33 @@ def apply_mark(db: sqlite3.Connection, command: Mark, context: Context) -> Resul
     return Ok(msgspec.structs.replace(agent, state=command.state, since_ms=context.wall_of(context.time_ms)))
 
 
-def _apply_draining(db: sqlite3.Connection, name: str, context: Context, *, draining: bool) -> Result:
-    agent = find_agent(db, name)
-    if agent is None:
-        return _missing(name)
-    if agent.draining != draining:
-        db.execute(_DRAIN, (draining, name))
-        context.emit(AgentDrained(name, draining))
-    return Ok(msgspec.structs.replace(agent, draining=draining))
-
-
 def apply_drain(db: sqlite3.Connection, command: Drain, context: Context) -> Result:
-    return _apply_draining(db, command.name, context, draining=True)
+    agent = find_agent(db, command.name)
+    if agent is None:
+        return _missing(command.name)
+    drains.begin(db, command, context)
+    if not agent.draining or command.reason is not None or command.deadline_ms is not None:
+        db.execute(_DRAIN, (True, command.name))
+        context.emit(AgentDrained(command.name, draining=True))
+    return Ok(find_agent(db, command.name))
 
 
 def apply_undrain(db: sqlite3.Connection, command: Undrain, context: Context) -> Result:
-    return _apply_draining(db, command.name, context, draining=False)
+    agent = find_agent(db, command.name)
+    had_drain = drains.end(db, command.name, context)
+    if agent is None:
+        return Ok(_removed(command.name)) if had_drain else _missing(command.name)
+    if agent.draining:
+        db.execute(_DRAIN, (False, command.name))
+        context.emit(AgentDrained(command.name, draining=False))
+    return Ok(find_agent(db, command.name))
+
+
+def _removed(name: str) -> Agent:
+    """Return what is known of a node that has been removed."""
+    return Agent(
+        name, id="", endpoint="", version="", state="down", draining=False, since_ms=0, capacity={}, labels={}
+    )
 
 
 def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> Result:
@@ -241,6 +254,8 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
         return Rejected(
             "conflict", f"{shown(command.name)} is alive; stop it first, or drain it to keep tasks away"
         )
+    if agent.draining:
+        drains.keep_after_removal(db, command.name, context)
     db.execute(_DELETE, (command.name,))
     context.counts[AGENTS] -= 1
     context.emit(AgentForgotten(command.name))
@@ -253,20 +268,20 @@ def apply_forget(db: sqlite3.Connection, command: Forget, context: Context) -> R
 def all_agents(db: sqlite3.Connection, *, only_alive: bool = False) -> list[Agent]:
     """Return all agents without paging, for a newly elected leader to load into its scheduler."""
     query = f"{_ALL} WHERE state = 'alive'" if only_alive else _ALL
-    return [_agent(*row) for row in db.execute(query)]
+    return [_agent(db, *row) for row in db.execute(query)]
 
 
 def with_labels(db: sqlite3.Connection, where: dict[str, str]) -> Iterator[Agent]:
     """Yield the agents that have these labels. Only rows that contain their encoding are decoded."""
     pairs = [_encode(label) + _encode(value) for label, value in where.items() if label != "node"]
     query = _ALL + " WHERE name = ifnull(?, name)" + " AND instr(more, ?)" * len(pairs)
-    candidates = (_agent(*row) for row in db.execute(query, (where.get("node"), *pairs)))
+    candidates = (_agent(db, *row) for row in db.execute(query, (where.get("node"), *pairs)))
     return (each for each in candidates if where.items() <= {**each.labels, "node": each.name}.items())
 
 
 def list_agents(db: sqlite3.Connection, query: List) -> Agents:
     page = f"{_ALL} WHERE name > ? AND NOT {departed.has_left(db)} ORDER BY name LIMIT ?"
-    return Agents([_agent(*row) for row in db.execute(page, (query.after, query.limit))])
+    return Agents([_agent(db, *row) for row in db.execute(page, (query.after, query.limit))])
 
 
 def get(db: sqlite3.Connection, query: Get) -> Agent:

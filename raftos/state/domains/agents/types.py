@@ -26,9 +26,11 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.levels import (
+    ACTORS_SINCE,
     AGENT_EXPIRY_SINCE,
     AGENT_HOLDERS_SINCE,
     AGENT_LEVELS_SINCE,
+    DRAINS_SINCE,
     GROUPS_SINCE,
     TASKS_SINCE,
 )
@@ -36,11 +38,14 @@ from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, descr
 from raftos.state.compat.messages import reworded
 from raftos.state.domains.access.types import Expired
 from raftos.state.features import since
+from raftos.state.features import since as since_level
 from raftos.state.limits import check_count, check_name, check_number, check_text, shown
 
 AGENTS = "agents.known"
 MAX_AGENTS = 10_000
 MAX_TEXT_BYTES = 256
+MAX_DEADLINE_MS = 365 * 86_400_000
+"""A longer drain needs no deadline."""
 MAX_NAMES = 64
 """The maximum number of resources, and of labels, of one agent."""
 
@@ -182,18 +187,35 @@ class Mark(Command, frozen=True, tag="agents.mark"):
     validate = _check_name
 
 
-class Drain(Command, frozen=True, tag="agents.drain"):
-    """Stop assigning tasks to a node; running tasks continue."""
+class Drain(Command, frozen=True, tag="agents.drain", omit_defaults=True):
+    """Stop assigning tasks to a node, and to a replacement with its name. Running tasks continue.
+
+    Repeating it changes only the reason and the deadline that are given.
+    """
 
     since: ClassVar[int] = TASKS_SINCE
 
     name: Name
+    reason: Annotated[
+        str | None,
+        described("Why, for other operators.", maxLength=MAX_TEXT_BYTES),
+        since_level(DRAINS_SINCE),
+    ] = None
+    deadline_ms: Annotated[
+        int | None,
+        described("Stop the remaining tasks after this time.", minimum=0, maximum=MAX_DEADLINE_MS),
+        since_level(DRAINS_SINCE),
+    ] = None
+    by: Annotated[str, described("The caller's name; the member sets it."), since_level(ACTORS_SINCE)] = ""
 
-    validate = _check_name
+    def validate(self) -> None:
+        _check_name(self)
+        check_text("reason", self.reason or "", MAX_TEXT_BYTES)
+        check_number("deadline_ms", self.deadline_ms or 0, 0, MAX_DEADLINE_MS)
 
 
 class Undrain(Command, frozen=True, tag="agents.undrain"):
-    """Resume assigning tasks to a node."""
+    """Resume assigning tasks to a node. For a removed node, the next one with its name starts undrained."""
 
     since: ClassVar[int] = TASKS_SINCE
 
@@ -249,6 +271,15 @@ class Leading(msgspec.Struct, frozen=True):
     term: int
 
 
+class DrainStatus(msgspec.Struct, frozen=True):
+    """Who began a drain, when and why. From `deadline_ms` on, the node's tasks are stopped."""
+
+    by: str = ""
+    since_ms: int | None = None
+    reason: str = ""
+    deadline_ms: int | None = None
+
+
 class Agent(msgspec.Struct, frozen=True):
     """A node that runs tasks. `since_ms` is when it entered its state."""
 
@@ -264,6 +295,7 @@ class Agent(msgspec.Struct, frozen=True):
     level: Level = msgspec.UNSET
     address: Address = msgspec.UNSET
     holder: Holder = msgspec.UNSET
+    drain: DrainStatus | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def supported_level(self) -> int:

@@ -32,6 +32,7 @@ from raftos.state.domains.tasks.defaults import (
     apply_set_defaults,
     get_defaults,
 )
+from raftos.state.domains.tasks.eviction import Evict, apply_evict
 from raftos.state.domains.tasks.expiry import Archive, apply_archive
 from raftos.state.domains.tasks.groups import RestartGroup, apply_restart_group
 from raftos.state.domains.tasks.lifecycle import KEPT, apply_cancel, apply_settle, apply_trim
@@ -219,6 +220,7 @@ DOMAIN = Domain(
         AssignNew: apply_assign_new,
         Recall: apply_recall,
         Preempt: apply_preempt,
+        Evict: apply_evict,
         Start: apply_start,
         Finish: apply_finish,
         Lose: apply_lose,
@@ -243,7 +245,7 @@ DOMAIN = Domain(
     answers={
         **ANSWERS,
         **SUMMARY_ANSWERS,
-        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Archive, Notify), Done),
+        **dict.fromkeys((CancelRevoked, RestartGroup, AssignNew, Preempt, Evict, Archive, Notify), Done),
     },
     events=(
         TasksSubmitted,

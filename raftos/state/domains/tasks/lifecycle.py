@@ -29,7 +29,7 @@ from typing import Literal
 
 import msgspec
 
-from raftos.levels import GROUPS_SINCE, SERVICES_SINCE, SESSIONS_SINCE
+from raftos.levels import ACTORS_SINCE, GROUPS_SINCE, SERVICES_SINCE, SESSIONS_SINCE
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -445,6 +445,8 @@ _RELEASE = (
     "UPDATE submissions SET waits = waits - 1 + ifnull(noted(waits - 1), 0) WHERE id = ? AND ending = 0"
 )
 _DOOM = "UPDATE submissions SET ending = 2, growing = 0, explained = ? WHERE id = ? AND ending = 0"
+_SUBMISSION_CANCELLED_BY = "UPDATE submissions SET cancelled_by = ifnull(cancelled_by, ?) WHERE id = ?"
+_TASKS_CANCELLED_BY = f"UPDATE tasks SET cancelled_by = ? WHERE id BETWEEN ? AND ? AND state < {STOPPING}"
 _EXPLAINED = "SELECT explained FROM submissions WHERE id = ?"
 
 
@@ -461,16 +463,33 @@ def apply_cancel(db: sqlite3.Connection, command: Cancel, context: Context) -> R
     if has_ended:
         return Rejected("conflict", f"{command.id} has ended; there is nothing to cancel")
     if first != last:
+        if context.level >= ACTORS_SINCE:
+            db.execute(_SUBMISSION_CANCELLED_BY, (command.by, submission))
         done = Cancelled(command.id, *cancel_submission(db, submission, open_tasks, "cancelled", context))
     else:
-        if context.level >= GROUPS_SINCE and (group := db.execute(_RESTARTING, (first,)).fetchone()):
-            first, last = group
-            db.execute("DELETE FROM task_group_restarts WHERE first = ?", (first,))
-        done = Cancelled(command.id, *end_some(db, first, last, CANCELLED, "cancelled", context), more=False)
+        first, last = _leave_restart(db, first, context)
+        done = Cancelled(command.id, *_cancel_tasks(db, first, last, command.by, context), more=False)
     if command.force:
         killed = _kill_some(db, first, last, context)
         done = msgspec.structs.replace(done, stopping=killed, more=done.more or killed == MAX_BULK)
     return Ok(done)
+
+
+def _leave_restart(db: sqlite3.Connection, task: int, context: Context) -> tuple[int, int]:
+    """End the restart of a task's group, if any. Returns the first and last task to cancel with it."""
+    group = db.execute(_RESTARTING, (task,)).fetchone() if context.level >= GROUPS_SINCE else None
+    if group is None:
+        return task, task
+    db.execute("DELETE FROM task_group_restarts WHERE first = ?", (group[0],))
+    return group[0], group[1]
+
+
+def _cancel_tasks(
+    db: sqlite3.Connection, first: int, last: int, by: str, context: Context
+) -> tuple[int, int]:
+    if context.level >= ACTORS_SINCE:
+        db.execute(_TASKS_CANCELLED_BY, (by, first, last))
+    return end_some(db, first, last, CANCELLED, "cancelled", context)
 
 
 def _kill_some(db: sqlite3.Connection, first: int, last: int, context: Context) -> int:

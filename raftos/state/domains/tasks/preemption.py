@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import Annotated, ClassVar
 
 from raftos.levels import PREEMPTION_SINCE
@@ -41,11 +42,16 @@ def apply_preempt(db: sqlite3.Connection, command: Preempt, context: Context) ->
     """Mark attempts as preempted, and notify their nodes to stop them."""
     if rejected := deposed(command.term, context):
         return rejected
-    reason = PREEMPTED + command.by
+    return Ok(Done(mark_preempted(db, command.items, command.by, context)))
+
+
+def mark_preempted(db: sqlite3.Connection, items: Iterable[Attempt], by: str, context: Context) -> list[int]:
+    """Mark attempts, notify their nodes, and return the tasks that were not marked or stopping before."""
+    reason = PREEMPTED + by
     marked = defaultdict(list)
-    for task, attempt in command.items:
+    for task, attempt in items:
         for (node,) in db.execute(_MARK, (reason, task, attempt)).fetchall():
             marked[node].append(task)
     for node, tasks in marked.items():
         context.emit(TasksStopping(node, [name_of(task) for task in tasks], reason))
-    return Ok(Done([task for tasks in marked.values() for task in tasks]))
+    return [task for tasks in marked.values() for task in tasks]

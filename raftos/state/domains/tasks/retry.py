@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from raftos.levels import ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_RETRY_SINCE
+from raftos.levels import ACTORS_SINCE, ARCHIVE_SINCE, RETRY_NOW_SINCE, WHOLE_RETRY_SINCE
 from raftos.state.command import Ok, Rejected, Result, encode_compact
 from raftos.state.compat.messages import reworded
 from raftos.state.domain import Context
@@ -202,6 +202,9 @@ def _reopen(
     db.executemany(_RETRY, [(context.time_ms, not_before_ms, task) for task, *_ in rows])
     failed = sum(state == FAILED for _, state, *_ in rows)
     db.execute(_REOPEN, (len(rows), failed, len(rows) - failed, waits, submission))
+    if context.level >= ACTORS_SINCE:
+        db.executemany("UPDATE tasks SET cancelled_by = NULL WHERE id = ?", [(task,) for task, *_ in rows])
+        db.execute("UPDATE submissions SET cancelled_by = NULL WHERE id = ?", (submission,))
     if context.level >= ARCHIVE_SINCE:
         db.execute("UPDATE submissions SET archived = NULL WHERE id = ?", (submission,))
     tasks = [name_of(task) for task, *_ in rows]

@@ -22,6 +22,7 @@ import msgspec
 
 from raftos.errors import InvalidInput
 from raftos.levels import (
+    ACTORS_SINCE,
     FORCED_CANCEL_SINCE,
     NAMES_SINCE,
     RETRY_CHANGES_SINCE,
@@ -200,7 +201,7 @@ class Extend(Command, frozen=True, tag="tasks.extend"):
         check_items(self.count, self.items)
 
 
-class Cancel(Command, frozen=True, tag="tasks.cancel"):
+class Cancel(Command, frozen=True, tag="tasks.cancel", omit_defaults=True):
     """Cancel a submission or one task: pending tasks do not start, and running tasks are stopped.
 
     Rejected with `not_found` if the id is unknown, and with `conflict` if all its tasks have already ended.
@@ -214,6 +215,7 @@ class Cancel(Command, frozen=True, tag="tasks.cancel"):
         described("Kill running and stopping tasks immediately. Repeat it while the response has `more`."),
         since(FORCED_CANCEL_SINCE),
     ] = msgspec.UNSET
+    by: Annotated[str, described("The caller's name; the member sets it."), since(ACTORS_SINCE)] = ""
 
     validate = _check_id
 
@@ -485,6 +487,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     env: list[str] = []
     needs: dict[str, int]
     where: dict[str, str] = {}
+    cancelled_by: Annotated[str | msgspec.UnsetType, described("Who cancelled it.")] = msgspec.UNSET
     exclude_nodes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     priority: int
     key: str | None = None

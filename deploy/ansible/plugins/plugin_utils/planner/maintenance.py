@@ -134,8 +134,9 @@ def _add_agent_removal(plan: Plan, survey: Survey, host: str, admin: list[str]) 
         plan.add(f"Drain {name}", "drain", admin, name=name, timeout_s=timeout_s)
     _add_mask(plan, survey, host, "agent")
     plan.add(f"Wait until {name} is down", "await_agents_down", admin, names=[name], timeout_s=timeout_s)
+    force = survey.request.force
     plan.add(
-        f"Remove {name}", "remove_node", admin, name=name, force=survey.request.force, timeout_s=timeout_s
+        f"Remove {name}", "remove_node", admin, name=name, force=force, timeout_s=timeout_s, undrain=True
     )
 
 

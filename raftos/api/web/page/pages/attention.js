@@ -39,6 +39,19 @@ function memberProblem({ name, state }, hasQuorum) {
   };
 }
 
+/** Who began a drain, when and why, as far as that is known. */
+export function drainText({ by, since_ms, reason, deadline_ms }) {
+  const deadline = deadline_ms && `(deadline ${new Date(deadline_ms).toLocaleString()})`;
+  const text = ["was drained", by && `by ${by}`, since_ms && since(since_ms), deadline].filter(Boolean);
+  return text.join(" ") + (reason ? `: ${reason}` : "");
+}
+
+const drainProblem = ({ name, drain }) => ({
+  subject: html`Node ${link(name, "nodes", name)}`,
+  cause: drainText(drain),
+  next: "when it is ready for tasks, open it and press Undrain",
+});
+
 /** A lost member may be the cause of a problem, and changing the work would then not help. */
 function afterRepair(problem, lost) {
   if (!problem || !lost.length) return problem;
@@ -81,7 +94,9 @@ const taskSubject = (task) =>
 const waitingProblem = (task) => ({
   subject: taskSubject(task),
   cause: `waits for ${task.waits_for}`,
-  next: "add such a node or raise the limit, or open it to cancel it",
+  next: task.waits_for.includes("undrain")
+    ? "undrain a node, or open the task to cancel it"
+    : "add such a node or raise the limit, or open it to cancel it",
 });
 
 const causeOf = (task) =>
@@ -173,6 +188,7 @@ export function Attention({ isHeadingOk }) {
   const isBlocked = (task) => task.blocked && !["service", "trigger"].includes(task.kind);
   const lost = status.value.nodes.filter(isLostMember);
   const work = [
+    ...status.value.nodes.filter((node) => node.drain).map(drainProblem),
     ...services.map((service) => afterRepair(serviceProblem(service), lost)),
     ...triggers.map(triggerProblem),
     ...listed(distinct(pending.filter(isBlocked)).map((task) => afterRepair(waitingProblem(task), lost))),

@@ -1,5 +1,6 @@
 // One node: what it carries, how far it is, what runs there, and what can be done about it.
 
+import { drainText } from "./attention.js";
 import { Command, Empty, Icon, Loading, amount, bytes, html, labels, number, percent, shell, to, useState } from "../lib.js";
 import { command, may, status, useAnswer } from "../live.js";
 import { Chart, Figure } from "../lanes.js";
@@ -28,7 +29,7 @@ export function Node({ rest: [name] }) {
   return html`
     <header class=${`verdict ${node.state === "alive" ? "ok" : "bad"}`}>
       <span class="lamp"></span>
-      <div><h1>${node.name}</h1><p>${STATES[node.state] || (node.role === "agent" ? "runs tasks" : `${node.role}, ${late ? `${number(late)} entries behind` : "up to date"}`)}</p>${node.leaving && html`<p>It is being removed: ${node.leaving}.</p>`}</div>
+      <div><h1>${node.name}</h1><p>${STATES[node.state] || (node.role === "agent" ? "runs tasks" : `${node.role}, ${late ? `${number(late)} entries behind` : "up to date"}`)}</p>${node.drain && html`<p>It ${drainText(node.drain)}</p>`}${node.leaving && html`<p>It is being removed: ${node.leaving}.</p>`}</div>
       <span class="grow"></span><${Lead} node=${node} /><${Drain} name=${name} />
     </header>
     ${node.trouble && html`<div class="alarm"><${Icon} name="warn" /><p>${node.trouble}</p></div>`}
@@ -73,8 +74,9 @@ function Drain({ name }) {
   const agent = answer?.items.find((each) => each.name === name);
   if (!agent || !may("operator")) return null;
   const go = async () => {
-    if (!agent.draining && !confirm(`Drain ${name}? It gets no new tasks, and its service instances move to other nodes.`)) return;
-    try { await command(agent.draining ? "agents/undrain" : "agents/drain", { name }); setProblem(""); } catch (error) { setProblem(error.message); }
+    const reason = agent.draining ? "" : prompt(`Drain ${name}? It gets no new tasks, and its service instances move to other nodes.\n\nReason (optional):`);
+    if (reason === null) return;
+    try { await command(agent.draining ? "agents/undrain" : "agents/drain", reason.trim() ? { name, reason } : { name }); setProblem(""); } catch (error) { setProblem(error.message); }
   };
   return html`${problem && html`<span class="problem">${problem}</span>`}
     <button class="quiet" onClick=${go} title=${shell(`raftos node ${agent.draining ? "undrain" : "drain"}`, name)}>${agent.draining ? "Undrain" : "Drain"}</button>`;

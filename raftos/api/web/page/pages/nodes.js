@@ -12,8 +12,8 @@ const BUILT_IN =
 
 const isLost = (state) => state === "down" || state === "unreachable";
 
-function stateOf({ state, agent, leaving }) {
-  const text = [state, agent?.draining && "draining", leaving && "leaving"].filter(Boolean).join(", ");
+function stateOf({ state, drain, leaving }) {
+  const text = [state, drain && "drained", leaving && "leaving"].filter(Boolean).join(", ");
   return isLost(state) ? html`<b class="problem">${text}</b>` : text;
 }
 

@@ -28,6 +28,11 @@ export function verdict(now) {
     };
   }
   if (alarmsOf(now).length) return { level: "warn", title: "Attention needed", text: "The cluster is available, but has active alarms." };
+  const drained = now.nodes.filter((node) => node.drain).length;
+  if (drained) {
+    const count = drained === now.nodes.length ? "Every node is" : drained === 1 ? "1 node is" : `${drained} nodes are`;
+    return { level: "warn", title: `${count} drained`, text: "The cluster is available, but no task starts on a drained node." };
+  }
   const may_fail = spare === 0 ? "No fault tolerance: add members." : `Any ${spare === 1 ? "one" : spare} may fail without losing quorum.`;
   return { level: "ok", title: "Cluster healthy", text: `${up.length} of ${voters.length} members are up. ${may_fail}` };
 }

@@ -126,7 +126,7 @@ function Task({ id }) {
     ["Node", task.node && html`<a href=${to("nodes", task.node)}>${task.node}</a>`], ["Attempt", task.attempt || null],
     ["Exit code", task.exit_code], ["Ran", task.usage && lasted(task.usage.wall_ms ?? 0)], ["Submitted", `${since(task.created_ms)}${task.owner ? ` by ${task.owner}` : ""}`],
     ["Requested", Object.entries(task.needs).map(([name, value]) => `${amount(name, value)}${name === "cpu" ? "" : ` ${name}`}`).join(", ")],
-    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Item", task.item],
+    ["Node labels", labels(task.where) || null], ["Priority", task.priority], ["Item", task.item], ["Cancelled by", task.cancelled_by],
     ["CPU time", task.usage && lasted(task.usage.cpu_ms ?? 0)], ["Peak memory", task.usage && bytes(task.usage.peak_memory)],
   ].filter(([, fact]) => fact != null);
   return html`
