@@ -104,3 +104,23 @@ def test_restricted_users_flow_and_trigger_post_for_each_failed_run(tmp_path, mo
             assert ann.flows.wait(ann.flows.retry(text.split()[-1]).id).state == "succeeded"
             wait_until("the trigger is repaired", lambda: not ann.triggers.show("t").failing)
             ann.kv.delete("ann/repaired")
+
+
+@needs_root
+def test_trigger_for_stored_files_posts_its_arrays_counts_and_is_repaired(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write({"job.sh": 'test "${1##*/}" = good || raftos kv get repaired'})
+    with team_cluster(tmp_path / "team") as (cluster, _), cluster.client() as client:
+        client.chat.create("ops")
+        for name in ("good", "bad"):
+            client.files.put(f"/inbox/{name}", b"x")
+        options = {"script": "job.sh", "each_file": "/inbox/*", "access": "user", "notify": "ops"}
+        client.triggers.add("t", ["{}"], cron="@yearly", **options)
+        run = client.triggers.fire("t").id
+        [text] = wait_for_messages(client, 1)
+        assert text.startswith(f'Trigger "t" (run {run}) failed: 1 of 2 tasks failed, 1 succeeded.')
+        wait_until("the trigger fails", lambda: client.triggers.show("t").failing)
+        client.kv.put("repaired", "yes")
+        client.tasks.retry(text.split()[-3])
+        wait_until("the trigger is repaired", lambda: not client.triggers.show("t").failing)
+        assert wait_for_messages(client, 1) == [text]

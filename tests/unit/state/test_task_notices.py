@@ -220,10 +220,12 @@ def is_failing(cluster):
     return cluster.ask(ShowTrigger("thumbs")).failing
 
 
-def test_each_run_of_a_trigger_posts_the_counts_of_its_array(cluster):
+@pytest.mark.parametrize("is_step", [True, False])
+def test_each_run_of_a_trigger_posts_the_counts_of_its_array(cluster, is_step):
     for night in (1, 2):
         run, origin = fired(cluster)
-        array = submit(cluster, TRUE, origin, count=2)
+        key = f"flow/{str(night) * 64}/thumbs/0" if is_step else None
+        array = submit(cluster, TRUE, origin, count=2, key=key)
         end(cluster, f"{array}.1", 0)
         end(cluster, f"{array}.2", 9)
         assert len(messages(cluster)) == night - 1
@@ -231,6 +233,7 @@ def test_each_run_of_a_trigger_posts_the_counts_of_its_array(cluster):
         assert is_failing(cluster)
         [text] = messages(cluster)[night - 1 :]
         assert text.startswith(f'Trigger "thumbs" (run {run}) failed: 1 of 2 tasks failed, 1 succeeded.')
+        assert text.endswith(f"raftos task ls {array} --state failed")
         cluster.ok(Retry(array))
         assert is_failing(cluster)
         end(cluster, f"{array}.2", 0)

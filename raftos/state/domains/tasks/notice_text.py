@@ -69,10 +69,14 @@ def message(db: sqlite3.Connection, parts: list[Part]) -> str | None:
     if not failures:
         return None
     part, first = failures[0]
+    # A trigger runs a job with stored inputs as a flow of one step, which its user knows only as an array.
+    has_steps = len(work) > 1 or any(each.step and not each.kept.array for each in work)
+    counts = _step_counts(db, work) if has_steps else _task_counts(work[0] if work else part)
+    step = part.step if has_steps else None
     return "\n".join((
-        f"{_title(parts)} failed: {_counts(db, work or [part])}.",
-        f"First failure: {_place(part, first)}: {first.cause}.",
-        f"Details: raftos {_command(part)}",
+        f"{_title(parts)} failed: {counts}.",
+        f"First failure: {_place(part, step, first)}: {first.cause}.",
+        f"Details: raftos {_command(part, step)}",
     ))  # fmt: skip
 
 
@@ -118,10 +122,7 @@ def _title(parts: list[Part]) -> str:
     return f"{'Job' if kind == 'job' else 'Task'} {_quoted(name)} ({first.id})"
 
 
-def _counts(db: sqlite3.Connection, work: list[Part]) -> str:
-    """Count the steps of a flow by state, or the tasks of a submission."""
-    if work[0].step is None:
-        return _task_counts(work[0])
+def _step_counts(db: sqlite3.Connection, work: list[Part]) -> str:
     states = Counter(_state_of_step(db, part) for part in work)
     return _listed(len(work), "step", states["failed"], states["skipped"], states["cancelled"])
 
@@ -143,12 +144,12 @@ def _listed(total: int, noun: str, failed: int, skipped: int, cancelled: int) ->
     return ", ".join(phrases)
 
 
-def _place(part: Part, failure: Failure) -> str:
+def _place(part: Part, step: str | None, failure: Failure) -> str:
     """Name a failed task, with its step and its item."""
     words = [f"task {name_of(failure.task)}"]
-    if part.step is not None:
+    if step is not None:
         counts = f" ({_task_counts(part)})" if part.kept.array else ""
-        words.insert(0, f"step {_quoted(part.step)}{counts}")
+        words.insert(0, f"step {_quoted(step)}{counts}")
     if part.role != "work":
         words.append("which submits the work")
     if failure.item is not None:
@@ -156,7 +157,7 @@ def _place(part: Part, failure: Failure) -> str:
     return ", ".join(words)
 
 
-def _command(part: Part) -> str:
-    if part.step is not None:
+def _command(part: Part, step: str | None) -> str:
+    if step is not None:
         return f"flow show {part.flow}"
     return f"task ls {part.id} --state failed" if part.kept.array else f"task show {part.id}"
