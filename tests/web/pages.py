@@ -82,3 +82,50 @@ def answer(page, action, *, accept, meanwhile=lambda: None):
     page.once("dialog", respond)
     with page.expect_event("dialog"):
         action()
+
+
+def drop(page, *paths, at=None):
+    """Drop local files and folders as a file manager does: on a folder's listing, or at a point."""
+    box = at or page.get_by_label("Start of the name").bounding_box()
+    data = {"items": [], "files": [str(path) for path in paths], "dragOperationsMask": 1}
+    session = page.context.new_cdp_session(page)
+    for step in ("dragEnter", "dragOver", "drop"):
+        session.send(
+            "Input.dispatchDragEvent", {"type": step, "x": box["x"] + 5, "y": box["y"] + 5, "data": data}
+        )
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def sign_in(page, token):
+    """Sign in with a token, on the sign-in form."""
+    press(page, "With a token")
+    page.get_by_label("A token").fill(token)
+    press(page, "Sign in")
+
+
+def new_token(home, options):
+    return printed(f"raftos token create {options}", home).splitlines()[0]
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    with browser.page() as blank:
+        yield blank.context.browser
+
+
+@pytest.fixture
+def tab(chromium, home):
+    """Like `page`, at a laptop's size and in the module's one browser. It accepts every question."""
+    errors = []
+    with chromium.new_context(viewport={"width": 1366, "height": 650}) as context:
+        context.set_default_timeout(browser.TIMEOUT_MS)
+        opened = context.new_page()
+        opened.on("pageerror", lambda error: errors.append(str(error)))
+        opened.on("dialog", lambda dialog: dialog.accept())
+        opened.goto(printed("raftos dashboard --print --endpoint n1", home))
+        opened.get_by_role("heading", name="Nodes").wait_for()
+        yield opened
+    assert not errors

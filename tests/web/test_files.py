@@ -4,23 +4,12 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.web.conftest import printed
-from tests.web.pages import answer, check_layouts, page, visit
+from tests.web.pages import answer, check_layouts, drop, page, visit
 from tools import console
 
 __all__ = ["page"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(180)]
-
-
-def drop(page, *paths):
-    """Drop local files and folders on the listing, as a file manager does."""
-    box = page.get_by_label("Start of the name").bounding_box()
-    data = {"items": [], "files": [str(path) for path in paths], "dragOperationsMask": 1}
-    session = page.context.new_cdp_session(page)
-    for step in ("dragEnter", "dragOver", "drop"):
-        session.send(
-            "Input.dispatchDragEvent", {"type": step, "x": box["x"] + 5, "y": box["y"] + 5, "data": data}
-        )
 
 
 def open_empty_folder(page, home, name):
