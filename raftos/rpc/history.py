@@ -21,7 +21,7 @@ Numbers = list[int]
 class ShowHistory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The load, role and liveness of each node over the last 15 minutes."""
 
-    since_ms: Annotated[int, described("Only samples after this cluster time.", minimum=0)] = 0
+    since_ms: Annotated[int, described("Only samples after this one of the `times`.", minimum=0)] = 0
 
 
 class Lane(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,7 +39,7 @@ class History(msgspec.Struct, frozen=True):
     """Load samples, oldest first. They are stored only in memory, and a new cluster has none."""
 
     step_ms: Annotated[int, described("The usual time from one sample to the next.")]
-    times: Annotated[Numbers, described("Cluster time of each sample.")]
+    times: Annotated[Numbers, described("The wall-clock time of each sample.")]
     commit_index: Numbers
     nodes: Annotated[dict[str, Lane], described("The samples, by node name.")]
 

@@ -11,6 +11,7 @@ from raftos.errors import Conflict, LimitReached, NoQuorum, NoSpace, NotEnabled,
 from raftos.rpc.base import Verb
 from raftos.state.command import described
 from raftos.state.domains.secrets import Name, Secret
+from raftos.state.domains.secrets.types import ExpectedVersion
 
 MAX_KEYS = 100
 
@@ -21,6 +22,7 @@ class SetSecret(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: Name
     value: Annotated[bytes, described("At most 64 KiB.")]
     request_id: Annotated[str | None, described("A version 7 UUID that makes a retry idempotent.")] = None
+    expect_version: ExpectedVersion = msgspec.UNSET
 
 
 class GetSecret(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

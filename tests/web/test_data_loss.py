@@ -27,7 +27,7 @@ def test_replacing_and_deleting_a_file_are_confirmed_and_conditional(page, home)
     expect(page.get_by_role("status")).to_contain_text("1 skipped")
     assert printed("raftos fs cat /d/f", home) == "first"
     answer(page, lambda: upload(b"third"), accept=True, meanwhile=write_elsewhere)
-    expect(page.get_by_role("status")).to_contain_text("ETag")
+    expect(page.get_by_role("status")).to_contain_text("changed this file meanwhile")
     assert printed("raftos fs cat /d/f", home) == "theirs"
     answer(page, lambda: upload(b"fourth"), accept=True)
     expect(page.get_by_role("status")).to_contain_text("1 file is stored")

@@ -4,7 +4,7 @@ The policy forbids inline scripts, scripts from other origins and scripts built 
 so text in keys, names and messages cannot execute. It allows connections to the other members, because the
 dashboard fails over to them.
 
-Only the files in the dashboard's directory are served. They are cached compressed, about 110 kB in total.
+Only the files in the dashboard's directory are served. They are cached compressed, about 120 kB in total.
 """
 
 from __future__ import annotations

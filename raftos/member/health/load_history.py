@@ -6,7 +6,8 @@
 All members therefore have the same history: a restarted member receives all of it, and a new leader continues
 it. Without a leader, each member polls the others itself. The history is neither in the log nor on disk.
 
-Rows are ordered by cluster time. That stops without a leader, so the member's own clock is used then.
+Rows have wall-clock times, which the leader derives from cluster time. Without a leader, a member continues
+them by its own clock. Cluster time itself omits outages, so it would be behind the rows of a survivor.
 """
 
 from __future__ import annotations
@@ -57,9 +58,17 @@ class LoadHistory:
     """One member's in-memory copy of the recent load of all nodes.
 
     The `status` callback polls all members for their current load, which becomes a new row of the history.
+    `ahead_ms` returns how far wall-clock time is ahead of cluster time.
     """
 
-    def __init__(self, member_id: str, consensus: Consensus, status: Callable[[], Awaitable[Status]]) -> None:
+    def __init__(
+        self,
+        member_id: str,
+        consensus: Consensus,
+        status: Callable[[], Awaitable[Status]],
+        ahead_ms: Callable[[], int],
+    ) -> None:
+        self._ahead_ms = ahead_ms
         self._member_id = member_id
         self._consensus = consensus
         self._status = status
@@ -109,10 +118,11 @@ class LoadHistory:
 
     def _now_ms(self) -> int:
         """Return the time for a new row, which advances even while cluster time stands still."""
+        wall_ms = self._consensus.cluster_time_ms() + self._ahead_ms()
         if not self._rows:
-            return self._consensus.cluster_time_ms()
+            return wall_ms
         elapsed_ms = int((time.monotonic() - self._last_added_s) * 1000)
-        return max(self._consensus.cluster_time_ms(), self._rows[-1].at_ms + max(1, elapsed_ms))
+        return max(wall_ms, self._rows[-1].at_ms + max(1, elapsed_ms))
 
     def _since(self, at_ms: int) -> list[Row]:
         """Return the rows that are newer than `at_ms`."""

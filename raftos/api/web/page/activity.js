@@ -18,16 +18,11 @@ export function leaderChanges({ times, nodes }) {
 /** Merges two lists of events, oldest first. */
 export const merged = (events, others) => [...events, ...others].sort((a, b) => a.time_ms - b.time_ms);
 
-/** Keeps one line for each change of a node's state, which a member and its agent both report. */
-export function withoutRepeatedStates(events, nameOf) {
-  const wasDown = new Map();
-  return events.filter((event) => {
-    const name = /^(members|agents)\./.test(event.type) && (event.name ?? nameOf(event));
-    if (name && event.type.endsWith(".registered") && wasDown.get(name)) wasDown.delete(name);
-    if (!name || !event.type.endsWith(".marked")) return true;
-    const isDown = event.state === "down";
-    const isChange = wasDown.get(name) !== isDown;
-    wasDown.set(name, isDown);
-    return isChange;
-  });
+/**
+ * Keeps one line for each change of a node's state. A member's own agent is left out, because it is also marked
+ * down when its successor starts.
+ */
+export function withoutRepeatedStates(events, nodes) {
+  const members = new Set(nodes.filter(({ role }) => role !== "agent").map(({ name }) => name));
+  return events.filter(({ type, name }) => type !== "agents.marked" || !members.has(name));
 }

@@ -1,10 +1,10 @@
 // The frame: who is signed in, which page, and the keys that lead there.
 
 import { Icon, html, render, signal, useEffect } from "./lib.js";
-import { may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, via } from "./live.js";
+import { may, me, signInProblem, signOut, start, status, streaming, trouble, useCode, useCodeWithKept, via } from "./live.js";
 import { followTasks } from "./lanes.js";
 import { Palette } from "./palette.js";
-import { confirmLeaving } from "./unsaved.js";
+import { allowLeaving, confirmLeaving } from "./unsaved.js";
 import { Chat } from "./pages/chat.js";
 import { Events } from "./pages/events.js";
 import { Files } from "./pages/files.js";
@@ -115,22 +115,40 @@ addEventListener("keydown", (event) => {
   }
 });
 
+// A double click acts once, even if the first request has already finished. Only paging may be repeated that fast.
+addEventListener("click", (event) => {
+  if (event.detail < 2 || !event.target.closest("main button:not(.pager, .wide)")) return;
+  event.preventDefault();
+  event.stopPropagation();
+}, true);
+
+// The browser would leave the dashboard to open a dropped file.
+for (const type of ["dragover", "drop"]) {
+  addEventListener(type, (event) => {
+    if (event.dataTransfer.types.includes("Files") && event.target.type !== "file") event.preventDefault();
+  });
+}
+
 function followAddress() {
   if (location.hash === place.value) return;
-  if (confirmLeaving()) place.value = location.hash;
-  else window.history.pushState(null, "", place.value);
+  if (!confirmLeaving()) window.history.pushState(null, "", place.value);
+  else if (location.hash.startsWith("#enter=")) {
+    allowLeaving();
+    location.reload();
+  } else place.value = location.hash;
 }
 for (const type of ["hashchange", "popstate"]) addEventListener(type, followAddress);
 
 // `#enter=CODE/place`: signed in by a terminal, or by the page of another member. The code is good once.
-const [, code, wanted] = location.hash.match(/^#enter=([^/]*)(.*)$/) ?? [];
+const [, code, keptValues, wanted] = location.hash.match(/^#enter=([^/&]*)(?:&kept=([^/]*))?(.*)$/) ?? [];
 const resumed = new URLSearchParams(location.search).get("resume");
 if (code !== undefined) {
   window.history.replaceState(null, "", `${location.pathname}#${wanted || "/overview"}`);
   place.value = location.hash;
 }
 try {
-  if (code) await useCode(code, resumed);
+  if (keptValues) await useCodeWithKept(code, keptValues);
+  else if (code) await useCode(code, resumed);
 } catch (error) { // An existing login stays.
   if (me.value === null) signInProblem.value = linkProblem(error);
 }

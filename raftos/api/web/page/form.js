@@ -2,7 +2,7 @@
 
 import { Said, html, useState } from "./lib.js";
 
-/** `run(action)` awaits an action, which returns the text of its success. `changes` counts the actions. */
+/** `run(action)` awaits an action, which returns the text of its success, or a list of that and warnings. `changes` counts the actions. */
 export function useAction() {
   const [said, setSaid] = useState(null);
   const [busy, setBusy] = useState(false);
@@ -10,8 +10,8 @@ export function useAction() {
   const run = async (action) => {
     setBusy(true);
     try {
-      const ok = await action();
-      setSaid(ok ? { ok } : null);
+      const [ok, ...warnings] = [await action()].flat();
+      setSaid(ok ? { ok, warnings } : null);
     } catch (error) {
       setSaid({ bad: error.message });
     }
@@ -22,7 +22,7 @@ export function useAction() {
 }
 
 /** `submit(values)` is an action. The form is emptied if it returns a text. */
-export function Form({ title, button, action, submit, children }) {
+export function Form({ title, button, action, submit, onInput, children }) {
   const send = (event) => {
     event.preventDefault();
     const form = event.target;
@@ -33,11 +33,37 @@ export function Form({ title, button, action, submit, children }) {
     });
   };
   return html`
-    <form class="card form" onSubmit=${send}>
+    <form class="card form" onSubmit=${send} onInput=${onInput}>
       <h2>${title}</h2>
       ${children}
       <button class="button" disabled=${action.busy}>${button}</button>
     </form>`;
+}
+
+/**
+ * Gives the form `view` the `base` on which the user's edit rests. That follows `latest` until `onInput` is called.
+ * A later change is shown in `conflict`, and only the user's choice replaces the base.
+ */
+export function Editor({ latest, view: View, ...rest }) {
+  const [edited, setEdited] = useState(null);
+  const [resets, setResets] = useState(0);
+  const base = edited?.base ?? latest;
+  const shown = edited?.shown ?? latest;
+  const takeTheirs = () => {
+    setEdited(null);
+    setResets(resets + 1);
+  };
+  const conflict =
+    JSON.stringify(base) !== JSON.stringify(latest) &&
+    html`
+    <div role="alert">
+      <p class="problem">Another client has changed this, as the table shows. Your edit is still here.</p>
+      <button type="button" class="quiet" onClick=${takeTheirs}>Take theirs</button>
+      <button type="button" class="quiet" onClick=${() => setEdited({ base: latest, shown })}>Keep mine</button>
+    </div>`;
+  const onInput = () => latest && setEdited({ base, shown });
+  return html`<${View} key=${JSON.stringify([resets, shown])} base=${base} shown=${shown} onInput=${onInput}
+    conflict=${conflict} ...${rest} />`;
 }
 
 export const Field = ({ label, hint, tag = "input", ...input }) => html`
@@ -57,7 +83,7 @@ export const RoleField = ({ role = "user" }) => html`
   <label>
     <span>Role</span>
     <select name="role">
-      ${["viewer", "user", "operator", "admin"].map((each) => html`<option selected=${each === role}>${each}</option>`)}
+      ${["viewer", "user", "operator", "admin"].map((each) => html`<option defaultSelected=${each === role}>${each}</option>`)}
     </select>
   </label>`;
 

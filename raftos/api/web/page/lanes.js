@@ -4,7 +4,7 @@
 // over all lanes, and changes the text of the figures. With 100 nodes anything more is felt.
 
 import { computed, date, effect, html, signal, useEffect, useRef, useState } from "./lib.js";
-import { history, on, query, status, wallOf } from "./live.js";
+import { history, on, query, status } from "./live.js";
 
 const LONGEST_MS = 15 * 60_000, SHORTEST_MS = 120_000;
 const SILENT = 0, LEADS = 2;
@@ -44,17 +44,17 @@ export function Pointer() {
   if (ms == null) return null;
   const at = 100 * (1 - (newest.value - ms) / span.value), index = sample.value;
   return html`
-    <span class="pointer" aria-hidden="true"><i style=${{ "--at": `${at}%` }}><b>${date(wallOf(index < 0 ? ms : history.value.times[index])).slice(11)}</b></i></span>`;
+    <span class="pointer" aria-hidden="true"><i style=${{ "--at": `${at}%` }}><b>${date(index < 0 ? ms : history.value.times[index]).slice(11)}</b></i></span>`;
 }
 
 // Tasks, as events tell of them
 
-const runs = signal(new Map()); // task -> {node, from_ms, to_ms}, in wall-clock time; the samples are in cluster time
+const runs = signal(new Map()); // task -> {node, from_ms, to_ms}
 
 function note(change) {
   const known = new Map(runs.value);
   change(known);
-  for (const [task, run] of known) if (run.to_ms < wallOf(newest.value) - LONGEST_MS) known.delete(task);
+  for (const [task, run] of known) if (run.to_ms < newest.value - LONGEST_MS) known.delete(task);
   runs.value = known;
 }
 
@@ -131,7 +131,7 @@ function paint(canvas, { width: wide, height: high }, name, figure, most) {
   pen.fillStyle = colour("block");
   for (const run of blocks.values()) {
     if (run.node !== name) continue;
-    const left = Math.max(0, at(run.from_ms - wallOf(0))), right = Math.min(wide, at(Math.min(run.to_ms - wallOf(0), newest.value)));
+    const left = Math.max(0, at(run.from_ms)), right = Math.min(wide, at(Math.min(run.to_ms, newest.value)));
     if (right > left) pen.fillRect(left, 0, Math.max(1, right - left - 0.5), floor);
   }
   // One stretch at a time: as long as the node led, followed or was silent.

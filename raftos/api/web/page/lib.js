@@ -48,8 +48,14 @@ export function ago(ms) {
 /** The same as part of a sentence. */
 export const since = (ms) => ago(ms).replace(/ (s|min|h)$/, "$& ago");
 
-export const lasted = (ms) =>
-  ms < 1000 ? `${ms} ms` : ms < 60_000 ? `${(ms / 1000).toFixed(1)} s` : `${Math.floor(ms / 60_000)} min ${Math.round((ms % 60_000) / 1000)} s`;
+export function lasted(ms) {
+  if (ms < 1000) return `${ms} ms`;
+  if (ms < 60_000) return `${(ms / 1000).toFixed(1)} s`;
+  const seconds = Math.round(ms / 1000);
+  if (seconds < 3600) return `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
+  if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor(seconds / 60) % 60} min`;
+  return `${Math.floor(seconds / 86400)} d ${Math.floor(seconds / 3600) % 24} h`;
+}
 
 /** An amount of a resource, given in the units of a task's `needs`. */
 export const amount = (name, value) =>
@@ -82,11 +88,21 @@ export function useFilter(name, initial = "") {
     const url = new URL(location);
     if (text) url.searchParams.set(name, text);
     else url.searchParams.delete(name);
-    if (url.href !== location.href) history.replaceState(null, "", url);
+    if (url.href !== location.href) history.replaceState(history.state, "", url);
   };
   useLayoutEffect(() => store(value));
   useLayoutEffect(() => () => store(""), []);
   return [value, set];
+}
+
+/** Like `useState`, but the value returns when the user comes back to this entry of the browser's history. */
+export function useVisitState(name, initial) {
+  const [value, set] = useState(history.state?.[name] ?? initial);
+  const store = (next) => {
+    history.replaceState({ ...history.state, [name]: next }, "");
+    set(next);
+  };
+  return [value, store];
 }
 
 // What is on every page
@@ -146,7 +162,8 @@ export const Loading = () => html`<div class="loading">Loading …</div>`;
 
 /** What was said to somebody who did something: that it was done, or why not. */
 export const Said = ({ said }) =>
-  said && html`<p role="status" class=${said.ok ? "fine" : "problem"}>${said.ok ?? said.bad}${said.more}</p>`;
+  said && html`<p role="status" class=${said.ok ? "fine" : "problem"}>${said.ok ?? said.bad}${said.more}${
+    said.warnings?.filter(Boolean).map((warning) => html`<span class="warning">${warning}</span>`)}</p>`;
 
 /** A list beside what was chosen from it; on a phone one of the two. */
 export const Split = ({ list, pane, chosen }) => html`

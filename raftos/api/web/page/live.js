@@ -11,10 +11,13 @@
 // Reads are stale: they work without a majority. Writes name the version that was seen, so they harm nobody.
 
 import { batch, computed, effect, signal, skew, useEffect, useState } from "./lib.js";
+import { deleteKept, exportKept, importKept, leaveKept, openKept } from "./kept.js";
 import { loginFinished, withLoginLock } from "./login-lock.js";
 import { allowLeaving, hasUnsavedWork } from "./unsaved.js";
 
 const TOKEN = "raftos-token";
+/** Its change tells the other tabs of a sign-out. A login that has only expired keeps its drafts. */
+const SIGNED_OUT = "raftos-signed-out";
 const POLL_MS = 2000, HIDDEN_MS = 10_000, SILENT_MS = 5000, GATHER_MS = 300, CODE_MS = 15_000;
 /** Below the page's own timeout, so that the member can respond with the cause. */
 const MEMBER_TIMEOUT = { "Raftos-Timeout-Ms": "4000" };
@@ -51,7 +54,7 @@ let offsetMs = 0;
 /** The members' wall clock in milliseconds, which the times in responses refer to. */
 export const clusterWallMs = () => Date.now() - skew.value;
 /** The wall-clock time of a recent moment in cluster time, which stands still while all members are stopped. */
-export const wallOf = (clusterMs) => clusterMs + offsetMs;
+const wallOf = (clusterMs) => clusterMs + offsetMs;
 
 /** A version 7 UUID in cluster time. A command that is repeated with it is applied once. */
 export function newRequestId() {
@@ -71,6 +74,11 @@ export const credential = () => bearer(currentToken() ?? "");
 /** A task's result may have integers that a double would round. */
 const exactNumber = (_, value, { source }) => (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER ? JSON.rawJSON(source) : value);
 
+/** Replaces the browser's own words for a failed connection. */
+export function noResponse() {
+  throw new Error("the member did not respond; if this was a change, check whether it took effect");
+}
+
 /** With `isLogin`, a rejection concerns the credentials in the request, and does not end the current login. */
 export async function ask(path, options = {}) {
   const { body, method, headers, signal: aborted, wait_ms = 5000, isLogin } = options;
@@ -80,7 +88,7 @@ export async function ask(path, options = {}) {
     body: body === undefined ? undefined : JSON.stringify(body),
     headers: { ...credential(), ...(body === undefined ? {} : { "Content-Type": "application/json" }), ...headers },
     signal: aborted ? AbortSignal.any([aborted, limit]) : limit,
-  });
+  }).catch(noResponse);
   if (path === "/v1/status") isCutOff = saysCutOff(answer);
   const now = Number(answer.headers.get("raftos-time"));
   if (now) offsetMs = Number(answer.headers.get("raftos-ahead-ms"));
@@ -90,7 +98,9 @@ export async function ask(path, options = {}) {
     if (![token, null].includes(currentToken())) return ask(path, options);
     forget();
   }
-  const text = await answer.text(), value = JSON.parse(text);
+  const text = await answer.text().catch(noResponse);
+  if (!answer.ok && !text.startsWith("{")) throw new Refused(null, answer.status); // From a proxy.
+  const value = JSON.parse(text);
   if (value?.result && JSON.rawJSON) value.result = JSON.parse(text, exactNumber).result;
   if (!answer.ok) throw new Refused(value.error, answer.status);
   return value;
@@ -103,6 +113,20 @@ export function query(name, fields = {}) {
   return ask(`/v1/${name}?${new URLSearchParams(filled({ consistency: "stale", ...fields }))}`, { headers });
 }
 export const command = (name, body) => ask(`/v1/${name}`, { body, wait_ms: 15_000 });
+
+/**
+ * Sends a command that is rejected unless `condition` holds. During a rolling upgrade, the cluster does not know
+ * the condition yet, so `isUnchanged()` checks it just before the command.
+ */
+export async function commandIf(name, body, condition, isUnchanged) {
+  try {
+    return await command(name, { ...body, ...condition });
+  } catch (error) {
+    if (error.code !== "not_enabled") throw error;
+  }
+  if (!(await isUnchanged())) throw new Error("it was changed meanwhile, so nothing was saved");
+  return command(name, body);
+}
 
 /** A query's result. It is renewed after each event of `topic`, and when `version` changes. The topic "poll" occurs every few seconds. */
 export function useAnswer(name, fields, topic, version) {
@@ -118,10 +142,11 @@ export function useAnswer(name, fields, topic, version) {
         const answer = await query(name, fields);
         if (gone || request < shown) return;
         shown = request;
-        setFound({ answer });
+        setFound({ answer, version });
       } catch (error) {
         if (gone || request < shown) return;
-        setFound((old) => ({ ...old, problem: error.message, isMissing: error.status === 404 }));
+        const isGone = [403, 404].includes(error.status);
+        setFound((old) => ({ ...(isGone ? {} : old), problem: error.message, isMissing: error.status === 404 }));
         if (!(error.status < 500)) timer ??= setTimeout(renew, POLL_MS); // A member that starts, or none that answers.
       }
     };
@@ -162,12 +187,14 @@ async function signInWithToken(token) {
 
 /** With a name and a password, or with a token, which is exchanged for a login as soon as there is a quorum. */
 export async function signIn({ user, password, token }) {
+  await pendingLogout; // Its response deletes the cookie.
   if (token) await signInWithToken(token.trim());
   else await withLoginLock(() => enter("/v1/login", { user, password }));
   start();
 }
 
 let pendingExchange = null;
+let pendingLogout = null;
 
 /** A denial is final, as for a JWT. After any other error, the next poll tries again. */
 async function exchangeTypedToken() {
@@ -187,10 +214,24 @@ let loadedFor = null;
 effect(() => {
   if (!me.value) return;
   loadedFor ??= identityOf(me.value);
-  if (loadedFor === identityOf(me.value)) return;
-  allowLeaving();
-  location.reload();
+  if (loadedFor === identityOf(me.value)) {
+    openKept(me.value.name);
+  } else if (typedToken) { // A reload would lose the token. Only the sign-in form is open, so little else is loaded.
+    loadedFor = identityOf(me.value);
+    outbox.value = [];
+    openKept(me.value.name);
+  } else {
+    allowLeaving();
+    location.reload();
+  }
 });
+
+/** Follows a change of the user's role, without the reload that would discard open forms. */
+function updateIdentity(who) {
+  if (identityOf(who) === identityOf(me.value)) return;
+  if (who.name === me.value?.name) loadedFor = identityOf(who);
+  me.value = who;
+}
 
 /** Exchange a code for a login. After a failover of the identity `resumed`, another tab's login is used if it is the same. */
 export const useCode = (code, resumed) => withLoginLock(async () => {
@@ -198,6 +239,20 @@ export const useCode = (code, resumed) => withLoginLock(async () => {
   if (current && identityOf(current) === resumed) me.value = current;
   else await enter("/v1/login/enter", { code });
 });
+
+/** Completes a failover that has passed kept values. Only the login code proves that they come from the user's own page. */
+export async function useCodeWithKept(code, values) {
+  let who = null;
+  try {
+    await useCode(code);
+    who = await ask("/v1/whoami");
+  } finally {
+    importKept(values, (name) => name === who?.name);
+  }
+}
+
+/** The id of this browser's login; undefined with a typed token. */
+export const ownLoginId = () => localStorage.getItem(TOKEN)?.split("_")[2];
 
 // Another tab has signed in or out.
 addEventListener("storage", ({ key, newValue }) => {
@@ -207,15 +262,28 @@ addEventListener("storage", ({ key, newValue }) => {
   if (newValue) start();
   else stop();
 });
+addEventListener("storage", ({ key }) => key === SIGNED_OUT && deleteKept());
 
+/** Signs this browser out immediately, and then reports if the cluster could not revoke the login. */
 export async function signOut() {
   await pendingExchange;
-  try {
-    // A logout would revoke the typed token itself, which the user's other clients need.
-    if (!typedToken) await command("logout", {});
-  } finally {
-    forget();
+  const id = ownLoginId();
+  const report = (cause) => {
+    signInProblem.value = `This browser is signed out, but its login could not be ended, because ${cause}. `
+      + `It stays valid until it expires, or until you revoke ${id} on the Tokens page.`;
+  };
+  signInProblem.value = null;
+  // A logout would revoke the typed token itself, which the user's other clients need.
+  if (!typedToken) {
+    if (isCutOff) report("there is no quorum");
+    pendingLogout = ask("/v1/logout", { body: {}, headers: MEMBER_TIMEOUT, isLogin: true }).then(
+      () => { signInProblem.value = null; },
+      (error) => error.status === 401 || report(error.code === "no_quorum" || isCutOff ? "there is no quorum" : "the cluster did not confirm it"),
+    );
   }
+  forget();
+  deleteKept();
+  localStorage.setItem(SIGNED_OUT, Math.random());
 }
 
 function forget() {
@@ -247,6 +315,8 @@ function stop() {
   hush();
   feed.value = [];
   last = null;
+  code = null;
+  codeAt = 0;
 }
 
 function listen() {
@@ -279,7 +349,7 @@ async function poll(aborted) {
           trouble.value = null;
         })),
         document.hidden || query("history", { since_ms, consistency: null }).then((past) => { history.value = longer(history.value, past); }),
-        me.value || ask("/v1/whoami").then((who) => { me.value = who; }),
+        ask("/v1/whoami", { signal: aborted }).then((who) => aborted.aborted || updateIdentity(who)),
       ]);
       if (typedToken && !isCutOff) {
         pendingExchange = exchangeTypedToken();
@@ -340,7 +410,7 @@ addEventListener("input", ({ target }) => {
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
 function mayLeave(problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (!outbox.value.length && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
+  if (exportKept() !== null && !outbox.value.length && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
   staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
   if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
@@ -355,7 +425,9 @@ function otherEndpoints() {
 function moveTo(endpoint, problem) {
   if (!mayLeave(problem)) return;
   allowLeaving();
-  location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${location.hash.replace(/^#/, "")}`);
+  const values = exportKept();
+  if (values !== null) addEventListener("pagehide", leaveKept);
+  location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);
 }
 
 /** The endpoint of the first other member that reports a quorum, or null. */
@@ -454,7 +526,7 @@ export async function pastEvents(until) {
   const finished = new AbortController(), events = [];
   const open = (since) => fetch(`/v1/events?consistency=stale&since=${since}`, {
     headers: credential(), signal: AbortSignal.any([finished.signal, AbortSignal.timeout(15_000)]),
-  });
+  }).catch(noResponse);
   try {
     let older = until && Math.max(0, until - PAGE_REVISIONS), answer = await open(older ?? -PAGE_REVISIONS);
     if (answer.status === 410) [older, answer] = [0, await open(ALL_RETAINED)];

@@ -3,7 +3,7 @@
 import { Select } from "./form.js";
 import { html, number, saveFile, to, useEffect, useLayoutEffect, useRef, useState } from "./lib.js";
 import { clusterWallMs, command, useAnswer } from "./live.js";
-import { Terminal } from "./terminal.js";
+import { Terminal, printableOf } from "./terminal.js";
 
 const TAIL = 1000;
 const WAIT_MS = 900;
@@ -43,7 +43,7 @@ class LineFilter {
     const lines = (state.rest + state.decoder.decode(bytes, { stream: true })).split("\n");
     state.rest = lines.at(-1).length > MAX_LINE ? "" : lines.pop();
     const matches = lines.filter((line) =>
-      stream === "gap" ? line : line.toLowerCase().includes(this.text),
+      stream === "gap" ? line : printableOf(line).toLowerCase().includes(this.text),
     );
     if (matches.length) this.terminal.write(stream, encoder.encode(`${matches.join("\n")}\n`));
   }

@@ -1,6 +1,6 @@
 // The table that all pages use. On a phone, each row becomes a block of labelled values.
 
-import { Command, Empty, Loading, html } from "./lib.js";
+import { Command, Empty, Loading, html, useRef } from "./lib.js";
 
 /** `columns` maps each title to a function from an item to its cell. */
 export function Table({ caption, columns, items }) {
@@ -26,9 +26,21 @@ export function ResultTable({ found: { answer, problem }, columns, empty, hint, 
 }
 
 /** Buttons for a list with a cursor. `position` is the current page's, and `next` the following one's. */
-export const Pager = ({ position, next, set }) => html`
-  ${position && html`<button class="quiet" onClick=${() => set(null)}>First page</button>`}
-  ${next && html`<button class="quiet" onClick=${() => set(next)}>Next page</button>`}`;
+export function Pager({ position, next, set }) {
+  const previous = useRef(new Map()).current; // For each page, the position from which the user came.
+  const button = (label, go) => html`<button class="quiet pager" onClick=${go}>${label}</button>`;
+  const forward = () => {
+    if (next !== position) previous.set(next, position);
+    set(next);
+  };
+  if (!position && !next) return null;
+  return html`
+    <div class="pages">
+      ${position && button("First page", () => set(null))}
+      ${position && previous.has(position) && button("Previous page", () => set(previous.get(position)))}
+      ${next && button("Next page", forward)}
+    </div>`;
+}
 
 export const Filter = ({ label, value, set }) => html`
   <input id="find" class="filter" type="search" placeholder=${label} aria-label=${label} value=${value}

@@ -45,6 +45,9 @@ function merged(cells) {
   return runs;
 }
 
+/** A line without its escape sequences. */
+export const printableOf = (line) => Array.from(line.matchAll(TOKENS), ([, , , printable]) => printable ?? "").join("");
+
 export class Terminal {
   #finished = [];
   #line = [];

@@ -44,6 +44,7 @@ from raftos.state.domains.access.policy_types import (
     Decision,
     DetachPolicy,
     ListPolicies,
+    PolicyContents,
     RemovePolicy,
     SetDefaultPolicy,
     SetPolicy,
@@ -217,6 +218,11 @@ def _attached(db: sqlite3.Connection, principal: str) -> list[str] | None:
     return row[0].split() if row else None
 
 
+def attached_to(db: sqlite3.Connection, principal: str) -> list[str]:
+    """Return the sorted names of the policies attached to a principal, without the default."""
+    return _attached(db, principal) or []
+
+
 def effective(db: sqlite3.Connection, principal: str) -> list[str]:
     """Return the names of the policies that apply to a principal: those attached, or else the default."""
     names = _attached(db, principal)
@@ -258,6 +264,12 @@ def delete_attached(db: sqlite3.Connection, principal: str, context: Context) ->
 
 def apply_set(db: sqlite3.Connection, command: SetPolicy, context: Context) -> Result:
     """Create or replace a policy."""
+    if command.expect is not msgspec.UNSET:
+        before = _policy(db, command.name)
+        contents = PolicyContents(before.read, before.write, before.rate) if before else None
+        if contents != command.expect:
+            cause = "was changed meanwhile" if command.expect else "exists"
+            return Rejected("conflict", f"the policy {command.name} {cause}, so nothing was saved")
     policy = AccessPolicy(command.name, command.read, command.write, command.rate)
     return _store(db, policy, context) or Ok(policy)
 

@@ -9,10 +9,17 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import COMPACT_GRANT_SINCE, FAIR_SHARE_SINCE, POLICIES_SINCE, POLICY_UPDATES_SINCE
+from raftos.levels import (
+    ACCESS_CONDITIONS_SINCE,
+    COMPACT_GRANT_SINCE,
+    FAIR_SHARE_SINCE,
+    POLICIES_SINCE,
+    POLICY_UPDATES_SINCE,
+)
 from raftos.state.command import Answers, Command, Query, described
 from raftos.state.domains.access.grants import Mode, canonical, check_grant, parse_resource
 from raftos.state.domains.access.limit_types import PolicyLimits
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, shown
 
 POLICIES = "access.policies"
@@ -80,8 +87,19 @@ def _check_attachment(command: AttachPolicy | DetachPolicy) -> None:
     _check_principal(command.principal)
 
 
+class PolicyContents(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What `access.set_policy` replaces, as `access.policies` lists it."""
+
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    rate: int | None = None
+
+
 class SetPolicy(Command, frozen=True, tag="access.set_policy"):
-    """Create or replace a policy. Rejected with `limit_reached` when there are too many."""
+    """Create or replace a policy.
+
+    Rejected with `limit_reached` when there are too many, and with `conflict` when `expect` does not hold.
+    """
 
     since: ClassVar[int] = POLICIES_SINCE
 
@@ -92,6 +110,11 @@ class SetPolicy(Command, frozen=True, tag="access.set_policy"):
         int | None,
         described("Requests per second for each principal on each member.", minimum=1, maximum=MAX_RATE),
     ] = None
+    expect: Annotated[
+        PolicyContents | msgspec.UnsetType | None,
+        described("Only if the policy now has these contents; null: only if it does not exist."),
+        since(ACCESS_CONDITIONS_SINCE),
+    ] = msgspec.UNSET
 
     def value_level(self) -> int:
         return COMPACT_GRANT_SINCE if "compact" in self.write else POLICIES_SINCE

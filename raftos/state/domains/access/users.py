@@ -91,9 +91,22 @@ def _reject_new(db: sqlite3.Connection, name: str, context: Context) -> Rejected
     return None
 
 
+def _is_as_expected(db: sqlite3.Connection, command: PutUser, role: str | None) -> bool:
+    """Whether the command's condition holds for a user who now has `role`, or does not exist."""
+    if command.expect is msgspec.UNSET:
+        return True
+    if command.expect is None:
+        return role is None
+    attached = policies.attached_to(db, f"user:{command.name}")
+    return role == command.expect.role and attached == sorted(command.expect.policies)
+
+
 def apply_put(db: sqlite3.Connection, command: PutUser, context: Context) -> Result:
     name = command.name
     known = db.execute(_USER, (name,)).fetchone()
+    if not _is_as_expected(db, command, known[0] if known else None):
+        cause = "was changed meanwhile" if command.expect else "exists"
+        return Rejected("conflict", f"the user {name} {cause}, so nothing was saved")
     if known is None and (rejected := _reject_new(db, name, context)):
         return rejected
     if command.policies is not msgspec.UNSET:

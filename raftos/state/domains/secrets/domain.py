@@ -119,6 +119,8 @@ def apply_store(db: sqlite3.Connection, command: Store, context: Context) -> Res
     if _key_revision(db, command.key_id) is None:
         return _ROTATED
     version, _, old_bytes = db.execute(_METADATA, (name,)).fetchone() or (0, 0, 0)
+    if isinstance(command.expect_version, int) and command.expect_version != version:
+        return Rejected("conflict", f"the secret {name} was changed meanwhile, so nothing was saved")
     if not version:
         if context.counts[COUNT] >= context.most[COUNT]:
             return Rejected("limit_reached", f"the quota {COUNT} is reached; delete a secret or raise it")

@@ -11,8 +11,9 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput, TooLarge
-from raftos.levels import SECRET_ROTATION_SINCE, SECRETS_SINCE
+from raftos.levels import ACCESS_CONDITIONS_SINCE, SECRET_ROTATION_SINCE, SECRETS_SINCE
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
+from raftos.state.features import since
 from raftos.state.limits import check_count, check_name, check_number, check_text
 
 MAX_NAME_BYTES = 200
@@ -25,6 +26,11 @@ CHANGES = "secrets.changes"
 
 Name = Annotated[str, described("The secret's name, without `=`.", minLength=1, maxLength=MAX_NAME_BYTES)]
 KeyId = Annotated[str, described("The id of a store key.")]
+ExpectedVersion = Annotated[
+    int | msgspec.UnsetType,
+    described("Only if the secret has this version, or else `conflict`; 0: only if it does not exist."),
+    since(ACCESS_CONDITIONS_SINCE),
+]
 
 
 def check_secret(name: str, value: bytes = b"") -> None:
@@ -60,6 +66,7 @@ class Store(Command, frozen=True, tag="secrets.store"):
     key_id: KeyId
     nonce: Annotated[bytes, described("Associated data, unique to this version.")]
     ciphertext: Annotated[bytes, described("The encrypted value.")]
+    expect_version: ExpectedVersion = msgspec.UNSET
 
     def validate(self) -> None:
         check_secret(self.name)

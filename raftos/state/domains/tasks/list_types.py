@@ -59,7 +59,7 @@ class ListSubmissions(Query, frozen=True, tag="tasks.submissions"):
     search: Annotated[
         str,
         described(
-            "Only those with this text in their id, name, command, owner or key; case is ignored.",
+            "Only those with this text in their id, name, command, items, owner or key; case is ignored.",
             maxLength=MAX_TEXT_BYTES,
         ),
     ] = ""

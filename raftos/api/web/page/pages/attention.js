@@ -26,7 +26,27 @@ function alarmProblem({ alarm, node, message }) {
   };
 }
 
-const isLostMember = ({ role, state }) => role !== "agent" && ["down", "unreachable"].includes(state);
+const isLost = ({ state }) => ["down", "unreachable"].includes(state);
+const isLostMember = (node) => node.role !== "agent" && isLost(node);
+
+const agentProblem = ({ name, state }) => ({
+  subject: html`Agent ${link(name, "nodes", name)}`,
+  cause: `is ${state}, so it runs no new tasks`,
+  next: withCode(
+    `start it, or check its host and the network. If its host is gone, run \`raftos node remove ${name}\``,
+  ),
+});
+
+/** The first few problems, and one entry for the number of the others. */
+function shortened(problems, page) {
+  if (problems.length <= MAX_WORK) return problems;
+  const others = {
+    subject: link(`${problems.length - MAX_WORK} more`, page),
+    cause: "of this kind",
+    next: "open the list to see them",
+  };
+  return [...problems.slice(0, MAX_WORK), others];
+}
 
 function memberProblem({ name, state }, hasQuorum) {
   const ifGone = hasQuorum
@@ -184,7 +204,11 @@ export function Attention({ isHeadingOk }) {
     localStorage.setItem(DISMISSED, [...dismissed.slice(-200), id].join(" "));
     setDismissed([...dismissed, id]);
   };
-  const listed = (found) => found.filter((each) => each && !dismissed.includes(each.id)).slice(0, MAX_WORK);
+  const listed = (found, page = "tasks") =>
+    shortened(
+      found.filter((each) => each && !dismissed.includes(each.id)),
+      page,
+    );
   const isBlocked = (task) => task.blocked && !["service", "trigger"].includes(task.kind);
   const lost = status.value.nodes.filter(isLostMember);
   const work = [
@@ -192,7 +216,7 @@ export function Attention({ isHeadingOk }) {
     ...services.map((service) => afterRepair(serviceProblem(service), lost)),
     ...triggers.map(triggerProblem),
     ...listed(distinct(pending.filter(isBlocked)).map((task) => afterRepair(waitingProblem(task), lost))),
-    ...listed(useFlowProblems()),
+    ...listed(useFlowProblems(), "flows"),
     ...listed(unsolved.map(failureProblem)),
   ].filter(Boolean);
   const isReported = ({ alarm }) =>
@@ -200,7 +224,13 @@ export function Attention({ isHeadingOk }) {
   const alarms = alarmsOf(status.value).filter((alarm) => !isReported(alarm));
   const hasQuorum = status.value.alarms.every(({ alarm }) => alarm !== "NO_QUORUM");
   const members = lost.map((member) => memberProblem(member, hasQuorum));
-  const problems = [...members, ...[...alarms, ...(status.value.warnings ?? [])].map(alarmProblem), ...work];
+  const agents = status.value.nodes.filter((node) => node.role === "agent" && isLost(node)).map(agentProblem);
+  const problems = [
+    ...members,
+    ...shortened(agents, "nodes"),
+    ...[...alarms, ...(status.value.warnings ?? [])].map(alarmProblem),
+    ...work,
+  ];
   if (!problems.length) return null;
   return html`
     <section class="card attention" aria-label="Needs attention">

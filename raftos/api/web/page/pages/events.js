@@ -2,13 +2,14 @@
 
 import { leaderChanges, merged, withoutRepeatedStates } from "../activity.js";
 import { Command, Empty, computed, html, useEffect, useFilter, useState } from "../lib.js";
-import { history, lines, on, pastEvents } from "../live.js";
-import { Line, named } from "./overview.js";
+import { history, lines, on, pastEvents, status } from "../live.js";
+import { Line, textOf } from "./overview.js";
 
 const GATHER_MS = 500, MAX_LIVE = 20_000;
 
 // A signal ignores an equal string, so the page is not rendered again for each load sample.
 const electionsJson = computed(() => JSON.stringify(leaderChanges(history.value)));
+const rolesJson = computed(() => JSON.stringify(status.value?.nodes.map(({ name, role }) => ({ name, role })) ?? []));
 const elections = computed(() => JSON.parse(electionsJson.value));
 
 /** Past and live events, oldest first. After a gap, or too many live events, it starts again at the latest page. */
@@ -44,9 +45,12 @@ function useEvents() {
 
 export function Events() {
   const [topic, setTopic] = useFilter("event"), { events, problem, busy, more } = useEvents();
-  const matching = (all) => (topic ? all.filter((event) => JSON.stringify(event).includes(topic)) : all);
-  const known = topic ? matching(events) : withoutRepeatedStates(events, named);
-  const shown = merged(lines([], known), matching(elections.value)).reverse();
+  const isMatch = (event) => [textOf(event), event.type].some((text) => text.toLowerCase().includes(topic.trim().toLowerCase()));
+  const matching = (all) => (topic ? all.filter(isMatch) : all);
+  const known = withoutRepeatedStates(events, JSON.parse(rolesJson.value)), single = matching(known);
+  // A text such as "5 keys written" belongs to no single event.
+  const found = single.length ? lines([], single) : matching(lines([], known));
+  const shown = merged(found, matching(elections.value)).reverse();
   return html`
     <section class="card">
       <header><h1>Events</h1><input id="find" class="filter" type="search" placeholder="Filter …" aria-label="Filter events" value=${topic} onInput=${(event) => setTopic(event.target.value)} /></header>

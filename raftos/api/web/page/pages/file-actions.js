@@ -8,6 +8,7 @@ export function RenameFile({ path, report }) {
   const rename = async () => {
     const name = prompt("New name, or a path that starts with /", path.split("/").at(-1));
     if (!name) return;
+    if (!name.split("/").at(-1).trim()) return report({ bad: "Enter a name that is not only spaces." });
     const target = name.startsWith("/") ? name : under(parentOf(path), name);
     if (target === path) return;
     try {

@@ -1,7 +1,7 @@
 // Shows the start of a text file, or a raster image. It never runs a file: HTML and SVG are shown as text.
 
 import { bytes, html, useEffect, useState } from "../lib.js";
-import { Refused, credential } from "../live.js";
+import { Refused, credential, noResponse } from "../live.js";
 import { contentUrl } from "./file-paths.js";
 
 const MAX_TEXT_BYTES = 64 * 1024;
@@ -23,7 +23,7 @@ async function readStart({ path, version }, sizeBytes, signal) {
     headers: { ...credential(), Range: `bytes=0-${sizeBytes - 1}` },
     cache: "no-store",
     signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
-  });
+  }).catch(noResponse);
   if (!response.ok) throw new Refused((await response.json()).error, response.status);
   return response.arrayBuffer();
 }

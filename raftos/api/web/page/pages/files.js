@@ -1,7 +1,7 @@
 // Files: a folder's entries, put there by dragging, fetched by a click, with their versions and where the copies are.
 
-import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useState } from "../lib.js";
-import { command, credential, hasLostQuorum, may, me, useAnswer } from "../live.js";
+import { Command, Empty, Icon, Loading, Said, ago, bytes, html, number, saveFile, shell, since, to, useEffect, useState, useVisitState } from "../lib.js";
+import { command, credential, hasLostQuorum, may, me, noResponse, useAnswer } from "../live.js";
 import { Filter, Pager } from "../table.js";
 import { DeletedFiles } from "./deleted-files.js";
 import { DeleteFolder, RenameFile } from "./file-actions.js";
@@ -10,7 +10,7 @@ import { Preview } from "./file-preview.js";
 import { useUploads } from "./upload-progress.js";
 import { droppedSources } from "./upload.js";
 
-const PAGE = 500;
+const PAGE = 500, VERSIONS_PAGE = 50;
 /** It does not exist until the first upload. */
 const home = () => `/home/${me.value?.name}`;
 
@@ -37,19 +37,27 @@ const Trail = ({ path }) => {
 const justBefore = (start) => start.replace(/.$/su, (last) => `${String.fromCodePoint(Math.max(1, last.codePointAt(0) - 1))}\u{10FFFF}`);
 
 function Folder({ path }) {
-  const [position, setPosition] = useState(null), [start, setStart] = useState(""), after = position ?? justBefore(start);
+  const [position, setPosition] = useVisitState("position", null), [start, setStart] = useVisitState("start", ""), after = position ?? justBefore(start);
   const { answer, problem, isMissing } = useAnswer("files/list", { path, after, limit: PAGE }, "files."), [over, setOver] = useState(false), [said, setSaid] = useState(null);
   const items = answer?.items.filter((entry) => entry.name.startsWith(start));
   const next = answer?.next?.startsWith(start) ? answer.next : null;
   const uploads = useUploads(path);
-  const drop = (event) => {
-    event.preventDefault();
-    setOver(false);
-    if (may("user")) uploads.start(droppedSources(event));
-  };
+  useEffect(() => {
+    const handlers = Object.entries({
+      dragover: (event) => setOver(event.dataTransfer.types.includes("Files")),
+      dragleave: () => setOver(false),
+      drop: (event) => {
+        setOver(false);
+        if (may("user")) uploads.start(droppedSources(event));
+      },
+    });
+    for (const [type, handler] of handlers) addEventListener(type, handler);
+    return () => handlers.forEach(([type, handler]) => removeEventListener(type, handler));
+  }, []);
   const create = async (event) => {
     event.preventDefault();
     const { name } = event.target.elements;
+    if (!name.value.trim()) return setSaid({ bad: "Enter a name that is not only spaces." });
     try { await command("files/mkdir", { path: under(path, name.value) }); event.target.reset(); setSaid(null); } catch (error) { setSaid({ bad: error.message }); }
   };
   const row = (entry) => {
@@ -59,7 +67,7 @@ function Folder({ path }) {
         <${Icon} name=${entry.kind} /><span>${name}</span><small>${bytes(entry.size_bytes)}</small><small>${entry.modified_ms ? ago(entry.modified_ms) : ""}</small></a></li>`;
   };
   return html`
-    <section class=${over ? "card over" : "card"} onDragOver=${(event) => { event.preventDefault(); setOver(true); }} onDragLeave=${() => setOver(false)} onDrop=${drop}>
+    <section class=${over ? "card over" : "card"}>
       <header class="wrap"><${Trail} path=${path} /><div class="actions">
         ${path !== "/" && !isMissing && may("user") && html`<${DeleteFolder} path=${path} report=${setSaid} />`}
         ${path === "/" && may("user") && html`<a class="quiet" href=${to("files", "home", me.value.name)}>${home()}</a>`}
@@ -75,14 +83,15 @@ function Folder({ path }) {
 }
 
 function File({ path, stat }) {
-  const { answer: log } = useAnswer("files/log", { path, limit: 50 }, "files."), { answer: where } = useAnswer("chunks/replicas", { path, consistency: null }, "files.");
+  const [before, setBefore] = useState(null), [busy, setBusy] = useState(false);
+  const { answer: log } = useAnswer("files/log", { path, before, limit: VERSIONS_PAGE + 1 }, "files."), { answer: where } = useAnswer("chunks/replicas", { path, consistency: null }, "files.");
   const [said, setSaid] = useState(null), name = path.split("/").at(-1);
   const fetchIt = (version) => async () => {
     setSaid({ ok: "Downloading …" });
     try {
       const fields = new URLSearchParams(version ? { version } : {});
       if (await hasLostQuorum()) fields.set("consistency", "stale");
-      const answer = await fetch(`${contentUrl(path)}?${fields}`, { headers: credential() });
+      const answer = await fetch(`${contentUrl(path)}?${fields}`, { headers: credential() }).catch(noResponse);
       if (!answer.ok) throw new Error((await answer.json()).error.message);
       saveFile(await answer.blob(), name);
       setSaid(null);
@@ -91,8 +100,11 @@ function File({ path, stat }) {
     }
   };
   const act = (does, fields) => async () => {
+    setBusy(true);
     try { await command(`files/${does}`, { path, ...fields }); setSaid(null); if (does === "remove") location.hash = pageOf(parentOf(path)); } catch (error) { setSaid({ bad: error.message }); }
+    setBusy(false);
   };
+  const versions = log?.items.slice(0, VERSIONS_PAGE) ?? [];
   const remove = () => confirm(`Delete ${path}? It can be restored only while its folder retains deleted files.`) && act("remove", { expect_version: stat.version_id || stat.version })();
   const facts = [["Size", bytes(stat.size_bytes)], ["Version", number(stat.version)], ["Written", since(stat.modified_ms)], ["Copies", where ? `on ${where.replicas.join(", ") || "no reachable member"}` : `${stat.copies} wanted`], ["SHA-256", html`<code>${stat.sha256}</code>`]];
   return html`
@@ -105,9 +117,10 @@ function File({ path, stat }) {
     </section>
     <${Preview} stat=${stat} />
     <section class="card"><header><h2>Versions</h2>${may("user") && html`<button class="quiet danger" onClick=${remove}>Delete the file</button>`}</header>
-      <ul class="rows">${(log?.items ?? []).map((each) => html`
-        <li key=${each.version} class="kept"><span><b>Version ${each.version}:</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
+      <ul class="rows">${versions.map((each) => html`
+        <li key=${each.version} class="kept version"><span><b>Version ${each.version}:</b> ${each.deleted ? "deleted" : bytes(each.size_bytes)} ${each.author && `by ${each.author}`}</span><small>${ago(each.modified_ms)}</small>
           ${!each.deleted && html`<button class="quiet" onClick=${fetchIt(each.version)}>Download</button>`}
-          ${!each.deleted && may("user") && each.version !== stat.version && html`<button class="quiet" onClick=${act("restore", { version: each.version })}>Restore</button>`}</li>`)}</ul>
+          ${!each.deleted && may("user") && each.version !== stat.version && html`<button class="quiet" disabled=${busy} onClick=${act("restore", { version: each.version })}>Restore</button>`}</li>`)}</ul>
+      <${Pager} position=${before} next=${log?.items.length > VERSIONS_PAGE && versions.at(-1).version} set=${setBefore} />
     </section>`;
 }

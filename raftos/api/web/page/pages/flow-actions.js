@@ -33,7 +33,8 @@ async function cancel(run, steps) {
     const key = `.flows/${run.path}`;
     const stored = await query("kv/get", { key, consistency: null });
     const record = { ...JSON.parse(stored.value), cancelled: true };
-    await command("kv/put", { key, value: JSON.stringify(record), ttl_ms: RECORD_TTL_MS });
+    const value = JSON.stringify(record);
+    await command("kv/put", { key, value, ttl_ms: RECORD_TTL_MS, expect_revision: stored.revision });
   }
 }
 

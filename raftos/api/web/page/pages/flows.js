@@ -2,6 +2,7 @@
 
 import { Back, Command, Empty, Split, ago, html, shell, to, useState } from "../lib.js";
 import { useAnswer } from "../live.js";
+import { Pager } from "../table.js";
 import { FlowActions, canRetry, driversOf, isOpen, stepsOf } from "./flow-actions.js";
 
 export const FLOW_PREFIX = ".flows/";
@@ -39,7 +40,7 @@ export function Flows({ rest: [chosen] }) {
       ${answer && !runs.length && html`<${Empty} title="No flows yet"><${Command}>raftos flow run flow.toml<//><//>`}
       <ul class="rows">${runs.map((run) => html`
         <li key=${run.path}><a href=${to("flows", run.path)} aria-current=${chosen === run.path}><i class=${`state ${stateOf(run, states)}`}></i><span><b>${run.name}</b> <small class="line">${run.path}</small></span><small>${stateOf(run, states)} ${ago(run.created_ms)}</small></a></li>`)}</ul>
-      ${(answer?.cursor || cursor) && html`<button class="quiet wide" onClick=${() => setCursor(answer.cursor)}>More flows</button>`}
+      <${Pager} position=${cursor} next=${answer?.cursor} set=${setCursor} />
     </section>`;
   const pane = html`<section class="card pane">${chosen ? html`<${Run} key=${chosen} path=${chosen} />` : html`<${Empty} title="Choose a flow" />`}</section>`;
   return html`<${Split} chosen=${Boolean(chosen)} list=${list} pane=${pane} />`;
@@ -54,29 +55,33 @@ function Run({ path }) {
 }
 
 /** Each step stands one column to the right of its last dependency. */
-function layOut(steps, states) {
+function layOut(steps, states, unlisted = "expired") {
   const boxes = [], rows = [];
   for (const step of steps) {
     const after = step.after.map((at) => boxes[at]), column = Math.max(-1, ...after.map((each) => each.column)) + 1;
-    let state = step.task ? states.get(step.task)?.state ?? "expired" : step.reused ? "succeeded" : step.cancelled ? "cancelled" : "unsubmitted";
+    let state = step.task ? states.get(step.task)?.state ?? unlisted : step.reused ? "succeeded" : step.cancelled ? "cancelled" : "unsubmitted";
     if (state === "failed" && after.some((each) => ["failed", "cancelled", "skipped"].includes(each.state))) state = "skipped";
     rows[column] = (rows[column] ?? -1) + 1;
-    boxes.push({ ...step, row: states.get(step.task), after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });
+    // A skipped step has not failed itself, although its task stays failed until a retry replaces it.
+    const shown = state === "failed" && states.get(step.task).skipped ? "skipped" : state;
+    boxes.push({ ...step, shown, row: states.get(step.task), after, state, column, x: 2 + column * COLUMN, y: 2 + rows[column] * ROW });
   }
   return boxes;
 }
 
 /** Renders itself with the next page of submissions until it has seen the run's oldest task. */
 function Graph({ run, cursor, found = [] }) {
-  const { answer, problem } = useAnswer("tasks/submissions", { ...stepsOf(run), cursor }, "tasks.");
+  const taskIds = run.steps.map((step) => step.task).join();
+  const { answer, problem, version } = useAnswer("tasks/submissions", { ...stepsOf(run), cursor }, "tasks.", taskIds);
   const drivers = useAnswer("tasks/submissions", driversOf(run), "tasks.").answer?.items ?? [];
   if (!answer) return problem && html`<p class="problem">${problem}</p>`;
   const states = [...found, ...answer.items.map((each) => [each.id, each])];
   if (run.steps.some((step) => Number(step.task) < Number(answer.cursor))) return html`<${Graph} run=${run} cursor=${answer.cursor} found=${states} />`;
-  const boxes = layOut(run.steps, new Map(states)), extent = (axis) => Math.max(0, ...boxes.map((box) => box[axis])) + 2;
+  // The record may name tasks that are newer than the list.
+  const boxes = layOut(run.steps, new Map(states), version === taskIds ? "expired" : "loading"), extent = (axis) => Math.max(0, ...boxes.map((box) => box[axis])) + 2;
   const isRunning = [...boxes, ...drivers].some(isOpen);
   const verb = isRunning || run.succeeded ? "show" : boxes.some(canRetry) ? "retry" : boxes.some((box) => box.state === "unsubmitted") ? "resume" : "show";
-  const summary = ({ state, count, row }) => (!count ? state : row?.states?.[state] < count ? `${row.states[state]} of ${count} ${state}` : `${state} × ${count}`);
+  const summary = ({ shown: state, count, row }) => (!count ? state : row?.states?.[state] < count ? `${row.states[state]} of ${count} ${state}` : `${state} × ${count}`);
   const edge = (from, box) => {
     const start = from.y + HEIGHT / 2, end = box.y + HEIGHT / 2, bend = (COLUMN - WIDTH) / 2, x = from.x + WIDTH;
     // An edge that skips a column runs between the rows, not behind other steps.
@@ -88,13 +93,13 @@ function Graph({ run, cursor, found = [] }) {
     <div class="scroll grow"><svg class="flow" width=${extent("x") + WIDTH} height=${extent("y") + ROW} role="group" aria-label="Steps">
       ${boxes.flatMap((box) => box.after.map((from) => edge(from, box)))}
       ${boxes.map((box) => html`
-        <a class=${box.state} href=${box.task && to("tasks", box.task)} transform=${`translate(${box.x} ${box.y})`}>
-          <title>${box.name}: ${box.state}</title><rect width=${WIDTH} height=${HEIGHT} rx="8" />
+        <a class=${box.shown} href=${box.task && to("tasks", box.task)} transform=${`translate(${box.x} ${box.y})`}>
+          <title>${box.name}: ${box.shown}</title><rect width=${WIDTH} height=${HEIGHT} rx="8" />
           <text x="10" y="19">${box.name.length > LETTERS ? `${box.name.slice(0, LETTERS - 1)}…` : box.name}</text>
           <text x="10" y="37">${summary(box)}</text></a>`)}
     </svg></div>
     ${verb !== "show" && drivers[0]?.state === "failed" && drivers[0].node && html`<p class="problem">${drivers[0].reason}</p>`}
-    ${boxes.filter((box) => box.state === "failed").map((box) => html`<p class="problem">Step ${box.name} failed: ${box.row.reason ?? "open it to read its output"}</p>`)}
+    ${boxes.filter((box) => box.shown === "failed").map((box) => html`<p class="problem">Step ${box.name} failed: ${box.row.reason ?? "open it to read its output"}</p>`)}
     ${verb === "retry" && !run.driver && html`<p class="hint">This run has no driver task, so only the command line can retry it.</p>`}
     <footer class=${verb === "show" ? "" : "next"}><${FlowActions} run=${run} steps=${boxes} isRunning=${isRunning} /><span class="grow"></span><${Command}>${shell(`raftos flow ${verb}`, run.id ?? "")}<//></footer>`;
 }

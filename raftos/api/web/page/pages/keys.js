@@ -2,6 +2,7 @@
 
 import { Command, Empty, Icon, Back, Said, Split, bytes, clock, html, lasted, number, shell, to, useEffect, useFilter, useRef, useState, date } from "../lib.js";
 import { clusterWallMs, command, may, newRequestId, on, query, useAnswer } from "../live.js";
+import { Pager } from "../table.js";
 import { allowLeaving, useLeaveQuestion } from "../unsaved.js";
 
 const PAGE = 100, MOST = 500, GATHER_MS = 500, TYPING_MS = 120;
@@ -33,20 +34,22 @@ export function Keys({ rest }) {
   const [prefix, setPrefix] = useFilter("prefix", folderOf(chosen ?? "")), [page, setPage] = useState(null), [problem, setProblem] = useState(null), [fresh, setFresh] = useState(0);
   const [extended, setExtended] = useState(null);
   const limit = extended?.prefix === prefix ? extended.limit : PAGE;
+  const position = extended?.prefix === prefix ? extended.position : null;
+  const pager = (next) => html`<${Pager} key=${prefix} position=${position} next=${next} set=${(cursor) => setExtended({ prefix, limit, position: cursor })} />`;
   const folder = folderOf(prefix), showsLocks = prefix.startsWith(LOCKED), isTyped = prefix !== folder;
-  const locks = useAnswer("kv/list", { prefix: showsLocks ? prefix : LOCKED, limit: MAX_LOCKS, keys_only: !showsLocks }, LOCK_TOPICS).answer;
+  const locks = useAnswer("kv/list", { prefix: showsLocks ? prefix : LOCKED, limit: MAX_LOCKS, keys_only: !showsLocks, cursor: showsLocks ? position : null }, LOCK_TOPICS).answer;
   useEffect(() => {
     let gone = false;
     const timer = setTimeout(async () => {
       try {
-        const found = await query("kv/list", { prefix, limit, by_folder: true });
+        const found = await query("kv/list", { prefix, limit, by_folder: true, cursor: showsLocks ? null : position });
         if (!gone) { setPage({ ...found, folder }); setProblem(null); }
       } catch (error) {
         if (!gone) setProblem(error.message);
       }
     }, isTyped ? TYPING_MS : 0);
     return () => { gone = true; clearTimeout(timer); };
-  }, [prefix, limit, fresh]);
+  }, [prefix, limit, position, fresh]);
   useEffect(() => {
     let timer = null;
     const stop = on("kv.", (event) => {
@@ -64,7 +67,7 @@ export function Keys({ rest }) {
     ? html`<${Empty} title=${prefix ? `No key begins with “${prefix}”` : "No keys yet"}>${!prefix && html`<${Command}>raftos kv put greeting hello<//>`}<//>` : html`
       <ul class="rows">${held}${folders.map((path) => into(path, "folder", own(path)))}${items.map((key) => html`
         <li key=${key.key}><a href=${to("keys", key.key)} aria-current=${chosen === key.key}><${Icon} name="keys" /><span>${own(key.key)}</span><small>v${number(key.version)}</small></a></li>`)}</ul>
-      ${cursor && (items.length + folders.length < MOST ? html`<button class="quiet wide" onClick=${more}>Show more</button>` : html`<p class="hint">There are more: filter by prefix.</p>`)}`;
+      ${cursor && limit < MOST && html`<button class="quiet wide" onClick=${more}>Show more</button>`}`;
   const list = html`
     <section class="card list">
       <header><h1>Keys</h1>${may("user") && html`<a class="button" href="#/keys/"><${Icon} name="plus" />New</a>`}</header>
@@ -72,9 +75,10 @@ export function Keys({ rest }) {
       ${folder && html`<ul class="rows">${into(folderOf(folder.slice(0, -1)), "back", `Up to ${folderOf(folder.slice(0, -1)) || "all keys"}`)}</ul>`}
       ${problem && html`<p class="problem">${problem}</p>`}
       ${showsLocks ? locks && html`<${Locks} page=${locks} />` : keys}
+      ${pager(showsLocks ? locks?.cursor : limit === MOST && cursor)}
     </section>`;
   const pane = chosen === undefined ? html`<section class="card pane"><${Empty} title="Choose a key">or create one.<//></section>`
-    : html`<${Key} key=${chosen} name=${chosen} folder=${showsLocks ? "" : folder} fresh=${fresh} />`;
+    : html`<${Key} key=${chosen} name=${chosen} folder=${showsLocks ? "" : folder} />`;
   return html`<${Split} chosen=${chosen !== undefined} list=${list} pane=${pane} />`;
 }
 
@@ -94,17 +98,24 @@ function Locks({ page }) {
   if (!page.items.length) return html`<${Empty} title="No lock is held" />`;
   return html`
     <ul class="rows" aria-label="Held locks">${page.items.map((lock) => html`
-      <li key=${lock.key} class="kept"><span class="parts"><b>${lock.key.slice(LOCKED.length)}</b><br />${ownerOf(lock)}</span><small>${timeLeft(lock)}</small></li>`)}</ul>
-    ${page.cursor && html`<p class="hint">There are more: filter by prefix.</p>`}`;
+      <li key=${lock.key} class="kept"><span class="parts"><b>${lock.key.slice(LOCKED.length)}</b><br />${ownerOf(lock)}</span><small>${timeLeft(lock)}</small></li>`)}</ul>`;
 }
 
 /** The text in the form is the user's own until it is saved: what others write is shown, never put in its place. */
-function Key({ name, folder, fresh }) {
+function Key({ name, folder }) {
   const isNew = name === "", [known, setKnown] = useState(null), [text, setText] = useState(""), [key, setKey] = useState(folder), [said, setSaid] = useState(null);
   const request = useRef(null); // A write whose outcome is unknown, with its id, so that a retry is applied once.
   const [theirs, setTheirs] = useState(null), [saving, setSaving] = useState(false); // `theirs` conflicts with the form's text.
   const isSaved = text === (known?.value ?? "");
   useLeaveQuestion(isSaved ? null : `Discard your unsaved edit of ${isNew ? "the new key" : name}?`);
+  const [fresh, setFresh] = useState(0);
+  useEffect(() => {
+    let timer = null;
+    const stop = on("kv.", (event) => {
+      if ((event.key ?? name) === name) timer ??= setTimeout(() => { timer = null; setFresh((count) => count + 1); }, GATHER_MS);
+    });
+    return () => { stop(); clearTimeout(timer); };
+  }, []);
   const current = useRef();
   current.current = { known, text, theirs };
   const read = (consistency) => query("kv/get", { key: name, consistency }).catch((error) => {
@@ -171,7 +182,7 @@ function Key({ name, folder, fresh }) {
     <form class="card pane" onSubmit=${save} data-saved=${String(isSaved)}>
       <header><${Back} page="keys" /><h2>${isNew ? "A new key" : name}</h2>${known && html`<small>${facts}</small>`}</header>
       ${isNew && html`<label>Key<input required value=${key} onInput=${(event) => { setKey(event.target.value); request.current = null; }} /></label>`}
-      ${known?.value_base64 ? html`<p class="hint grow">Not text: ${bytes(Math.floor(known.value_base64.length * 0.75))}.</p>` : html`
+      ${known?.value_base64 ? html`<p class="hint grow">Not text: ${bytes(atob(known.value_base64).length)}.</p>` : html`
         <label class="grow"><span class="unseen">Value</span>
           <textarea spellcheck="false" readonly=${!may("user") || !(isNew || known)} value=${shown(text)} onInput=${(event) => { setText(withEdit(text, event.target.value)); request.current = null; }}></textarea></label>`}
       ${!(theirs && said?.ok) && html`<${Said} said=${said} />`}

@@ -3,9 +3,7 @@
 
 import { Empty, Icon, Loading, Said, date, html, number, signal, to, useEffect, useState } from "../lib.js";
 import { ask, command, may, query, useAnswer } from "../live.js";
-import { Table } from "../table.js";
-
-const MOST = 500;
+import { Pager, Table } from "../table.js";
 
 const described = signal(null);
 
@@ -66,25 +64,27 @@ function shown(name, value) {
 }
 
 /** An answer, whatever it is of: a table if it is a list, else its facts. */
-function Answer({ answer }) {
+function Answer({ answer, hasPager }) {
   const { items } = answer, facts = Object.entries(answer);
   if (!Array.isArray(items)) {
     return facts.length ? html`<dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${heading(label)}</dt><dd>${shown(label, fact)}</dd></div>`)}</dl>` : html`<p>Done</p>`;
   }
   if (!items.length) return html`<${Empty} title="Nothing here" />`;
-  const rows = items.slice(0, MOST).map((item) => (item && typeof item === "object" ? item : { item })), columns = Object.keys(Object.assign({}, ...rows));
+  const rows = items.map((item) => (item && typeof item === "object" ? item : { item })), columns = Object.keys(Object.assign({}, ...rows));
   return html`
-    <${Table} items=${rows} columns=${Object.fromEntries(columns.map((column) => [heading(column), (row) => shown(column, row[column])]))} />${(items.length > MOST || answer.cursor) && html`<p class="hint">There are more.</p>`}`;
+    <${Table} items=${rows} columns=${Object.fromEntries(columns.map((column) => [heading(column), (row) => shown(column, row[column])]))} />${!hasPager && (answer.cursor || answer.next || answer.more) && html`<p class="hint">There are more.</p>`}`;
 }
 
 /** Questions about the state may be answered by this member alone; those to the member take no such word. */
 const consistency = (get) => ((get.parameters ?? []).some((each) => each.$ref?.endsWith("consistency")) ? {} : { consistency: null });
 
 function Listing({ name, path, get }) {
-  const { answer, problem } = useAnswer(path.slice("/v1/".length), consistency(get), `${name}.`);
+  const [cursor, setCursor] = useState(null), hasPager = (get.parameters ?? []).some((each) => each.name === "cursor");
+  const { answer, problem } = useAnswer(path.slice("/v1/".length), { ...consistency(get), cursor }, `${name}.`);
   return html`
     <section class="card"><header><h2>${get.summary}</h2></header>
-      ${problem && html`<p class="problem">${problem}</p>`}${answer && html`<${Answer} answer=${answer} />`}
+      ${problem && html`<p class="problem">${problem}</p>`}${answer && html`<${Answer} answer=${answer} hasPager=${hasPager} />`}
+      ${hasPager && html`<${Pager} position=${cursor} next=${answer?.cursor} set=${setCursor} />`}
     </section>`;
 }
 

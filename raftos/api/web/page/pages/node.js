@@ -4,7 +4,7 @@ import { drainText } from "./attention.js";
 import { Command, Empty, Icon, Loading, amount, bytes, html, labels, number, percent, shell, to, useState } from "../lib.js";
 import { command, may, status, useAnswer } from "../live.js";
 import { Chart, Figure } from "../lanes.js";
-import { Table } from "../table.js";
+import { Pager, Table } from "../table.js";
 import { Lead, STATES } from "./overview.js";
 import { Rows } from "./tasks.js";
 
@@ -41,7 +41,7 @@ export function Node({ rest: [name] }) {
       ${chart("Sent", "sent_bytes_per_s", (each) => `${bytes(each)}/s`)}
     </section>
     <${Resources} name=${name} />
-    <${Running} name=${name} />
+    <${Running} key=${name} name=${name} />
     <section class="card"><dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact || "–"}</dd></div>`)}</dl></section>
     <p class="hint">In a terminal: <${Command}>${shell("raftos node show", name)}<//></p>`;
 }
@@ -63,9 +63,10 @@ function Resources({ name }) {
 }
 
 function Running({ name }) {
-  const { answer } = useAnswer("tasks/list", { node: name, state: "running", limit: 50 }, "tasks.");
-  if (!answer?.items.length) return null;
-  return html`<section class="card"><header><h2>Running tasks</h2><a class="quiet" href=${to("tasks")}>All tasks</a></header><${Rows} items=${answer.items} /></section>`;
+  const [cursor, setCursor] = useState(null);
+  const { answer } = useAnswer("tasks/list", { node: name, state: "running", cursor, limit: 50 }, "tasks.");
+  if (!answer || !(answer.items.length || cursor)) return null;
+  return html`<section class="card"><header><h2>Running tasks</h2><a class="quiet" href=${to("tasks")}>All tasks</a></header><${Rows} items=${answer.items} /><${Pager} position=${cursor} next=${answer.cursor} set=${setCursor} /></section>`;
 }
 
 /** Give it no more tasks, or some again. */

@@ -113,14 +113,14 @@ function Row({ node, many }) {
 }
 
 export function Lead({ node }) {
-  const [busy, setBusy] = useState(false);
+  const [busy, setBusy] = useState(false), [problem, setProblem] = useState(null);
   if (!may("operator") || node.role !== "follower" || node.state !== "alive") return null;
   const go = async () => {
     setBusy(true);
-    try { await command("leader/transfer", { target: node.name }); } catch { /* The status shows who leads. */ }
+    await command("leader/transfer", { target: node.name }).then(() => setProblem(null), (error) => setProblem(error.message));
     setBusy(false);
   };
-  return html`<button class="quiet lead" disabled=${busy} onClick=${go} title=${shell("raftos leader transfer", node.name)}>${busy ? "…" : "Make leader"}</button>`;
+  return html`<button class="quiet lead" disabled=${busy} onClick=${go} title=${shell("raftos leader transfer", node.name)}>${busy ? "…" : "Make leader"}</button>${problem && html` <span class="problem" role="alert">${problem}</span>`}`;
 }
 
 // What happened
@@ -129,14 +129,19 @@ const many = (event, one, more) => (event.count > 1 ? more(number(event.count)) 
 const key = (event) => html`<a href=${to("keys", event.key)}>${event.key}</a>`;
 const room = (event) => html`<a href=${to("chat", event.room)}>${event.room}</a>`;
 const file = (path) => html`<a href=${to("files", ...path.split("/").filter(Boolean))}>${path}</a>`;
-const TaskName = ({ id }) => { const name = useAnswer("tasks/show", { id }).answer?.name; return name && `${name} `; };
+const taskNames = new Map(); // Those that were shown, for the filter.
+function TaskName({ id }) {
+  const name = useAnswer("tasks/show", { id }).answer?.name;
+  if (name) taskNames.set(id, `${name} `);
+  return name && `${name} `;
+}
 function TaskLink({ id }) {
   const [box, isSeen] = useInView(), [submission] = id.split(".");
   return html`<a ref=${box} href=${to("tasks", id)}>${isSeen && html`<${TaskName} key=${submission} id=${submission} />`}${id}</a>`;
 }
 const task = (event) => html`<${TaskLink} id=${event.tasks?.at(-1) ?? event.id} />`;
 const object = (page, event) => html`<a href=${to(page, event.name)}>${event.name}</a>`;
-export const named = (event) => status.value?.nodes.find((node) => node.id === event.id)?.name ?? event.id;
+const named = (event) => status.value?.nodes.find((node) => node.id === event.id)?.name ?? event.id;
 
 const SENTENCES = {
   "kv.written": (event) => many(event, html`${key(event)} written, version ${event.version}`, (count) => html`${count} keys written, last ${key(event)}`),
@@ -171,15 +176,26 @@ const SENTENCES = {
 };
 const ICONS = { kv: "keys", chat: "chat", leader: "crown", members: "nodes", agents: "nodes", tasks: "tasks", files: "files", services: "services", triggers: "triggers" };
 
+const sentenceOf = (event) => SENTENCES[event.type]?.(event) ?? `${event.type.replace(".", ": ").replaceAll("_", " ")} ${event.name ?? ""}`;
+
+function plainText(part) {
+  if (Array.isArray(part)) return part.map(plainText).join("");
+  if (part?.type === TaskLink) return `${taskNames.get(part.props.id.split(".")[0]) ?? ""}${part.props.id}`;
+  return part?.props ? plainText(part.props.children) : String(part ?? "");
+}
+
+/** The text of an event's line. */
+export const textOf = (event) => plainText(sentenceOf(event));
+
 export const Line = ({ event }) => html`
   <li class=${event.state === "down" || event.state === "failed" ? "bad" : ""}>
     <${Icon} name=${ICONS[event.type.split(".")[0]] ?? "events"} />
-    <span>${SENTENCES[event.type]?.(event) ?? `${event.type.replace(".", ": ").replaceAll("_", " ")} ${event.name ?? ""}`}</span>
+    <span>${sentenceOf(event)}</span>
     <time title=${date(event.time_ms)}>${ago(event.time_ms)}</time>
   </li>`;
 
 function Activity() {
-  const lines = merged(withoutRepeatedStates(feed.value, named), leaderChanges(history.value)).slice(-10).reverse();
+  const lines = merged(withoutRepeatedStates(feed.value, status.value.nodes), leaderChanges(history.value)).slice(-10).reverse();
   return html`
     <section class="card">
       <header><h2>Activity</h2><a class="quiet" href="#/events">All events</a></header>

@@ -1,13 +1,24 @@
 // Access policies, with their grants, limits and principals. Only admins can open this page.
 
-import { Field, Form, Remove, entriesOf, useAction } from "../form.js";
+import { Editor, Field, Form, Remove, entriesOf, useAction } from "../form.js";
 import { amount, html, lasted, to } from "../lib.js";
-import { command, query, useAnswer } from "../live.js";
+import { command, commandIf, query, useAnswer } from "../live.js";
 import { ResultTable } from "../table.js";
 
 const BUILT_IN = ["unrestricted", "personal"];
 const GRANTS =
   "One per line, like kv:PREFIX, files:/PATH, chat:ROOM, secret:PREFIX, service:PREFIX or tasks.";
+
+const KINDS = "kv|etcd|files|chat|secret|service|ledger|trigger";
+/** A pattern may contain commas and spaces, so they separate only before the start of another grant. */
+const BETWEEN_GRANTS = new RegExp(`[,\\s]+(?=(?:${KINDS}):)|\\s*,\\s*(?=(?:tasks|compact)\\s*(?:,|$))`);
+
+/** The grants in a field. Those that are `stored` already stay whole. */
+const grantsOf = (text, stored = []) =>
+  entriesOf(text).flatMap((line) => (stored.includes(line) ? [line] : entriesOf(line, BETWEEN_GRANTS)));
+
+const contentsOf = (policy) =>
+  policy ? { read: policy.read, write: policy.write, rate: policy.rate } : null;
 
 function limitsText({ limits = {}, rate }) {
   const text = (name, value) =>
@@ -21,23 +32,8 @@ function limitsText({ limits = {}, rate }) {
 export function Policies({ rest: [chosen] }) {
   const action = useAction();
   const policies = useAnswer("access/policies", {}, "poll", action.changes);
-  const policy = policies.answer?.items.find((each) => each.name === chosen && !BUILT_IN.includes(chosen));
-
-  const save = async ({ name = chosen, read, write, rate }) => {
-    if (!policy) {
-      const { items } = await query("access/policies", { consistency: "linearizable" });
-      if (items.some((each) => each.name === name))
-        throw new Error(`The policy ${name} exists. Open it to change it.`);
-    }
-    await command("access/set_policy", {
-      name,
-      read: entriesOf(read),
-      write: entriesOf(write),
-      rate: Number(rate) || null,
-    });
-    location.hash = to("policies");
-    return `Saved the policy ${name}.`;
-  };
+  const isEditable = (each) => each.name === chosen && !BUILT_IN.includes(chosen);
+  const policy = policies.answer?.items.find(isEditable);
   const remove = (name) => async () => {
     await command("access/remove_policy", { name });
     return `Removed the policy ${name}.`;
@@ -66,13 +62,32 @@ export function Policies({ rest: [chosen] }) {
     </section>
     ${
       policies.answer &&
-      html`
-      <${Form} key=${policy?.name ?? ""} title=${policy ? `Change ${chosen}` : "New policy"} button="Save" action=${action} submit=${save}>
-        ${!policy && html`<${Field} label="Name" name="name" required />`}
-        <${Field} label="Read" name="read" tag="textarea" rows="3" defaultValue=${policy?.read.join("\n")} hint=${GRANTS} />
-        <${Field} label="Read and write" name="write" tag="textarea" rows="3" defaultValue=${policy?.write.join("\n")}
-          hint="{user} stands for the name of the caller." />
-        <${Field} label="Requests per second" name="rate" type="number" min="1" defaultValue=${policy?.rate} placeholder="no limit" />
-      <//>`
+      html`<${Editor} key=${chosen ?? ""} latest=${contentsOf(policy)} view=${PolicyForm} chosen=${chosen} action=${action} />`
     }`;
+}
+
+function PolicyForm({ chosen, action, base, shown, conflict, onInput }) {
+  const save = async ({ name = chosen, read, write, rate }) => {
+    const isUnchanged = async () => {
+      const { items } = await query("access/policies", { consistency: "linearizable" });
+      return JSON.stringify(contentsOf(items.find((each) => each.name === name))) === JSON.stringify(base);
+    };
+    const contents = {
+      read: grantsOf(read, shown?.read),
+      write: grantsOf(write, shown?.write),
+      rate: Number(rate) || null,
+    };
+    await commandIf("access/set_policy", { name, ...contents }, { expect: base }, isUnchanged);
+    location.hash = to("policies");
+    return `Saved the policy ${name}.`;
+  };
+  return html`
+    <${Form} title=${shown ? `Change ${chosen}` : "New policy"} button="Save" action=${action} submit=${save} onInput=${onInput}>
+      ${!shown && html`<${Field} label="Name" name="name" required />`}
+      <${Field} label="Read" name="read" tag="textarea" rows="3" defaultValue=${shown?.read.join("\n")} hint=${GRANTS} />
+      <${Field} label="Read and write" name="write" tag="textarea" rows="3" defaultValue=${shown?.write.join("\n")}
+        hint="{user} stands for the name of the caller." />
+      <${Field} label="Requests per second" name="rate" type="number" min="1" defaultValue=${shown?.rate} placeholder="no limit" />
+      ${conflict}
+    <//>`;
 }

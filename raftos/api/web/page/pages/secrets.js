@@ -2,7 +2,7 @@
 
 import { Field, Form, Remove, useAction } from "../form.js";
 import { date, html, useEffect, useFilter, useState } from "../lib.js";
-import { command, may, query, useAnswer } from "../live.js";
+import { command, commandIf, may, query, useAnswer } from "../live.js";
 import { Filter, Pager, ResultTable } from "../table.js";
 
 const MAX_BYTES = 64 * 1024;
@@ -26,10 +26,19 @@ export function Secrets({ rest: [chosen = ""] }) {
 
   const save = async ({ name, value, file }) => {
     const value_base64 = await encodedValue(value, file);
-    const { items } = await query("secrets/list", { prefix: name, limit: 1, consistency: "linearizable" });
-    if (items[0]?.name === name && !confirm(`Replace the secret ${name}? Its current value is lost.`))
-      return null;
-    const { version } = await command("secrets/set", { name, value_base64 });
+    const storedVersion = async () => {
+      const { items } = await query("secrets/list", { prefix: name, limit: 1, consistency: "linearizable" });
+      return items[0]?.name === name ? items[0].version : 0;
+    };
+    const expect_version = await storedVersion();
+    if (expect_version && !confirm(`Replace the secret ${name}? Its current value is lost.`)) return null;
+    const isUnchanged = async () => (await storedVersion()) === expect_version;
+    const { version } = await commandIf(
+      "secrets/set",
+      { name, value_base64 },
+      { expect_version },
+      isUnchanged,
+    );
     return `Stored version ${version} of ${name}.${version > 1 ? " Services keep the old value until they restart." : ""}`;
   };
   // A password field would silently drop the line breaks of a pasted key.
@@ -40,7 +49,10 @@ export function Secrets({ rest: [chosen = ""] }) {
   };
   const remove = (name) => async () => {
     await command("secrets/remove", { name });
-    return `Deleted ${name}.`;
+    const { items } = await query("services/list").catch(() => ({ items: [] }));
+    const users = items.filter((service) => service.secrets?.includes(name)).map((service) => service.name);
+    const warning = `These services cannot start new instances until it is set again: ${users.join(", ")}`;
+    return [`Deleted ${name}.`, users.length > 0 && warning];
   };
   const columns = {
     Name: (each) => each.name,

@@ -4,6 +4,7 @@ import { Back, Command, Empty, Said, Split, amount, bytes, clock, html, ownComma
 import { command, may, useAnswer } from "../live.js";
 import { LogOfTasks } from "../log.js";
 import { Table } from "../table.js";
+import { Unconfirmed, useLostInstances } from "./unconfirmed.js";
 
 const MARKS = {
   healthy: "succeeded", updating: "running", starting: "running", stopped: "cancelled",
@@ -24,7 +25,8 @@ function valueText(field, value) {
 }
 
 export function Services({ rest: [chosen] }) {
-  const { answer, problem } = useAnswer("services/list", {}, TOPICS);
+  const { answer, problem } = useAnswer("services/list", {}, TOPICS), lost = useLostInstances();
+  const lostOf = (name) => lost.filter((task) => task.name === name);
   const list = html`
     <section class="card list">
       <header><h1>Services</h1></header>
@@ -32,13 +34,13 @@ export function Services({ rest: [chosen] }) {
       ${answer && !answer.items.length && html`<${Empty} title="No services yet"><${Command}>raftos service run --help<//><//>`}
       <ul class="rows">${answer?.items.map((each) => html`
         <li key=${each.name}><a href=${to("services", each.name)} aria-current=${chosen === each.name}>
-          <span><${Mark} state=${each.state} /> <b>${each.name}</b></span><small>${each.state}, ${each.healthy}/${each.desired}</small></a></li>`)}</ul>
+          <span><${Mark} state=${each.state} /> <b>${each.name}</b></span><small>${each.state}, ${each.state === "stopped" && lostOf(each.name).length ? "may still run" : `${each.healthy}/${each.desired}`}</small></a></li>`)}</ul>
     </section>`;
-  const pane = html`<section class="card pane">${chosen ? html`<${Service} key=${chosen} name=${chosen} />` : html`<${Empty} title="Choose a service" />`}</section>`;
+  const pane = html`<section class="card pane">${chosen ? html`<${Service} key=${chosen} name=${chosen} lost=${lostOf(chosen)} />` : html`<${Empty} title="Choose a service" />`}</section>`;
   return html`<${Split} chosen=${Boolean(chosen)} list=${list} pane=${pane} />`;
 }
 
-function Service({ name }) {
+function Service({ name, lost }) {
   const { answer: service, problem } = useAnswer("services/show", { name }, TOPICS), [said, say] = useState();
   const send = (verb, fields, ok) => command(`services/${verb}`, { name, ...fields }).then(() => say({ ok }), (error) => say({ bad: error.message }));
   const scale = (event) => {
@@ -48,14 +50,18 @@ function Service({ name }) {
     send("scale", { replicas }, `Scaled to ${replicas}.`);
   };
   const rollBack = () => confirm(`Roll ${name} back to its last healthy version?`) && send("rollback", {}, "Rollback started.");
-  const restart = () => confirm(`Replace all instances of ${name}?`) && send("restart", {}, "Restart started.");
+  const restart = () => {
+    if (service.settings.mode === "replicas" && service.settings.replicas === 0) say({ bad: `${name} has 0 replicas, so a restart would start nothing. Scale it up instead.` });
+    else if (confirm(`Replace all instances of ${name}?`)) send("restart", {}, "Restart started.");
+  };
   const stop = () => confirm(`Stop all instances of ${name}?`) && send("stop", {}, "Stopping. Restart starts it again.");
   const [showsDefinition, showDefinition] = useState(false);
   const mayChange = service && !problem && may("user");
   return html`
     <header><${Back} page="services" /><h2>${name}</h2><span class="grow"></span>
       ${service?.versions.length > 0 && html`<button class="quiet" onClick=${() => showDefinition(!showsDefinition)}>${showsDefinition ? "Instances" : "Definition"}</button>`}</header>
-    ${problem ? html`<p class="problem">${problem}</p>` : service && html`<${showsDefinition ? Definition : Details} service=${service} />`}
+    <${Unconfirmed} tasks=${lost} />
+    ${problem ? html`<p class="problem">${problem}</p>` : service && html`<${showsDefinition ? Definition : Details} service=${service} lost=${lost} />`}
     <${Said} said=${said} />
     <footer>
       ${mayChange && service.settings.mode === "replicas" && html`
@@ -86,12 +92,12 @@ function Definition({ service }) {
     </div>`;
 }
 
-function Details({ service }) {
+function Details({ service, lost }) {
   const stats = useAnswer("services/stats", { name: service.name, consistency: null }, null, Math.floor(clock.value / STATS_MS));
   const used = new Map(stats.problem ? [] : stats.answer?.items.map((each) => [each.id, each]));
   const { rollout, failure, settings: { autoscale, mode, routes } } = service;
   const facts = {
-    State: service.state,
+    State: service.state === "stopped" && lost.length ? "stopped, not confirmed" : service.state,
     Healthy: `${service.healthy} of ${service.desired}`,
     Scaling: autoscale ? `${autoscale.min} to ${autoscale.max}, at ${autoscale.cpu_percent}% CPU` : mode === "replicas" ? "manual" : words(mode),
     Owner: service.owner,
@@ -110,7 +116,7 @@ function Details({ service }) {
   const logs = new Map([
     ...(failure && service.state !== "healthy" ? [[failure.task, `Output of ${failure.task}, the last failure`]] : []),
     ...service.instances.filter((each) => each.node).map((each) => [each.id, `Output of ${each.id} on ${each.node}`]),
-    ...service.previous.toReversed().map((id) => [id, `Output of ${id}, which has ended`]),
+    ...service.previous.toReversed().map((id) => [id, `Output of ${id}, which ${lost.some((task) => task.id === id) ? "may still run" : "has ended"}`]),
   ]);
   return html`
     <div class="scroll grow service" tabindex="0">
@@ -121,6 +127,7 @@ function Details({ service }) {
       ${rollout.reason && html`<p class="problem">Version ${rollout.version} ${words(rollout.state)}: ${rollout.reason}</p>`}
       ${failure && html`<p class="hint">Last failure, ${failure.count} in a row: ${failure.reason}. <a href=${to("tasks", failure.task)}><u>Output</u></a></p>`}
       ${service.outdated_secrets?.length > 0 && html`<p class="hint">Changed since an instance started: ${service.outdated_secrets.join(", ")}. Restart the service to use the new secrets.</p>`}
+      ${service.state === "stopped" && service.before_task && html`<p class="hint">Its --before command continues, as task <a href=${to("tasks", service.before_task)}>${service.before_task}</a>.</p>`}
       ${service.waits_for && html`<p class="hint">Waiting for: ${service.waits_for}</p>`}
       ${service.instances.length > 0 && html`<${Table} caption="Instances" columns=${instanceColumns} items=${service.instances} />`}
       <${LogOfTasks} label="Instance" tasks=${logs} />

@@ -7,7 +7,7 @@ import { ResultTable } from "../table.js";
 const share = ({ cpu, memory, gpu }) => [amount("cpu", cpu), amount("memory", memory), gpu && `${gpu} GPU`].filter(Boolean).join(", ");
 const Field = ({ label, ...input }) => html`<label><span>${label}</span><input type="number" required step="any" min="0" ...${input} /></label>`;
 
-export function Sessions() {
+export function Sessions({ rest: [copied] }) {
   const [closed, setClosed] = useState(false), [said, setSaid] = useState();
   const found = useAnswer("sessions/list", { closed }, ["tasks.", "sessions.", "usage."]);
   const close = (id) => confirm(`Close session ${id} and kill its processes?`)
@@ -27,10 +27,15 @@ export function Sessions() {
         Action: (each) => may("user") && ["pending", "running"].includes(each.state) && html`<button class="button" onClick=${() => close(each.id)}>Close</button>`,
       }} />
     </section>
-    ${may("user") && html`<${Open} />`}`;
+    ${may("user") && (copied ? html`<${OpenLike} key=${copied} id=${copied} />` : html`<${Open} />`)}`;
 }
 
-function Open() {
+function OpenLike({ id }) {
+  const { answer, problem } = useAnswer("sessions/show", { id });
+  return answer ? html`<${Open} like=${answer} />` : html`<${Said} said=${problem && { bad: problem }} />`;
+}
+
+function Open({ like: { app: first, needs } = { needs: { cpu: 1000, memory: 2 ** 30 } } }) {
   const [said, setSaid] = useState(), [busy, setBusy] = useState(false);
   const open = (event) => {
     event.preventDefault();
@@ -44,9 +49,9 @@ function Open() {
   return html`
     <form class="card form" onSubmit=${open}>
       <header><h2>New session</h2></header>
-      <label><span>App</span><select name="app">${["shell", "jupyter", "desktop"].map((app) => html`<option>${app}</option>`)}</select></label>
-      <${Field} label="Cores" name="cpu" defaultValue="1" /><${Field} label="Memory in GiB" name="memory" defaultValue="1" />
-      <${Field} label="GPUs" name="gpu" step="1" defaultValue="0" /><${Field} label="Hours" name="hours" defaultValue="4" />
+      <label><span>App</span><select name="app">${["shell", "jupyter", "desktop"].map((app) => html`<option defaultSelected=${app === first}>${app}</option>`)}</select></label>
+      <${Field} label="Cores" name="cpu" defaultValue=${needs.cpu / 1000} /><${Field} label="Memory in GiB" name="memory" defaultValue=${needs.memory / 2 ** 30} />
+      <${Field} label="GPUs" name="gpu" step="1" defaultValue=${needs.gpu ?? 0} /><${Field} label="Hours" name="hours" defaultValue="4" />
       <${Field} label="Idle minutes (0: no limit)" name="idle" defaultValue="0" />
       <label><span>Allow unenforced limits</span><input type="checkbox" name="unenforced" /></label>
       <${Said} said=${said} /><button class="button" disabled=${busy}>Open</button>

@@ -21,7 +21,7 @@ function useOutage() {
 function unavailable(error, consequence) {
   if (error.code === "no_quorum") return `This member has no quorum, so ${consequence}.`;
   if (error.status) return error.message;
-  return `The member did not respond (${error.message}). Try again.`;
+  return "The member did not respond. Try again.";
 }
 
 /** The message for a link of `raftos dashboard` that did not sign the browser in. */

@@ -2,10 +2,11 @@
 
 import { Select } from "../form.js";
 import { Back, Command, Empty, Icon, Said, Split, ago, amount, bytes, html, labels, lasted, number, ownCommand, shell, signal, since, to, typed, useEffect, useFilter, useRef, useState } from "../lib.js";
-import { command, may, useAnswer } from "../live.js";
+import { command, may, status, useAnswer } from "../live.js";
 import { Log } from "../log.js";
-import { Table } from "../table.js";
+import { Pager, Table } from "../table.js";
 import { Resubmit, Submit } from "./submit.js";
+import { Unconfirmed, useLostInstances } from "./unconfirmed.js";
 
 const STATES = ["running", "pending", "assigned", "failed", "succeeded", "cancelled"];
 const KINDS = ["task", "job", "step", "service", "trigger", "session"];
@@ -114,10 +115,18 @@ export function Tasks({ rest: [chosen, action] }) {
 }
 
 function Task({ id }) {
-  const { answer: task, problem } = useAnswer("tasks/show", { id }, ["tasks.", "poll"]), [said, setSaid] = useState(null);
+  const { answer: task, problem } = useAnswer("tasks/show", { id }, ["tasks.", "poll"]), [said, setSaid] = useState(null), [busy, setBusy] = useState(false);
   if (!task) return html`<section class="card pane"><header><${Back} page="tasks" /><h2>${id}</h2></header>${problem && html`<p class="problem">${problem}</p>`}</section>`;
   const act = (name) => async () => {
-    try { await command(`tasks/${name}`, { id }); setSaid(null); } catch (error) { setSaid({ bad: error.message }); }
+    setBusy(true);
+    try {
+      let done = await command(`tasks/${name}`, { id });
+      while (name === "retry" && done.more) done = await command("tasks/retry", { id });
+      setSaid(null);
+    } catch (error) {
+      setSaid({ bad: error.message });
+    }
+    setBusy(false);
   };
   const parent = { service: "services", trigger: "triggers" }[task.kind], [array] = id.split("."), isJob = task.argv[0] === "raftos-job";
   const facts = [
@@ -136,8 +145,10 @@ function Task({ id }) {
       <dl class="facts">${facts.map(([label, fact]) => html`<div><dt>${label}</dt><dd>${fact}</dd></div>`)}</dl>
       ${task.waits_for && html`<p class="hint">Waiting for: ${task.waits_for}</p>`}
       ${task.reason && html`<p class=${task.state === "failed" ? "problem" : "hint"}>${task.reason}</p>`}
+      ${status.value?.nodes.some((node) => node.state === "down") && html`<${OnDownNodes} id=${id} />`}
       ${task.result != null && html`<h3>Result</h3><pre class="result" tabindex="0">${JSON.stringify(task.result, null, 2)}</pre>`}
       ${isJob && !task.states && task.attempt > 0 && !OPEN.has(task.state) && html`<${Outputs} task=${task} />`}
+      ${isJob && task.states && html`<${ArrayOutputs} task=${task} />`}
       ${task.states ? html`<p>${Object.entries(task.states).map(([state, count]) => html`<span class="count"><${State} state=${state} />${number(count)} ${state}</span>`)}</p><${Parts} id=${id} hasFailed=${task.states.failed > 0} />`
         : html`<${Log} task=${task} />`}
       ${task.attempts?.length > 1 && html`<${Attempts} attempts=${task.attempts.slice(0, -1)} />`}
@@ -145,11 +156,19 @@ function Task({ id }) {
       <footer>
         ${may("user") && OPEN.has(task.state) && html`<button class="quiet danger" onClick=${() => confirm(`Cancel task ${id} and stop its processes?`) && act("cancel")()}>Cancel</button>`}
         ${task.kind === "step" && isJob && html`<a class="quiet" href=${to("flows", `${task.argv[1].split("/")[2]}/${task.key.slice(5, 21)}`)}>Open the flow</a>`}
-        ${may("user") && ["failed", "cancelled"].includes(task.state) && !["service", "session"].includes(task.kind) && html`<button class="quiet" onClick=${act("retry")}>${task.kind === "step" ? "Run only this step again" : "Run again"}</button>`}
-        ${may("user") && html`<a class="quiet" href=${to("tasks", id, "copy")}>Run another like it</a>`}
+        ${may("user") && ["failed", "cancelled"].includes(task.state) && !["service", "session"].includes(task.kind) && html`<button class="quiet" disabled=${busy} onClick=${act("retry")}>${task.kind === "step" ? "Run only this step again" : "Run again"}</button>`}
+        ${may("user") && html`<a class="quiet" href=${task.kind === "session" ? to("sessions", id) : to("tasks", id, "copy")}>Run another like it</a>`}
         <span class="grow"></span><${Command}>${shell("raftos logs -f", id)}<//>
       </footer>
     </section>`;
+}
+
+/** The tasks of `id` whose node cannot report their end. */
+function OnDownNodes({ id }) {
+  const down = new Set(status.value.nodes.filter((node) => node.state === "down").map((node) => node.name));
+  const running = useAnswer("tasks/list", { id: id.split(".")[0], state: "running", limit: MOST }, "tasks.").answer?.items ?? [];
+  const tasks = new Map([...running.filter((task) => down.has(task.node)), ...useLostInstances()].map((task) => [task.id, task]));
+  return html`<${Unconfirmed} tasks=${[...tasks.values()].filter((task) => task.id === id || task.id.startsWith(`${id}.`))} />`;
 }
 
 /** Where it ran before, and why it does no more. */
@@ -161,19 +180,28 @@ const Attempts = ({ attempts }) => html`
 /** The tasks of an array; at first only the failed ones, if there are any. */
 function Parts({ id, hasFailed }) {
   const [chosen, setChosen] = useState(null), state = chosen ?? (hasFailed ? "failed" : "");
-  const { answer } = useAnswer("tasks/list", { id, state, limit: MOST }, "tasks.");
+  const [paged, setPaged] = useState({}), cursor = paged.state === state ? paged.cursor : null;
+  const { answer } = useAnswer("tasks/list", { id, state, cursor, limit: MOST }, "tasks.");
   return html`
     <div class="controls"><${Select} label="Tasks of the array" value=${state} set=${setChosen} options=${[["", "All tasks"], ...STATES.map((each) => [each, `Only ${each}`])]} /></div>
     <div class="scroll grow"><${Rows} items=${answer?.items ?? []} /></div>
-    ${answer?.items.length === MOST && html`<small>At most ${MOST} tasks of an array are listed here.</small>`}`;
+    <${Pager} key=${state} position=${cursor} next=${answer?.cursor} set=${(next) => setPaged({ state, cursor: next })} />`;
+}
+
+const runFolder = (id, argv) => [...argv[1].split("/").slice(1, -2), "runs", id.split(".")[0]];
+
+function ArrayOutputs({ task: { id, argv } }) {
+  const folder = runFolder(id, argv), { answer } = useAnswer("files/stat", { path: `/${folder.join("/")}` }, "tasks.ended");
+  return answer && html`<h3><a href=${to("files", ...folder)}>Output files</a></h3>`;
 }
 
 /** The files that a job's last attempt stored. */
 function Outputs({ task: { id, attempt, argv } }) {
-  const folder = [...argv[1].split("/").slice(1, -2), "runs", id.split(".")[0], id, attempt, "output"];
-  const { answer } = useAnswer("files/list", { path: `/${folder.join("/")}`, limit: MAX_FILES }, "files.");
+  const folder = [...runFolder(id, argv), id, attempt, "output"], [after, setAfter] = useState(null);
+  const { answer } = useAnswer("files/list", { path: `/${folder.join("/")}`, after, limit: MAX_FILES }, "files.");
   return answer?.items.length > 0 && html`
     <h3><a href=${to("files", ...folder)}>Output files</a></h3>
     <ul class="rows outputs">${answer.items.map(({ name, kind, size_bytes }) => html`
-      <li><a href=${to("files", ...folder, name.replace(/\/$/, ""))}><${Icon} name=${kind} /><span>${name}</span><small>${bytes(size_bytes)}</small></a></li>`)}</ul>`;
+      <li><a href=${to("files", ...folder, name.replace(/\/$/, ""))}><${Icon} name=${kind} /><span>${name}</span><small>${bytes(size_bytes)}</small></a></li>`)}</ul>
+    <${Pager} position=${after} next=${answer.next} set=${setAfter} />`;
 }

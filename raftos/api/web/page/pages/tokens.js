@@ -2,10 +2,38 @@
 
 import { Field, Form, Remove, RoleField, entriesOf, useAction } from "../form.js";
 import { date, html, useEffect, useState } from "../lib.js";
-import { command, may, me, useAnswer } from "../live.js";
+import { command, may, me, ownLoginId, query, useAnswer } from "../live.js";
 import { Filter, ResultTable } from "../table.js";
+import { inheritedNote, operatorNote, policiesText } from "./access-notes.js";
 
 const DAY_MS = 86_400_000;
+/** The largest list that a member returns. */
+const MAX_LISTED = 50_000;
+
+/** A personal token is named `USER:NAME`. */
+const isLogin = ({ parent, user, name }) => Boolean(parent) || user === name;
+
+function kindOf(token) {
+  if (token.parent) return `browser login, from ${token.parent}`;
+  if (isLogin(token)) return "login";
+  return token.user ? "personal token" : "token";
+}
+
+const markedKindOf = (token) =>
+  token.id === ownLoginId() ? kindOf(token).replace("login", "login (this one)") : kindOf(token);
+
+function revokeQuestion(token) {
+  if (token.id === ownLoginId()) return "End this browser's login? You will be signed out.";
+  if (isLogin(token)) return `End the login ${token.id} of ${token.name}? Its token or password stays valid.`;
+  return `Revoke the token ${token.id} of ${token.name}? Its clients lose access, and its tasks are cancelled.`;
+}
+
+function policiesOf(token, policies) {
+  const principal = token.user ? `user:${token.user}` : `token:${token.parent ?? token.id}`;
+  if (policies.with_default.includes(principal)) return `${policies.default} (default)`;
+  const attached = policies.items.filter((each) => each.principals.includes(principal));
+  return attached.map((each) => each.name).join(", ");
+}
 
 export const Tokens = ({ rest: [id = ""] }) => me.value && html`<${List} id=${id} isAdmin=${may("admin")} />`;
 
@@ -14,11 +42,18 @@ function List({ id, isAdmin }) {
   const [text, setText] = useState(id);
   const [created, setCreated] = useState(null);
   useEffect(() => setText(id), [id]);
-  const [name, fields] = isAdmin ? ["access/tokens", {}] : ["login/tokens", { consistency: null }];
+  const [limit, setLimit] = useState(null);
+  const [name, fields] = isAdmin ? ["access/tokens", { limit }] : ["login/tokens", { consistency: null }];
   const tokens = useAnswer(name, fields, "poll", action.changes);
+  const [policies, setPolicies] = useState(null);
+  useEffect(() => {
+    if (isAdmin) query("access/policies").then(setPolicies, () => setPolicies(null));
+  }, [tokens.answer]);
   const kind = isAdmin ? "token" : "personal_token";
 
   const create = async ({ name, role, days, policies = "" }) => {
+    setCreated(null);
+    const inherited = isAdmin && role !== "admin" && (await inheritedNote(name));
     const { token, ...draft } = await command("login/draft_token", {});
     const attached = entriesOf(policies, ",");
     const ttl_ms = days ? Math.ceil(days * DAY_MS) : null;
@@ -29,17 +64,21 @@ function List({ id, isAdmin }) {
       ttl_ms,
       policies: attached.length ? attached : undefined,
     });
-    setCreated(token);
-    return `Created the token ${draft.id}.`;
+    setCreated({ name, token });
+    return [`Created the token ${draft.id}.`, operatorNote(role, attached), inherited];
   };
   const revoke = (token) => async () => {
     await command(`access/revoke_${kind}`, { id: token.id });
-    return `Revoked the token ${token.id}.`;
+    return `Revoked the ${isLogin(token) ? "login" : "token"} ${token.id}.`;
   };
   const columns = {
     Id: (token) => html`<code>${token.id}</code>`,
     Name: (token) => token.name,
+    Kind: markedKindOf,
     Role: (token) => token.role,
+    ...(isAdmin && {
+      Policies: (token) => policies && policiesText(token.role, policiesOf(token, policies)),
+    }),
     Expires: (token) => (token.expires_ms ? date(token.expires_ms) : "when revoked"),
     "Uses left": (token) => token.uses_left,
     Creator: (token) => token.creator,
@@ -48,16 +87,16 @@ function List({ id, isAdmin }) {
     Action: (
       token,
     ) => html`<${Remove} action=${action} label="Revoke" name=${token.name} remove=${revoke(token)}
-      question=${`Revoke the token ${token.id} of ${token.name}? Its clients lose access, and its tasks are cancelled.`} />`,
+      question=${revokeQuestion(token)} />`,
   };
   return html`
     <section class="card">
       <header><h1>Tokens</h1><${Filter} label="Name or id" value=${text} set=${setText} /></header>
       <${ResultTable} found=${tokens} columns=${columns} empty="No tokens"
         filter=${(token) => `${token.id} ${token.name}`.includes(text.trim())} />
-      ${tokens.answer?.more && html`<p class="hint">Only the newest 1,000 tokens are listed.</p>`}
+      ${tokens.answer?.more && html`<p class="hint">Only the newest 1,000 tokens are listed. <button class="quiet" onClick=${() => setLimit(MAX_LISTED)}>Show all</button></p>`}
       ${action.message}
-      ${created && html`<${NewToken} key=${created} token=${created} />`}
+      ${created && html`<${NewToken} key=${created.token} ...${created} />`}
     </section>
     ${
       tokens.answer &&
@@ -71,7 +110,7 @@ function List({ id, isAdmin }) {
     }`;
 }
 
-function NewToken({ token }) {
+function NewToken({ name, token }) {
   const [isShown, setShown] = useState(false);
   return html`
     <div class="controls">
@@ -80,5 +119,5 @@ function NewToken({ token }) {
       <button class="quiet" onClick=${() => setShown(!isShown)}>${isShown ? "Hide" : "Show"}</button>
       ${navigator.clipboard && html`<button class="quiet" onClick=${() => navigator.clipboard.writeText(token)}>Copy</button>`}
     </div>
-    <p class="hint">Copy it now: it cannot be shown again.</p>`;
+    <p class="hint">Copy the token ${name} now: it cannot be shown again.</p>`;
 }

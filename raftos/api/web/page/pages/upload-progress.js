@@ -1,28 +1,93 @@
 // Shows the progress and the failures of a folder's uploads, and stops them when the user leaves.
+// What was not stored stays listed, also after a reload or a failover, until it is dismissed or the next upload starts.
 
+import { kept } from "../kept.js";
 import { bytes, counted, html, number, useEffect, useRef, useState } from "../lib.js";
 import { useLeaveQuestion } from "../unsaved.js";
-import { Upload } from "./upload.js";
+import { INTERRUPTED, Upload } from "./upload.js";
 
 const isRunning = (upload) => upload.phase !== "finished";
+
+/** This bounds the cost of storing the list after each file. */
+const MAX_KEPT = 200;
+
+/** By folder, the `count` of files that are not known to be stored, and the first `failures`. */
+const unstored = kept("uploads", {});
+
+function setUnstored(folder, record) {
+  const others = Object.entries(unstored.peek()).filter(([path]) => path !== folder);
+  unstored.value = Object.fromEntries(record ? [...others, [folder, record]] : others);
+}
+
+/** Records the uploads as they would stand if the page closed now. */
+function recordUnstored(folder, uploads) {
+  const count = uploads.reduce((sum, each) => sum + each.failures.length + each.unfinished.size, 0);
+  const failures = uploads.flatMap((upload) => upload.failures.slice(0, MAX_KEPT));
+  for (const upload of uploads) {
+    for (const path of upload.unfinished) {
+      if (failures.length >= MAX_KEPT) break;
+      failures.push({ path, message: INTERRUPTED });
+    }
+  }
+  const record = count ? { count, failures } : undefined;
+  if (JSON.stringify(record) !== JSON.stringify(unstored.peek()[folder])) setUnstored(folder, record);
+}
 
 /** `start(sources)` uploads into `folder`, and `progress` shows the running uploads and the latest one. */
 export function useUploads(folder) {
   const uploads = useRef([]);
+  const isOpen = useRef(true);
   const [, setChanges] = useState(0);
   useLeaveQuestion(uploads.current.some(isRunning) ? "An upload is in progress. Leave and stop it?" : null);
-  useEffect(() => () => uploads.current.forEach((upload) => upload.stop()), []);
+  useEffect(
+    () => () => {
+      isOpen.current = false;
+      uploads.current.forEach((upload) => upload.stop());
+    },
+    [],
+  );
+  const onChange = () => {
+    if (!isOpen.current) return;
+    recordUnstored(folder, uploads.current);
+    setChanges((count) => count + 1);
+  };
   const start = (sources) => {
     if (!sources.length) return;
-    const upload = new Upload(() => setChanges((count) => count + 1));
+    const upload = new Upload(onChange);
     uploads.current = [...uploads.current.filter(isRunning), upload];
     upload.run(folder, sources);
   };
-  return { start, progress: uploads.current.map((upload) => html`<${Progress} upload=${upload} />`) };
+  const earlier = Object.entries(unstored.value).filter(
+    ([path]) => path !== folder || !uploads.current.length,
+  );
+  const progress = [
+    ...earlier.map(([path, record]) => html`<${Unstored} folder=${path} ...${record} />`),
+    ...uploads.current.map((upload) => html`<${Progress} upload=${upload} />`),
+  ];
+  return { start, progress };
 }
 
-function summaryOf({ phase, foundCount, storedCount, skippedCount, sentBytes, totalBytes, failures }) {
-  if (phase === "checking") return `Checking ${counted(foundCount, "file")} …`;
+const Unstored = ({ folder, count, failures }) => html`
+  <div class="upload" role="alert">
+    <p class="problem">
+      An upload to ${folder} is incomplete: ${counted(count, "file")} may be missing. Upload them again.
+      <button class="quiet" onClick=${() => setUnstored(folder)}>Dismiss</button>
+    </p>
+    <${Failures} failures=${failures} />
+    ${count > failures.length && html`<p class="hint">Only the first ${failures.length} are listed.</p>`}
+  </div>`;
+
+function summaryOf({
+  phase,
+  foundCount,
+  checkedCount,
+  storedCount,
+  skippedCount,
+  sentBytes,
+  totalBytes,
+  failures,
+}) {
+  if (phase === "checking") return `Checking: ${number(checkedCount)} of ${counted(foundCount, "file")} …`;
   if (phase === "sending") {
     const files = `${number(storedCount)} of ${counted(foundCount - skippedCount, "file")}`;
     return `Uploading: ${files}, ${bytes(sentBytes)} of ${bytes(totalBytes)} …`;

@@ -8,6 +8,7 @@ import { contentUrl, under } from "./file-paths.js";
 const PARALLEL = 2;
 /** Well above the 30 s for which a member holds an upload without a quorum. */
 const STALL_MS = 120_000;
+export const INTERRUPTED = "the upload was interrupted";
 const NO_QUORUM = "this member has no quorum";
 
 /** The files and folders of a drop event. Call it before the handler returns, which empties the event. */
@@ -36,7 +37,7 @@ async function storedAt(path, signal) {
     headers: credential(),
     cache: "no-store",
     signal: AbortSignal.any([signal, AbortSignal.timeout(STALL_MS)]),
-  });
+  }).catch(() => Promise.reject(new Error("the member did not respond")));
   const { headers } = response;
   if (response.ok) return { version: headers.get("raftos-version"), etag: headers.get("etag") };
   if (response.status === 503 && headers.get("raftos-quorum") === "lost") throw new Error(NO_QUORUM);
@@ -68,10 +69,12 @@ function put({ path, file, stored }, signal, onProgress) {
   return new Promise((resolve, reject) => {
     request.onload = () => {
       if (request.status < 300) resolve();
+      else if (request.status === 412) reject(new Error("another client changed this file meanwhile"));
       else reject(new Error(request.response?.error?.message ?? `HTTP status ${request.status}`));
     };
     request.onerror = () => reject(new Error("the connection failed, or the file could not be read"));
-    request.onabort = () => reject(new Error(`no progress for ${STALL_MS / 1000} s`));
+    request.onabort = () =>
+      reject(new Error(signal.aborted ? INTERRUPTED : `no progress for ${STALL_MS / 1000} s`));
     request.send(file);
   }).finally(() => {
     clearTimeout(timer);
@@ -84,12 +87,15 @@ export class Upload {
   /** "checking", "sending" or "finished". */
   phase = "checking";
   foundCount = 0;
+  checkedCount = 0;
   storedCount = 0;
   skippedCount = 0;
   totalBytes = 0;
   sentBytes = 0;
   /** Each has a `path` and a `message`. */
   failures = [];
+  /** The paths that are not yet stored, skipped or failed. */
+  unfinished = new Set();
 
   #files = [];
   #emptyFolders = [];
@@ -107,7 +113,10 @@ export class Upload {
     this.phase = "sending";
     this.totalBytes = files.reduce((sum, { file }) => sum + file.size, 0);
     await this.#forEach(files, (item) => this.#send(item));
-    await this.#forEach(this.#emptyFolders, ({ path }) => command("files/mkdir", { path }));
+    await this.#forEach(this.#emptyFolders, async ({ path }) => {
+      await command("files/mkdir", { path });
+      this.unfinished.delete(path);
+    });
     this.phase = "finished";
     this.#onChange();
   }
@@ -118,12 +127,14 @@ export class Upload {
 
   async #collect(folder, sources) {
     const items = sources.map((source) => ({ path: under(folder, source.name), source }));
+    for (const { path } of items) this.unfinished.add(path);
     await this.#forEach(items, async ({ path, source }) => {
       // Chromium gives such an entry no name, and reads its parent in its place.
       if (!source.name) throw new Error("a name in this folder is not valid UTF-8");
       if (source.isDirectory) {
         const children = await childrenOf(source);
         if (!children.length) this.#emptyFolders.push({ path });
+        else this.unfinished.delete(path);
         await this.#collect(path, children);
       } else {
         this.foundCount += 1;
@@ -140,11 +151,13 @@ export class Upload {
       // Without a quorum, the member would hold the request for each further file for 10 s.
       if (this.failures.at(-1)?.message === NO_QUORUM && (await hasLostQuorum())) throw new Error(NO_QUORUM);
       const stored = await storedAt(item.path, signal);
+      this.checkedCount += 1;
       checked.push({ ...item, stored });
     });
     const existing = checked.filter(({ stored }) => stored);
     if (signal.aborted || !existing.length || confirmReplacing(existing)) return checked;
     this.skippedCount = existing.length;
+    for (const { path } of existing) this.unfinished.delete(path);
     return checked.filter(({ stored }) => !stored);
   }
 
@@ -156,6 +169,7 @@ export class Upload {
       this.#onChange();
     });
     this.storedCount += 1;
+    this.unfinished.delete(item.path);
   }
 
   /** Runs `action` for each item, and records its error under the item's `path`. */
@@ -168,6 +182,7 @@ export class Upload {
         try {
           await action(item);
         } catch (error) {
+          this.unfinished.delete(item.path);
           this.failures.push({ path: item.path, message: error.message });
         }
       }

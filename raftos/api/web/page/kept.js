@@ -1,0 +1,96 @@
+// Values that survive a reload and a failover, such as drafts and failed uploads.
+//
+// They are stored for each tab, belong to one login name, and are deleted at sign-out. Another member is another
+// origin with its own storage, so a failover passes them in the URL's fragment, which no server receives.
+
+import { effect, signal } from "./lib.js";
+
+const STORAGE = "raftos-kept";
+/** Browsers accept URLs of at least 1 MiB. */
+const MAX_FRAGMENT_LENGTH = 900_000;
+
+const declared = new Map();
+let owner = null;
+
+function parse(text) {
+  try {
+    return JSON.parse(text) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+const snapshot = () => ({
+  owner,
+  values: Object.fromEntries([...declared].map(([name, { state }]) => [name, state.peek()])),
+});
+
+function save() {
+  if (owner === null) return;
+  try {
+    sessionStorage.setItem(STORAGE, JSON.stringify(snapshot()));
+  } catch {
+    sessionStorage.removeItem(STORAGE); // It is full, and an older state must not come back.
+  }
+}
+
+/**
+ * A signal with a JSON value that is kept. Declare it at the top level of a module.
+ *
+ * Any site can make a link with such values. Unless the link's login code was accepted, they pass through
+ * `untrusted`, which must remove whatever would act without the user.
+ */
+export function kept(name, initial, untrusted = (value) => value) {
+  const state = signal(initial);
+  declared.set(name, { state, initial, untrusted });
+  effect(() => {
+    state.value;
+    save();
+  });
+  return state;
+}
+
+function load(values, isTrusted) {
+  for (const [name, { state, initial, untrusted }] of declared) {
+    if (!Object.hasOwn(values, name)) state.value = initial;
+    else state.value = isTrusted ? values[name] : untrusted(values[name]);
+  }
+}
+
+/** Loads the values of the login `name`, and deletes those of any other. */
+export function openKept(name) {
+  if (owner === name) return;
+  const stored = parse(sessionStorage.getItem(STORAGE));
+  owner = name;
+  load((stored.owner === name && stored.values) || {}, !stored.isUntrusted);
+  save();
+}
+
+export function deleteKept() {
+  owner = null;
+  sessionStorage.removeItem(STORAGE);
+  load({}, true);
+}
+
+/** The values as a part of a URL's fragment: empty if there are none, and null if they do not fit. */
+export function exportKept() {
+  const isInitial = ({ state, initial }) => JSON.stringify(state.peek()) === JSON.stringify(initial);
+  if ([...declared.values()].every(isInitial)) return "";
+  const text = encodeURIComponent(JSON.stringify(snapshot()));
+  return text.length > MAX_FRAGMENT_LENGTH ? null : text;
+}
+
+/** Stops storing at this origin, so that a later visit does not find outdated values. */
+export function leaveKept() {
+  owner = null;
+  sessionStorage.removeItem(STORAGE);
+}
+
+/** Stores the result of `exportKept` for the next `openKept`. `isTrustedOwner(name)` tells whether it is authentic. */
+export function importKept(text, isTrustedOwner) {
+  const received = parse(new URLSearchParams(`values=${text}`).get("values"));
+  const isUntrusted = !isTrustedOwner(received.owner);
+  if (isUntrusted && sessionStorage.getItem(STORAGE)) return;
+  owner = null;
+  sessionStorage.setItem(STORAGE, JSON.stringify({ ...received, isUntrusted }));
+}
