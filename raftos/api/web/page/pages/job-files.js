@@ -12,13 +12,14 @@ const escaped = (name) =>
   name.replace(/[/{%]|^\.(?=\.?$)/g, (letter) => `%${letter.charCodeAt(0).toString(16).toUpperCase()}`);
 const ignoreMissing = (error) => (error.status === 404 ? null : Promise.reject(error));
 
-/** The hashes of an index, such as a manifest, and of everything that it names. */
+const read = (folder, hash) => ask(contentUrl(`${folder}/${hash}`), { wait_ms: 60_000 });
+
+/** The hashes of a manifest or an order, and of everything that it or its own indexes name. */
 async function hashesUnder(folder, hash) {
-  const index = await ask(contentUrl(`${folder}/${hash}`), { wait_ms: 60_000 });
-  const hashes = [[hash], JSON.stringify(index).match(HASHES) ?? []];
-  for (const nested of [...(index.shards ?? []), index.project].filter(Boolean))
-    hashes.push(await hashesUnder(folder, nested));
-  return hashes.flat();
+  const top = await read(folder, hash);
+  const indexes = [top];
+  for (const nested of [...top.shards, top.project].filter(Boolean)) indexes.push(await read(folder, nested));
+  return [hash, ...(JSON.stringify(indexes).match(HASHES) ?? [])];
 }
 
 /** Returns the path of the same manifest in the caller's folder. `env` has the variables that raftos has set. */

@@ -1,7 +1,7 @@
 // Tokens: all of them for an admin, and the personal ones for other users. A new token is shown only once.
 
 import { Field, Form, Remove, RoleField, entriesOf, useAction } from "../form.js";
-import { date, html, useEffect, useState } from "../lib.js";
+import { counted, date, html, useEffect, useState } from "../lib.js";
 import { command, may, me, ownLoginId, query, useAnswer } from "../live.js";
 import { Filter, ResultTable } from "../table.js";
 import { inheritedNote, operatorNote, policiesText } from "./access-notes.js";
@@ -14,7 +14,7 @@ const MAX_LISTED = 50_000;
 const isLogin = ({ parent, user, name }) => Boolean(parent) || user === name;
 
 function kindOf(token) {
-  if (token.parent) return `browser login, from ${token.parent}`;
+  if (token.parent) return "browser login";
   if (isLogin(token)) return "login";
   return token.user ? "personal token" : "token";
 }
@@ -72,17 +72,18 @@ function List({ id, isAdmin }) {
     return `Revoked the ${isLogin(token) ? "login" : "token"} ${token.id}.`;
   };
   const columns = {
-    Id: (token) => html`<code>${token.id}</code>`,
+    Id: (token) => html`<code class="id">${token.id}</code>`,
     Name: (token) => token.name,
     Kind: markedKindOf,
     Role: (token) => token.role,
     ...(isAdmin && {
       Policies: (token) => policies && policiesText(token.role, policiesOf(token, policies)),
     }),
-    Expires: (token) => (token.expires_ms ? date(token.expires_ms) : "when revoked"),
-    "Uses left": (token) => token.uses_left,
-    Creator: (token) => token.creator,
-    Created: (token) => token.created_ms && date(token.created_ms),
+    Expires: (token) =>
+      html`${token.expires_ms ? date(token.expires_ms) : "when revoked"}
+        <small class="line">${token.uses_left != null && `${counted(token.uses_left, "use")} left`}</small>`,
+    Created: (token) =>
+      html`${date(token.created_ms)}<small class="line">${token.creator && `by ${token.creator}`}</small>`,
     "Last used": (token) => token.used_ms && date(token.used_ms),
     Action: (
       token,
