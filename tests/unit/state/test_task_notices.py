@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from raftos.client.flows.drivers import _COMMAND as DRIVER_COMMAND
 from raftos.client.flows.drivers import EMPTY_JOB_SHA256
 from raftos.client.flows.scheduled import _COMMAND as SCHEDULED_COMMAND
+from raftos.levels import MIN_LEVEL
 from raftos.state.domains import chat
 from raftos.state.domains.access import Origin, PutUser, SetPolicy
 from raftos.state.domains.tasks import Cancel, Ending, Finish, Retry, Show, Spec, Submit, task_of
@@ -13,6 +14,7 @@ from raftos.state.domains.tasks.notices import QUIET_MS, Notify
 from raftos.state.domains.tasks.spec import agent_spec
 from raftos.state.domains.triggers import FireTrigger, PutTrigger, ShowTrigger, TriggerSource
 from raftos.state.domains.triggers.steps import Review
+from raftos.state.features import required_level
 from tests.unit.enabling import enabled
 from tests.unit.state.task_steps import TRUE, assigned, rejection_code, settle
 
@@ -268,4 +270,19 @@ def test_trigger_stops_failing_once_its_whole_flow_has_succeeded(cluster):
     end(cluster, step(cluster, "second", 1, spec=TRUE, after=(first,)), 0)
     assert not is_failing(cluster)
     assert cluster.ask(ShowTrigger("thumbs")).last.state == "succeeded"
+    assert messages(cluster) == []
+
+
+def test_previous_level_lacks_the_option_and_still_runs_flows(feeders):
+    cluster = feeders()
+    enabled(cluster.machine, MIN_LEVEL)
+    cluster.ok(PutUser("dev", "admin"))
+    cluster.ok(chat.Create("ops"))
+    assert required_level(Submit(NOTIFYING)) > MIN_LEVEL
+    run, origin = fired(cluster, notify=None)
+    first = step(cluster, "first", spec=TRUE, origin=origin)
+    end(cluster, first, 1)
+    end(cluster, run, 1)
+    cluster.ok(Retry(first))
+    assert is_failing(cluster)
     assert messages(cluster) == []

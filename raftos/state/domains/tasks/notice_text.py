@@ -2,7 +2,7 @@
 
 A room has other readers than the task's owner, and a task's `reason` can be its last line of output. So a
 message has only names, counts, an item and fixed phrases. Every member derives the same text, which is
-therefore part of `NOTICES_SINCE`.
+therefore part of `FAILURE_NOTICES_SINCE`.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
-from raftos.levels import NOTICES_SINCE
+from raftos.levels import FAILURE_NOTICES_SINCE
 from raftos.state.command import Command, Ok, Rejected, Result, described
 from raftos.state.domain import Context
 from raftos.state.domains.access import Origin, principals
@@ -55,7 +55,7 @@ WHERE id = ? AND started_ms IS NOT NULL
 class Notify(Command, frozen=True, tag="tasks.notify"):
     """Post the message about a submission's work if that has failed, unless it was reviewed or retried."""
 
-    since: ClassVar[int] = NOTICES_SINCE
+    since: ClassVar[int] = FAILURE_NOTICES_SINCE
     internal: ClassVar[bool] = True
 
     submission: Annotated[int, described("Any part of the work.")]
@@ -78,7 +78,7 @@ def room_rejection(db: sqlite3.Connection, origin: Origin | None, room: str | No
 
 def add(db: sqlite3.Connection, kept: StoredSubmission, key: str | None, context: Context) -> None:
     """Add the submission of this command to its work, and make its notice due if that work has a room."""
-    if context.level < NOTICES_SINCE:
+    if context.level < FAILURE_NOTICES_SINCE:
         return
     part_of = parts.link(db, kept, key)
     if part_of is None and kept.spec.notify is None:
@@ -95,7 +95,7 @@ def add(db: sqlite3.Connection, kept: StoredSubmission, key: str | None, context
 
 def renew(db: sqlite3.Connection, submission: int, context: Context) -> None:
     """Before a retry, report a failure that the leader has not reached yet, and make the notice due again."""
-    if context.level >= NOTICES_SINCE:
+    if context.level >= FAILURE_NOTICES_SINCE:
         _review(db, submission, context)
         db.execute(_RETRIED, (context.time_ms, submission))
 

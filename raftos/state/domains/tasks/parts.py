@@ -1,6 +1,6 @@
 """Groups the submissions that a user sees as one piece of work: a flow, or the run of a trigger.
 
-From `NOTICES_SINCE`, such submissions share the column `part_of`. The parts of a flow are its steps and its
+From `FAILURE_NOTICES_SINCE`, they share the column `part_of`. The parts of a flow are its steps and its
 drivers. A trigger's run that submits a flow or an array is a further part of that. All have one principal.
 `started_ms` is when a part was submitted, or retried after its end.
 """

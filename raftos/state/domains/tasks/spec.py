@@ -21,10 +21,10 @@ from raftos.errors import InvalidInput, TooLarge
 from raftos.levels import (
     CONTAINERS_SINCE,
     EXCLUDED_NODES_SINCE,
+    FAILURE_NOTICES_SINCE,
     FAILURE_OPTIONS_SINCE,
     KEEP_LOGS_SINCE,
     LAUNCHER_TOKENS_SINCE,
-    NOTICES_SINCE,
     OUTPUT_FOLDERS_SINCE,
     PAUSE_SINCE,
     PREEMPTION_SINCE,
@@ -287,7 +287,7 @@ class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     notify: Annotated[
         str | None,
         described("The chat room that gets one message if the work fails."),
-        since(NOTICES_SINCE),
+        since(FAILURE_NOTICES_SINCE),
     ] = None
 
     @property

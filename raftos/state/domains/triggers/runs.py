@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftos.levels import NOTICES_SINCE, OLDER_RUNS_SINCE
+from raftos.levels import FAILURE_NOTICES_SINCE, OLDER_RUNS_SINCE
 from raftos.state.domain import Context
 from raftos.state.domains.tasks import FAILED, MAX_ARRAY, NUMBER_BITS, RUNNING, parts, waits
 from raftos.state.domains.triggers.records import Outcome, TriggerRecord
@@ -34,7 +34,7 @@ def state_of(db: sqlite3.Connection, record: TriggerRecord, run: int) -> Outcome
         return Outcome("pending", waits.as_reason(waits_for))
     if not failed:
         return Outcome("cancelled" if cancelled else "succeeded", ended_ms=ended_ms)
-    repaired_ms = parts.repaired_ms(db, run, ended_ms) if enabled_level(db) >= NOTICES_SINCE else None
+    repaired_ms = parts.repaired_ms(db, run, ended_ms) if enabled_level(db) >= FAILURE_NOTICES_SINCE else None
     if repaired_ms is not None:
         return Outcome("succeeded", ended_ms=repaired_ms)
     code, reason = db.execute(_FAILURE, (run,)).fetchone() or (None, "")
