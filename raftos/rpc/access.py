@@ -140,6 +140,7 @@ class Myself(msgspec.Struct, frozen=True):
     role: Role
     cluster: str
     expires_ms: int | None
+    personal: Annotated[bool, described("Whether the caller is a user, and not a shared token.")] = False
 
 
 PASSWORD_CHECK_S = 5.0

@@ -55,7 +55,7 @@ DOMAIN_FILES = (
     "replication", "runs", "outputs", "apply", "attributes", "steps", "contracts",
     "drop", "apply_multipart", "apply_restores", "retry", "preemption", "eviction", "expiry",
     "apply_bundles", "apply_placement", "current",
-    "queries", "lost", "assign_new", "walk", "tree_copy", "summaries", "buckets",
+    "queries", "unread", "lost", "assign_new", "walk", "tree_copy", "summaries", "buckets",
     "domain",
 )  # fmt: skip
 

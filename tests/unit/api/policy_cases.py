@@ -120,6 +120,8 @@ CASES = [
     denied("chat.search", room=ROOM, text="word"),
     filtered("chat.search", text="word"),
     filtered("chat.rooms"),
+    filtered("chat.unread", reader="bob"),
+    denied("chat.mentions", room=ROOM, name="ann"),
     denied("beacons", topic=f"chat/{ROOM}"),
     denied("beacons", topic="own"),
     denied("beacons.announce", topic=f"chat/{ROOM}", name="ann", state="", ttl_ms=1),

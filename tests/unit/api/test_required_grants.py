@@ -90,6 +90,7 @@ def db(tmp_path_factory):
             feeder.ok(transfers.StartTransfer("export", "", f"/{name}.tar", "n1", owner=owner, origin=origin))
             feeder.ok(secrets.Store(name, "key", b"1", b"value"))
             feeder.ok(chat.Create(name))
+            feeder.ok(chat.Post(name, owner, "hello"))
             feeder.ok(replicated.CreateInstance(name, 1, "layout", 0, b""))
             put(feeder, f"/top/{name}/file", name)
         feeder.ok(ledger.PlaceHold(A_TO_B, origin=Origin("user:ann")))
@@ -183,6 +184,7 @@ REQUESTS = {
     "kv-txn": (KV_TXN, "kv:c kv:d", "kv:a kv:b"),
     "kv-list": (kv.List("a"), "kv:a", ""),
     "search": (chat.Search(text="word", room="a"), "chat:a", ""),
+    "mentions": (chat.Mentions("a", "ann"), "chat:a", ""),
     "presence": (ListTopic("chat/a"), "chat:a", "", "beacons"),
     "announce": (Announce("chat/a", "ann", state="", ttl_ms=1), "", "chat:a", "beacons.announce"),
     "transfers": (ledger.PostTransfers((A_TO_B, C_TO_D)), "ledger:b ledger:d", "ledger:a ledger:c"),
@@ -279,6 +281,7 @@ def test_lists_show_only_readable_or_own_items(db):
         (volumes.ListVolumes(), "name", "a"),
         (files.Uploads(), "path", "/a"),
         (chat.Rooms(), "room", "a"),
+        (chat.Unread("bob"), "room", "a"),
         (secrets.List(), "name", "a"),
         (replicated.ListInstances(), "name", "a"),
         (tasks.List(), "owner", "ann"),

@@ -160,6 +160,7 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
             "role": "operator",
             "cluster": "test",
             "expires_ms": answer.json["expires_ms"],
+            "personal": True,
         }
         assert await status_of(api, header, "/v1/logout", {}) == 200
         assert await status_of(api, header, "/v1/whoami") == 401

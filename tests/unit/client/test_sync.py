@@ -50,6 +50,7 @@ ASYNC_ONLY = {
     "find_pages",
     "pages",
     "tree_pages",
+    "unread_pages",
 }
 """Async-only methods: the blocking client has them under other names, or they are building blocks."""
 NAMESPACES = sorted(name for name, member in vars(AsyncNouns).items() if isinstance(member, cached_property))

@@ -39,6 +39,7 @@ from raftos.state.domains.chat.types import (
     Mark,
     MarkerMoved,
     Markers,
+    Mentions,
     MessageEdited,
     MessagePosted,
     MessageRedacted,
@@ -56,7 +57,9 @@ from raftos.state.domains.chat.types import (
     SetRetention,
     Sweep,
     Trim,
+    Unread,
 )
+from raftos.state.domains.chat.unread import count_unread, list_mentions
 from raftos.state.tally import ROW_BYTES, Tally, enabled_level
 
 SCHEMA = """
@@ -162,7 +165,14 @@ DOMAIN = Domain(
         Index: apply_index,
     },
     buffered={apply_post: buffer_post},
-    queries={Rooms: list_rooms, History: history, Markers: markers, Search: search},
+    queries={
+        Rooms: list_rooms,
+        History: history,
+        Markers: markers,
+        Search: search,
+        Unread: count_unread,
+        Mentions: list_mentions,
+    },
     answers=ANSWERS,
     events=(
         RoomCreated,

@@ -13,7 +13,7 @@ import msgspec
 from raftos.errors import NotFound
 from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, ROOM_REVISIONS_SINCE
 from raftos.state.clock import cluster_time_of, wall_of
-from raftos.state.command import Command
+from raftos.state.command import MAX_ROWS, Command
 from raftos.state.domains.chat.apply import ROOM_BY_NAME, indexes, missing
 from raftos.state.domains.chat.types import (
     MAX_PAGE_BYTES,
@@ -78,7 +78,11 @@ _MARKERS = """
 _FOUND = f"""
     SELECT revision, chat_rooms.room, {_COLUMNS}
     FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
-    WHERE revision IN (SELECT value FROM json_each(?)) AND text <> '' ORDER BY revision DESC
+    WHERE revision IN (SELECT value FROM json_each(?)) AND text <> '' ORDER BY revision {{order}}
+"""  # noqa: S608 - constants only
+_FILTERED = f"""
+    SELECT revision, sender = ifnull(?, sender), {wall_of("sent_ms")} FROM chat_messages
+    WHERE revision IN (SELECT value FROM json_each(?)) ORDER BY revision DESC
 """  # noqa: S608 - constants only
 _POSTED = f"""
     SELECT {_COLUMNS} FROM chat_messages JOIN chat_rooms ON number = chat_messages.room
@@ -176,24 +180,50 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         if not number:
             return FoundPage([], more=False)
     index, *replaced = indexes(enabled_level(db))
-    found = index.find(
-        db,
-        query.text,
-        number,
-        query.limit + 1,
-        before=query.cursor or MAX_INTEGER,
-        skipped=_deleted_rooms(db) if number is None else (),
-        previous=replaced,
-    )
-    # A message that was redacted after the full-text lookup is omitted; an edited message is shown with its
-    # new text.
-    rows = db.execute(_FOUND.format(login=_login_column(db)), (str(found[: query.limit]),))
-    kept = until(MAX_PAGE_BYTES, rows)
-    items = [Found(**_fields(columns), room=room) for _, room, *columns in kept]
-    if rows.fetchone() is not None:
+    skipped = _deleted_rooms(db) if number is None else ()
+
+    def find(limit: int, before: int) -> list[int]:
+        return index.find(db, query.text, number, limit, before=before, skipped=skipped, previous=replaced)
+
+    before = query.cursor or MAX_INTEGER
+    if query.sender or query.since_ms or query.until_ms is not msgspec.UNSET:
+        found = list(islice(_filtered(db, query, find, before), query.limit + 1))
+    else:
+        found = find(query.limit + 1, before)
+    kept, is_cut = found_messages(db, found[: query.limit], order="DESC")
+    items = [item for _, item in kept]
+    if is_cut:
         return FoundPage(items, more=True, cursor=kept[-1][0])
     more = len(found) > query.limit
     return FoundPage(items, more, found[query.limit - 1] if more else None)
+
+
+def _filtered(
+    db: sqlite3.Connection, query: Search, find: Callable[[int, int], list[int]], before: int
+) -> Iterator[int]:
+    """Yield the revisions of the matches that have the search's sender and time, newest first."""
+    until_ms = MAX_INTEGER if query.until_ms is msgspec.UNSET else query.until_ms
+    while candidates := find(MAX_ROWS, before):
+        rows = db.execute(_FILTERED, (query.sender or None, str(candidates))).fetchall()
+        for revision, is_of_sender, sent_ms in rows:
+            if sent_ms < (query.since_ms or 0):
+                return
+            if is_of_sender and sent_ms < until_ms:
+                yield revision
+        before = candidates[-1]
+
+
+def found_messages(
+    db: sqlite3.Connection, revisions: list[int], *, order: str
+) -> tuple[list[tuple[int, Found]], bool]:
+    """Return the messages of these revisions that fit into a page, and whether any is left out for that.
+
+    A message that was redacted since it was found is omitted, and an edited one has its new text.
+    """
+    rows = db.execute(_FOUND.format(login=_login_column(db), order=order), (str(revisions),))
+    kept = until(MAX_PAGE_BYTES, rows)
+    items = [(revision, Found(**_fields(columns), room=room)) for revision, room, *columns in kept]
+    return items, rows.fetchone() is not None
 
 
 def _deleted_rooms(db: sqlite3.Connection) -> list[int]:

@@ -37,7 +37,7 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import POLICIES_SINCE, REOPEN_SINCE, ROOM_CHANGES_SINCE
+from raftos.levels import MENTIONS_SINCE, POLICIES_SINCE, REOPEN_SINCE, ROOM_CHANGES_SINCE
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
@@ -350,14 +350,51 @@ class Search(Query, frozen=True, tag="chat.search"):
     cursor: Annotated[
         int | msgspec.UnsetType, described("The `cursor` of the previous page, for older results.", minimum=1)
     ] = msgspec.UNSET
+    sender: Annotated[str | msgspec.UnsetType, described("Only messages from this sender.")] = msgspec.UNSET
+    since_ms: Annotated[
+        int | msgspec.UnsetType, described("Only messages from this time on (Unix, ms).", minimum=0)
+    ] = msgspec.UNSET
+    until_ms: Annotated[
+        int | msgspec.UnsetType, described("Only messages before this time (Unix, ms).", minimum=0)
+    ] = msgspec.UNSET
 
     def validate(self) -> None:
+        if self.sender is not msgspec.UNSET:
+            check_name("sender", self.sender, MAX_NAME_BYTES)
+        check_number("since_ms", self.since_ms or 0, 0)
+        check_number("until_ms", self.until_ms or 0, 0)
         if self.cursor is not msgspec.UNSET:
             check_number("cursor", self.cursor, 1)
         parse_search(self.text)
         check_number("limit", self.limit, 1, MAX_FOUND)
         if self.room is not None:
             check_name("room", self.room, MAX_NAME_BYTES)
+
+
+class Unread(Query, frozen=True, tag="chat.unread"):
+    """Count a reader's unread messages and mentions, for each room that has any."""
+
+    min_level: ClassVar[int] = MENTIONS_SINCE
+
+    reader: Annotated[str, described(f"The reader: {_NAME}", **_NAME_LIMITS)]
+
+    validate = _check_fields
+
+
+class Mentions(Query, frozen=True, tag="chat.mentions"):
+    """List the messages of a room in which another sender writes `@name`, oldest first.
+
+    A page's `cursor` is the `since` of the next. `not_found` when there is no such room.
+    """
+
+    min_level: ClassVar[int] = MENTIONS_SINCE
+
+    room: Room
+    name: Annotated[str, described(f"The mentioned name: {_NAME}", **_NAME_LIMITS)]
+    since: Annotated[int, described("Only messages with a greater sequence.", minimum=0)] = 0
+    limit: Limit = 100
+
+    validate = _check_fields
 
 
 # Response types of the chat commands and queries
@@ -424,6 +461,19 @@ class RoomInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     keep_messages: int | None = None
     keep_ms: int | None = None
     last_posted: str | None = None
+
+
+class RoomUnread(msgspec.Struct, frozen=True):
+    """A room's messages after the sequence `read`, without redacted ones, and how many mention the reader."""
+
+    room: str
+    read: int
+    unread: int
+    mentions: int
+
+
+class UnreadRooms(msgspec.Struct, frozen=True):
+    items: list[RoomUnread]
 
 
 class RoomPage(msgspec.Struct, frozen=True):
@@ -584,5 +634,7 @@ ANSWERS: Answers = {
     History: Messages,
     Markers: Readers,
     Search: FoundPage,
+    Unread: UnreadRooms,
+    Mentions: FoundPage,
 }
 """The response type of each command and query."""

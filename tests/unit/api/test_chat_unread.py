@@ -1,0 +1,113 @@
+"""Unread counts, mentions, search filters, and the name under which a client chats."""
+
+import asyncio
+from datetime import datetime
+
+import pytest
+
+from raftos.client import chat
+from raftos.common.mentions import mention_pattern
+from raftos.errors import Denied
+from raftos.state.domains.chat import queries
+from tests.unit.api.restricted import client_of, restricted_token, run
+
+
+@pytest.fixture(autouse=True)
+def account(monkeypatch):
+    monkeypatch.delenv("RAFTOS_USER", raising=False)
+    monkeypatch.setattr(chat, "account_name", lambda: "unix")
+
+
+@pytest.mark.parametrize("text", ["@ann", "@Ann, look", "(cc @ann).", "x\n@ANN: y", "@bob @ann's"])
+def test_mention(text):
+    assert mention_pattern("ann").search(text)
+
+
+@pytest.mark.parametrize("text", ["ann", "@anna", "bob@ann", "@ann.lee", "@ann-bot", "@annä", "@ann@x.org"])
+def test_no_mention(text):
+    assert not mention_pattern("ann").search(text)
+
+
+async def counts(client, **options):
+    return {each.room: (each.unread, each.mentions) for each in await client.chat.unread_counts(**options)}
+
+
+def test_counts_follow_markers_edits_redactions_and_retention(tmp_path):
+    async def scenario(api, admin):
+        await admin.chat.create("ops", keep_messages=5)
+        await admin.chat.create("quiet")
+        for text in ("@ann 1", "@ann 2", "@ann 3", "plain", "a@ann.org"):
+            await admin.chat.send("ops", text, sender="bob")
+        assert await counts(admin, reader="ann") == {"ops": (5, 3)}
+        assert await counts(admin, reader="bob") == {"ops": (5, 0)}
+        await admin.chat.send("ops", "I am @ann", sender="ann")
+        for command in await api.member.reads.due(api.consensus.cluster_time_ms()):
+            await api.member.submit_own(command, asyncio.get_running_loop().time() + 1e9)
+        assert await counts(admin, reader="ann") == {"ops": (5, 2)}
+        await admin.chat.redact("ops", 2, sender="bob")
+        await admin.chat.edit("ops", 3, "nobody", sender="bob")
+        await admin.chat.edit("ops", 4, "@ann, after all", sender="bob")
+        assert await counts(admin, reader="ann") == {"ops": (4, 1)}
+        assert [each.sequence async for each in admin.chat.unread(reader="ann")] == [3, 4, 5, 6]
+        assert [each.sequence async for each in admin.chat.unread(reader="ann", mentions=True)] == [4]
+        await admin.chat.mark_read("ops", 4, reader="ann")
+        assert await counts(admin, reader="ann") == {"ops": (2, 0)}
+
+    run(tmp_path, scenario)
+
+
+def test_mentions_span_pages_and_only_readable_rooms(tmp_path, monkeypatch):
+    monkeypatch.setattr(chat, "MAX_ROWS", 2)
+
+    async def scenario(api, admin):
+        for room in ("own", "secret"):
+            await admin.chat.create(room)
+            for number in range(5):
+                await admin.chat.send(room, f"@bot {number}")
+        token = await restricted_token(admin, read=["chat:own"])
+        async with client_of(api, token.token) as bot:
+            assert await counts(bot, reader="unix") == {"own": (5, 5)}
+            found = [(each.room, each.sequence) async for each in bot.chat.unread(mentions=True)]
+        assert found == [("own", number) for number in range(1, 6)]
+
+    run(tmp_path, scenario)
+
+
+def test_search_filters_reach_past_the_first_candidates(tmp_path, monkeypatch):
+    monkeypatch.setattr(queries, "MAX_ROWS", 3)
+
+    async def scenario(_api, admin):
+        async def found(**filters):
+            page = await admin.chat.search("disk", limit=2, **filters)
+            rest = await found(**filters | {"cursor": page.cursor}) if page.more else []
+            return [each.sequence for each in page] + rest
+
+        await admin.chat.create("ops")
+        for number in range(1, 13):
+            await admin.chat.send("ops", "disk full", sender="ann" if number < 4 else "bob")
+            await asyncio.sleep(0.003)
+        times = [datetime.fromisoformat(each.sent_at) async for each in admin.chat.history("ops")]
+        second_ms, fifth_ms = (round(times[at].timestamp() * 1000) for at in (1, 4))
+        assert await found(sender="ann") == [3, 2, 1]
+        assert await found(since_ms=second_ms, until_ms=fifth_ms) == [4, 3, 2]
+        assert await found(sender="bob", until_ms=fifth_ms) == [4]
+        assert await found(until_ms=0) == []
+
+    run(tmp_path, scenario)
+
+
+def test_operator_chats_under_a_personal_login_and_a_shared_token_under_the_account(tmp_path):
+    async def scenario(api, admin):
+        await admin.chat.create("ops")
+        await admin.access.put_user("olga", role="operator", password="correct horse battery")
+        login = await admin.access.login("olga", "correct horse battery")
+        async with client_of(api, login.token) as olga:
+            await olga.chat.send("ops", "mine")
+            assert (await olga.chat.mark_read("ops", 1)).reader == "olga"
+            await olga.chat.send("ops", "chosen", sender="pager")
+        await admin.chat.send("ops", "shared")
+        assert [each.sender async for each in admin.chat.history("ops")] == ["olga", "pager", "unix"]
+        with pytest.raises(Denied):
+            await admin.chat.edit("ops", 1, "not mine")
+
+    run(tmp_path, scenario)
