@@ -127,7 +127,7 @@ async def remainder(
     done = await _succeeded(tasks, earlier.shown, record, count)
     old = record.inputs if record else await earlier.inputs()
     new = _inputs_of(job.manifest, local_own, job.shared, job.own)
-    changed = _changed(old.stored, new.stored)
+    changed = _changed_shared(old, new)
     if changed:
         warn(f"the shared input {changed[0]!r} has changed since job {earlier.shown.id}, so all items run")
         done = {}
@@ -200,6 +200,16 @@ def _hashes_in(table: layout.FileTable) -> dict[str, str]:
 
 def _changed(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
     return sorted(name for name in old.keys() & new.keys() if old[name] != new[name])
+
+
+def _changed_shared(old: Inputs, new: Inputs) -> list[str]:
+    """Return the stored inputs of all tasks that were changed, added or removed.
+
+    With other items, a file can also pass between one item and all tasks. That is no change.
+    """
+    of_items = {name for job in (old, new) for table in job.by_item.values() for name in table}
+    names = (old.stored.keys() | new.stored.keys()) - of_items
+    return sorted(name for name in names if old.stored.get(name) != new.stored.get(name))
 
 
 def _idle_job(arguments: Mapping[str, Any], record: str, contents: dict[str, bytes]) -> dict[str, Any]:

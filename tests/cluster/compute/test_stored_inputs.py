@@ -80,6 +80,15 @@ def test_names_of_files_stay_text(ann, home):
     assert results(ann, job.id) == {name: str(at) for at, name in enumerate(names)}
 
 
+def test_placeholders_and_excludes_apply_to_matches(ann, cli, home):
+    store(ann, home, {"x/a b.txt": "1", "x/y/c.txt": "2", "skip/d.txt": "3"})
+    write({"job.sh": 'cp "$1" "$RAFTOS_OUTPUT/$2"'})
+    options = ("--each-file", f"raftos://{home}/**/*.txt", "--exclude", "skip", "--placeholders")
+    ran = cli("run", "job.sh", *options, "--output-dir", "out", "--", "{}", "{/.}")
+    assert ran.exit_code == 0, ran.stderr
+    assert {path.name: path.read_text() for path in Path("out").iterdir()} == {"a b": "1", "c": "2"}
+
+
 def test_task_gets_the_version_of_its_submission_unless_it_was_purged(ann, home):
     store(ann, home, {name: name for name in ("replaced", "deleted", "moved", "purged")})
     gate = ann.tasks.submit(["sh", "-c", "until raftos kv get ann/gate; do sleep 0.2; done"], access="user")
@@ -152,6 +161,9 @@ def test_reuse_compares_local_and_shared_inputs(ann, home):
     store(ann, home, {"model": "2"})
     third = ann.jobs.submit("quote.sh", ["{}", "model"], reuse=second.id, **options)
     assert results(ann, third.id) == {"a": "a2", "b": "B2"}
+    store(ann, home, {"more": "3"})
+    options["inputs"].append(f"raftos://{home}/more")
+    assert not ann.jobs.submit("quote.sh", ["{}", "model"], reuse=third.id, **options).reused
 
 
 def test_reuse_continues_one_output_folder(ann, home):
@@ -214,12 +226,17 @@ def test_trigger_finds_the_files_of_each_run(ann, cli, home):
         each_file=f"{home}/*",
         output_to=f"{home}-out",
     ).changes
-    assert fire().state == "failed"
+    failed = fire()
+    assert failed.state == "failed"
+    assert failed.where["launcher_v6"] == "yes"
+    store(ann, home, {"b": "bad again"})
+    ann.tasks.retry(failed.id)  # Another attempt continues the same run, with the same versions.
+    assert ann.tasks.wait(failed.id).attempt == 2
     [array] = ann.tasks.submissions(kind="step", name="nightly")
     assert "RAFTOS_FLOW_AFTER" not in ann.tasks.show(array.id).env
     assert cli("logs", "nightly").exit_code == 0
     repair = ann.jobs.submit("quote.sh", ["{}"], each_file=f"{home}/*", reuse="nightly")
-    assert results(ann, repair.id) == {"b": "bad"}
+    assert results(ann, repair.id) == {"b": "bad again"}
     store(ann, home, {"b": "b"})
     assert fire().state == "succeeded"
     assert [entry.name for entry in ann.files.ls(f"{home}-out")] == ["a", "b"]
