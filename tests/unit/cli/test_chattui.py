@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib.util
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import reduce
@@ -203,6 +204,8 @@ def test_paging_up_reaches_the_first_message() -> None:
             *(screen.chat.send("general", f"line {number}", sender="bob") for number in range(2, 351))
         )
         await screen.shows("350 messages")
+        await screen.press("up", "m")
+        await screen.shows("line 350")
         for _ in range(60):
             await screen.press("pageup")
             await screen.pilot.pause(0.01)
@@ -238,6 +241,7 @@ def test_search_jumps_to_an_old_message_in_another_room() -> None:
         for number in range(300):
             words = "the needle" if number == 40 else f"straw {number}"
             await screen.chat.send("archive", words, sender="bob")
+        await screen.chat.mark_read("archive", 300, reader="ada")
         await screen.shows("hello, all")
         await screen.press("ctrl+f")
         await screen.shows("Search all rooms")
@@ -531,3 +535,40 @@ def test_post_appears_without_a_history_query(monkeypatch: pytest.MonkeyPatch) -
         page.assert_not_called()
 
     run_scenario(scenario)
+
+
+async def marker_of(chat: AsyncChat) -> int:
+    [marker] = (await chat.readers("general")).items
+    return marker.sequence
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("unread", [61, 300])
+def test_room_opens_at_the_first_unread_message_and_marks_only_what_was_shown(unread: int) -> None:
+    async def whole() -> None:
+        async with AsyncClient() as client:
+            await client.chat.create("general")
+            for number in range(1, 41 + unread):
+                text = "@Ada, look" if number == 42 else f"line {number}."
+                await client.chat.send("general", text, sender="bob")
+            await client.chat.mark_read("general", 40, reader="ada")
+        async with opened() as screen:
+            text = await screen.shows("line 41.", "@Ada, look", "new below")
+            shown = max(map(int, re.findall(r"line (\d+)\.", text)))
+            await screen.settled(lambda: screen.has_read("general", shown))
+            segments = [each for strip in screen.app.screen._compositor.render_strips() for each in strip]
+            assert [
+                each.text for each in segments if each.style and each.style.reverse and each.style.bold
+            ] == ["@Ada"]
+
+            await screen.press("up", "end")
+            await screen.shows(f"line {40 + unread}.", "u goes to the first")
+            await screen.pilot.pause(0.3)
+            assert await marker_of(screen.chat) == shown
+            await screen.press("up", "u")
+            await screen.shows(f"line {shown + 1}.")
+            async with asyncio.timeout(4 * LIMIT_S):
+                while not await screen.has_read("general", 40 + unread):
+                    await screen.press("pagedown")
+
+    asyncio.run(whole())

@@ -205,14 +205,21 @@ def test_edits_invalidate_only_cached_and_quoted_messages() -> None:
 
 
 @pytest.mark.parametrize(
-    ("read", "at_bottom", "looks_on", "marked"),
-    [(8, True, True, 10), (8, False, True, None), (8, True, False, None), (10, True, True, None)],
+    ("read", "shown", "looks_on", "marked"),
+    [
+        (8, (5, 10), True, 10),
+        (4, (5, 7), True, 7),
+        (3, (5, 10), True, None),
+        (8, (5, 10), False, None),
+        (10, (5, 10), True, None),
+    ],
 )
-def test_read_marker_advances_only_at_the_bottom_with_focus(
-    read: int, at_bottom: bool, looks_on: bool, marked: int | None
+def test_read_marker_covers_only_what_was_shown_with_focus(
+    read: int, shown: tuple[int, int], looks_on: bool, marked: int | None
 ) -> None:
     model = model_with_room(1, 10, read=read)
-    model.at_bottom, model.looking = at_bottom, looks_on
+    model.looking = looks_on
+    model.note_shown(*shown)
     assert model.to_mark() == marked
 
 

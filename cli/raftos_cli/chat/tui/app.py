@@ -133,6 +133,7 @@ class Chat(App[Exception]):
 
     def on_app_focus(self) -> None:
         self.model.looking = True
+        self._schedule()
 
     def on_app_blur(self) -> None:
         self.model.looking = False
@@ -158,14 +159,14 @@ class Chat(App[Exception]):
             self._scheduled = True
             self.call_later(self._show)
 
-    def _show(self, *, jump_to: int | None = None) -> None:
-        """Redraw all widgets from the model, and scroll to the message `jump_to` if it is given."""
+    def _show(self, *, jump_to: int | None = None, start_at: int | None = None) -> None:
+        """Redraw all widgets from the model, and scroll as `Messages.update` does."""
         self._scheduled = False
         if not self._has_widgets:
             return
         self.query_one(Rooms).update()
         self.query_one(People).update()
-        self.messages.update(jump_to=jump_to)
+        self.messages.update(jump_to=jump_to, start_at=start_at)
         room = self.model.room
         self.composer.read_only = room is None or room.archived
         self.composer.placeholder = Content(_placeholder(room))
@@ -206,10 +207,16 @@ class Chat(App[Exception]):
         room = self.model.room
         if room is not None and room.archived:
             return Text("archived: this room is read-only", style=looks.WARNING)
+        if room is not None and room.unread and self.messages.is_past(room.first_unread):
+            return Text(
+                f"{room.unread} unread; Up, u goes to the first, m marks all read", style=looks.ACCENT
+            )
+        if room is not None and room.unread and not self.model.at_bottom:
+            return Text(
+                f"{room.unread} new below; PageDown reads on, Up, End jumps there", style=looks.ACCENT
+            )
         if self.model.window is not None and not self.model.window.follows:
             return Text("older messages; Up, End jumps to the newest", style=looks.WARNING)
-        if room is not None and room.unread and not self.model.at_bottom:
-            return Text(f"{room.unread} new below; Up, End jumps there", style=looks.ACCENT)
         return _typing(self.model.typing())
 
     def _footer(self) -> Text:
@@ -252,14 +259,14 @@ class Chat(App[Exception]):
         except Exception as error:  # noqa: BLE001 - a bug; Textual's traceback would show secrets
             self.exit(error)
 
-    def open(self, room: str, *, around: int | None = None) -> None:
-        """Start opening a room in the background, at its end or around the message `around`."""
+    def open(self, room: str, *, around: int | None = None, newest: bool = False) -> None:
+        """Start opening a room in the background, as `Session.open` does."""
         self._notice = Text(f"opening {looks.one_line(room)} ...", style=looks.DIM)
-        self.attempt(self._open(room, around))
+        self.attempt(self._open(room, around, newest=newest))
 
-    async def _open(self, room: str, around: int | None = None) -> None:
+    async def _open(self, room: str, around: int | None = None, *, newest: bool = False) -> None:
         """Open a room, and swap the input field's draft for that of the new room."""
-        if not await self.session.open(room, around=around):
+        if not await self.session.open(room, around=around, newest=newest):
             return
         self._notice = Text()
         if self._draft_room != room:
@@ -271,7 +278,8 @@ class Chat(App[Exception]):
             self._reply_to = None
             self._editing = None
         (self.composer if around is None else self.messages).focus()
-        self._show(jump_to=around)
+        assert self.model.window is not None
+        self._show(jump_to=around, start_at=None if newest else self.model.window.unread_from)
 
     @on(Messages.Edge)
     def fetch_more(self, edge: Messages.Edge) -> None:
@@ -332,9 +340,17 @@ class Chat(App[Exception]):
         """Focus the input field, and show the room's newest messages."""
         self.composer.focus()
         if self.model.window is not None and not self.model.window.follows:
-            self.open(self.model.window.room)
+            self.open(self.model.window.room, newest=True)
         else:
             self.messages.scroll_end(animate=False, immediate=True, force=True)
+
+    @on(Messages.CaughtUp)
+    def catch_up(self, request: Messages.CaughtUp) -> None:
+        """Go to the room's first unread message, after counting all as seen if the user asks for that."""
+        room = self.model.room
+        if room is not None:
+            room.seen = room.last if request.skips else room.seen
+            self.open(room.name)
 
     # Actions on the selected message.
 

@@ -20,6 +20,7 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
+from raftos.common.mentions import mention_pattern
 from raftos.state.domains.chat import Message
 from raftos_cli.chat.tui import text as looks
 from raftos_cli.chat.tui.model import Model, Outgoing, Window
@@ -47,6 +48,8 @@ class Setting(msgspec.Struct, frozen=True):
     margin: int
     headed: bool
     spaced: bool
+    user: str = ""
+    """The name whose mentions are highlighted."""
 
 
 def blocks(model: Model, width: int) -> list[Block]:
@@ -65,7 +68,7 @@ def blocks(model: Model, width: int) -> list[Block]:
             result.append(_rule("new", width, looks.ACCENT))
             before = None
         headed = before is None or not _continues(before, message)
-        setting = Setting(width, margin, headed, spaced=headed and before is not None)
+        setting = Setting(width, margin, headed, spaced=headed and before is not None, user=model.user)
         result.append(_message(message, _quoted(window, message), setting))
         before = message
     return result + [_outgoing(each, model.user, width) for each in model.outgoing_here()]
@@ -96,7 +99,7 @@ def _message(message: Message, quoted: tuple[str, str] | None, setting: Setting)
     head = [_head(message, setting.width)] if setting.headed else []
     room = setting.width - setting.margin
     quotation = [_quotation(*quoted, room)] if quoted else []
-    first, *rest = wrapped(_body(message), room)
+    first, *rest = wrapped(_body(message, setting.user), room)
     body = [_with_margin(first, str(message.sequence), setting.width), *rest]
     space = [Text()] if setting.spaced else []
     return Block(message.sequence, tuple(chain(space, head, quotation, body)))
@@ -111,11 +114,13 @@ def _head(message: Message, width: int) -> Text:
     return Text.assemble(name, login, (time, looks.FAINT))
 
 
-def _body(message: Message) -> Text:
+def _body(message: Message, user: str) -> Text:
     """Return a message's styled text, marked if it was edited or redacted."""
     if message.redacted:
         return Text("message redacted", style=f"italic {looks.FAINT}")
     text = Text(looks.clean(message.text), style=looks.PLAIN)
+    if user and message.sender != user:
+        text.highlight_regex(mention_pattern(user), f"bold reverse {looks.WARNING}")
     if message.edited_at is not None:
         text.append("  (edited)", style=f"italic {looks.FAINT}")
     return text

@@ -28,6 +28,7 @@ KEYS = (
     ("  e", "edit it, if it is yours"),
     ("  d", "redact it, if it is yours"),
     ("  s", "retry an unsent message"),
+    ("  u, m", "first unread; mark all as read"),
     ("  End, Escape", "return to the input field"),
     ("Tab", "switch to or from the room list"),
     ("Alt-Up, Alt-Down", "previous or next room"),

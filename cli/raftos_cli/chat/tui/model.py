@@ -41,10 +41,16 @@ class Room(msgspec.Struct):
     last: int = 0
     archived: bool = False
     read: int | None = None
+    seen: int = 0
+    """The user has seen all unread messages up to this one, though the marker may not have moved yet."""
+
+    @property
+    def first_unread(self) -> int:
+        return max(self.read or 0, self.seen, self.first - 1) + 1
 
     @property
     def unread(self) -> int:
-        return 0 if self.read is None else max(0, self.last - max(self.read, self.first - 1))
+        return 0 if self.read is None else max(0, self.last + 1 - self.first_unread)
 
 
 class Outgoing(msgspec.Struct, eq=False):
@@ -134,8 +140,10 @@ class Model:
         listed = {}
         for info in infos:
             known = self.rooms.get(info.room)
-            read = known.read if known else None
-            listed[info.room] = Room(info.room, info.first, info.last, info.archived, read)
+            listed[info.room] = Room(info.room, info.first, info.last, info.archived)
+            if known:
+                listed[info.room].read = known.read
+                listed[info.room].seen = known.seen
         self.rooms = listed
 
     def read_up_to(self, room: str, sequence: int) -> None:
@@ -179,6 +187,8 @@ class Model:
                 self._invalidate(room, fields["sequence"])
             case "chat.marked" if fields["reader"] == self.user:
                 room.read = fields["sequence"]
+                if not room.read:  # The marker was removed.
+                    room.seen = 0
             case "chat.archived" | "chat.reopened":
                 room.archived = event.type == "chat.archived"
             case "chat.trimmed":
@@ -210,8 +220,8 @@ class Model:
         low = messages[0].sequence if messages else last + 1
         high = messages[-1].sequence if messages else last
         self.window = Window(room, list(messages), low, high, follows=high >= last)
-        if known.unread and known.read is not None:
-            self.window.unread_from = max(known.read + 1, first)
+        if known.unread:
+            self.window.unread_from = known.first_unread
         self.stale.clear()
         self.at_bottom = self.window.follows
         self._remove_delivered()
@@ -285,14 +295,16 @@ class Model:
         held = range(self.window.low, self.window.high + 1)
         return sorted(each for each in quoted if each not in held and each not in self.window.quoted)
 
+    def note_shown(self, first: int, last: int) -> None:
+        """Count the displayed messages as seen, unless a marker would also cover unread ones before them."""
+        room = self.room
+        if room is not None and self.looking and first <= room.first_unread:
+            room.seen = max(room.seen, last)
+
     def to_mark(self) -> int | None:
         """Return the new read marker for the open room, or None if it should not advance."""
         room = self.room
-        if self.window is None or room is None or room.read is None:
-            return None
-        if not (self.at_bottom and self.looking):
-            return None
-        return self.window.high if self.window.high > room.read else None
+        return room.seen if room and room.read is not None and room.seen > room.read else None
 
     # Outgoing messages.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
 from typing import ClassVar
@@ -44,8 +44,17 @@ class Messages(ScrollView, can_focus=True):
         Binding("e", "act('edit')", show=False),
         Binding("d", "act('drop')", show=False),
         Binding("s", "act('again')", show=False),
+        Binding("u", "catch_up(False)", show=False),
+        Binding("m", "catch_up(True)", show=False),
         Binding("escape", "leave", show=False),
     ]
+
+    class CaughtUp(Signal):
+        """Posted when the user asks for the first unread message, or `skips` all of them."""
+
+        def __init__(self, *, skips: bool) -> None:
+            super().__init__()
+            self.skips = skips
 
     class Edge(Signal):
         """Posted when the view nears the start (`side` -1) or the end (1) of the loaded messages."""
@@ -76,9 +85,10 @@ class Messages(ScrollView, can_focus=True):
 
     # Drawing the message list.
 
-    def update(self, *, jump_to: int | None = None) -> None:
-        """Redraw from the model. Stay at the bottom if already there; otherwise keep the top line in
-        place.
+    def update(self, *, jump_to: int | None = None, start_at: int | None = None) -> None:
+        """Redraw from the model, and select the message `jump_to`, or scroll `start_at` to the top.
+
+        Without either, stay at the bottom if already there; otherwise keep the top line in place.
         """
         was_at_end = self._model.at_bottom
         place = self._place()
@@ -86,14 +96,39 @@ class Messages(ScrollView, can_focus=True):
         if jump_to is not None:
             self.selected = jump_to
             self._reveal()
+        elif start_at is not None:
+            self._restore(start_at, NEAR_LINES)
         elif was_at_end:
-            self.scroll_end(animate=False, immediate=True, force=True)
+            self._follow(place)
         elif place is not None:
             self._restore(*place)
+        self._note_shown()
         if self.has_focus and self.selected not in self._keys():
             self._select_end()
         self._model.at_bottom = self._is_at_end()
         self.refresh()
+
+    def _follow(self, place: tuple[int, int] | None) -> None:
+        """Scroll to the end. If a burst would take unread messages out of the view, stop at the first."""
+        room = self._model.room
+        was_past = room is None or place is None or place[0] > room.first_unread
+        self.scroll_end(animate=False, immediate=True, force=True)
+        if room is not None and room.unread and not was_past and self.is_past(room.first_unread):
+            self._restore(room.first_unread, NEAR_LINES)
+
+    def _visible(self) -> list[int]:
+        """Return the sequences of the messages that are at least partly in the view."""
+        first = max(bisect_right(self._tops, self.scroll_offset.y) - 1, 0)
+        end = bisect_left(self._tops, self.scroll_offset.y + self.scrollable_content_region.height)
+        return [block.key for block in self._blocks[first:end] if block.key is not None and block.key > 0]
+
+    def is_past(self, sequence: int) -> bool:
+        """Whether the view shows only later messages."""
+        return any(first > sequence for first in self._visible()[:1])
+
+    def _note_shown(self) -> None:
+        if visible := self._visible():
+            self._model.note_shown(visible[0], visible[-1])
 
     def _lay_out(self) -> None:
         width = self.scrollable_content_region.width
@@ -146,6 +181,7 @@ class Messages(ScrollView, can_focus=True):
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
         super().watch_scroll_y(old_value, new_value)
         self._model.at_bottom = self._is_at_end()
+        self._note_shown()
         if new_value <= NEAR_LINES and new_value < old_value:
             self.post_message(self.Edge(-1))
         elif self.max_scroll_y - new_value <= NEAR_LINES and new_value > old_value:
@@ -157,6 +193,8 @@ class Messages(ScrollView, can_focus=True):
         self.scroll_to(y=self.scroll_offset.y + step * lines, animate=False, immediate=True, force=True)
         if self.scroll_offset.y <= NEAR_LINES and step < 0:
             self.post_message(self.Edge(-1))
+        elif self._is_at_end() and step > 0:
+            self.post_message(self.Edge(1))
 
     # Selecting a message with the keyboard.
 
@@ -219,6 +257,9 @@ class Messages(ScrollView, can_focus=True):
     def action_act(self, what: str) -> None:
         if self.selected is not None:
             self.post_message(self.Acted(what, self.selected))
+
+    def action_catch_up(self, skips: bool) -> None:
+        self.post_message(self.CaughtUp(skips=skips))
 
     def action_leave(self) -> None:
         self.post_message(self.Left())
