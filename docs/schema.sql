@@ -69,6 +69,8 @@ CREATE TABLE chat_messages (
     login TEXT,  -- level 4
     UNIQUE (room, sequence)
 ) STRICT;
+CREATE INDEX chat_notable ON chat_messages (room, sequence) WHERE instr(text, '@') > 0 OR text =
+    '';  -- level 13
 
 CREATE TABLE chat_rooms (
     number INTEGER PRIMARY KEY,

@@ -24,7 +24,7 @@ from textual.widgets.option_list import Option
 
 from raftos_cli.chat.tui import text as looks
 from raftos_cli.chat.tui.blocks import Block, blocks
-from raftos_cli.chat.tui.model import TYPING, Model, Room
+from raftos_cli.chat.tui.model import TYPING, Model, Room, Window
 
 GUTTER = 2
 NEW_LINE = {"ctrl+j", "alt+enter", "shift+enter"}
@@ -79,6 +79,8 @@ class Messages(ScrollView, can_focus=True):
     def __init__(self, model: Model) -> None:
         super().__init__(id="messages")
         self._model = model
+        self._window: Window | None = None
+        """The window that `_blocks` show."""
         self._blocks: Sequence[Block] = ()
         self._tops: Sequence[int] = ()
         self._height = 0
@@ -91,7 +93,8 @@ class Messages(ScrollView, can_focus=True):
         Without either, stay at the bottom if already there; otherwise keep the top line in place.
         """
         was_at_end = self._model.at_bottom
-        place = self._place()
+        place = self._place() if self._window is self._model.window else None
+        self._window = self._model.window
         self._lay_out()
         if jump_to is not None:
             self.selected = jump_to
