@@ -63,10 +63,10 @@ class Identity(msgspec.Struct, frozen=True):
     """The id of the cluster secret that the credential ends with, if that is the member's second."""
     is_launcher_token: bool = False
     """Whether a task credential is the launcher's own. The program's can have `launcher_permissions` too."""
-    stored_inputs: tuple[str, Grants] | None = None
-    """For a launcher: the Merkle root of its job's stored inputs, and the owner's current grants."""
     invitation: str = ""
     """The id of a join token that is derived from the cluster secret."""
+    stored_inputs: tuple[str, Grants] | None = None
+    """For a launcher: the Merkle root of its job's stored inputs, and the owner's current grants."""
 
     @property
     def is_delegated(self) -> bool:
