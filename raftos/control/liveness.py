@@ -8,6 +8,7 @@
 
 No member is marked down until the leader has led for `down_after_ms`, since it did not poll members before
 its election. A recovery is recorded immediately. A joining member registers itself when it starts.
+A restarted member does so too, possibly before the leader has polled it, so that also counts as a response.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ def _plan_one(view: View, member_id: str, member: Liveness) -> Command | None:
     is_responsive = member.responded_ms_ago is not None and member.responded_ms_ago < view.down_after_ms
     if member.state == "down":
         return members.Mark(member_id, state="alive", expect_state="down") if is_responsive else None
-    if is_responsive or view.leading_ms < view.down_after_ms:
+    has_just_returned = member.changed_ms_ago is not None and 0 <= member.changed_ms_ago < view.down_after_ms
+    if is_responsive or has_just_returned or view.leading_ms < view.down_after_ms:
         return None
     return members.Mark(member_id, state="down", expect_state="alive")

@@ -16,6 +16,8 @@ __all__ = ["chromium", "tab"]  # Imported fixtures.
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(240)]
 
+RESTARTS = 3
+"""A member's registration does not always arrive before the leader's next poll."""
 OUTAGE_S = 40
 """Well above what the assertions on times tolerate."""
 
@@ -80,16 +82,18 @@ def test_stopped_service_may_still_run_on_a_dead_node(tab, home, tmp_path):
 
 
 def test_restarted_member_went_down_once(tab, home):
-    def count(topic):
-        return printed(f"raftos events --since 0 --topic {topic} -o jsonl", home).count('"down"')
+    def count():
+        events = printed("raftos events --since 0 --topic members.marked -o jsonl", home)
+        return events.count('"down"')
 
-    before = count("members.marked")
-    with killed(home, 2):
-        wait_until("the member is down", lambda: count("members.marked") > before, 60)
+    before = count()
+    for outages in range(1, RESTARTS + 1):
+        with killed(home, 2):
+            wait_until("the member is down", lambda wanted=before + outages: count() >= wanted, 60)
     printed("raftos task submit --node n2 --wait -- true && raftos chat create afterwards", home)
     visit(tab, "events")
     expect(tab.locator(".feed")).to_contain_text("afterwards")
-    assert tab.locator(".feed li", has_text="n2 went down").count() == 1
+    assert tab.locator(".feed li", has_text="n2 went down").count() == RESTARTS
 
 
 def test_signing_out_without_a_quorum_says_that_the_login_remains(tab, home):

@@ -27,9 +27,10 @@ RECORD_STATES = """() => {
 }"""
 
 
-def copy(tab, home, task):
-    """Submit an unchanged copy. Return its id and its output."""
+def copy(tab, home, task, edit=lambda: None):
+    """Submit a copy. Return its id and its output."""
     visit(tab, f"tasks/{task}/copy")
+    edit()
     with tab.expect_response("**/tasks/submit") as sent:
         press(tab, "Run")
     made = sent.value.json()["id"]
@@ -78,7 +79,15 @@ def test_copy_of_another_users_job_has_its_own_outputs(tab, home):
     (home / "hers.sh").write_text("cat data.txt > $RAFTOS_OUTPUT/out")
     (home / "data.txt").write_text("input")
     job = printed(f"RAFTOS_TOKEN={token} raftos run hers.sh --input data.txt --detach", home)
-    made, _ = copy(tab, home, job)
+
+    def allow_any_node():
+        """A user's job needs an isolated node, which a development cluster does not have."""
+        field = tab.get_by_label("Other options")
+        options = json.loads(field.input_value())
+        del options["spec"]["where"]["isolated"]
+        field.fill(json.dumps(options))
+
+    made, _ = copy(tab, home, job, allow_any_node)
     assert printed(f"raftos fs cat /.jobs/admin/runs/{made}/{made}/1/output/out", home) == "input"
 
 
@@ -87,11 +96,12 @@ def test_later_step_is_never_failed_or_expired_during_a_retry(tab, home):
     (home / "first.sh").write_text('test "$RAFTOS_TASK_ATTEMPT" -gt 1 && sleep 2')
     (home / "later.sh").write_text("echo later")
     printed("raftos flow run flow.toml || true", home)
-    visit(tab, "flows/" + printed("raftos kv ls .flows/ -o name", home)[len(".flows/") :].replace("/", "%2F"))
+    path = printed("raftos kv ls .flows/ -o name", home).removeprefix(".flows/")
+    visit(tab, f"flows/{path.replace('/', '%2F')}")
     later = tab.locator(".flow a").last
     expect(later).to_have_class("skipped")
     tab.evaluate(RECORD_STATES)
-    press(tab, "Retry")
+    printed(f"raftos flow retry {path.partition('/')[2]}", home)
     expect(later).to_have_class("succeeded", timeout=60_000)
     assert not {"failed", "expired"} & set(tab.evaluate("[...states]"))
     _, output = copy(tab, home, later.get_attribute("href").rpartition("/")[2])

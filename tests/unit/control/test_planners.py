@@ -50,6 +50,13 @@ def test_liveness_marks_members_down_and_alive(
     assert liveness.plan(view) == commands
 
 
+@pytest.mark.parametrize(("changed_ms_ago", "count"), [(0, 0), (LEASE_MS - 1, 0), (LEASE_MS, 1), (-1, 1)])
+def test_member_that_has_just_registered_is_not_marked_down(changed_ms_ago: int, count: int) -> None:
+    restarted = Liveness("alive", 2 * LEASE_MS, changed_ms_ago)
+    view = View(leading_ms=LEASE_MS, down_after_ms=LEASE_MS, members={"m-1": restarted})
+    assert len(liveness.plan(view)) == count
+
+
 def test_liveness_commands_are_ordered_by_member_id() -> None:
     """So the same view always gives the same plan."""
     silent, heard = Liveness("alive", None), Liveness("alive", 0)

@@ -19,8 +19,8 @@ export function leaderChanges({ times, nodes }) {
 export const merged = (events, others) => [...events, ...others].sort((a, b) => a.time_ms - b.time_ms);
 
 /**
- * Keeps one line for each change of a node's state. A member's own agent is left out, because it is also marked
- * down when its successor starts.
+ * Keeps one line for each change of a node's state. A member's own agent is left out, because it repeats that
+ * of the member.
  */
 export function withoutRepeatedStates(events, nodes) {
   const members = new Set(nodes.filter(({ role }) => role !== "agent").map(({ name }) => name));
