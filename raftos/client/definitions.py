@@ -20,8 +20,8 @@ from raftos.state.domains.tasks.spec import Spec
 from raftos.state.domains.triggers import PutTrigger
 
 Put = TypeVar("Put", PutService, PutTrigger)
-_OF_BOTH = ("notify", "output_to")
-"""Options that the task which submits a trigger's array gets too. The cluster then checks them at once."""
+_OF_BOTH = ("notify", "output_to", "env")
+"""Options that the task which submits a trigger's array gets too, to check them or to pass them on."""
 
 
 def _qualified_name(command: PutService | PutTrigger) -> str:

@@ -122,7 +122,7 @@ def test_every_environment_variable_is_documented() -> None:
         "RAFTOS_TASK_PORT_WORKER",
         "RAFTOS_JOB_INPUTS",
         "RAFTOS_JOB_ORDER",
-        "RAFTOS_JOB_SERIES",
+        "RAFTOS_JOB_REUSES",
         "RAFTOS_TRANSFER_KEY",
         "RAFTOS_SECOND_TRANSFER_KEY",
         "RAFTOS_TRANSFER_WARNING",

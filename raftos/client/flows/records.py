@@ -18,6 +18,8 @@ from raftos.client.secrets import secret_paths, secret_variables
 from raftos.state.domains.tasks.types import State
 
 ID_LENGTH = 16
+PASSED_PREFIX = "FLOW_ENV_"
+"""Precedes a step's variable in the trigger's task, so that it does not affect that task."""
 STEP_NAME = r"\A[\w-]{1,40}\Z"
 UNSUCCESSFUL = frozenset({"failed", "cancelled", "skipped", "expired"})
 ACTIVE = frozenset({"pending", "assigned", "running"})
@@ -44,6 +46,8 @@ class PlannedStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stored inputs whose versions are not fixed yet. A run's manifest has none."""
     is_plain_job: bool = False
     """It is a trigger's script, which gets no more access than any other job."""
+    passed_variables: tuple[str, ...] = ()
+    """The variables whose values only the trigger's task has, because other users may read a manifest."""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):

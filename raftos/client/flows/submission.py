@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Sequence
 from typing import Any
 
 import msgspec
 
-from raftos.client.flows.records import PlannedStep, RunRecord, StepRecord
+from raftos.client.flows.records import PASSED_PREFIX, PlannedStep, RunRecord, StepRecord
 from raftos.client.jobs.submission import with_group_secret
 from raftos.client.tasks.template import compile_command
-from raftos.errors import InvalidInput
+from raftos.errors import Conflict, InvalidInput
 from raftos.launcher.layout import AFTER_VARIABLE, REUSED_VARIABLE, V2_LABEL
 from raftos.state.domains.tasks.spec import check_argument_size
 
@@ -30,6 +31,17 @@ def items_from(result: object, planned: PlannedStep) -> list[str]:
     return items
 
 
+def _passed_values(planned: PlannedStep) -> dict[str, str]:
+    """Return the variables that a trigger's task passes on. Raises Conflict in any other process."""
+    try:
+        return {name: os.environ[PASSED_PREFIX + name] for name in planned.passed_variables}
+    except KeyError:
+        raise Conflict(
+            "only the trigger's own task has the values of its --env; "
+            "run `raftos task retry` for that task, or `raftos trigger fire`"
+        ) from None
+
+
 def step_arguments(
     record: RunRecord, step: StepRecord, planned: PlannedStep, items: Sequence[str], expired: Collection[str]
 ) -> dict[str, Any]:
@@ -42,6 +54,7 @@ def step_arguments(
         AFTER_VARIABLE: msgspec.json.encode(sources).decode(),
         "TRACEPARENT": f"00-{record.trace_id}-{record.span_id(key)}-01",
     }
+    arguments["env"] |= _passed_values(planned)
     if planned.is_plain_job:
         del arguments["env"][AFTER_VARIABLE]
     if step.reused:

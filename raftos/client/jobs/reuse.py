@@ -14,12 +14,12 @@ import msgspec
 
 from raftos.client.files import AsyncFiles
 from raftos.client.jobs.stored_inputs import FixedJob, add_content, versions_in, with_manifest
+from raftos.client.jobs.submission import with_reused_jobs
 from raftos.client.tasks import AsyncTasks
 from raftos.client.tasks.output import ENDED
 from raftos.common.textinput import warn
 from raftos.errors import Conflict, InvalidInput, NotFound
 from raftos.launcher import layout
-from raftos.state.domains.tasks.spec import SERIES_VARIABLE
 from raftos.state.domains.tasks.types import MAX_COMMAND_CHARACTERS, TaskDetail
 
 _IDLE_ARGUMENTS = ("name", "key", "after", "priority", "access", "lost_after_s")
@@ -42,8 +42,6 @@ class Reused(msgspec.Struct, frozen=True):
     count: int | None
     """The size of the whole array; None if it has items."""
     inputs: Inputs
-    series: str
-    """The first job of the chain. The results of all complete each other in `output_to`."""
     is_complete: bool
     """Whether all are reused. The job is then one task that does nothing."""
 
@@ -134,7 +132,6 @@ async def remainder(
     elif new.output_to not in {None, old.output_to}:
         warn(f"job {earlier.shown.id} did not store its outputs in {new.output_to}, so all items run")
         done = {}
-    series = record.series if record and record.tasks else earlier.shown.id
     keys = items or [str(at) for at in range(count or 0)]
     reused = {key: done[key] for key in keys if key in done and old.by_item.get(key) == new.by_item.get(key)}
     changed = [name for name in _changed(old.local, new.local) if name != script]
@@ -142,13 +139,12 @@ async def remainder(
         warn(f"the reused tasks ran with an earlier {changed[0]!r}; to run them with this one, omit --reuse")
     left = [key for key in keys if key not in reused]
     contents: dict[str, bytes] = {}
-    sha256 = add_content(contents, Reused(reused, count, new, series, is_complete=not left))
+    sha256 = add_content(contents, Reused(reused, count, new, is_complete=not left))
     if not left:
         return Remainder(_idle_job(job.arguments, sha256, contents), contents, len(keys), is_empty=True)
     env = {layout.REUSED_VARIABLE: add_content(contents, [reused.get(key) for key in keys])}
-    if reused:
-        env[SERIES_VARIABLE] = series
     arguments = with_manifest(job.arguments, add_content(contents, {**job.manifest, "reused": sha256}), env)
+    arguments = with_reused_jobs(arguments, reused.values())
     arguments["where"] = {**arguments["where"], layout.V6_LABEL: "yes"}
     arguments |= {"items": left} if items else {"count": len(left)}
     return Remainder(arguments, contents, len(keys) - len(left), is_empty=False)

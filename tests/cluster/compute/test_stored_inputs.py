@@ -240,3 +240,37 @@ def test_trigger_finds_the_files_of_each_run(ann, cli, home):
     store(ann, home, {"b": "b"})
     assert fire().state == "succeeded"
     assert [entry.name for entry in ann.files.ls(f"{home}-out")] == ["a", "b"]
+
+
+def test_reuse_of_a_count_does_not_hide_a_clash(ann, home):
+    write({"job.sh": "echo $RAFTOS_TASK_INDEX > $RAFTOS_OUTPUT/same"})
+    job = None
+    for _ in range(3):
+        job = ann.jobs.submit("job.sh", count=2, output_to=home, reuse=job).id
+        assert ann.tasks.wait(job).states["failed"] == 1
+    assert ann.files.status(f"{home}/same").version == 1
+
+
+def test_reuse_of_a_flow_does_not_hide_a_clash(ann, home):
+    store(ann, home, {"in/a/same": "a", "in/b/same": "b"})
+    step = f'script = "picky.sh"\nargs = ["{{}}"]\neach-file = "{home}/in/*/*"\noutput-to = "{home}/out"'
+    write({"flow.toml": f"[steps.each]\n{step}"})
+    run = None
+    for _ in range(3):
+        run = ann.flows.submit("flow.toml", reuse=run).id
+        assert "both wrote" in ann.flows.wait(run).steps[0].reason
+    assert ann.files.status(f"{home}/out/same").version == 1
+
+
+def test_trigger_passes_variables_without_staging_their_values(ann, home, tmp_path):
+    store(ann, home, {"in/a": "a"})
+    write({"job.sh": 'echo "$KEY $COUNT" > $RAFTOS_OUTPUT/seen'})
+    env = {"KEY": "private value", "COUNT": 3}
+    options = {"each_file": f"{home}/in/*", "output_to": home, "env": env}
+    ann.triggers.apply("nightly", script="job.sh", cron="@yearly", **options)
+    assert ann.tasks.wait(ann.triggers.fire("nightly").id).state == "succeeded"
+    assert ann.files.cat(f"{home}/seen") == b"private value 3\n"
+    ann.files.get_tree("/.jobs/ann", tmp_path / "jobs")
+    staged = [path for path in (tmp_path / "jobs").rglob("*") if path.is_file() and path.name != "seen"]
+    assert staged
+    assert not [path for path in staged if b"private value" in path.read_bytes()]

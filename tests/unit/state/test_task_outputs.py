@@ -8,7 +8,7 @@ from raftos.errors import NotFound
 from raftos.launcher import layout
 from raftos.state.domains import files, tasks
 from raftos.state.domains.tasks import Cancel, Ending, Finish, Spec, Submit, outputs, task_of
-from raftos.state.domains.tasks.spec import SERIES_VARIABLE
+from raftos.state.domains.tasks.spec import REUSED_JOBS_VARIABLE
 from tests.unit.enabling import enabled
 from tests.unit.state.files import put, put_many
 from tests.unit.state.task_steps import assigned, rejection_code
@@ -96,7 +96,7 @@ def test_rerun_makes_a_version_but_keeps_a_reused_result(cluster, item, reuses, 
     [first] = submit(cluster, "a")
     write(cluster, first, ["x"])
     finish(cluster, first)
-    [second] = submit(cluster, item, env={SERIES_VARIABLE: first.partition(".")[0]} if reuses else {})
+    [second] = submit(cluster, item, env={REUSED_JOBS_VARIABLE: first.partition(".")[0]} if reuses else {})
     write(cluster, second, ["x"])
     assert finish(cluster, second)[0].state == state
     assert stored(cluster) == {"x": 2 if state == "succeeded" else 1}

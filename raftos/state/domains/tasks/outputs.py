@@ -7,7 +7,7 @@ to it. Each copy names its task in a header, by which the next task of the same 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from zlib import crc32
 
 import msgspec
@@ -24,8 +24,8 @@ from raftos.state.domains.tasks.spec import (
     MAX_OUTPUT_ENTRIES,
     MAX_REASON_BYTES,
     NUMBER_BITS,
+    REUSED_JOBS_VARIABLE,
     RUNNING,
-    SERIES_VARIABLE,
     Spec,
     name_of,
 )
@@ -43,19 +43,22 @@ _ITEM = f"SELECT item FROM tasks WHERE id = ? AND attempt = ? AND node = ? AND s
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True):
-    """The task that has stored a file. A series is a run and the runs that reuse it."""
+    """The task that has stored a file."""
 
-    series: str
     task: int
     item_checksum: int
     shown_item: str
 
-    def clashes_with(self, other: Writer) -> bool:
-        """Whether both results must be kept. A rerun of an item replaces its result."""
-        if self.series != other.series or self.task == other.task:
-            return False
-        is_same_run = self.task >> NUMBER_BITS == other.task >> NUMBER_BITS
-        return is_same_run or self.item_checksum != other.item_checksum
+    def clashes_with(self, later: Writer, reused_jobs: Collection[str]) -> bool:
+        """Whether both results must be kept. A rerun of an item replaces its result.
+
+        A task without an item has no input of its own, so it is never rerun while its job is reused.
+        """
+        job = self.task >> NUMBER_BITS
+        if job == later.task >> NUMBER_BITS:
+            return self.task != later.task
+        is_same_item = bool(self.shown_item) and self.item_checksum == later.item_checksum
+        return str(job) in reused_jobs and not is_same_item
 
     def __str__(self) -> str:
         return f"{name_of(self.task)} ({self.shown_item})" if self.shown_item else name_of(self.task)
@@ -108,11 +111,11 @@ def _store(
     if isinstance(entries, Rejected):
         return entries
     item = row[0] or b""
-    series = kept.spec.env.get(SERIES_VARIABLE, str(ending.task >> NUMBER_BITS))[:_SHOWN_ITEM_CHARACTERS]
-    writer = Writer(series, ending.task, crc32(item), item.decode()[-_SHOWN_ITEM_CHARACTERS:])
+    reused_jobs = set(kept.spec.env.get(REUSED_JOBS_VARIABLE, "").split(","))
+    writer = Writer(ending.task, crc32(item), item.decode()[-_SHOWN_ITEM_CHARACTERS:])
     for entry in entries:
         earlier = _writer_in(entry.replaced_headers)
-        if earlier and earlier.clashes_with(writer):
+        if earlier and earlier.clashes_with(writer, reused_jobs):
             clash = f"tasks {earlier} and {writer} both wrote {shown(entry.to)}"
             return Rejected("conflict", f"{clash}; name each task's outputs after its item")
     headers = {WRITER_HEADER: msgspec.json.encode(writer).decode()}

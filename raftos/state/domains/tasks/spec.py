@@ -79,8 +79,8 @@ DEFAULT_STOP_TIMEOUT_MS = 10_000
 MAX_STOP_TIMEOUT_MS = 24 * 3_600_000
 MAX_OUTPUT_ENTRIES = 10_000
 """The files and empty folders that one task stores in `output_to`. Other writes wait for that copy."""
-SERIES_VARIABLE = "RAFTOS_JOB_SERIES"
-"""Shared by the runs whose results complete each other in `output_to`. By default the submission's id."""
+REUSED_JOBS_VARIABLE = "RAFTOS_JOB_REUSES"
+"""The jobs, separated by commas, whose tasks a job reuses. It must keep their results in `output_to`."""
 MAX_BULK = 1_000
 """The maximum number of tasks that one scheduler command, such as `tasks.assign`, may name."""
 CORE = 1_000
