@@ -62,6 +62,7 @@ def test_room_shows_edits_replies_older_messages_and_archiving(team, page):
     texts = [f"message {number}" for number in range(1, 621)]
     for text in texts:
         chat.send("plans", text, sender="bob")
+    chat.mark_read("plans", 620, reader="admin")
     enter(page, "plans")
     for count in range(100, 700, 100):
         expect(page.locator(TEXTS)).to_have_count(count)

@@ -28,7 +28,6 @@ export const signInProblem = signal(null);
 export const status = signal(null);
 export const trouble = signal(null); // why nothing new arrives
 export const streaming = signal(false);
-export const outbox = signal([]); // chat posts that are not yet acknowledged
 export const feed = signal([]);
 export const history = signal({ step_ms: POLL_MS, times: [], commit_index: [], nodes: {} });
 const member = signal(null); // the name of the member that serves this page, whatever its address
@@ -218,7 +217,6 @@ effect(() => {
     openKept(me.value.name);
   } else if (typedToken) { // A reload would lose the token. Only the sign-in form is open, so little else is loaded.
     loadedFor = identityOf(me.value);
-    outbox.value = [];
     openKept(me.value.name);
   } else {
     allowLeaving();
@@ -410,7 +408,7 @@ addEventListener("input", ({ target }) => {
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
 function mayLeave(problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (exportKept() !== null && !outbox.value.length && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
+  if (exportKept() !== null && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
   staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
   if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
@@ -425,6 +423,7 @@ function otherEndpoints() {
 function moveTo(endpoint, problem) {
   if (!mayLeave(problem)) return;
   allowLeaving();
+  document.body.inert = true; // Later input would not reach the next member.
   const values = exportKept();
   if (values !== null) addEventListener("pagehide", leaveKept);
   location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);

@@ -1,61 +1,124 @@
-// Sends chat posts in order. Each stays on the page until it is acknowledged, and is retried under one id.
+// The form for a post, a reply or an edit, and a room's pending posts. Drafts survive a reload and a failover.
 
-import { html } from "../lib.js";
-import { command, me, newRequestId, outbox } from "../live.js";
+import { useAction } from "../form.js";
+import { kept } from "../kept.js";
+import { html, number } from "../lib.js";
+import { me, query } from "../live.js";
+import { commandAs, discard, enqueue, outbox, retry } from "./chat-outbox.js";
 
-const RETRY_MS = 30_000;
-let sending = Promise.resolve();
+const MAX_TEXT_BYTES = 65_536;
 
-const discard = (post) => (outbox.value = outbox.value.filter((each) => each !== post));
+/** A room has at most one draft of a post, and one of an edit. The latter has a `sequence`, and comes first. */
+const drafts = kept("drafts", [], (all) =>
+  Array.isArray(all) ? all.filter((draft) => typeof draft?.text === "string") : [],
+);
 
-async function deliver(post) {
-  const { room, sender, text } = post;
-  const deadline = Date.now() + RETRY_MS;
-  post.id ??= newRequestId();
-  while (!post.problem) {
-    try {
-      await command("chat/post", { room, sender, text, request_id: post.id });
-      return discard(post);
-    } catch (error) {
-      // The cluster stores these rejections, and would repeat them for the same id.
-      if ([404, 409, 507].includes(error.status)) post.id = null;
-      if (error.retryable === false || Date.now() > deadline) post.problem = error.message;
-      else await new Promise((resolve) => setTimeout(resolve, 1000));
-    }
+const isSameDraft = (one, other) => one.room === other.room && !one.sequence === !other.sequence;
+const postDraft = (room) => drafts.value.find((each) => isSameDraft(each, { room })) ?? { room, text: "" };
+const editDraft = (room) => drafts.value.find((each) => each.room === room && each.sequence);
+
+function remove(draft) {
+  drafts.value = drafts.value.filter((each) => !isSameDraft(each, draft));
+}
+
+function store(draft) {
+  remove(draft);
+  if (draft.text || draft.reply_to || draft.sequence) drafts.value = [...drafts.value, draft];
+}
+
+/** Closes an open edit, and moves to the field. Returns false if the user prefers to keep that edit. */
+function switchDraft(room) {
+  const edit = editDraft(room);
+  if (edit && edit.text !== edit.original && !confirm(`Discard your edit of #${edit.sequence}?`))
+    return false;
+  if (edit) remove(edit);
+  document.getElementById("say").focus();
+  return true;
+}
+
+export function startReply(room, { sequence }) {
+  if (switchDraft(room)) store({ ...postDraft(room), reply_to: sequence });
+}
+
+export function startEdit(room, { sequence, text }) {
+  if (switchDraft(room)) store({ room, sequence, text, original: text });
+}
+
+async function saveEdit(draft) {
+  const { room, sequence, text } = draft;
+  const sender = me.value.name;
+  const page = await query("chat/history", {
+    room,
+    since: sequence - 1,
+    limit: 1,
+    consistency: "linearizable",
+  });
+  const current = page.items.find((message) => message.sequence === sequence && !message.redacted);
+  if (current && ![draft.original, text].includes(current.text)) {
+    if (editDraft(room)?.sequence === sequence) store({ ...editDraft(room), original: current.text });
+    throw new Error(`#${sequence} was changed meanwhile. Save again to replace it.`);
   }
-  outbox.value = [...outbox.value];
+  await commandAs(sender, "chat/edit", { room, sequence, text, sender });
+  if (editDraft(room) === draft) remove(draft);
 }
 
-function enqueue(post) {
-  post.problem = null;
-  outbox.value = [...discard(post), post];
-  sending = sending.then(() => deliver(post));
+function Pending({ post, isHeldBack }) {
+  const progress = isHeldBack ? "Waiting for the post above" : `Sending … ${post.delay ?? ""}`;
+  return html`
+    <li>
+      ${post.problem ? html`<span class="problem" role="alert">${post.problem}</span>` : html`<small>${progress}</small>`}
+      ${post.problem && html`<button class="quiet" onClick=${() => retry(post)}>Retry</button>`}
+      ${(post.problem || post.delay || isHeldBack) && html`<button class="quiet" onClick=${() => discard(post)}>Discard</button>`}
+      <p>${post.text}</p>
+    </li>`;
 }
 
-const Failure = ({ post }) => html`
-  <span class="problem" role="alert">${post.problem}</span>
-  <button class="quiet" onClick=${() => enqueue(post)}>Retry</button>
-  <button class="quiet" onClick=${() => discard(post)}>Discard</button>`;
+function PendingPosts({ room }) {
+  const posts = outbox.value.filter((post) => post.room === room);
+  const failedAt = posts.findIndex((post) => post.problem);
+  if (!posts.length) return null;
+  return html`
+    <ol class="outbox" tabindex="0" aria-label="Pending posts">
+      ${posts.map((post, at) => html`<${Pending} key=${post.key} post=${post} isHeldBack=${failedAt >= 0 && at > failedAt} />`)}
+    </ol>`;
+}
 
-const pending = (post) => html`
-  <li><p>${post.text}</p>${post.problem ? html`<${Failure} post=${post} />` : html`<small>Sending …</small>`}</li>`;
+const sizeOf = (text) => new TextEncoder().encode(text).length;
 
 export function Composer({ room, isArchived, onPost }) {
+  const action = useAction();
+  const currentDraft = () => editDraft(room) ?? postDraft(room);
+  const draft = currentDraft();
+  const excess = sizeOf(draft.text) - MAX_TEXT_BYTES;
   const submit = (event) => {
     event.preventDefault();
-    const field = event.currentTarget.elements.say;
-    if (isArchived || !field.value.trim()) return;
-    enqueue({ room, sender: me.value.name, text: field.value });
-    field.value = "";
+    const written = currentDraft();
+    if (isArchived || action.busy || !written.text.trim() || sizeOf(written.text) > MAX_TEXT_BYTES) return;
+    if (written.sequence) {
+      action.run(() => saveEdit(written));
+      return;
+    }
+    enqueue(written);
+    remove(written);
+    event.currentTarget.elements.say.value = ""; // The next key can arrive before the next render.
     onPost();
   };
+  const cancel = () => (draft.sequence ? remove(draft) : store({ ...currentDraft(), reply_to: null }));
   const onKey = (event) => {
-    if (event.key === "Enter" && !event.shiftKey && !event.isComposing) submit(event);
+    const isEnter = event.key === "Enter" && !event.shiftKey && !event.isComposing;
+    if (isEnter) submit(event);
   };
+  const purpose = draft.sequence
+    ? `Editing #${draft.sequence}`
+    : draft.reply_to && `Replying to #${draft.reply_to}`;
   return html`
-    <ol class="outbox">${outbox.value.filter((post) => post.room === room).map(pending)}</ol>
-    <form class="say" onSubmit=${submit} onKeyDown=${onKey}>
-      <textarea id="say" rows="1" placeholder=${`Post to ${room}`} aria-label="Message" readonly=${isArchived} />
-      <button class="button" disabled=${isArchived}>Send</button>
+    <${PendingPosts} room=${room} />
+    ${draft.sequence && action.message}
+    ${excess > 0 && html`<p class="problem" role="alert">A message has at most ${number(MAX_TEXT_BYTES)} bytes. Remove ${number(excess)}.</p>`}
+    ${purpose && html`<p class="hint">${purpose} <button class="quiet" onClick=${cancel}>Cancel</button></p>`}
+    <form class="say" data-saved="true" onSubmit=${submit} onKeyDown=${onKey}>
+      <textarea id="say" rows="1" placeholder=${`Post to ${room}`} aria-label="Message" readonly=${isArchived}
+        value=${draft.text} onInput=${({ target }) => store({ ...currentDraft(), text: target.value })} />
+      <button class="button" disabled=${isArchived || action.busy}>${draft.sequence ? "Save" : "Send"}</button>
     </form>`;
 }

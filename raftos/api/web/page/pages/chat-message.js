@@ -1,0 +1,30 @@
+// One chat message, as a room and the search results show it.
+
+import { date, html } from "../lib.js";
+import { me } from "../live.js";
+import { highlighted } from "./chat-mentions.js";
+
+/** A sender's messages within this time share a heading. */
+const GROUP_MS = 300_000;
+const QUOTE_LENGTH = 200;
+
+const hue = (name) => [...name].reduce((sum, letter) => (sum * 31 + letter.codePointAt(0)) % 8, 7);
+
+export const continues = (message, previous) =>
+  previous?.sender === message.sender &&
+  previous.login === message.login &&
+  Date.parse(message.sent_at) - Date.parse(previous.sent_at) < GROUP_MS;
+
+export function byline({ sender, login, sent_at }) {
+  const attribution =
+    login !== sender && html`<span class="quiet"> (${login ? `via ${login}` : "unverified"})</span>`;
+  return html`<p class="by"><b class=${`hue${hue(sender)}`}>${sender}</b>${attribution} <time>${date(sent_at)}</time></p>`;
+}
+
+/** `parent` is the message that it replies to, if that is loaded. */
+export function body(message, parent) {
+  const quote = parent && `, ${parent.sender}: ${parent.text.slice(0, QUOTE_LENGTH) || "redacted"}`;
+  return html`
+    ${message.reply_to && html`<blockquote>Reply to #${message.reply_to}${quote}</blockquote>`}
+    <p>${message.redacted ? html`<em>redacted</em>` : highlighted(message, me.value?.name ?? "")}</p>`;
+}

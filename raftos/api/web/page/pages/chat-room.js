@@ -1,0 +1,77 @@
+// An open chat room: its messages, what the user can do with them, and the form for a post.
+
+import { useAction } from "../form.js";
+import { Back, html, to, useState } from "../lib.js";
+import { command, may, me, useAnswer } from "../live.js";
+import { Composer, startEdit, startReply } from "./chat-composer.js";
+import { Log } from "./chat-log.js";
+import { useMarker } from "./chat-marker.js";
+import { commandAs } from "./chat-outbox.js";
+
+const storedMarker = (markers, reader) => markers.items.find((each) => each.reader === reader)?.sequence ?? 0;
+
+/** One visit to a part of the room, at the sequence `start` or at the end. It also holds the scroll state. */
+const placeAt = (start) => ({ start, key: Math.random(), isOpen: false, isFollowing: false });
+
+function Conversation({ room, reader, chosen, markers, isArchived, action, onReplaced }) {
+  const stored = storedMarker(markers, reader);
+  const marker = useMarker(room, reader, stored);
+  const [firstUnread] = useState(may("user") && stored < markers.last ? stored + 1 : null);
+  const [place, setPlace] = useState(() => placeAt(chosen ?? firstUnread));
+  const jump = (sequence) => setPlace(placeAt(sequence));
+  const redact = ({ sequence, sender }) => {
+    if (!confirm(`Permanently erase the text of #${sequence}, by ${sender}?`)) return;
+    action.run(async () => void (await commandAs(reader, "chat/redact", { room, sequence, sender })));
+  };
+  const actionsOf = (message) => {
+    if (!may("user") || message.redacted) return null;
+    const isOwn = message.sender === reader;
+    const button = (name, onClick) =>
+      html`<button class="quiet" aria-label=${`${name} #${message.sequence}`} onClick=${onClick}>${name}</button>`;
+    return [
+      !isArchived && button("Reply", () => startReply(room, message)),
+      !isArchived && isOwn && button("Edit", () => startEdit(room, message)),
+      (isOwn || may("operator")) && button("Redact", () => redact(message)),
+    ];
+  };
+  return html`
+    <${Log} key=${place.key} room=${room} reader=${reader} start=${place.start} place=${place}
+      marker=${may("user") ? marker : null} firstUnread=${firstUnread} chosen=${chosen} actionsOf=${actionsOf}
+      onJump=${jump} onReplaced=${onReplaced} />
+    ${marker.problem && html`<p class="hint">${marker.problem}</p>`}
+    ${action.message}
+    ${isArchived && html`<p class="banner">This room is archived and read-only.</p>`}
+    ${may("user") && html`<${Composer} room=${room} isArchived=${isArchived} onPost=${() => place.isFollowing || jump(null)} />`}`;
+}
+
+/** Opens at the sequence `chosen`, or else at the first unread message. */
+export function Room({ room, chosen, isArchived, onReplaced }) {
+  const topics = ["chat.marked", "chat.created", "chat.deleted"];
+  const { answer: markers, problem } = useAnswer("chat/markers", { room }, topics);
+  const action = useAction();
+  const reopen = () => action.run(async () => void (await command("chat/reopen", { room })));
+  const remove = async () => {
+    if (!confirm(`Delete ${room} with all its messages?`)) return;
+    await command("chat/delete", { room });
+    location.hash = to("chat");
+  };
+  // Without the room, its pending posts and its draft must still be in reach.
+  const unavailable = html`
+    <p class="problem grow" role="alert">${problem}</p>
+    ${may("user") && html`<${Composer} room=${room} onPost=${() => {}} />`}`;
+  return html`
+    <section class="card pane room">
+      <header>
+        <${Back} page="chat" /><h2>${room}</h2>
+        ${isArchived && may("operator") && html`<button class="quiet" onClick=${reopen}>Reopen</button>`}
+        ${may("operator") && html`<button class="quiet danger" onClick=${() => action.run(remove)}>Delete</button>`}
+      </header>
+      ${
+        markers && me.value
+          ? html`
+        <${Conversation} key=${me.value.name} room=${room} reader=${me.value.name} chosen=${chosen} markers=${markers}
+          isArchived=${isArchived} action=${action} onReplaced=${onReplaced} />`
+          : problem && unavailable
+      }
+    </section>`;
+}
