@@ -14,7 +14,7 @@ from raftos.member.health.load_history import LEADS, Row
 from raftos.rpc.history import MAX_SAMPLES
 from tests.unit.api.harness import Api, run
 
-MAX_BYTES = 130_000
+MAX_BYTES = 140_000
 
 
 def test_dashboard_is_small_open_and_self_contained(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ function useScrolling(view, place, start, found) {
   const settle = () => {
     const list = view.current;
     if (!found || (found.failure && !place.isOpen)) return;
+    place.hasEnd = !found.hasNewer;
     if (!place.isOpen) {
       const row = start && rowsOf(list)[found.items.findIndex(({ sequence }) => sequence >= start)];
       if (start && !row && found.hasNewer) return found.loadNewer();

@@ -19,6 +19,10 @@ function Conversation({ room, reader, chosen, markers, isArchived, action, onRep
   const [firstUnread] = useState(may("user") && stored < markers.last ? stored + 1 : null);
   const [place, setPlace] = useState(() => placeAt(chosen ?? firstUnread));
   const jump = (sequence) => setPlace(placeAt(sequence));
+  const followEnd = () => {
+    if (place.hasEnd) place.isFollowing = true;
+    else if (!place.isFollowing) jump(null);
+  };
   const redact = ({ sequence, sender }) => {
     if (!confirm(`Permanently erase the text of #${sequence}, by ${sender}?`)) return;
     action.run(async () => void (await commandAs(reader, "chat/redact", { room, sequence, sender })));
@@ -41,7 +45,7 @@ function Conversation({ room, reader, chosen, markers, isArchived, action, onRep
     ${marker.problem && html`<p class="hint">${marker.problem}</p>`}
     ${action.message}
     ${isArchived && html`<p class="banner">This room is archived and read-only.</p>`}
-    ${may("user") && html`<${Composer} room=${room} isArchived=${isArchived} onPost=${() => place.isFollowing || jump(null)} />`}`;
+    ${may("user") && html`<${Composer} room=${room} isArchived=${isArchived} onPost=${followEnd} />`}`;
 }
 
 /** Opens at the sequence `chosen`, or else at the first unread message. */
