@@ -114,10 +114,16 @@ def test_second_token_opens_the_stale_view(tab, home):
 
 
 def test_timelines_and_elections_are_current_after_an_outage(tab, home):
+    address = tab.url
+    tab.goto("about:blank")
+    # The survivor misses an election, so it cannot win the next one and pass on its history.
+    printed("raftos leader transfer n2 && raftos dev pause 1", home)
+    printed("raftos dev kill 2 && raftos dev restart 2 && raftos kv put missed 1 --endpoint n3", home)
     with killed(home, 2, 3):
+        printed("raftos dev resume 1", home)
         time.sleep(OUTAGE_S)
     printed("raftos leader transfer n2", home)
-    tab.reload()
+    tab.goto(address)
     expect(tab.locator(".feed li", has_text="became the leader").first).to_contain_text("n2")
     printed("raftos leader transfer n3", home)
     changed_s = time.time()
