@@ -164,7 +164,7 @@ def test_loop_expires_keys_and_marks_members_on_a_real_state_machine(feeder: Fee
     for number in (1, 2):
         feeder.ok(members.Register(f"m-{number}", f"n{number}", "", "", "", LEVEL))
     feeder.do(*(kv.Put(f"short/{number}", b"", ttl_ms=100) for number in range(1_500)), kv.Put("kept", b""))
-    feeder.now_ms += 100
+    feeder.now_ms += LEASE_MS  # A registration counts as a response for that long.
     heard = LastResponses()
     heard.note(["m-1"], 0.0)
 
