@@ -7,6 +7,7 @@ FOUNDATION = {
     "common.body_reader", "levels", "errors", "common.home", "common.pipeline", "common.fair_queue",
     "common.portable", "common.redaction", "common.sqlite_features", "common.system", "common.textinput",
     "common.mounts", "common.part_files", "common.local_cluster", "common.disconnects", "common.patterns",
+    "common.mentions",
 }  # fmt: skip
 SHARED = {"common.limits", "common.progress", "common.background", "common.backoff", "common.wording"}
 """Every part may import these."""
@@ -129,7 +130,7 @@ MAY_IMPORT = {
         "consensus.base", "consensus.configuration", "consensus.journal", "common.pipeline", "state.command",
         "levels", "errors",
     },
-    "state": {"common.cron", "levels", "config", "common.durable", "errors"},
+    "state": {"common.cron", "common.mentions", "levels", "config", "common.durable", "errors"},
     "security.certificates": {"common.system", "config", "security.keys", "security.tls"},
     "security.acceptor": {"config", "security.tls"},
     "security.owner_certificate": {"common.textinput", "errors", "security.certificates", "security.tls"},

@@ -163,6 +163,7 @@ def description(
         "node": f"{found.node} (not responding; the task may be paused)" if is_node_down else found.node,
         "exit code": found.exit_code,
         "reason": found.reason,
+        "output to": found.output_to or None,
         "cancelled by": found.cancelled_by or None,
         "waits for": found.waits_for,
         "retry": _retry_text(found),

@@ -112,6 +112,7 @@ def test_batch_outlasts_kills_and_reruns_only_its_failures(team):
     rerun = team.raftos("run", "thumb.sh", *BATCH, "--reuse", "thumb.sh", "--", "{}")
     assert rerun.returncode == 0, rerun.stderr
     assert "289" in rerun.stderr
+    assert "Stored in /thumbs;" in rerun.stderr
     assert len(list(team.ann.tasks.list(name="thumb.sh"))) == 311
     assert [each.version for each in team.admin.files.ls("/thumbs")] == [1] * 300
     assert len(team.notices(1)) == 1

@@ -11,6 +11,9 @@ from enum import Enum, auto
 from raftos.state.domains.tasks.spec import KILLED
 
 TIME_LIMIT_CODE = 124
+LAUNCHER_FAILED = 125
+"""Repeats `launcher/layout.py`. Clients fetch the outputs of a task that has failed with this code."""
+NOT_STORED = "cannot store its outputs"
 UNREACHABLE = "could not be reached"
 OVER_MEMORY = "it used more memory than it requested"
 NODE_OOM = "the node ran out of memory, and the kernel killed a process of this task"

@@ -12,7 +12,14 @@ import sqlite3
 from collections import Counter
 from typing import NamedTuple
 
-from raftos.state.domains.tasks.causes import NODE_OOM, OVER_MEMORY, TIME_LIMIT_CODE, UNREACHABLE
+from raftos.state.domains.tasks.causes import (
+    LAUNCHER_FAILED,
+    NODE_OOM,
+    NOT_STORED,
+    OVER_MEMORY,
+    TIME_LIMIT_CODE,
+    UNREACHABLE,
+)
 from raftos.state.domains.tasks.naming import identity_of
 from raftos.state.domains.tasks.parts import Part, current
 from raftos.state.domains.tasks.spec import FAILED, MAX_ARRAY, NUMBER_BITS, name_of
@@ -47,6 +54,8 @@ class Failure(NamedTuple):
             return "its node was lost" if UNREACHABLE in self.reason else "its node could not run it"
         if self.reason.startswith((OVER_MEMORY, NODE_OOM)):
             return "it ran out of memory"
+        if self.exit_code == LAUNCHER_FAILED and self.reason.startswith(NOT_STORED):
+            return "its outputs could not be stored"
         if self.exit_code == TIME_LIMIT_CODE:
             return f"exit code {TIME_LIMIT_CODE}, as at a time limit"
         return f"exit code {self.exit_code}"

@@ -18,6 +18,7 @@ from raftos.state.domain import Context
 from raftos.state.domains.access import Origin
 from raftos.state.domains.access.grants import missing_grant
 from raftos.state.domains.files import tree_copy
+from raftos.state.domains.tasks.causes import LAUNCHER_FAILED, NOT_STORED
 from raftos.state.domains.tasks.lifecycle import StoredSubmission, decode_kept
 from raftos.state.domains.tasks.owners import grants_for_results
 from raftos.state.domains.tasks.spec import (
@@ -32,8 +33,6 @@ from raftos.state.domains.tasks.spec import (
 from raftos.state.domains.tasks.types import Ending
 from raftos.state.limits import shown
 
-LAUNCHER_FAILED = 125
-"""Repeats `launcher/layout.py`. Clients fetch the outputs of a task that has failed with this code."""
 WRITER_HEADER = "task"
 _SHOWN_ITEM_CHARACTERS = 100
 """Two items and a path must fit into a reason."""
@@ -90,7 +89,7 @@ def store_outputs(db: sqlite3.Connection, endings: Iterable[Ending], context: Co
         if ending.exit_code != 0 or kept is None or kept.spec.output_to is None:
             continue
         if rejected := _store(db, ending, kept, kept.spec.output_to, context):
-            reason = f"cannot store its outputs: {rejected.message}".encode()[:MAX_REASON_BYTES]
+            reason = f"{NOT_STORED}: {rejected.message}".encode()[:MAX_REASON_BYTES]
             failure = msgspec.structs.replace(
                 ending, exit_code=LAUNCHER_FAILED, reason=reason.decode(errors="ignore"), result=b""
             )

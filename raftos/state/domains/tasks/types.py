@@ -487,6 +487,7 @@ class TaskDetail(msgspec.Struct, frozen=True, kw_only=True):
     env: list[str] = []
     needs: dict[str, int]
     where: dict[str, str] = {}
+    output_to: Annotated[str | msgspec.UnsetType, described("The folder for its outputs.")] = msgspec.UNSET
     cancelled_by: Annotated[str | msgspec.UnsetType, described("Who cancelled it.")] = msgspec.UNSET
     exclude_nodes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     priority: int
