@@ -47,17 +47,18 @@ function useScrolling(view, place, start, found) {
   return { settle, onScroll };
 }
 
-function row(message, at, items, { firstUnread, chosen, actionsOf }) {
+/** It reads a signal, so it renders again only if a property changes. That keeps a busy room responsive. */
+function Row({ message, previous, parent, firstUnread, chosen, isArchived, actionsOf }) {
   const isFirstUnread = message.sequence === firstUnread;
-  const goesOn = !isFirstUnread && continues(message, items[at - 1]);
+  const goesOn = !isFirstUnread && continues(message, previous);
   const classes = [goesOn && "goes-on", message.sequence === chosen && "found"].filter(Boolean);
   return html`
-    <li key=${message.sequence} class=${classes.join(" ")} tabindex="-1">
+    <li class=${classes.join(" ")} tabindex="-1">
       ${isFirstUnread && html`<div class="first-unread">New messages</div>`}
       <small class="number">${message.edited_at && !message.redacted && "edited "}#${message.sequence}</small>
       ${!goesOn && byline(message)}
-      ${body(message, items[message.reply_to - items[0].sequence])}
-      <span class="actions">${actionsOf(message)}</span>
+      ${body(message, parent)}
+      <span class="actions">${actionsOf(message, isArchived)}</span>
     </li>`;
 }
 
@@ -94,12 +95,15 @@ export function Log({ room, reader, start, marker, place, onJump, onReplaced, ..
     place.isFollowing = false;
     found.loadOlder();
   };
+  const row = (message, at) => html`
+    <${Row} key=${message.sequence} message=${message} previous=${items[at - 1]}
+      parent=${items[message.reply_to - items[0].sequence]} ...${rowOptions} />`;
   const redacted = items.filter((message) => message.redacted && message.sequence > read).length;
   const unread = last - read - redacted;
   return html`
     <div class="scroll grow" role="log" aria-label="Messages" tabindex="0" ref=${view} onScroll=${onScroll}>
       ${found?.hasOlder && html`<button class="quiet wide" onClick=${loadOlder}>Older messages</button>`}
-      <ol class="messages">${items.map((message, at) => row(message, at, items, rowOptions))}</ol>
+      <ol class="messages">${items.map(row)}</ol>
       ${found?.hasNewer && html`<button class="quiet wide" onClick=${found.loadNewer}>Newer messages</button>`}
     </div>
     <p class="unread-bar">

@@ -13,21 +13,13 @@ const storedMarker = (markers, reader) => markers.items.find((each) => each.read
 /** One visit to a part of the room, at the sequence `start` or at the end. It also holds the scroll state. */
 const placeAt = (start) => ({ start, key: Math.random(), isOpen: false, isFollowing: false });
 
-function Conversation({ room, reader, chosen, markers, isArchived, action, onReplaced }) {
-  const stored = storedMarker(markers, reader);
-  const marker = useMarker(room, reader, stored);
-  const [firstUnread] = useState(may("user") && stored < markers.last ? stored + 1 : null);
-  const [place, setPlace] = useState(() => placeAt(chosen ?? firstUnread));
-  const jump = (sequence) => setPlace(placeAt(sequence));
-  const followEnd = () => {
-    if (place.hasEnd) place.isFollowing = true;
-    else if (!place.isFollowing) jump(null);
-  };
+/** Returns a function that renders a message's buttons. */
+function messageActions(room, reader, run) {
   const redact = ({ sequence, sender }) => {
     if (!confirm(`Permanently erase the text of #${sequence}, by ${sender}?`)) return;
-    action.run(async () => void (await commandAs(reader, "chat/redact", { room, sequence, sender })));
+    run(async () => void (await commandAs(reader, "chat/redact", { room, sequence, sender })));
   };
-  const actionsOf = (message) => {
+  return (message, isArchived) => {
     if (!may("user") || message.redacted) return null;
     const isOwn = message.sender === reader;
     const button = (name, onClick) =>
@@ -38,10 +30,23 @@ function Conversation({ room, reader, chosen, markers, isArchived, action, onRep
       (isOwn || may("operator")) && button("Redact", () => redact(message)),
     ];
   };
+}
+
+function Conversation({ room, reader, chosen, markers, isArchived, action, onReplaced }) {
+  const stored = storedMarker(markers, reader);
+  const marker = useMarker(room, reader, stored);
+  const [firstUnread] = useState(may("user") && stored < markers.last ? stored + 1 : null);
+  const [place, setPlace] = useState(() => placeAt(chosen ?? firstUnread));
+  const jump = (sequence) => setPlace(placeAt(sequence));
+  const followEnd = () => {
+    if (place.hasEnd) place.isFollowing = true;
+    else if (!place.isFollowing) jump(null);
+  };
+  const [actionsOf] = useState(() => messageActions(room, reader, action.run));
   return html`
     <${Log} key=${place.key} room=${room} reader=${reader} start=${place.start} place=${place}
       marker=${may("user") ? marker : null} firstUnread=${firstUnread} chosen=${chosen} actionsOf=${actionsOf}
-      onJump=${jump} onReplaced=${onReplaced} />
+      isArchived=${isArchived} onJump=${jump} onReplaced=${onReplaced} />
     ${marker.problem && html`<p class="hint">${marker.problem}</p>`}
     ${action.message}
     ${isArchived && html`<p class="banner">This room is archived and read-only.</p>`}
