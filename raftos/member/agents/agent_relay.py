@@ -93,12 +93,12 @@ class PendingHeartbeat(msgspec.Struct, eq=False):
     sync: Heartbeat
     answered: asyncio.Future[HeartbeatResponse]
     update: asyncio.Future[HeartbeatResponse]
-    is_interactive: bool = False
+    is_urgent: bool = False
 
     def batch_delay_s(self) -> float:
         """Return how long this heartbeat may be delayed to batch it with others."""
         sync = self.sync
-        if self.is_interactive or sync.ends or sync.starts or sync.about or not sync.wait_ms:
+        if self.is_urgent or sync.ends or sync.starts or sync.about or not sync.wait_ms:
             return 0.0
         return BUSY_BATCH_DELAY_S if sync.held else BATCH_DELAY_S
 
@@ -119,6 +119,8 @@ class AgentRelay:
         self._waiting: dict[str, PendingHeartbeat] = {}
         """Each connected agent's latest heartbeat, by agent id."""
         self._queues: dict[str, CallQueue] = {}
+        self._just_freed: set[str] = set()
+        """The agents whose last heartbeat reported an end. They get no task until their next is relayed."""
         self._unsent: list[PendingHeartbeat] = []
         self._in_flight: set[asyncio.Task[None]] = set()
         self._flush_timer: asyncio.TimerHandle | None = None
@@ -155,9 +157,12 @@ class AgentRelay:
         check_heartbeat(sync)
         loop = asyncio.get_running_loop()
         answer_at = loop.time() + sync.wait_ms / 1000  # The long poll includes time without a leader.
-        pending = PendingHeartbeat(
-            sync, loop.create_future(), loop.create_future(), sync.agent in self._queues
-        )
+        is_urgent = sync.agent in self._queues or sync.agent in self._just_freed
+        pending = PendingHeartbeat(sync, loop.create_future(), loop.create_future(), is_urgent)
+        if sync.ends:
+            self._just_freed.add(sync.agent)
+        else:
+            self._just_freed.discard(sync.agent)
         self._release(sync.agent, HeartbeatResponse())
         self._waiting[sync.agent] = pending
         self._unsent.append(pending)

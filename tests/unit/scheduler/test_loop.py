@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from raftos.member.agents import agent_relay
-from raftos.rpc.agents import About, AgentCall, Heartbeat, HeartbeatResponse
+from raftos.rpc.agents import About, AgentCall, Ended, Heartbeat, HeartbeatResponse
 from raftos.rpc.base import HOLDER
 from raftos.state.domains import agents, services, tasks
 from raftos.state.domains.agents.domain import find_agent
@@ -117,6 +117,23 @@ def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
                 ).errands == expected
 
     run(tmp_path, scenario)
+
+
+def test_only_the_heartbeat_after_an_end_skips_batching(tmp_path, monkeypatch):
+    delays_s = []
+    batch_delay_s = agent_relay.PendingHeartbeat.batch_delay_s
+    monkeypatch.setattr(
+        agent_relay.PendingHeartbeat, "batch_delay_s", lambda self: delays_s.append(batch_delay_s(self)) or 0
+    )
+
+    async def scenario(api):
+        async with fake_agents(api):
+            for ends in ((), (Ended("1", 1, 0),), (), ()):
+                heartbeat = Heartbeat(agent="a", wait_ms=1, ends=ends)
+                await api.member.agent_relay.sync(heartbeat, HOLDER, time.monotonic() + 30)
+
+    run(tmp_path, scenario)
+    assert delays_s == [agent_relay.BATCH_DELAY_S, 0, 0, agent_relay.BATCH_DELAY_S]
 
 
 def test_copy_gets_no_call_of_its_original(tmp_path: Path) -> None:
