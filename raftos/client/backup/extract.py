@@ -9,12 +9,14 @@ import logging
 import os
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from raftos.backup.catalog import Catalog
 from raftos.backup.reader import OpenBackup
 from raftos.backup.results import BackupPath, DamagedBackup, Extracted, Progress
+from raftos.client.files.local_names import LocalNames
+from raftos.client.files.staging import Staging
 from raftos.common.durable import make_folder, sync_folder
 from raftos.common.part_files import new_part
 from raftos.common.textinput import WARNINGS
@@ -22,8 +24,11 @@ from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.files.attribute_types import Attributes
 from raftos.state.domains.files.spec import check_path
 
-NameCheck = Callable[[str], str | None]
-"""Returns why this system cannot store a relative name."""
+GROUP_FILES = 1_000
+GROUP_BYTES = 256 << 20
+"""Files are synced and put in place in groups. These limits bound the space that replaced files need."""
+PRIVATE_MODE = 0o600
+"""For a file that was stored without a mode: the cluster's access rules no longer protect it."""
 
 
 def extract(
@@ -31,7 +36,6 @@ def extract(
     path: str,
     destination: Path,
     progress: Progress,
-    reserve: NameCheck,
     *,
     overwrite: bool,
     links: bool,
@@ -45,17 +49,14 @@ def extract(
             if each.kind in kinds:
                 yield each, local_name or each.name.removeprefix(path).removeprefix("/")
 
+    names = LocalNames()
     total_bytes = link_count = 0
     for entry, name in entries("folder", "file", "link"):
         kind = "file" if entry.kind == "link" and not links else entry.kind
-        _check(root, name, kind, reserve, overwrite=overwrite)
+        _check(root, name, kind, names, overwrite=overwrite)
         total_bytes += entry.size_bytes
         link_count += entry.kind == "link"
-    if link_count and not links:
-        logging.getLogger(WARNINGS).warning(
-            "symbolic links (%d) are copied as files that contain their target; --links keeps them",
-            link_count,
-        )
+    _warn_of_links(0 if links else link_count)
     files = done_bytes = 0
     lost: list[str] = []
 
@@ -67,20 +68,33 @@ def extract(
         for entry, name in entries("folder"):
             attributes = source.catalog.folder_attributes(entry.name)
             _make_directory(root / name, attributes, finish, overwrite=overwrite)
+        staging = finish.enter_context(closing(Staging()))
+        committed_bytes = 0
         for entry, name in entries("file", "link"):
+            if files % GROUP_FILES == 0 or done_bytes - committed_bytes >= GROUP_BYTES:
+                staging.commit()
+                committed_bytes = done_bytes
             try:
-                _write(source, entry.name, root / name, tick, as_link=links and entry.kind == "link")
+                _stage(source, entry.name, root / name, tick, staging, as_link=links and entry.kind == "link")
             except DamagedBackup as error:
                 lost.append(f"{entry.name} ({error.message})")
             else:
                 files += 1
                 done_bytes += entry.size_bytes
+        staging.commit()
     if lost:
         raise DamagedBackup(
             f"backup {source.backup.id} lacks the contents of {len(lost)} of {files + len(lost)} files, "
             f"such as {', '.join(lost[:5])}; the others were copied. Try another backup"
         )
     return Extracted(source.backup.id, str(root / local_name), files, done_bytes)
+
+
+def _warn_of_links(count: int) -> None:
+    if count:
+        logging.getLogger(WARNINGS).warning(
+            "symbolic links (%d) are copied as files that contain their target; --links keeps them", count
+        )
 
 
 def _make_directory(
@@ -125,10 +139,10 @@ def _root(catalog: Catalog, path: str, destination: Path) -> tuple[Path, str]:
     return destination.parent, destination.name
 
 
-def _check(root: Path, name: str, kind: str, reserve: NameCheck, *, overwrite: bool) -> None:
+def _check(root: Path, name: str, kind: str, names: LocalNames, *, overwrite: bool) -> None:
     is_folder = kind == "folder"
     check_path(f"/{name}")
-    if problem := reserve(name):
+    if problem := names.reserve(name):
         raise InvalidInput(f"cannot store {name!r}: {problem}; nothing was written")
     local = root
     parts = name.split("/")
@@ -145,29 +159,33 @@ def _check(root: Path, name: str, kind: str, reserve: NameCheck, *, overwrite: b
         raise Conflict(f"{local} exists; choose another destination, or --force. Nothing was written")
 
 
-def _write(source: OpenBackup, stored: str, local: Path, tick: Callable[[], None], *, as_link: bool) -> None:
-    """Replace `local` once the whole file is verified and durable."""
+def _stage(
+    source: OpenBackup, stored: str, local: Path, tick: Callable[[], None], staging: Staging, *, as_link: bool
+) -> None:
+    """Write and verify a file, which replaces `local` at the next commit. A link does so immediately."""
+    if as_link:
+        _write_link(source, stored, local)
+        return
     opened, _ = source.catalog.open(stored)
+    attributes = Attributes.from_headers(opened.headers)
+    mode = PRIVATE_MODE if attributes.mode is None else attributes.mode
+    with staging.open(local, Attributes(mode, attributes.mtime_ns)) as file:
+        for _name, content in source.read(stored):
+            tick()
+            file.write(content)
+
+
+def _write_link(source: OpenBackup, stored: str, local: Path) -> None:
+    """Replace `local` with a symbolic link, durably."""
+    opened, _ = source.catalog.open(stored)
+    target = b"".join(content for _name, content in source.read(stored))
+    if b"\0" in target:
+        raise DamagedBackup("it is not a valid symbolic link")
     part = new_part(local)
     try:
-        with open(part, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
-            for _name, content in source.read(stored):
-                tick()
-                file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        if as_link:
-            _convert_to_link(part)
+        part.symlink_to(os.fsdecode(target))
         _set_attributes(part, Attributes.from_headers(opened.headers))
         part.replace(local)
         sync_folder(local.parent)
     finally:
         part.unlink(missing_ok=True)
-
-
-def _convert_to_link(file: Path) -> None:
-    target = file.read_bytes()
-    if b"\0" in target:
-        raise DamagedBackup("it is not a valid symbolic link")
-    file.unlink()
-    file.symlink_to(os.fsdecode(target))
