@@ -25,6 +25,7 @@ from raftos.errors import ErrorBody, InvalidInput, RaftosError
 from raftos_cli.common.base import Group, Invocation
 from raftos_cli.common.hints import hint_for, hint_for_usage
 from raftos_cli.common.output import AS_JSON, report_error
+from raftos_cli.summaries import SUMMARIES
 
 INTERRUPTED = 130
 COMPLETE = "_RAFTOS_COMPLETE"
@@ -155,6 +156,10 @@ class Root(Group):
             callback=partial(require_linux, f"`raftos {cmd_name}`"),
             help="Available only on Linux.",
         )
+
+    def summary_of(self, ctx: click.Context, name: str) -> str | None:
+        is_available = IS_LINUX or name not in LINUX_ONLY
+        return SUMMARIES[name] if is_available and name in SUMMARIES else super().summary_of(ctx, name)
 
     def sections(self, ctx: click.Context) -> dict[str, list[str]]:
         return {title: list(files) for title, files in SECTIONS.items()}

@@ -470,15 +470,16 @@ class Group(Command, click.Group):
 
     def format_commands_section(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for title, names in self.sections(ctx).items():
-            records = []
-            for name in names:
-                command = self.get_command(ctx, name)
-                if command is not None and not command.hidden:
-                    records.append((name, command.get_short_help_str(64)))
-            _write_section(formatter, title, records)
+            summaries = ((name, self.summary_of(ctx, name)) for name in names)
+            _write_section(formatter, title, [(name, text) for name, text in summaries if text is not None])
         aliases = self._aliases(ctx)
         common = [(name, aliases[name]) for name in ("ls", "show", "create", "rm") if name in aliases]
         _write_section(formatter, "Aliases", common)
+
+    def summary_of(self, ctx: click.Context, name: str) -> str | None:
+        """Return a command's line in this group's help; None if it is hidden."""
+        command = self.get_command(ctx, name)
+        return None if command is None or command.hidden else command.get_short_help_str(64)
 
     def sections(self, ctx: click.Context) -> dict[str, list[str]]:
         """Return the command names under each heading of the help."""
