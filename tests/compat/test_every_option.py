@@ -9,6 +9,7 @@ import pytest
 from raftos.client.options.spec import build_spec
 from raftos.client.options.table import options_of, to_arguments
 from raftos.errors import InvalidInput
+from raftos.launcher.layout import JobCommand
 from raftos.state.domains.tasks import Spec
 from tests.compat.releases import CURRENT, PREVIOUS, VARIABLES, build
 from tests.compat.upgraded_clusters import upgraded
@@ -21,7 +22,7 @@ GUESSES = ("2", "32MiB", "INT")
 VALUES = {
     "memory": "32MiB", "output-limit": "32MiB", "port": "http", "secret": "password", "image": "debian",
     "secret-file": "password=file", "cwd": "/", "lost-after": "1m", "node": "n1", "stop-signal": "INT",
-    "notify": "ops",
+    "notify": "ops", "output-to": "/results",
 }  # fmt: skip
 NEEDS = {"together": {"count": 2}, "parallel": {"count": 2}}
 SERVICE_OPTIONS = {
@@ -41,6 +42,15 @@ def values_of(option, known):
             value = option.parse(text)
             return [{"one": value, "list": [value], "pairs": [("X", value)]}[option.shape]]
     pytest.fail(f"add a value for --{option.name} to VALUES")
+
+
+def command_for(arguments):
+    """Only a job has outputs to store."""
+    return (
+        JobCommand(f"/.jobs/admin/staged/{'0' * 64}", ("true",)).argv
+        if "output_to" in arguments
+        else ["true"]
+    )
 
 
 def cases(kind, **known):
@@ -81,7 +91,7 @@ def client(release, home):
             CURRENT.cli(*line.split(), home=home)
         client.services.run("own-options", ["true"], replicas=0, **SERVICE_OPTIONS)
         for _, arguments in cases("task", after=client.tasks.submit(["true"]).id):
-            client.tasks.submit(["true"], **arguments)
+            client.tasks.submit(command_for(arguments), **arguments)
         for name, arguments in cases("service"):
             mode = (
                 {"singleton": True}
@@ -90,7 +100,7 @@ def client(release, home):
             )
             client.services.run(name, ["true"], **mode, **arguments)
         for name, arguments in cases("trigger"):
-            client.triggers.add(name, ["true"], cron="@yearly", **arguments)
+            client.triggers.add(name, command_for(arguments), cron="@yearly", **arguments)
         yield client
 
 
