@@ -114,6 +114,7 @@ CASES = [
     # Chat
     *(denied(f"chat.{verb}", room=ROOM) for verb in ("create", "archive", "history", "markers")),
     denied("chat.post", room=ROOM, sender="ann", text="x"),
+    denied("chat.post_many", room=ROOM, sender="ann", texts=["x"]),
     denied("chat.edit", room=ROOM, sender="ann", text="x", sequence=1),
     denied("chat.redact", room=ROOM, sender="ann", sequence=1),
     denied("chat.mark", room=ROOM, reader="ann", sequence=1),

@@ -185,6 +185,7 @@ REQUESTS = {
     "kv-list": (kv.List("a"), "kv:a", ""),
     "search": (chat.Search(text="word", room="a"), "chat:a", ""),
     "mentions": (chat.Mentions("a", "ann"), "chat:a", ""),
+    "post many": (chat.PostMany("a", "ann", ("x",)), "", "chat:a"),
     "presence": (ListTopic("chat/a"), "chat:a", "", "beacons"),
     "announce": (Announce("chat/a", "ann", state="", ttl_ms=1), "", "chat:a", "beacons.announce"),
     "transfers": (ledger.PostTransfers((A_TO_B, C_TO_D)), "ledger:b ledger:d", "ledger:a ledger:c"),

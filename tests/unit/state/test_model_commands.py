@@ -25,8 +25,8 @@ DUE = "the test applies it when the domain reports it as due"
 WRITE_BEHIND = [test_write_behind.any_command, test_write_behind.any_chat_command]
 MODELS = [
     ("kv", WRITE_BEHIND, {"Expire MoveValues": DUE}),
-    ("chat", WRITE_BEHIND, {"Index Sweep": DUE}),
-    ("chat", [test_chat_model], {"Index Sweep": DUE}),
+    ("chat", WRITE_BEHIND, {"Index Sweep": DUE, "PostMany": "it repeats Post; see test_chat_lines.py"}),
+    ("chat", [test_chat_model], {"Index Sweep": DUE, "PostMany": "it repeats Post; see test_chat_lines.py"}),
     (
         "kv",
         [test_model],

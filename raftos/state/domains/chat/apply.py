@@ -34,6 +34,7 @@ from raftos.state.domains.chat.types import (
     MessageRedacted,
     Post,
     Posted,
+    PostMany,
     Redact,
     Reopen,
     RetentionChanged,
@@ -213,6 +214,16 @@ def apply_post(db: sqlite3.Connection, command: Post, context: Context) -> Resul
     context.counts[STATE_BYTES] += ROW_BYTES + len(sender.encode()) + len(text.encode())
     context.emit(MessagePosted(room, sequence, sender))
     return Ok(Posted(room, sequence, context.revision))
+
+
+def apply_post_many(db: sqlite3.Connection, command: PostMany, context: Context) -> Result:
+    """Post each text under its own revision, which is a message's key. Only the first can be rejected."""
+    first, *others = command.posts()
+    result = apply_post(db, first, context)
+    for post in others if isinstance(result, Ok) else ():
+        context.revision += 1
+        result = apply_post(db, post, context)
+    return result
 
 
 def buffer_post(rows: RowBuffer, command: Post, context: Context) -> Ok | None:

@@ -37,11 +37,11 @@ from typing import Annotated, ClassVar
 import msgspec
 
 from raftos.errors import InvalidInput
-from raftos.levels import MENTIONS_SINCE, POLICIES_SINCE, REOPEN_SINCE, ROOM_CHANGES_SINCE
+from raftos.levels import MENTIONS_SINCE, POLICIES_SINCE, POST_MANY_SINCE, REOPEN_SINCE, ROOM_CHANGES_SINCE
 from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
-from raftos.state.limits import MAX_INTEGER, check_name, check_number, check_text
+from raftos.state.limits import MAX_INTEGER, check_count, check_name, check_number, check_text
 from raftos.state.search_query import MAX_SEARCH_BYTES, parse_search
 
 MAX_NAME_BYTES = 128
@@ -61,6 +61,9 @@ ROOMS = "chat.rooms"
 """The name of the counter of chat rooms, and of its quota."""
 MAX_ROOMS = 10_000
 MAX_READERS = MAX_ROWS
+MAX_POSTS = 250
+MAX_POSTS_BYTES = 4 * MAX_TEXT_BYTES
+"""The messages of one `chat.post_many`. Each writes two rows, and other writes wait behind the command."""
 MAX_FOUND = 100
 MAX_PAGE_BYTES = 4 * 1024 * 1024
 """A page of chat messages ends early once the message texts add up to this many bytes."""
@@ -207,6 +210,27 @@ class Post(Command, frozen=True, tag="chat.post"):
         _check_text(self.text)
         if self.reply_to is not None:
             check_number("reply_to", self.reply_to, 1)
+
+
+class PostMany(Command, frozen=True, tag="chat.post_many"):
+    """Post messages atomically, with consecutive numbers. Returns the last; rejected as `chat.post` is."""
+
+    since: ClassVar[int] = POST_MANY_SINCE
+
+    room: Room
+    sender: Sender
+    texts: Annotated[tuple[Text, ...], described("The texts, in order.", minItems=1, maxItems=MAX_POSTS)]
+    reply_to: Annotated[int | None, described("The sequence of the message they reply to.", minimum=1)] = None
+    login: Login = msgspec.UNSET
+
+    def posts(self) -> Iterator[Post]:
+        return (Post(self.room, self.sender, text, self.reply_to, self.login) for text in self.texts)
+
+    def validate(self) -> None:
+        check_count("texts", len(self.texts), 1, MAX_POSTS)
+        for post in self.posts():
+            post.validate()
+        check_number("size of all texts", sum(len(text.encode()) for text in self.texts), 1, MAX_POSTS_BYTES)
 
 
 class Edit(Command, frozen=True, tag="chat.edit"):
@@ -625,6 +649,7 @@ ANSWERS: Answers = {
     Delete: RoomChanged,
     Sweep: Swept,
     Post: Posted,
+    PostMany: Posted,
     Edit: Posted,
     Redact: Posted,
     Mark: Marked,
