@@ -59,7 +59,7 @@ def open_room(chromium):
         contexts.append(chromium.new_context(viewport={"width": 1366, "height": 650}))
         page = contexts[-1].new_page()
         page.set_default_timeout(browser.TIMEOUT_MS)
-        page.on("pageerror", lambda error: problems.append(str(error)))
+        page.on("pageerror", lambda error: problems.append(error.stack or str(error)))
         page.on("dialog", answer)
         page.goto(cli("dashboard --print", login).stdout.strip())
         page.get_by_role("link", name="Chat", exact=True).wait_for()
@@ -75,7 +75,7 @@ def open_room(chromium):
     yield open_as
     for context in contexts:
         context.close()
-    assert not problems
+    assert not problems, "\n".join(problems)
 
 
 def fill(team, room, count):
