@@ -84,7 +84,7 @@ export function Lane({ name, figure, most, tall }) {
   useEffect(() => {
     // The browser tells the size, which would cost a layout to ask for; and it tells none of a lane never in view.
     const size = signal(null), sized = new ResizeObserver(([{ contentRect }]) => { size.value = contentRect; });
-    const draw = () => size.value && paint(canvas.current, size.value, name, figure ?? processor.value, most);
+    const draw = () => size.value && canvas.current && paint(canvas.current, size.value, name, figure ?? processor.value, most);
     const stop = effect(draw);
     sized.observe(canvas.current);
     scheme.addEventListener("change", draw);
