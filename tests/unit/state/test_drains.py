@@ -75,3 +75,27 @@ def test_each_task_names_who_cancelled_it_until_a_retry(cluster):
     assert [cluster.ask(tasks.Show(each)).cancelled_by for each in names] == ["bob", "ann", "bob"]
     cluster.ok(Retry(array))
     assert not any(cluster.ask(tasks.Show(each)).cancelled_by for each in names)
+
+
+def evict_half_of_a_group(cluster, spec):
+    """Evict the second of three ranks, end the attempts one at a time, and return the ranks."""
+    group = cluster.ok(Submit(spec, count=3, together=3))["id"]
+    nodes = {f"{group}.1": "n2", f"{group}.2": "n1", f"{group}.3": "n3"}
+    for rank, node in nodes.items():
+        assigned(cluster, rank, node, start=True)
+    cluster.ok(Drain("n1", deadline_ms=0))
+    settle(cluster)
+    for rank in sorted(nodes, key=nodes.get):
+        cluster.ok(Finish((Ending(nodes[rank], task_of(rank), 1, 143),)))
+        settle(cluster)
+    return [cluster.ask(tasks.Show(rank)) for rank in nodes]
+
+
+def test_deadline_restarts_a_whole_group_without_retries(cluster):
+    ranks = evict_half_of_a_group(cluster, Spec(("true",), retries=0))
+    assert [rank.state for rank in ranks] == ["pending"] * 3
+
+
+def test_deadline_cancels_a_whole_group_without_losses(cluster):
+    ranks = evict_half_of_a_group(cluster, Spec(("true",), losses=0))
+    assert [rank.cancelled_by for rank in ranks] == ["the drain of n1"] * 3

@@ -7,7 +7,7 @@ from raftos.levels import LEVEL, SESSION_OPTIONS_SINCE, SESSIONS_SINCE
 from raftos.state.domains.access import Origin, PutUser, RemoveUser
 from raftos.state.domains.agents import Mark, Register
 from raftos.state.domains.sessions import ExpireSession, ExtendSession, ListSessions, OpenSession, ShowSession
-from raftos.state.domains.tasks import Assign, Assignment, Show, task_of
+from raftos.state.domains.tasks import Assign, Assignment, Cancel, Ending, Finish, Show, task_of
 from raftos.state.features import required_level
 from tests.unit.enabling import enabled
 from tests.unit.state.task_steps import rejection_code
@@ -99,3 +99,9 @@ def test_admin_session_avoids_nodes_where_users_share_a_uid(cluster):
     assert not needs_private_uids(unenforced=True)
     register("private", isolated="yes", private_uids="yes")
     assert needs_private_uids()
+
+
+def test_closed_session_says_who_closed_it(cluster, session):
+    cluster.ok(Cancel(session, by="the drain of n1"))
+    cluster.ok(Finish((Ending("n1", task_of(session), 1, 143),)))
+    assert cluster.ask(ShowSession(session)).reason == "it was closed by the drain of n1"

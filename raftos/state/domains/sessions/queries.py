@@ -116,7 +116,8 @@ def detail(db: sqlite3.Connection, session: str) -> SessionDetail:
     principal = record.origin.principal
     deadline_ms, cause = _deadline(db, record)
     [(closes_ms,)] = db.execute(f"SELECT {wall_of('?1')}", (deadline_ms,))
-    usual = {"succeeded": "its last window was closed", "cancelled": "it was closed"}.get(task.state, "")
+    closed = f"it was closed by {task.cancelled_by}" if task.cancelled_by else "it was closed"
+    usual = {"succeeded": "its last window was closed", "cancelled": closed}.get(task.state, "")
     return SessionDetail(
         id=task.id,
         state=record.state,
