@@ -141,6 +141,7 @@ class Myself(msgspec.Struct, frozen=True):
     cluster: str
     expires_ms: int | None
     personal: Annotated[bool, described("Whether the caller is a user, and not a shared token.")] = False
+    cluster_id: Annotated[str, described("Tells apart clusters with the same name.")] = ""
 
 
 PASSWORD_CHECK_S = 5.0

@@ -193,6 +193,57 @@ def test_post_from_a_link_is_not_sent(chat, ann, open_room):
     assert texts(chat, "linked") == []
 
 
+def test_pending_post_is_not_sent_to_another_cluster(team, chat, ann, open_room):
+    """A tunnel's port leads to another cluster, where the user has the same name."""
+    chat.create("tunnel")
+    page = open_room(ann, "tunnel")
+    page.route(POSTS, lambda route: route.abort())
+    say(page, "for the first cluster")
+    expect(page.locator(".outbox")).to_contain_text("did not respond")
+    page.route(
+        "**/v1/whoami", lambda route: route.fulfill(json=route.fetch().json() | {"cluster_id": "other"})
+    )
+    page.reload()
+    page.unroute(POSTS)
+    expect(page.locator(".outbox")).to_contain_text("another cluster")
+    assert texts(chat, "tunnel") == []
+    press(page, "Retry")
+    expect(page.locator(TEXTS)).to_have_text(["for the first cluster"])
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_malformed_values_from_a_link_are_ignored(chat, ann, open_room):
+    chat.create("malformed")
+    page = open_room(ann, "malformed")
+    uploads = {"/a": {"count": 1}, "/b": {"count": 1, "failures": [{"path": "/b/f", "message": "lost"}]}}
+    values = quote(json.dumps({"owner": "ann", "values": {"uploads": uploads}}), safe="")
+    tab = page.context.new_page()
+    tab.goto(f"{page.evaluate('location.origin')}/#enter=none&kept={values}/files")
+    expect(tab.get_by_label("Failed uploads")).to_have_text("/b/f: lost")
+    assert tab.url.endswith("/#/files")
+
+
+def test_failover_to_an_older_member_asks_before_it_discards_a_draft(chat, ann, open_room):
+    chat.create("mixed")
+    page = open_room(ann, "mixed")
+    origin = page.evaluate("location.origin")
+    page.evaluate("() => { window.confirm = () => false; }")
+
+    def at_level_12(route):
+        status = route.fetch().json()
+        route.fulfill(json=status | {"nodes": [node | {"level": 12} for node in status["nodes"]]})
+
+    page.route("**/v1/status", at_level_12)
+    page.wait_for_function("""() => {
+        import("/page/live.js").then(({ status }) => { window.level = status.value?.nodes[0].level; });
+        return window.level === 12;
+    }""")
+    page.fill("#say", "half a thought")
+    page.route(f"{origin}/v1/**", lambda route: route.abort())
+    expect(page.locator(".banner")).to_contain_text("Copy your unsaved input", timeout=20_000)
+    expect(page.locator("#say")).to_have_value("half a thought")
+
+
 def test_post_over_the_limit_stays_in_the_form_below_its_error(chat, ann, open_room):
     chat.create("long")
     page = open_room(ann, "long")

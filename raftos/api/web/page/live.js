@@ -226,7 +226,7 @@ effect(() => {
 
 /** Follows a change of the user's role, without the reload that would discard open forms. */
 function updateIdentity(who) {
-  if (identityOf(who) === identityOf(me.value)) return;
+  if (identityOf(who) === identityOf(me.value) && who.cluster_id === me.value.cluster_id) return;
   if (who.name === me.value?.name) loadedFor = identityOf(who);
   me.value = who;
 }
@@ -405,10 +405,20 @@ addEventListener("input", ({ target }) => {
   if (target.form && ["text", "textarea"].includes(target.type)) editedFields.add(target);
 });
 
+/** Pages of an earlier feature level would take the kept values for a part of the login code. */
+const KEPT_SINCE = 13;
+
+/** The result of `exportKept`, or null if the member at `endpoint` cannot take over the values. */
+function keptFor(endpoint) {
+  const values = exportKept();
+  const { level } = status.value.nodes.find((node) => node.endpoint === endpoint) ?? {};
+  return values && level && level < KEPT_SINCE ? null : values;
+}
+
 /** Asks once before unsaved input is discarded. A form whose input is stored has `data-saved="true"`. */
-function mayLeave(problem) {
+function mayLeave(endpoint, problem) {
   const isUnsaved = (field) => field.isConnected && (field.form.dataset.saved ?? String(!field.value)) === "false";
-  if (exportKept() !== null && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
+  if (keptFor(endpoint) !== null && !hasUnsavedWork() && ![...editedFields].some(isUnsaved)) return true;
   staysForInput ||= !confirm(`${via.value} ${problem}. Continue on another member and discard your unsaved input?`);
   if (staysForInput) trouble.value = `${via.value} ${problem}. Copy your unsaved input, then open another page to continue`;
   return !staysForInput;
@@ -421,10 +431,10 @@ function otherEndpoints() {
 }
 
 function moveTo(endpoint, problem) {
-  if (!mayLeave(problem)) return;
+  if (!mayLeave(endpoint, problem)) return;
   allowLeaving();
   document.body.inert = true; // Later input would not reach the next member.
-  const values = exportKept();
+  const values = keptFor(endpoint);
   if (values !== null) addEventListener("pagehide", leaveKept);
   location.replace(`${endpoint}/?${new URLSearchParams({ resume: identityOf(me.value) })}#enter=${code ?? "none"}${values ? `&kept=${values}` : ""}${location.hash.replace(/^#/, "")}`);
 }

@@ -12,6 +12,7 @@ const RETRY_MS = 1000;
 const STORED_REJECTIONS = [404, 409, 507];
 const EXPIRED = "This may have been posted over ten minutes ago. Check the room before you retry.";
 const UNCONFIRMED = "This was not confirmed when the page moved here. Retry it only if you wrote it.";
+const OTHER_CLUSTER = "You wrote this in another cluster at the same address. Retry it only if it belongs here.";
 
 const heldBack = (post) => ({ ...post, wasSent: true, problem: UNCONFIRMED });
 
@@ -24,14 +25,17 @@ function update(key, changes) {
 /** Queues a post of `room`, `text` and an optional `reply_to`. */
 export function enqueue(fields) {
   const id = newRequestId();
-  outbox.value = [...outbox.value, { ...fields, sender: me.value.name, key: id, id }];
+  const { name: sender, cluster_id: cluster } = me.value;
+  outbox.value = [...outbox.value, { ...fields, sender, cluster, key: id, id }];
 }
 
 export function discard({ key }) {
   outbox.value = outbox.value.filter((post) => post.key !== key);
 }
 
-export const retry = ({ key, id }) => update(key, { id: id ?? newRequestId(), problem: null, delay: null });
+export function retry({ key, id }) {
+  update(key, { id: id ?? newRequestId(), cluster: me.value.cluster_id, problem: null, delay: null });
+}
 
 let verified = {};
 
@@ -66,6 +70,10 @@ function afterFailure(post, error) {
 
 async function attempt(post) {
   const { room, sender, text, reply_to, id } = post;
+  if (post.cluster !== me.value.cluster_id) {
+    update(post.key, { id: null, wasSent: false, problem: OTHER_CLUSTER });
+    return;
+  }
   update(post.key, { wasSent: true });
   try {
     await commandAs(sender, "chat/post", { room, sender, text, reply_to, request_id: id });

@@ -12,7 +12,11 @@ const isRunning = (upload) => upload.phase !== "finished";
 const MAX_KEPT = 200;
 
 /** By folder, the `count` of files that are not known to be stored, and the first `failures`. */
-const unstored = kept("uploads", {});
+const unstored = kept("uploads", {}, (all) => {
+  const isWellFormed = ([, record]) =>
+    Number.isInteger(record?.count) && Array.isArray(record.failures) && record.failures.every(Boolean);
+  return Object.fromEntries(Object.entries(all ?? {}).filter(isWellFormed));
+});
 
 function setUnstored(folder, record) {
   const others = Object.entries(unstored.peek()).filter(([path]) => path !== folder);
