@@ -160,7 +160,9 @@ def test_scheduled_flow_is_refused_until_there_is_an_isolated_node(node, client,
     with isolated_agent(node, tmp_path / "agent"):
         if client.machines.show("agent").labels["launcher"] != "yes":
             pytest.skip("needs a python3 that other users can run")
-        client.triggers.add("isolated", command, cron="@yearly", inputs=["f"], where={"node": "n1"})
+        client.triggers.add(
+            "isolated", command, cron="@yearly", inputs=["f"], where={"node": "n1"}, access="user"
+        )
         assert client.tasks.wait(client.triggers.fire("isolated").id).state == "succeeded"
         client.triggers.add("planned", flow="f/flow.toml", cron="@yearly", where={"node": "n1"})
         assert client.tasks.wait(client.triggers.fire("planned").id).state == "succeeded"
