@@ -11,9 +11,8 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from raftos.backup.catalog import Catalog
-from raftos.backup.reader import OpenBackup
 from raftos.backup.results import BackupPath, DamagedBackup, Extracted, Progress
 from raftos.client.files.local_names import LocalNames
 from raftos.client.files.staging import Staging
@@ -23,6 +22,10 @@ from raftos.common.textinput import WARNINGS
 from raftos.errors import Conflict, InvalidInput
 from raftos.state.domains.files.attribute_types import Attributes
 from raftos.state.domains.files.spec import check_path
+
+if TYPE_CHECKING:
+    from raftos.backup.catalog import Catalog
+    from raftos.backup.reader import OpenBackup
 
 GROUP_FILES = 1_000
 GROUP_BYTES = 256 << 20

@@ -120,10 +120,12 @@ def test_calls_wait_for_the_agents_next_heartbeat(tmp_path, monkeypatch):
 
 
 def test_only_the_heartbeat_after_an_end_skips_batching(tmp_path, monkeypatch):
-    delays_s = []
+    delays_s = {}
     batch_delay_s = agent_relay.PendingHeartbeat.batch_delay_s
     monkeypatch.setattr(
-        agent_relay.PendingHeartbeat, "batch_delay_s", lambda self: delays_s.append(batch_delay_s(self)) or 0
+        agent_relay.PendingHeartbeat,
+        "batch_delay_s",
+        lambda self: delays_s.setdefault(self, batch_delay_s(self)),
     )
 
     async def scenario(api):
@@ -133,7 +135,7 @@ def test_only_the_heartbeat_after_an_end_skips_batching(tmp_path, monkeypatch):
                 await api.member.agent_relay.sync(heartbeat, HOLDER, time.monotonic() + 30)
 
     run(tmp_path, scenario)
-    assert delays_s == [agent_relay.BATCH_DELAY_S, 0, 0, agent_relay.BATCH_DELAY_S]
+    assert list(delays_s.values()) == [agent_relay.BATCH_DELAY_S, 0, 0, agent_relay.BATCH_DELAY_S]
 
 
 def test_copy_gets_no_call_of_its_original(tmp_path: Path) -> None:
