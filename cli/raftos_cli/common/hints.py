@@ -16,7 +16,7 @@ from raftos.errors import RaftosError
 STALE_READERS = (
     *("raftos kv get", "raftos kv ls"),
     *("raftos task ls", "raftos task show"),
-    *("raftos fs ls", "raftos fs tree", "raftos fs cat", "raftos fs get"),
+    *("raftos fs ls", "raftos fs tree", "raftos fs find", "raftos fs cat", "raftos fs get"),
     *("raftos chat rooms", "raftos chat history", "raftos chat search"),
 )
 # Error code -> command, group or `raftos` for all -> hint. {command} expands to the failed command.
