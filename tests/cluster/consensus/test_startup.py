@@ -201,7 +201,8 @@ def test_read_only_data_directory_is_reported(used: Used, tmp_path: Path) -> Non
 def test_new_member_reports_a_full_disk(used: Used, spare_kib: int) -> None:
     """The disk has no space, or only enough for the first files. The member starts once space is freed."""
     used.config_file.with_suffix(".begun").unlink()  # Make it a member that has never started.
-    with mounted(used.data_dir, "size=1m"):
+    # The empty tables take 0.7 MiB, and SQLite can hold them in both the database and its write-ahead log.
+    with mounted(used.data_dir, "size=2m"):
         filler = used.data_dir / "filler"
         fill(filler, spare_bytes=spare_kib * 1024)
         assert str(used.data_dir) in startup_error(used.config_file)
