@@ -159,6 +159,7 @@ def test_password_login_returns_a_token_with_the_users_role(tmp_path: Path) -> N
             "name": "ann",
             "role": "operator",
             "cluster": "test",
+            "cluster_id": "c",
             "expires_ms": answer.json["expires_ms"],
             "personal": True,
         }

@@ -12,7 +12,8 @@ const RETRY_MS = 1000;
 const STORED_REJECTIONS = [404, 409, 507];
 const EXPIRED = "This may have been posted over ten minutes ago. Check the room before you retry.";
 const UNCONFIRMED = "This was not confirmed when the page moved here. Retry it only if you wrote it.";
-const OTHER_CLUSTER = "You wrote this in another cluster at the same address. Retry it only if it belongs here.";
+const OTHER_CLUSTER =
+  "You wrote this in another cluster at the same address. Retry it only if it belongs here.";
 
 const heldBack = (post) => ({ ...post, wasSent: true, problem: UNCONFIRMED });
 
