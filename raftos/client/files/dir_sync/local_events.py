@@ -52,9 +52,11 @@ async def local_events(directory: Path) -> AsyncGenerator[list[LocalEvent]]:
     thread = threading.Thread(target=follow, name="raftos-watch", daemon=True)
     thread.start()
     try:
-        while not isinstance(item := await arrived.get(), Exception):
+        while True:
+            item = await arrived.get()
+            if isinstance(item, Exception):
+                raise item
             yield item
-        raise item
     finally:
         stop.set()
         await asyncio.to_thread(thread.join, IDLE_MS / 1000)

@@ -1,4 +1,4 @@
-"""Decides whether ended work has failed anew, and words the message about it.
+"""Decides whether finished work is a new failure, and formats its notification.
 
 A room has other readers than the task's owner, and a task's `reason` can be its last line of output. So a
 message has only names, counts, an item and fixed phrases. Every member derives the same text, which is
