@@ -67,6 +67,12 @@ class JobRuntime:
             variables[layout.CLI_VARIABLE] = self._cli
         return [self._python, "-IS", "-c", _MAIN.format("main"), str(self._archive), *argv[1:]], variables
 
+    def fork_server(self) -> list[str] | None:
+        """The command of the server that forks the launchers of `prepare`; None if jobs cannot run."""
+        if self._python is None:
+            return None
+        return [self._python, "-IS", "-c", _MAIN.format("fork_server"), str(self._archive)]
+
     def eviction_command(self, cache: Path) -> list[str] | None:
         """The command with which a task user cleans its cache; None if jobs cannot run. Raises OSError."""
         if self._python is None:

@@ -106,7 +106,11 @@ class OrderBuilder:
 
     def _with_launcher(self, order: Order) -> Order:
         """Change a job's order to run the launcher, with the variables that say how to stop it."""
-        argv, defaults = self._settings.jobs.prepare(order.argv) if self._settings.jobs else (order.argv, {})
+        jobs = self._settings.jobs
+        argv, defaults = jobs.prepare(order.argv) if jobs else (order.argv, {})
+        server = jobs.fork_server() if jobs else None
+        if server and argv[0] == server[0]:  # Otherwise the command only reports an error.
+            order = order._replace(fork_server=server)
         stop = {layout.STOP_VARIABLE: f"{order.stop_signal or signal.SIGTERM:d} {order.signals_main_only:d}"}
         stop[layout.GRACE_VARIABLE] = str(order.grace_s or GRACE_S)
         # An instance's lease may never expire, and its service replaces one that cannot start.

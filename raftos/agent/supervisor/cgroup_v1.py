@@ -89,7 +89,11 @@ class V1Group:
     def adopt(self, pid: int) -> None:
         """Move a process into the command's cgroups."""
         self._inner.adopt(pid)
+        if self._shared_cpu is not None:
+            with suppress(OSError):
+                write(f"{self._shared_cpu}/cgroup.procs", str(pid))
         for path in self._paths.values():
+            os.makedirs(path, exist_ok=True)
             write(f"{path}/cgroup.procs", str(pid))
 
     def limit(self, limits: Limits) -> frozenset[str]:

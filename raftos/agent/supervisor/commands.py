@@ -22,6 +22,7 @@ from typing import Any
 from raftos.agent.output import STDERR, STDOUT
 from raftos.agent.supervisor import procfs, user_names
 from raftos.agent.supervisor.containment import MARK, Branch, Containment, Group, Tree
+from raftos.agent.supervisor.forks import ForkServer
 from raftos.agent.supervisor.record import CommandRecord
 from raftos.agent.supervisor.run import DRAIN_S, RESULT, Order, Run, boot_s
 from raftos.agent.supervisor.spawn import (
@@ -69,6 +70,7 @@ class Commands:
         self.containment = containment
         self.runs: dict[str, Run] = {}
         """The commands that have not ended, by run name."""
+        self.fork_server = ForkServer(containment.spared)
         self._has_daemon = has_daemon
         self._selector = selector
         self._record = record
@@ -159,19 +161,25 @@ class Commands:
                     always.callback(os.close, write_end)
                     pipes.append(read_end)
                     stdio.append(write_end)
+            whole_environment = environment(account, variables)
+            child = self.fork_server.fork(order, account, whole_environment)
+            if child is not None:
+                always.callback(child.close)
             self._announce(order, account, mark)
             began_s = boot_s()  # A short command may end before `launch` returns.
-            with self._reserve.released():
-                pid = launch(
-                    argv,
-                    environment(account, variables),
-                    order.working_directory,
-                    group,
-                    stdio,
-                    account,
-                    is_scratch=order.folder is None,
-                    open_files=order.open_files,
-                )
+            pid = None if child is None else child.launch(group, stdio)
+            if pid is None:
+                with self._reserve.released():
+                    pid = launch(
+                        argv,
+                        whole_environment,
+                        order.working_directory,
+                        group,
+                        stdio,
+                        account,
+                        is_scratch=order.folder is None,
+                        open_files=order.open_files,
+                    )
             on_failure.pop_all()
         self._follow(Run(order, account, group, pid=pid, began_s=began_s, variables=variables), pipes)
 
@@ -252,6 +260,7 @@ class Commands:
                 pid, status, rusage = os.wait4(-1, os.WNOHANG)
                 if pid == 0:
                     return
+                self.containment.spared.discard(pid)
                 run = self._by_pid.pop(pid, None)
                 if run is not None:
                     run.on_main_exit(status, rusage, boot_s())

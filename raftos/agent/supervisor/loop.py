@@ -235,11 +235,11 @@ class Supervisor:
         """Reap the children that have exited, after a signal has woken the loop."""
         wakeup_reader.recv(READ_BYTES)
         exit_code = self._renewer_process.poll() if self._renewer_process else None
-        if exit_code is not None:
+        if self._renewer_process is not None and exit_code is not None:
+            self._commands.containment.spared.discard(self._renewer_process.pid)
             self._renewer_process = None
             if exit_code:  # Do not restart a lease renewer that exited with an error.
                 self._renewer_launch = None
-            self._commands.containment.spared.clear()
         self._commands.reap()
         self._next_check_s = 0.0
 
@@ -452,6 +452,7 @@ class Supervisor:
         if peer is self._daemon:
             self._daemon = None
             self._next_check_s = 0.0
+            self._commands.fork_server.close()  # The next daemon may come with another Python.
             self._commands.suspend_limits()
             self._notify_renewer()
         for run in [run for run, client in self._withheld.items() if client is peer]:

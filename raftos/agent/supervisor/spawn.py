@@ -226,8 +226,7 @@ def launch_within(
                 os.write(2, f"raftos: cannot start the command: {error}\n".encode())
             finally:
                 os._exit(NOT_EXECUTABLE)
-        with suppress(OSError):
-            write(f"/proc/{pid}/oom_score_adj", str(oom_score()))
+        set_oom_score(pid)
         group.adopt(pid)
         os.write(write_end, b"1")
     finally:
@@ -275,6 +274,12 @@ def oom_score() -> int:
     """A command's `oom_score_adj`: above the daemon's if possible; the kubelet may set that to 1000."""
     daemon_score = int(read(OWN_OOM_SCORE) or 0)
     return min(max(daemon_score, 0) + OOM_MARGIN, MAX_OOM_SCORE)
+
+
+def set_oom_score(pid: int) -> None:
+    """Give a command's OOM score to a process that has no children yet."""
+    with suppress(OSError):
+        write(f"/proc/{pid}/oom_score_adj", str(oom_score()))
 
 
 @contextmanager
