@@ -131,6 +131,8 @@ CASES = [
     *(denied(f"files.{verb}", path=FOLDER) for verb in ("list", "walk", "mkdir", "loosen", "set_attributes")),
     *(denied(f"files.{verb}", path=FILE, to=OWN_FILE) for verb in ("move", "copy", "restore")),
     *(denied(f"files.{verb}", path=OWN_FILE, to=FILE) for verb in ("move", "copy", "restore")),
+    denied("files.copy_many", items=[{"path": OWN_FILE, "to": OWN_FILE}, {"path": FILE, "to": OWN_FILE}]),
+    denied("files.copy_many", items=[{"path": OWN_FILE, "to": OWN_FILE}, {"path": OWN_FILE, "to": FILE}]),
     *(filtered(f"files.{verb}", path=path) for verb in ("list", "walk", "stat") for path in ("/", "/shared")),
     *map(filtered, ["files.uploads", "files.groups", "files.stores"]),
     filtered("files.get_many", paths=[FILE, OWN_FILE]),

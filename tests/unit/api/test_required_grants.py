@@ -158,6 +158,7 @@ KV_TXN = kv.Txn((kv.TxnPut("a", b""), kv.TxnDelete("b")), (kv.Compare("c", 1), k
 REQUESTS = {
     "move": (files.Move("/a", "/b"), "", "files:/a files:/b"),
     "copy": (files.Copy("/a", "/b"), "files:/a", "files:/b"),
+    "copy-many": (files.CopyMany((files.CopyItem("/a", "/b"),)), "files:/a", "files:/b"),
     "restore": (files.Restore("/a"), "", "files:/a"),
     "restore-many": (files.RestoreMany((files.RestoreItem("/a", "/b", 0, 1, 1),)), "", "files:/a files:/b"),
     "plan-moved": (files.PlanMoved("/a", 1, "/b", place="/c"), "files:/a files:/b files:/c", ""),

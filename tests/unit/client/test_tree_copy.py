@@ -126,6 +126,26 @@ def test_cp_tree_copies_files_and_empty_folders(tmp_path):
     run(tmp_path, scenario)
 
 
+def test_cp_tree_sends_its_files_in_batches(tmp_path):
+    async def scenario(api, client):
+        await client.files.put_many([(f"/d/{number % 3}/{number}", b"%d" % number) for number in range(150)])
+        assert await client.files.cp_tree("/d", "/copy") == 150
+        assert b"".join(api.cluster.entries).count(b"files.copy") == 2
+        assert (await client.files.status("/copy")).files == 150
+        assert await client.files.cat("/copy/2/149") == b"149"
+
+    run(tmp_path, scenario)
+
+
+def test_cp_tree_raises_for_a_file_in_the_middle_of_a_batch(tmp_path):
+    async def scenario(_api, client):
+        await client.files.put_many([(path, b"x") for path in ("/d/a", "/d/b", "/d/c", "/copy/b/in-the-way")])
+        with pytest.raises(Conflict, match="/copy/b"):
+            await client.files.cp_tree("/d", "/copy")
+
+    run(tmp_path, scenario)
+
+
 @pytest.mark.parametrize(("path", "error"), [("/missing", NotFound), ("/f", Conflict), ("/", Conflict)])
 def test_rejected_cp_tree_creates_nothing(tmp_path, path, error):
     async def scenario(_api, client):

@@ -56,6 +56,7 @@ MODELS = [
         {
             "Expire Replicate": DUE,
             "Enroll Withdraw Place ClaimStored Drop": "they concern replicas, and the model has no members",
+            "CopyMany": "test_files_copy_many.py compares it with Copy",
             "RestoreMany": "it has its own model, in test_files_restore_model.py",
             "SetRules ExpireFile": "the model does not know the ages of its files",
         },

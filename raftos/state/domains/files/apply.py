@@ -253,15 +253,9 @@ def apply_commit(db: sqlite3.Connection, command: Commit, context: Context) -> R
 
 def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Result:
     """Write a version's content as the next version of another path. Both share the chunks."""
-    source = find(db, command.path)
-    if source.folder is not None:
-        return Rejected("conflict", f"{shown(command.path)} is a folder; copy the files in it")
-    if source.file is None:
-        return missing(command.path)
-    version = version_number(command.version)
-    content = content_of(db, source.file, version, context)
-    if content is None or not is_expected(command.version, version or 0, content.number):
-        return _no_version(command.path, command.version)
+    content = source_content(db, find(db, command.path), command.version, context)
+    if isinstance(content, Rejected):
+        return content
     target = find(db, command.to)
     rejected = check_target(db, target, command.expect_version, content.size_bytes)
     if rejected := rejected or check_retained(db, target.path, content.size_bytes, context):
@@ -269,6 +263,21 @@ def apply_copy(db: sqlite3.Connection, command: Copy, context: Context) -> Resul
     if command.headers is not None:
         content = content._replace(headers=encode_headers(command.headers))
     return Ok(write_copy(db, target, content, command.author, context))
+
+
+def source_content(
+    db: sqlite3.Connection, source: Spot, wanted: Expected, context: Context
+) -> Content | Rejected:
+    """Return the content of the version to copy, by default the newest."""
+    if source.folder is not None:
+        return Rejected("conflict", f"{shown(source.path)} is a folder; copy the files in it")
+    if source.file is None:
+        return missing(source.path)
+    version = version_number(wanted)
+    content = content_of(db, source.file, version, context)
+    if content is None or not is_expected(wanted, version or 0, content.number):
+        return _no_version(source.path, wanted)
+    return content
 
 
 def write_copy(

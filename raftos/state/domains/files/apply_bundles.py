@@ -1,8 +1,6 @@
 """Applies the commands of batched uploads, which reserve chunks for many small files and create them.
 
-Most of the time per file is spent in SQL statements. So consecutive files in one folder share the path
-lookup, the folder's totals are written once for all of them, and rows that are not read before the end are
-inserted in one batch.
+Rows that are not read before the end of a command are inserted in one batch.
 """
 
 from __future__ import annotations
@@ -13,7 +11,8 @@ from collections.abc import Iterable
 from raftos.state.command import Ok, Rejected, Result
 from raftos.state.compat.messages import released_text, reworded
 from raftos.state.domain import Context
-from raftos.state.domains.files.apply import Content, add_to, check_target, encode_headers
+from raftos.state.domains.files.apply import Content, check_target, encode_headers
+from raftos.state.domains.files.batch_writer import BatchWriter
 from raftos.state.domains.files.bundle_types import (
     FENCES,
     Bundled,
@@ -25,7 +24,6 @@ from raftos.state.domains.files.bundle_types import (
     Fenced,
     Made,
     WrittenMany,
-    folders_above,
 )
 from raftos.state.domains.files.charges import check_retained
 from raftos.state.domains.files.contents import (
@@ -41,13 +39,7 @@ from raftos.state.domains.files.contents import (
 from raftos.state.domains.files.spec import HASH_BYTES, UPLOAD_MS
 from raftos.state.domains.files.tree import (
     ID_BITS,
-    Folder,
     Ids,
-    Spot,
-    add_totals,
-    find,
-    find_in,
-    make_folders,
 )
 from raftos.state.tally import ROW_BYTES, STATE_BYTES
 
@@ -162,19 +154,11 @@ class _BundleWriter:
         self._db = db
         self._hashes = hashes
         self._group = group
-        self._author = author
         self._context = context
-        self._ids = Ids(context)
+        self._writer = BatchWriter(db, author, context)
         self._numbers = Ids(context)
         self._contents: list[tuple[int, int, int, int, bytes, int]] = []
         self._segments: list[tuple[int, int, bytes]] = []
-        self._folder: str | None = None
-        self._chain: list[Folder] = []
-        """The ancestor folders of the most recently processed file, from the root down to its parent."""
-        self._files = self._bytes = 0
-        """The number of files and bytes added to the current folder that are not yet counted in the database
-        rows of that folder and its ancestors.
-        """
         self.taken: set[int] = set()
         """The indexes, in the upload's chunk list, of the chunks that a created file uses."""
 
@@ -183,49 +167,23 @@ class _BundleWriter:
         db = self._db
         name = self._hashes[file.chunk]
         size_bytes = file.size_bytes
-        spot = self._find(file.path)
+        spot = self._writer.find(file.path)
         rejected = check_target(db, spot, file.expect_version, size_bytes)
         if rejected := rejected or check_retained(db, spot.path, size_bytes, self._context):
             return Made(0, rejected.code, released_text(rejected.message))
-        if spot.missing:
-            self._chain = make_folders(db, spot, self._ids, self._context)
-            self._folder = folders_above(file.path)[0]
         number = self._numbers.mint()
         content = Content(number, size_bytes, file.sha256, encode_headers(file.headers))
-        version, more_bytes = add_to(db, self._chain, spot, content, self._author, self._ids, self._context)
-        self._files += spot.file is None
-        self._bytes += more_bytes
-        # Update each ancestor folder's size in memory, so that the next file's quota check includes this
-        # file.
-        for folder in self._chain:
-            folder.size_bytes += more_bytes
+        version = self._writer.write(spot, content)
         self._contents.append((number, 1, size_bytes, 1, bytes.fromhex(file.sha256), self._group))
         self._segments.append((number << SEGMENT_BITS, size_bytes, name))
         self.taken.add(file.chunk)
         return Made(version)
 
-    def _find(self, path: str) -> Spot:
-        """Resolve a path, reusing the previous file's ancestors if both are in one folder."""
-        folder, _, name = path.rpartition("/")
-        if folder == self._folder:
-            return find_in(self._db, self._chain, path, name)
-        self._write_totals()
-        spot = find(self._db, path)
-        self._chain = spot.chain
-        # Remember the file's parent folder for the next file's path lookup, but only if that folder exists.
-        self._folder = None if spot.missing or spot.obstacle else folder
-        return spot
-
-    def _write_totals(self) -> None:
-        """Add the buffered file and byte counts to the current folder and its ancestors."""
-        add_totals(self._db, self._chain, self._files, self._bytes)
-        self._files = self._bytes = 0
-
     def end(self) -> None:
         """Write the buffered content rows and folder sizes of all created files to the database."""
         db = self._db
         counts = self._context.counts
-        self._write_totals()
+        self._writer.write_totals()
         db.executemany(_NEW_CONTENT, self._contents)
         db.executemany(_NEW_SEGMENT, self._segments)
         counts[STATE_BYTES] += len(self._contents) * (2 * ROW_BYTES + HASH_BYTES)

@@ -23,6 +23,7 @@ from raftos.state.domains.files.apply_bundles import (
     apply_commit_many,
     apply_fence,
 )
+from raftos.state.domains.files.apply_copies import apply_copy_many
 from raftos.state.domains.files.apply_multipart import apply_begin, apply_join, apply_part
 from raftos.state.domains.files.apply_placement import apply_enroll, apply_place, apply_withdraw, list_stores
 from raftos.state.domains.files.apply_restores import apply_restore_many
@@ -57,6 +58,7 @@ from raftos.state.domains.files.chunk_types import (
     Withdraw,
 )
 from raftos.state.domains.files.contents import apply_abandon, apply_claim
+from raftos.state.domains.files.copy_types import CopyMany
 from raftos.state.domains.files.drop import apply_drop
 from raftos.state.domains.files.move_queries import list_moves
 from raftos.state.domains.files.multipart_types import Begin, Begun, Join, Part, Parts, Uploads, Walk
@@ -301,6 +303,7 @@ DOMAIN = Domain(
         Mkdir: apply_mkdir,
         Move: apply_move,
         Copy: apply_copy,
+        CopyMany: apply_copy_many,
         Remove: apply_remove,
         Restore: apply_restore,
         RestoreMany: apply_restore_many,
@@ -362,6 +365,7 @@ DOMAIN = Domain(
     }
     | {ClaimStored: lambda _: True}
     | {RestoreMany: lambda _: True}
+    | {CopyMany: lambda _: True}
     | {SetTags: lambda command: bool(command.tags), SetRules: lambda command: bool(command.cors)},
     due=due,
     check=check,

@@ -60,14 +60,20 @@ SELECT grp, max(copies), chunks FROM contents CROSS JOIN file_contents USING (id
 _groups_of = cache(groups_of)
 
 
-def replicate_content(db: sqlite3.Connection, content: int, chain: list[Folder], context: Context) -> None:
-    """Raise a content's replication factor to its folder's. The first segment is handled immediately."""
-    if context.level >= FILE_REPLICATION_SINCE:
-        copies = rules_of(chain).copies
-        if queue_content(db, content, copies):
-            groups: set[int] = set()
-            _step_content(db, content, copies, 0, groups, context)
-            _announce(groups, context)
+def replicate_content(db: sqlite3.Connection, content: int, chain: list[Folder], context: Context) -> bool:
+    """Raise a content's replication factor to its folder's, and return whether that was necessary.
+
+    The first segment is handled immediately.
+    """
+    if context.level < FILE_REPLICATION_SINCE:
+        return False
+    copies = rules_of(chain).copies
+    if not queue_content(db, content, copies):
+        return False
+    groups: set[int] = set()
+    _step_content(db, content, copies, 0, groups, context)
+    _announce(groups, context)
+    return True
 
 
 def replicate_folder(

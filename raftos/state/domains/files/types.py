@@ -25,6 +25,7 @@ from raftos.state.domains.files.bundle_types import ANSWERS as BUNDLE_ANSWERS
 from raftos.state.domains.files.chunk_types import ANSWERS as HOLDING_ANSWERS
 from raftos.state.domains.files.chunk_types import Upload, check_upload
 from raftos.state.domains.files.conditions import ExpectVersion, VersionId, check_expected, condition_level
+from raftos.state.domains.files.copy_types import ANSWERS as COPY_ANSWERS
 from raftos.state.domains.files.multipart_types import ANSWERS as PART_ANSWERS
 from raftos.state.domains.files.multipart_types import Written
 from raftos.state.domains.files.purge_types import ANSWERS as PURGE_ANSWERS
@@ -545,6 +546,7 @@ ANSWERS: Answers = {
     **PART_ANSWERS,
     **BUNDLE_ANSWERS,
     **PURGE_ANSWERS,
+    **COPY_ANSWERS,
     **RESTORE_ANSWERS,
     **BUCKET_ANSWERS,
     ExpireFile: Removed,
