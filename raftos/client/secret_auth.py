@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 
 from raftos.common.textinput import MAX_SECRET_BYTES, read_text
-from raftos.config import API_PORT, EVERYWHERE, split_address, with_port
 from raftos.errors import InvalidInput
 from raftos.security.keys import PLAIN, administrator, pin_of
 
@@ -20,6 +19,9 @@ def endpoints() -> list[str]:
     """Return the endpoints of the local member and of `RAFTOS_SEEDS`, in that order. Raises StartupError."""
     if not (listed := os.environ.get("RAFTOS_SEEDS")):
         return []
+    # Most clients have no seeds, and so need not import the daemon's configuration.
+    from raftos.config import API_PORT, EVERYWHERE, split_address, with_port
+
     listen = with_port(os.environ.get("RAFTOS_LISTEN") or "0.0.0.0", API_PORT)  # noqa: S104 - not bound here
     host, port = split_address(listen)
     own = [f"127.0.0.1:{port}" if host in EVERYWHERE else listen] if os.environ.get(SECRET_FILE) else []

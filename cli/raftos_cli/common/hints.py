@@ -8,7 +8,6 @@ that already names a command gets no hint.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from difflib import get_close_matches
 
 from raftos.errors import RaftosError
 
@@ -195,4 +194,6 @@ def suggest_command(path: str, word: str, known: Sequence[str], following: str =
         return equivalent
     if word in VERBS or word in {"create", "show", "ls", "list"}:  # A real verb is no typo of another.
         return next((verb for verb in VERBS.get(word, ()) if verb in known), None)
+    from difflib import get_close_matches  # Only a typo needs it.
+
     return next(iter(get_close_matches(word, known, n=1)), None)
