@@ -145,16 +145,18 @@ def test_member_reaches_the_agent_while_its_name_server_hangs(cluster: Engine) -
 
 def test_readme_examples_run_against_compose(cluster: Engine, tmp_path: Path) -> None:
     """The commands of `raftos dev` are replaced as docs/operations/docker.md says."""
+    workstation = f"export PATH={HERE}:$PATH RAFTOS_HOME={tmp_path}/home; cd {tmp_path}"
+    cluster.shell(f"{ALIAS}\n{workstation}\n{documented_block('--name compose')}")
     session = "".join(block.text for block in blocks(ROOT / "README.md", "console"))
     for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
         command, _, expected = step.partition("\n")
         if command.startswith("raftos dev crash"):
             cluster.podman("kill", member("n2"))
-        elif re.search("raftos (task submit|fs|chat)", command):  # The other outputs depend on the cluster.
-            assert normalize(cluster.shell(f"{ALIAS}\n{command}")) == normalize(expected)
+        elif not re.match("raftos (dev|leader|snapshot)", command):  # Their outputs depend on the cluster.
+            printed = cluster.shell(f"{workstation}; exec 2>&1\n{command}")
+            assert normalize(printed.replace("compose:", "admin:")) == normalize(expected)
     program = next(blocks(ROOT / "README.md", "python"))
-    workstation = f"export PATH={HERE}:$PATH RAFTOS_HOME={tmp_path}\n{documented_block('--name compose')}"
-    printed = cluster.shell(f"{ALIAS}\n{workstation}python - <<'END'\n{program.text}END")
+    printed = cluster.shell(f"{workstation}\npython - <<'END'\n{program.text}END")
     assert printed.endswith("earth\n")
     cluster.podman("start", member("n2"))
     cluster.wait("healthcheck", "run", member("n2"))
