@@ -43,6 +43,7 @@ from bench.harness.figures import (
     parse_when_idle,
 )
 from bench.harness.raftos_cluster import Raftos
+from bench.survey import areas
 
 PROGRAMS = ("etcd", "go", "strace", "wrk")
 DATA_DIR = "/var/tmp"  # noqa: S108 - on disk, unlike /tmp on many hosts; we use a fresh subdirectory
@@ -318,6 +319,7 @@ PARTS = {
     "seaweedfs": lambda folders, plan: seaweedfs.rows(folders.fresh, plan.rounds),
     "restore": lambda folders, plan: restore.rows(folders.fresh, plan.file_bytes),
     "tasks": tasks,
+    "survey": lambda folders, plan: areas.rows(folders.fresh(), list(areas.AREAS), is_quick=plan is QUICK),
 }
 MAIN_PARTS = ("minute", "mixed", "snapshots", "footprints", "release")
 WITH_NATS = {"jetstream", "consumers"}
@@ -343,7 +345,10 @@ def peer_versions(parts: list[str]) -> Iterator[str]:
     commands = {
         "etcd --version": not WITHOUT_ETCD.issuperset(parts),
         "nats-server --version": not WITH_NATS.isdisjoint(parts),
-        "weed version": "seaweedfs" in parts,
+        "weed version": "seaweedfs" in parts or "survey" in parts,
+        "rclone version": "survey" in parts,
+        "restic version": "survey" in parts,
+        "rsync --version": "survey" in parts,
     }
     for command, is_used in commands.items():
         if is_used:
@@ -371,6 +376,8 @@ def main() -> int:
     if missing:
         say(f"missing: {', '.join(missing)}; see bench/README.md")
         return 2
+    if "survey" in chosen:
+        areas.require_programs(list(areas.AREAS))
     if "seaweedfs" in chosen and shutil.which("weed") is None:
         say("missing: weed; install the package seaweedfs from conda-forge, and put it on PATH")
         return 2

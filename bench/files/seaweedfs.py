@@ -30,6 +30,9 @@ class Remote:
     """rclone, with one S3 endpoint as the remote `r`."""
 
     def __init__(self, endpoint: str, key: str, secret: str) -> None:
+        self.endpoint = endpoint
+        self.key = key
+        self.secret = secret
         settings = {
             "TYPE": "s3",
             "PROVIDER": "Other",

@@ -6,6 +6,8 @@
 // the second, and measures from the start of each write to its event. `-op flood` puts like a client of
 // bench/harness/flood.py: it starts when stdin is closed, and prints the count of each outcome.
 // `-op range` reads 100 keys at a time. `-op fanout` repeats a put that 1,000 watches must all receive.
+//
+// With `-count`, it instead does a fixed amount of work under `-prefix`, and checks the results: see `counted`.
 package main
 
 import (
@@ -22,9 +24,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 	"go.etcd.io/etcd/pkg/logutil"
 	"go.uber.org/zap"
 )
@@ -396,6 +400,176 @@ func fanout(endpoint, value string, duration time.Duration) {
 	report([]tally{t}, began)
 }
 
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func expect(what string, found, wanted int) {
+	if found != wanted {
+		log.Fatalf("%s: found %d, expected %d", what, found, wanted)
+	}
+}
+
+// A batch is a fixed number of operations on the keys under one unused prefix.
+type batch struct {
+	client          *clientv3.Client
+	prefix, value   string
+	count, inFlight int
+}
+
+// A step is the operation of one worker, given its number in the batch.
+type step func(worker, number int)
+
+// store writes 100 keys in one transaction, or fewer if the last is before end.
+func (b batch) store(first, end int) (revision int64) {
+	var puts []clientv3.Op
+	for number := first; number < first+100 && number < end; number++ {
+		puts = append(puts, clientv3.OpPut(b.prefix+key(number), b.value))
+	}
+	done, err := b.client.Txn(context.Background()).Then(puts...).Commit()
+	check(err)
+	return done.Header.Revision
+}
+
+func (b batch) storeAll(count int) (firstRevision int64) {
+	firstRevision = b.store(0, count)
+	for first := 100; first < count; first += 100 {
+		b.store(first, count)
+	}
+	return firstRevision
+}
+
+// writes returns the step of an operation that writes, and the number of keys that the batch must leave.
+func (b batch) writes(op string) (step, int) {
+	ctx := context.Background()
+	switch op {
+	case "put":
+		return func(_, number int) { check(put(b.client, b.prefix+key(number), b.value, requestTimeout)) }, b.count
+	case "load":
+		return func(_, number int) {
+			if number%100 == 0 {
+				b.store(number, b.count)
+			}
+		}, b.count
+	case "txn":
+		return func(_, number int) {
+			name := b.prefix + key(number)
+			absent := clientv3.Compare(clientv3.Version(name), "=", 0)
+			_, err := b.client.Txn(ctx).If(absent).Then(clientv3.OpPut(name, b.value)).Commit()
+			check(err)
+		}, b.count
+	case "lease":
+		return func(_, number int) {
+			lease, err := b.client.Grant(ctx, 60)
+			check(err)
+			_, err = b.client.Put(ctx, b.prefix+key(number), b.value, clientv3.WithLease(lease.ID))
+			check(err)
+			_, err = b.client.Revoke(ctx, lease.ID)
+			check(err)
+		}, 0
+	case "lock":
+		return b.lock(), 0
+	}
+	return b.reads(op)
+}
+
+func (b batch) lock() step {
+	var mutexes []*concurrency.Mutex
+	for len(mutexes) < b.inFlight {
+		session, err := concurrency.NewSession(b.client)
+		check(err)
+		mutexes = append(mutexes, concurrency.NewMutex(session, b.prefix+"lock"))
+	}
+	var holders int32
+	return func(worker, _ int) {
+		check(mutexes[worker].Lock(context.Background()))
+		expect("holders", int(atomic.AddInt32(&holders, 1)), 1)
+		time.Sleep(time.Microsecond) // A second holder gets its turn.
+		atomic.AddInt32(&holders, -1)
+		check(mutexes[worker].Unlock(context.Background()))
+	}
+}
+
+// reads is like writes, for the operations whose size is `-keys`: stored keys, or watches for fanout.
+func (b batch) reads(op string) (step, int) {
+	ctx := context.Background()
+	if op == "fanout" {
+		return b.fanout(), b.count
+	}
+	revision := b.storeAll(keys)
+	switch op {
+	case "get":
+		return func(_, number int) {
+			found, err := b.client.Get(ctx, b.prefix+key(number%keys))
+			check(err)
+			expect("bytes", len(found.Kvs[0].Value), len(b.value))
+		}, keys
+	case "range":
+		return func(_, _ int) {
+			found, err := b.client.Get(ctx, b.prefix, clientv3.WithPrefix())
+			check(err)
+			expect("keys", len(found.Kvs), keys)
+		}, keys
+	case "catchup":
+		return func(_, _ int) {
+			receive(b.client.Watch(ctx, b.prefix, clientv3.WithPrefix(), clientv3.WithRev(revision)), keys)
+		}, keys
+	}
+	log.Fatalf("-count does not work with -op %s", op)
+	return nil, 0
+}
+
+func receive(events clientv3.WatchChan, wanted int) {
+	received := 0
+	for received < wanted {
+		response := <-events
+		check(response.Err())
+		received += len(response.Events)
+	}
+	expect("events", received, wanted)
+}
+
+func (b batch) fanout() step {
+	var watches []clientv3.WatchChan
+	for len(watches) < keys {
+		events := b.client.Watch(context.Background(), b.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+		<-events
+		watches = append(watches, events)
+	}
+	return func(_, number int) {
+		check(put(b.client, b.prefix+key(number), b.value, requestTimeout))
+		for _, events := range watches {
+			receive(events, 1)
+		}
+	}
+}
+
+// counted prepares a batch, prints "ready", runs it when stdin is closed, and prints "done".
+// The caller times the part between the two lines. A wrong result ends the program with an error.
+func counted(b batch, op string) {
+	check(put(b.client, "warm", "", requestTimeout))
+	run, keysLeft := b.writes(op)
+	fmt.Println("ready")
+	io.Copy(io.Discard, os.Stdin)
+	var group sync.WaitGroup
+	for worker := 0; worker < b.inFlight; worker++ {
+		group.Add(1)
+		go func(worker int) {
+			defer group.Done()
+			for number := worker; number < b.count; number += b.inFlight {
+				run(worker, number)
+			}
+		}(worker)
+	}
+	group.Wait()
+	fmt.Println("done")
+	found, err := b.client.Get(context.Background(), b.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	check(err)
+	expect("keys at the end", int(found.Count), keysLeft)
+}
+
 func main() {
 	op := flag.String("op", "put", "put, get, range, fill, flood, failover, watch, fanout, or a mix such as get:95,put:5")
 	endpoints := flag.String("endpoints", "", "comma separated; all but failover and watch use the first")
@@ -403,12 +577,18 @@ func main() {
 	duration := flag.Duration("duration", 4*time.Second, "how long (put, get, failover)")
 	size := flag.Int("value-bytes", 256, "size of a value")
 	fill := flag.Int("fill", 100000, "how many keys fill writes")
+	count := flag.Int("count", 0, "run this many of put, load, txn, lease, lock, get, range, catchup or fanout")
+	prefix := flag.String("prefix", "", "of the keys that -count uses")
 	flag.IntVar(&keys, "keys", keys, "how many keys put and get use")
 	flag.IntVar(&connections, "connections", connections, "the most connections that the workers share")
 	flag.StringVar(&login, "login", login, "USER:PASSWORD")
 	flag.Parse()
 	value := strings.Repeat("abcdefghijklmnopqrstuvwxyz", *size/26+1)[:*size]
 	list := strings.Split(*endpoints, ",")
+	if *count > 0 {
+		counted(batch{client: open(list[0]), prefix: *prefix, value: value, count: *count, inFlight: *inFlight}, *op)
+		return
+	}
 	if *op == "failover" {
 		failover(list, value, *duration)
 		return
