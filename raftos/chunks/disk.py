@@ -20,6 +20,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from pathlib import Path
 
+from raftos.chunks.blocks import BlockHashes
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.content import Content, Full, HashMismatch, Missing, name_of
 from raftos.chunks.large import PACKED, Large, make_folders, names_in, read_aside
@@ -105,6 +106,10 @@ class Disk:
             return self._large.read(name, buffer)
         except Missing:
             return self.small.read(name)
+
+    def read_part(self, name: bytes, buffer: memoryview, part: range, hashes: BlockHashes) -> Content | None:
+        """Read and verify a byte range of a large chunk, into an aligned buffer; on None, use `read`."""
+        return self._large.read_part(name, buffer, part, hashes)
 
     def reread_damaged(self, name: bytes, buffer: memoryview) -> int:
         """Reread a quarantined large chunk into `buffer`; return its size if it now verifies, else 0."""

@@ -31,6 +31,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
+from raftos.chunks.blocks import BLOCK_BYTES, BlockHashes
 from raftos.chunks.buffers import PAGE_BYTES, Buffers
 from raftos.chunks.content import NAME_BYTES, Content, Damaged, Missing, packed, verified
 from raftos.common.durable import sync_folder
@@ -159,6 +160,23 @@ class Large:
         finally:
             os.close(descriptor)
 
+    def read_part(self, name: bytes, buffer: memoryview, part: range, hashes: BlockHashes) -> Content | None:
+        """Read and verify only the blocks around a byte range, and return that range, in `buffer`.
+
+        Returns None if the chunk is missing, compressed or damaged: `read` handles those.
+        """
+        blocks = hashes.around(part)
+        # Direct I/O needs whole pages, also at the end of the file.
+        room = buffer[: -(-len(blocks) // BLOCK_BYTES) * BLOCK_BYTES]
+        try:
+            with self._path(name).open("rb", buffering=0) as file:
+                content = room[: read(file.fileno(), room, blocks.start)]
+        except OSError:
+            return None
+        if not hashes.match(blocks, content):
+            return None
+        return content[part.start - blocks.start : part.stop - blocks.start]
+
     def _set_aside(self, path: Path, inode: int) -> None:
         """Move a damaged chunk file to quarantine, unless an intact file has replaced it meanwhile."""
         with self._naming, suppress(FileNotFoundError):
@@ -271,14 +289,14 @@ def write(file: Path, buffer: memoryview, size_bytes: int, lock: threading.Lock)
         os.close(descriptor)
 
 
-def read(descriptor: int, buffer: memoryview) -> int:
+def read(descriptor: int, buffer: memoryview, start: int = 0) -> int:
     """Read as much of a file as fits into an aligned buffer, and return the byte count. Raises OSError."""
-    size_bytes = min(os.fstat(descriptor).st_size, len(buffer))
+    size_bytes = min(max(0, os.fstat(descriptor).st_size - start), len(buffer))
     direct = _bypass_cache(descriptor)
     done = 0
     while done < size_bytes:
         try:
-            got = os.preadv(descriptor, [buffer[done:]], done)
+            got = os.preadv(descriptor, [buffer[done:]], start + done)
         except OSError as error:
             if not direct or error.errno != errno.EINVAL:
                 raise

@@ -10,9 +10,9 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
-from functools import partial
 from typing import NamedTuple
 
+from raftos.chunks.blocks import BLOCK_BYTES
 from raftos.chunks.content import Content
 from raftos.chunks.disk import SMALL_BYTES
 from raftos.errors import NotFound, RaftosError, Unavailable
@@ -26,8 +26,6 @@ from raftos.state.domains import files
 
 MAX_READ_AHEAD = 4
 
-Read = Callable[[int, bytes, memoryview], Awaitable[Content]]
-
 
 class FileChunk(NamedTuple):
     """A chunk of a file; `at` is its byte offset in the file."""
@@ -35,6 +33,10 @@ class FileChunk(NamedTuple):
     at: int
     name: bytes
     group: int
+    size_bytes: int
+
+
+Read = Callable[[FileChunk, memoryview, range], Awaitable[Content]]
 
 
 class _Fetch(NamedTuple):
@@ -81,14 +83,24 @@ class Downloads:
         Raises Unavailable if no member has that chunk. The caller must close the download.
         """
         pool = self._pool_for(opened)
-        read = partial(self.read, for_client=True)
-        download = Download(self._store, pool, self.places(opened, start, stop), read, range(start, stop))
+        places = self.places(opened, start, stop)
+        download = Download(self._store, pool, places, self._read_part, range(start, stop))
         try:
             await download.begin()
         except BaseException:
             download.close()
             raise
         return download
+
+    async def _read_part(self, place: FileChunk, buffer: memoryview, part: range) -> Content:
+        """Read a byte range of a chunk for a client. Only the first small read of a chunk reads all of it."""
+        is_small = max(len(part), BLOCK_BYTES) <= place.size_bytes // 2
+        if is_small and (found := await self._store.read_part(place.name, buffer, part)) is not None:
+            return found
+        content = await self.read(place.group, place.name, buffer, for_client=True)
+        if is_small:
+            await self._store.note_blocks(place.name, content)
+        return memoryview(content)[part.start : part.stop]
 
     async def read(
         self,
@@ -134,13 +146,13 @@ class Downloads:
                 at = begin
                 for name, group, size_bytes in segment.chunks():
                     if at < stop and at + size_bytes > start:
-                        yield FileChunk(at, name, group)
+                        yield FileChunk(at, name, group, size_bytes)
                     at += size_bytes
             begin = end
 
 
 class Download:
-    """A download of a byte range in progress. `read(group, name, buffer)` fetches one chunk."""
+    """A download of a byte range in progress. `read(chunk, buffer, part)` fetches a part of one chunk."""
 
     def __init__(
         self, store: Store, pool: BufferPool, places: AsyncIterator[FileChunk], read: Read, span: range
@@ -195,5 +207,5 @@ class Download:
 
     async def _fetch(self, place: FileChunk, loan: Loan) -> None:
         """Read a chunk into a loan's buffer, and set its content to the part inside the range."""
-        content = memoryview(await self._read(place.group, place.name, loan.buffer))
-        loan.content = content[max(0, self._span.start - place.at) : self._span.stop - place.at]
+        part = range(max(0, self._span.start - place.at), min(self._span.stop - place.at, place.size_bytes))
+        loan.content = memoryview(await self._read(place, loan.buffer, part))

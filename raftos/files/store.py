@@ -23,6 +23,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TypeVar, TypeVarTuple
 
+from raftos.chunks.blocks import RecentHashes, hash_blocks
 from raftos.chunks.buffers import Buffers
 from raftos.chunks.cold import ColdTier
 from raftos.chunks.content import CHUNK_BYTES, Content, Damaged, Missing, name_of
@@ -118,6 +119,7 @@ class Store:
         self._threads = ThreadPoolExecutor(THREADS, "chunks")
         self.is_closed = False
         self._peek_debt_s = self._peek_from_s = 0.0
+        self._block_hashes = RecentHashes()
         self._leaving: set[bytes] = set()
         self._hidden_by_call: dict[object, set[bytes]] = {}
         """For each `has` call in flight, the chunks that garbage collection has examined since it started."""
@@ -218,6 +220,21 @@ class Store:
         if for_client:
             self.on_client_read(name)
         return content
+
+    async def read_part(self, name: bytes, buffer: memoryview, part: range) -> Content | None:
+        """Read and verify a byte range for a client, after `note_blocks`; on None, read the whole chunk."""
+        hashes = self._block_hashes.get(name)
+        if hashes is None or self.is_closed:
+            return None
+        content = await _run_to_completion(self.run(self.disk.read_part, name, buffer, part, hashes))
+        if content is not None:
+            self.on_client_read(name)
+        return content
+
+    async def note_blocks(self, name: bytes, content: Content) -> None:
+        """Remember the block hashes of a verified chunk, for `read_part`."""
+        if self._block_hashes.get(name) is None and not self.is_closed:
+            self._block_hashes.add(name, await _run_to_completion(self.run(hash_blocks, content)))
 
     async def restore_if_intact(self, name: bytes) -> None:
         """Restore a replica that was set aside if it now verifies; the read error may have been transient."""
