@@ -313,6 +313,30 @@ class RaftosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 else:
                     _report_copy(outcome, child)
 
+    def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
+        """Read a file, or several into a dictionary, the small ones in batches."""
+        if self._is_serial(options):
+            return super().cat(path, recursive, on_error, **options)
+        paths = self.expand_path(path, recursive=recursive)
+        if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
+            return self.cat_file(paths[0])
+        try:
+            small = bulk_copy.read_all(self.files, paths)
+        except Unavailable:
+            if on_error == "raise":
+                raise
+            small = {}
+        contents: dict[str, bytes | Exception] = {}
+        for each in paths:
+            try:
+                contents[each] = small[each] if each in small else self.cat_file(each)
+            except Exception as error:
+                if on_error == "raise":
+                    raise
+                if on_error == "return":
+                    contents[each] = error
+        return contents
+
     def _is_serial(self, options: dict[str, Any]) -> bool:
         """Whether each file must pass through `open`, which a subclass may also have changed."""
         return bool(options or self._intrans) or type(self) is not RaftosFileSystem

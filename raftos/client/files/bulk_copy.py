@@ -1,4 +1,4 @@
-"""Copies many files concurrently for fsspec, whose own `put` and `get` copy one at a time.
+"""Copies many files concurrently for fsspec, whose own `put`, `get` and `cat` take one at a time.
 
 Only the plain cases are copied here. Large files, links, downloads onto existing files and whatever fails are
 left to fsspec, so that its results, progress reports and errors stay the same.
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 from raftos.client.blocking import blocking
 from raftos.client.files import AsyncFiles, BlockingFiles
 from raftos.client.files.batch_transfers import READ_AT_ONCE
-from raftos.client.files.small_downloads import download_small, summing
+from raftos.client.files.small_downloads import download_small, read_small, summing
 from raftos.client.files.trees import batches
 from raftos.client.files.upload import INLINE_BYTES
 from raftos.errors import NotFound, RaftosError, Unavailable
@@ -64,6 +64,16 @@ def get_all(files: BlockingFiles, pairs: Sequence[Pair]) -> Iterator[Outcome]:
     if not _keeps_nesting(sources):
         return repeat(None, len(pairs))
     return _copy_all(files, pairs, _prepare_downloads, _download)
+
+
+def read_all(files: BlockingFiles, paths: Sequence[str]) -> dict[str, bytes]:
+    """Return the contents of those paths that are small, plain files. Raises Unavailable."""
+    return blocking(_read)(files, paths)
+
+
+async def _read(files: AsyncFiles, paths: Sequence[str]) -> dict[str, bytes]:
+    found = await read_small(files._core, paths)  # noqa: SLF001
+    return {file.path: file.content for file in found if not is_link(file.headers, len(file.content))}
 
 
 def _keeps_nesting(sources: dict[PurePath, PurePath]) -> bool:

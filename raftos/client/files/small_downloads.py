@@ -12,7 +12,7 @@ from raftos.client.bulk_rpc import call_with_failover
 from raftos.client.core import Core
 from raftos.client.files.download import Downloaded, Progress
 from raftos.client.files.staging import Staging
-from raftos.errors import Conflict, RaftosError
+from raftos.errors import Conflict, RaftosError, Unavailable
 from raftos.rpc.chunks import GET_MANY, MAX_READ_FILES, GetMany, ReadFile
 from raftos.state.domains.files import Attributes
 
@@ -96,9 +96,27 @@ async def download_small(
     return done
 
 
+async def read_small(core: Core, paths: Sequence[str]) -> list[ReadFile]:
+    """Read small files into memory in batches, and return those that arrive intact. Raises Unavailable."""
+    found: list[ReadFile] = []
+    for start in range(0, len(paths), MAX_READ_FILES):
+        request = GetMany(list(paths[start : start + MAX_READ_FILES]))
+        try:
+            found += (await call_with_failover(core, GET_MANY, request)).items
+        except Unavailable:
+            raise  # Each further batch would wait for the timeout too.
+        except (RaftosError, UnicodeError):
+            continue  # A download of its own gives each file's error.
+    return list(filter(_is_intact, found))
+
+
+def _is_intact(file: ReadFile) -> bool:
+    return file.sha256 in {"", sha256(file.content).hexdigest()}
+
+
 def _stage(staging: Staging, file: ReadFile, to: Path, *, preserve: bool) -> bool:
     """Write a received file to its temporary file. Return False if it is damaged or that fails."""
-    if file.sha256 in {"", sha256(file.content).hexdigest()}:
+    if _is_intact(file):
         with suppress(OSError, RaftosError):
             to.parent.mkdir(parents=True, exist_ok=True)
             with staging.open(to, Attributes.from_headers(file.headers) if preserve else None) as local:

@@ -10,6 +10,7 @@ from fsspec.callbacks import Callback
 from raftos.client.files import bulk_copy
 from raftos.errors import InvalidInput, LimitReached, Unavailable
 from raftos.fsspec import RaftosFileSystem
+from raftos.rpc.chunks import MAX_READ_FILES
 from raftos.state.domains.files import CHUNK_BYTES
 
 
@@ -140,6 +141,30 @@ def test_folder_is_copied_in_bulk_with_the_same_progress(fs, tree, tmp_path, mon
     fs.rm(["/up/sub/b", "/up/sub/medium"])
     assert fs.isdir("/up/sub")
     assert copy(block_size=1 << 20) == progress
+
+
+def test_small_files_are_read_in_batches(fs, monkeypatch):
+    contents = {f"/many/{number:02}": bytes(number) for number in range(MAX_READ_FILES + 2)}
+    fs.files.put_many(list(contents.items()))
+    monkeypatch.setattr(RaftosFileSystem, "_open", None)
+    assert list(fs.cat("/many/*").items()) == list(contents.items())
+
+
+def test_reading_several_files_has_the_results_of_reading_each(fs, tmp_path):
+    (tree := tmp_path / "tree").mkdir()
+    (tree / "link").symlink_to("../d/a")
+    (tree / "large").write_bytes(bytes(CHUNK_BYTES))
+    fs.files.sync(tree, "/t", links=True)
+    paths = ["/d/a", "/d/e", "/missing", "/t/large", "/t/link"]
+    readable = {"/d/a": b"one\ntwo\n", "/t/large": bytes(CHUNK_BYTES), "/t/link": b"one\ntwo\n"}
+    assert fs.cat(paths, on_error="omit") == readable
+    returned = fs.cat(paths, on_error="return")
+    assert isinstance(returned["/d/e"], IsADirectoryError)
+    assert isinstance(returned["/missing"], FileNotFoundError)
+    with pytest.raises(IsADirectoryError):
+        fs.cat(paths)
+    assert fs.cat(["/d/a"]) == {"/d/a": b"one\ntwo\n"}
+    assert fs.cat(["/d/a", "/t/link"], start=4) == {"/d/a": b"two\n", "/t/link": b"two\n"}
 
 
 def test_bulk_copy_raises_the_errors_of_a_serial_one(fs, tree, tmp_path):
