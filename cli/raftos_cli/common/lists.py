@@ -74,9 +74,9 @@ def print_values(output: Output, values: Iterable[Any], *, is_bare: bool = False
         return
     pages = batches(values)
     first = next(pages, [])  # Before any output, so that a rejected request prints nothing.
-    click.echo(("[" if is_bare else '{"items":[') + ",".join(map(json_line, first)), nl=False)
+    click.echo(("[" if is_bare else '{"items":[') + json_line(first)[1:-1], nl=False)
     for batch in pages:
-        click.echo("," + ",".join(map(json_line, batch)), nl=False)
+        click.echo("," + json_line(batch)[1:-1], nl=False)
     click.echo("]" if is_bare else "]}")
 
 

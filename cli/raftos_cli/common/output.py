@@ -55,8 +55,9 @@ class Output:
         if self.form == "json":
             click.echo(to_json(value))
         elif self.form != "table":
-            for item in _items(msgspec.to_builtins(value)):
-                click.echo(json_line(item) if self.as_json else _name(item))
+            items = _items(msgspec.to_builtins(value))
+            if items:
+                click.echo(_json_lines(items) if self.as_json else "\n".join(map(_name, items)))
         elif (line := text()) is not None:
             echo(line)
 
@@ -111,6 +112,12 @@ def to_json(value: Any) -> str:
 def json_line(value: Any) -> str:
     """Encode a value as one line of JSON, sanitized if stdout is a terminal."""
     encoded = msgspec.json.encode(value).decode()
+    return sanitize_json(encoded) if sys.stdout.isatty() else encoded
+
+
+def _json_lines(values: list[Any]) -> str:
+    """Encode each value as `json_line` does, and join the lines."""
+    encoded = msgspec.json.Encoder().encode_lines(values).decode().removesuffix("\n")
     return sanitize_json(encoded) if sys.stdout.isatty() else encoded
 
 

@@ -34,13 +34,14 @@ def text_or_base64(value: bytes) -> dict[str, str]:
 def preview(value: bytes) -> str:
     """Return the start of a value on one line, or its size if it is binary."""
     start = value[: 4 * PREVIEW_CHARACTERS]
+    is_whole = len(start) == len(value)
     try:
-        # An incremental decoder drops a character that the slice cut in half.
-        text = codecs.getincrementaldecoder("utf-8")().decode(start, final=len(start) == len(value))
+        # This drops a character that the slice cut in half.
+        text, _ = codecs.utf_8_decode(start, "strict", is_whole)
     except UnicodeDecodeError:
         text = "\0"
     if "\0" in text:
         return f"<{len(value)} bytes>"
     lines = text.replace("\r\n", "\n").replace("\n", LINE_END).replace("\t", " ")
-    shown = one_line(lines)
+    shown = one_line(lines[: PREVIEW_CHARACTERS + 1])
     return shown if len(shown) <= PREVIEW_CHARACTERS else shown[: PREVIEW_CHARACTERS - 1] + "\u2026"
