@@ -31,6 +31,8 @@ ROUND_S = 2.0
 CLI_COMMANDS = (("kv", "get", "first"), ("status",), ("task", "ls"))
 JOBS = 3
 SMALL_FILES = 10_000
+POSTS = 200_000
+"""Enough to include a snapshot, and the indexing of a version that indexes every post."""
 MIXED_KEYS = 20_000
 BACKUP_BYTES = 200 * 10**6
 JOB = '# /// script\n# dependencies = ["pandas"]\n# ///\nimport time\nprint(time.time())\n'
@@ -53,6 +55,14 @@ def mixed_rate(mix: str, cluster: Raftos) -> float:
 def larger_values(cluster: Raftos) -> float:
     """A round is long enough to include most of the snapshot that it causes."""
     return cluster.load("put", 64, 3 * ROUND_S, keys=10_000, value_bytes=2_048).check().ops_per_s
+
+
+def prose_rate(cluster: Raftos) -> float:
+    """Chat posts per second on a new cluster of the same version, with that version's SDK."""
+    script = Path(__file__).parent / "harness" / "chat_posts.py"
+    with tempfile.TemporaryDirectory() as folder, closing(Raftos(Path(folder), cluster.python)) as fresh:
+        fresh.start()
+        return float(fresh.run_script(script, fresh.nodes()[0].endpoint, str(POSTS), "--in-flight=64"))
 
 
 def task_rate(cluster: Raftos) -> float:
@@ -185,7 +195,7 @@ MEASURES: dict[str, Callable[[Raftos], float]] = {
     **{f"writes, {count} in flight": partial(rate, "put", count) for count in (1, 64, 256)},
     "writes on 100,000 keys": partial(rate, "put", 256, keys=100_000),
     "reads, 64 in flight": partial(rate, "get", 64),
-    "chat posts, 64 in flight": partial(rate, "post", 64),
+    "chat posts, 64 in flight": prose_rate,
     **{mix: partial(mixed_rate, mix) for mix in MIXES.values()},
     "memory": lambda cluster: footprint(cluster.pids(), 0.1).rss_mib,
     "short tasks": task_rate,
@@ -221,7 +231,7 @@ GUARDED = {
     "writes, 64 in flight": ("/s", 0.85, 3),
     "writes, 256 in flight": ("/s", 0.85, 3),
     "reads, 64 in flight": ("/s", 0.85, 3),
-    "chat posts, 64 in flight": ("/s", 0.85, 3),
+    "chat posts, 64 in flight": ("/s", 1.5, 1),
     "short tasks": ("/s", 0.85, 3),
     "assignments": ("/s", 0.75, 1),
     "write outage after a killed leader": ("ms", 1.5, 1),
@@ -263,7 +273,7 @@ def rows(folder: Path, rounds: int) -> Iterator[Row]:
     with clusters(folder, RELEASED[-1]) as (_, old, new):
         for what, (unit, wanted, factor) in GUARDED.items():
             ours, peer = in_turns(what, old, new, factor * rounds)[factor * rounds // 2]
-            yield Row(f"{what}, against the last release", ours, unit, peer, wanted, at_most=wanted > 1)
+            yield Row(f"{what}, against the last release", ours, unit, peer, wanted, at_most=unit != "/s")
     with clusters(folder / "baseline", BASELINE) as (_, old, new):
         for what in BASELINE_MEASURES:
             ours, peer = in_turns(what, old, new, 2 * rounds - 1)[rounds - 1]

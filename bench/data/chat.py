@@ -2,8 +2,8 @@
 
     python -m bench.data.chat --endpoint URL --messages 1000000
 
-Fills ten rooms, waits for the search index, and then reads sequentially. Prints one JSON object with the rate
-and latencies of each kind of read.
+Fills ten rooms with prose, waits for the search index, and then reads sequentially. Prints one JSON object
+with the rate and latencies of each kind of read.
 """
 
 from __future__ import annotations
@@ -13,34 +13,28 @@ import asyncio
 import random
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from itertools import accumulate
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import msgspec
 import uvloop
 
+from bench.harness.chat_posts import prose, vocabulary
 from bench.harness.client import ROOMS, load_of, open_rooms, room
 from bench.harness.figures import Load
 from raftos import AsyncClient
+from raftos.errors import Unavailable
 
 IN_FLIGHT = 256
-WORDS_EACH = 12
-VOCABULARY = 20_000
 PAGE = 100
-SETTLED_AFTER_S = 3.0
-
-
-def texts(random_source: random.Random) -> Iterator[str]:
-    """Yield twelve-word messages whose words follow a Zipf distribution."""
-    words = [f"word{number}" for number in range(VOCABULARY)]
-    weights = list(accumulate(1 / rank for rank in range(1, VOCABULARY + 1)))
-    while True:
-        yield " ".join(random_source.choices(words, cum_weights=weights, k=WORDS_EACH))
+INDEX_TIMEOUT_S = 600.0
+QUICK_SEARCH_S = 0.05
+"""A search for an absent word takes this long only while a part of the chat is not indexed."""
 
 
 async def fill(client: AsyncClient, messages: int) -> None:
     await open_rooms(client)
-    stream = enumerate(texts(random.Random(1)))
+    stream = enumerate(prose())
 
     async def one() -> None:
         for number, text in stream:
@@ -51,7 +45,20 @@ async def fill(client: AsyncClient, messages: int) -> None:
                 print(f"{number:,} messages", file=sys.stderr, flush=True)
 
     await asyncio.gather(*(one() for _ in range(IN_FLIGHT)))
-    await asyncio.sleep(SETTLED_AFTER_S)
+
+
+async def wait_for_index(client: AsyncClient) -> None:
+    """Make the member build its index, and report how long that takes."""
+    began_s = time.perf_counter()
+    async with asyncio.timeout(INDEX_TIMEOUT_S):
+        while True:
+            start_s = time.perf_counter()
+            with suppress(Unavailable):
+                await client.chat.search("absent0")
+                if time.perf_counter() - start_s < QUICK_SEARCH_S:
+                    break
+            await asyncio.sleep(1)
+    print(f"the index took {time.perf_counter() - began_s:.1f} s", file=sys.stderr, flush=True)
 
 
 async def measure(call: Callable[[], Awaitable[object]], count: int) -> Load:
@@ -67,6 +74,7 @@ async def measure(call: Callable[[], Awaitable[object]], count: int) -> Load:
 async def readings(client: AsyncClient, messages: int, count: int) -> dict[str, Load]:
     """Measure each kind of read `count` times, at random positions and with common to rare words."""
     source = random.Random(2)
+    words = vocabulary()
     last = messages // ROOMS
 
     async def page() -> object:
@@ -78,9 +86,7 @@ async def readings(client: AsyncClient, messages: int, count: int) -> dict[str, 
 
     def search(*ranks: int, within: str | None = None) -> Callable[[], Awaitable[object]]:
         async def call() -> object:
-            return await client.chat.search(
-                " ".join(f"word{source.choice(ranks)}" for _ in "ab"), room=within
-            )
+            return await client.chat.search(" ".join(words[source.choice(ranks)] for _ in "ab"), room=within)
 
         return call
 
@@ -96,6 +102,7 @@ async def readings(client: AsyncClient, messages: int, count: int) -> dict[str, 
 async def run(arguments: argparse.Namespace) -> dict[str, Load]:
     async with AsyncClient(endpoints=[arguments.endpoint]) as client:
         await fill(client, arguments.messages)
+        await wait_for_index(client)
         return await readings(client, arguments.messages, arguments.count)
 
 

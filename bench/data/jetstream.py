@@ -11,12 +11,14 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from itertools import cycle, islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import uvloop
 
 from bench.claims import compare
+from bench.harness.chat_posts import prose
 from bench.harness.client import TEXT, VALUE, Call, closed_loop
 from bench.harness.figures import Rounds, Row, median
 from bench.harness.raftos_cluster import Raftos
@@ -31,7 +33,9 @@ MESSAGES = 50
 IN_FLIGHT = 64
 START_S = 60
 SETTLE_S = 2.0
-"""The pause after a turn, in which raftos indexes its last posts."""
+"""The pause after a turn, in which a snapshot can finish."""
+DISTINCT_TEXTS = 50_000
+"""Too many for compression to gain from their repetition."""
 SETTINGS = {
     "JetStream that syncs": "jetstream { sync_interval: always }",
     "JetStream's defaults": "jetstream {}",
@@ -118,9 +122,9 @@ async def peer_delivery_ms(port: int) -> float:
         return await delivery_ms(lambda: writer.publish("followed", VALUE), followers)
 
 
-async def peer_rate(port: int, seconds: float) -> float:
+async def peer_rate(port: int, texts: Iterator[str], seconds: float) -> float:
     async with jetstream_at(port) as peer:
-        return await rate(lambda _: peer.publish("busy", VALUE), seconds)
+        return await rate(lambda _: peer.publish("busy", next(texts).encode()), seconds)
 
 
 async def measure(
@@ -129,6 +133,7 @@ async def measure(
     leaders = {name: await create_stream(port, "chat", ["busy", "followed"]) for name, port in ports.items()}
     times = Rounds()
     rates = Rounds()
+    texts = cycle(list(islice(prose(), DISTINCT_TEXTS)))
     async with connect() as client:
         await client.chat.create("busy")
         await client.chat.create("followed")
@@ -138,9 +143,9 @@ async def measure(
             for name, port in leaders.items():
                 times.note(name, await peer_delivery_ms(port))
         for _ in range(rounds):
-            rates.note("chat", await rate(lambda _: client.chat.send("busy", TEXT), seconds))
+            rates.note("chat", await rate(lambda _: client.chat.send("busy", next(texts)), seconds))
             for name, port in leaders.items():
-                rates.note(name, await peer_rate(port, seconds))
+                rates.note(name, await peer_rate(port, texts, seconds))
     delivery = f"a post to {FOLLOWERS} followers"
     return [
         *(

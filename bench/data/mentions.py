@@ -45,7 +45,9 @@ def measure(old: Raftos, new: Raftos, messages: int, rounds: int) -> None:
     leaders = {cluster: cluster.nodes()[0].endpoint for cluster in (old, new)}
 
     def post_ms(count: int, mention_every: int, cluster: Raftos) -> float:
-        return 1000 / float(cluster.run_script(SCRIPT, leaders[cluster], str(count), str(mention_every)))
+        return 1000 / float(
+            cluster.run_script(SCRIPT, leaders[cluster], str(count), f"--mention-every={mention_every}")
+        )
 
     for cluster in (old, new):
         cluster.set_variable("RAFTOS_USER", "reader")
