@@ -67,8 +67,10 @@ CREATE TABLE chat_messages (
     edited_ms INTEGER,
     text TEXT NOT NULL,
     login TEXT,  -- level 4
+    changed INTEGER,  -- level 13
     UNIQUE (room, sequence)
 ) STRICT;
+CREATE INDEX chat_changed ON chat_messages (changed) WHERE changed IS NOT NULL;  -- level 13
 CREATE INDEX chat_notable ON chat_messages (room, sequence) WHERE instr(text, '@') > 0 OR text =
     '';  -- level 13
 

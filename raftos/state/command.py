@@ -70,6 +70,8 @@ class Query(msgspec.Struct, frozen=True, tag_field="type", forbid_unknown_fields
 
     point: ClassVar[bool] = False
     """Whether the query reads one row by key; it then runs on the event loop instead of a thread."""
+    searching: ClassVar[bool] = False
+    """Whether the query uses the member's own search index (`search_index.py`)."""
     listing: ClassVar[bool] = False
     """Whether the query reads a range of rows that is often short; it is tried on the event loop first."""
     min_level: ClassVar[int] = FIRST_LEVEL

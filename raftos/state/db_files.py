@@ -6,6 +6,7 @@
     incoming.sqlite3       being extracted from a snapshot
     copy.sqlite3           being copied for a snapshot
     compacted.sqlite3      being copied for a compaction
+    search/                the member's own search index (`search_index.py`)
 
 A replacement gets a new generation number, so a single rename switches from the old state to the new one.
 Removing the old files may be interrupted at any point; opening the state finishes it.

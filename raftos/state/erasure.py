@@ -1,4 +1,4 @@
-"""Erases the words of removed texts from the search indexes of a copy of the state.
+"""Erases the words of removed texts from the search indexes of a copy of the state, below feature level 13.
 
 `VACUUM INTO` leaves out deleted rows. But FTS5 removes a text by adding a marker for each of its words, and
 both stay in live rows until their segments happen to be merged.

@@ -1,14 +1,12 @@
-"""Full-text search over a domain's texts, with SQLite's FTS5.
+"""FTS5 lookups, and the search indexes that the state holds below feature level 13.
 
-Indexing a text costs more than storing it, especially one command at a time. So commands do not index what
-they store. The domain proposes indexing steps (`steps`) later, and a search scans the unindexed tail itself,
-so that its results are always current. A tally holds the last indexed id.
+Older journals need those indexes, and a cluster uses the newest of them until its upgrade is complete.
+Commands do not index what they store. The domain proposes indexing steps (`steps`) later, and a tally holds
+the last indexed id.
 
 Texts have an integer id that grows with time, so descending id order is newest first. Each belongs to a part
 (a chat room), whose number is indexed as a token: a common word is found in a small part without reading all
-its other occurrences. For a prefix, FTS5 collects every occurrence of every matching word before it returns
-the first. A common prefix is sure to occur in the newest texts, so those are scanned too, and the index is
-needed only for rare prefixes.
+its other occurrences.
 
 FTS5 flushes its in-memory data when a transaction ends. Transaction boundaries differ between members, and so
 would the segments on disk. Every function here that changes an index therefore ends with a flush.
@@ -17,15 +15,15 @@ would the segments on disk. Every function here that changes an index therefore 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import closing
-from itertools import accumulate, pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from raftos.state.domain import Context
 from raftos.state.limits import MAX_INTEGER
-from raftos.state.search_query import SearchQuery, parse_search
 from raftos.state.search_terms import index_spellings, index_text
+
+if TYPE_CHECKING:
+    from raftos.state.domain import Context
 
 STEP_TEXTS = 500
 FOLDED_STEP_TEXTS = 1_000
@@ -34,14 +32,7 @@ STEP_BYTES = 256 * 1024
 """A batch of texts to index ends once it reaches this size, which takes about 25 ms to index."""
 MAX_STEPS = 10
 """The maximum number of indexing commands, one batch of texts each, that are planned together."""
-NEWEST_TEXTS = 2_000
-"""The number of newest texts that a prefix search scans before it uses the index."""
-MAX_TAIL = 10_000
-MAX_TAIL_CHARACTERS = 4 * 1024 * 1024
-"""The maximum number of characters of unindexed text that a search scans. Only a burst of writes leaves more
-text unindexed.
-"""
-BATCH_TEXTS = 100
+FOLDED_TOKENS = "columnsize = 0, tokenize = 'ascii'"
 
 _TOKENS = "columnsize = 0, tokenize = 'unicode61 remove_diacritics 2'"
 # Override FTS5's default merge settings, which take 20 % more work per text to speed up searches that are
@@ -63,21 +54,18 @@ Row = tuple[int, int, str]
 
 
 class FullText:
-    """The FTS5 index `name` over `texts`, a SELECT of the columns `id`, `part`, `place` and `text`.
+    """The FTS5 index `name` over `texts`, a SELECT of the columns `id`, `part` and `text`.
 
-    `part` is a partition, such as a chat room, and `place` is the text's position in it, which grows with
-    `id`. SQLite must have an index on `(part, place)`. The replicated counter named `tally` holds the id up
-    to which all texts are indexed. The SQL is built from names that the domain chose, never from user input.
+    `part` is a partition, such as a chat room. The replicated counter named `tally` holds the id up to which
+    all texts are indexed. The SQL is built from names that the domain chose, never from user input.
 
     SQLite splits the texts into words. From level 5, chat replaces this index with a `FoldedText`.
     """
 
-    is_folded = has_spellings = False
     _step_texts = STEP_TEXTS
-    _tokens = _TOKENS
 
     def __init__(self, name: str, texts: str, tally: str) -> None:
-        self._name = name
+        self.name = name
         self.tally = tally
         self.schema = _SCHEMA.format(name=name, texts=texts, tally=tally, tokens=_TOKENS)
         self._add = (
@@ -89,15 +77,6 @@ class FullText:
         self._sizes = (
             f"SELECT id, length(CAST(text AS BLOB)) FROM ({texts}) "  # noqa: S608
             "WHERE id > ? AND id <= ? ORDER BY id LIMIT ?"
-        )
-        self._find = (
-            f"SELECT rowid FROM {name} WHERE {name} MATCH ? AND rowid > ? AND rowid < ? "  # noqa: S608
-            "ORDER BY rowid DESC LIMIT ?"
-        )
-        self._newest = f"SELECT id, part, text FROM ({texts}) ORDER BY id DESC LIMIT {MAX_TAIL}"  # noqa: S608
-        self._newest_of_part = (
-            f"SELECT id, part, text FROM ({texts}) WHERE part = ? "  # noqa: S608
-            f"ORDER BY place DESC LIMIT {MAX_TAIL}"
         )
         self._compare = f"INSERT INTO {name} ({name}, rank) VALUES ('integrity-check', 1)"  # noqa: S608
 
@@ -137,7 +116,7 @@ class FullText:
 
     def clear(self, context: Context) -> None:
         """Empty the index."""
-        context.run(f"INSERT INTO {self._name} ({self._name}) VALUES ('delete-all')")  # noqa: S608
+        context.run(f"INSERT INTO {self.name} ({self.name}) VALUES ('delete-all')")  # noqa: S608
         _flush(context)
         context.counts[self.tally] = 0
 
@@ -154,82 +133,6 @@ class FullText:
                 return
             yield after, through
             after = through
-
-    def find(
-        self,
-        db: sqlite3.Connection,
-        text: str,
-        part: int | list[int] | None,
-        limit: int,
-        *,
-        before: int = MAX_INTEGER,
-        skipped: Sequence[int] = (),
-        previous: Sequence[FullText] = (),
-    ) -> list[int]:
-        """Return the ids below `before` of the texts that match, the newest first.
-
-        Raises InvalidInput, TooLarge.
-
-        `previous` are the indexes that this one replaces, newest first; they serve what it has not reached.
-        """
-        query = parse_search(text, part, folded=self.is_folded, spellings=self.has_spellings, skipped=skipped)
-        reached = list(accumulate((each.indexed(db) for each in (self, *previous)), max))
-        # Indexing may advance meanwhile. Texts only move from earlier lookups here to later ones, so none is
-        # missed, and the set removes duplicates.
-        rows = (
-            db.execute(self._newest_of_part, (part,)) if isinstance(part, int) else db.execute(self._newest)
-        )
-        with closing(rows):
-            found = self._scan(rows, query, range(reached[-1] + 1, before), limit)
-        if len(found) < limit:
-            for old, (after, through) in zip(previous, pairwise(reached), strict=True):
-                if through > after:
-                    expression = parse_search(text, part, folded=old.is_folded, skipped=skipped).expression
-                    found.update(old.look_up(db, expression, after, before, limit))
-            found.update(self.look_up(db, query.expression, 0, before, limit))
-        return sorted(found, reverse=True)[:limit]
-
-    def look_up(
-        self, db: sqlite3.Connection, expression: str, after: int, before: int, limit: int
-    ) -> list[int]:
-        """Return the indexed ids between `after` and `before` that match an FTS5 expression, newest first."""
-        return [at for (at,) in db.execute(self._find, (expression, after, before, limit))]
-
-    def _scan(self, newest: Iterable[Row], query: SearchQuery, tail: range, limit: int) -> set[int]:
-        """Scan the unindexed ids `tail` and, for a prefix search, the newest texts; return the matches."""
-        found: set[int] = set()
-        batch: list[Row] = []
-        characters = 0
-        for count, row in enumerate(newest):
-            text_id, _, content = row
-            characters += len(content)
-            is_tail = text_id >= tail.start or (query.has_prefix and count < NEWEST_TEXTS)
-            if not is_tail or characters > MAX_TAIL_CHARACTERS:
-                break
-            if text_id < tail.stop and query.may_match((prepared := self._prepared(row))[-1]):
-                batch.append(prepared)
-            if len(batch) == BATCH_TEXTS:
-                found |= self._matching(batch, query.expression)
-                batch.clear()
-                if len(found) >= limit:
-                    break
-        return found | self._matching(batch, query.expression)
-
-    def _matching(self, rows: list[Row], expression: str) -> set[int]:
-        """Return the ids of the prepared rows that match an FTS5 expression."""
-        if not rows:
-            return set()
-        with closing(self._in_memory(rows)) as memory:
-            return {
-                at for (at,) in memory.execute("SELECT rowid FROM tail WHERE tail MATCH ?", (expression,))
-            }
-
-    def _in_memory(self, rows: Iterable[Row]) -> sqlite3.Connection:
-        """Return a temporary database with the index `tail` of prepared rows."""
-        memory = sqlite3.connect(":memory:")
-        memory.execute(f"CREATE VIRTUAL TABLE tail USING fts5 (part, text, content = '', {self._tokens})")
-        memory.executemany("INSERT INTO tail (rowid, part, text) VALUES (?, ?, ?)", rows)
-        return memory
 
     def _step(self, db: sqlite3.Connection, after: int, through: int) -> int | None:
         """Return the last text id of the next batch to index after the id `after`; None if none is left."""
@@ -249,9 +152,7 @@ class FullText:
 class FoldedText(FullText):
     """An index of the terms of `search_terms.py`. A migration creates its table, which stores no content."""
 
-    is_folded = True
     _step_texts = FOLDED_STEP_TEXTS
-    _tokens = "columnsize = 0, tokenize = 'ascii'"
 
     def __init__(self, name: str, texts: str, tally: str, *, has_spellings: bool = False) -> None:
         super().__init__(name, texts, tally)
@@ -273,9 +174,32 @@ class FoldedText(FullText):
     def check(self, db: sqlite3.Connection) -> Iterator[str]:
         """Yield a message if the index does not match its texts."""
         rows = map(self._prepared, db.execute(self._range, (0, self.indexed(db))))
-        with closing(self._in_memory(rows)) as memory:
-            if _occurrences(db, self._name) != _occurrences(memory, "tail"):
+        with closing(_in_memory(rows)) as memory:
+            if _occurrences(db, self.name) != _occurrences(memory, "tail"):
                 yield "the full-text index does not match its texts"
+
+
+def look_up(db: sqlite3.Connection, index: str, expression: str, before: int, limit: int) -> list[int]:
+    """Return the ids below `before` in an FTS5 table that match an expression, newest first."""
+    statement = f"SELECT rowid FROM {index} WHERE {index} MATCH ? AND rowid < ? ORDER BY rowid DESC LIMIT ?"  # noqa: S608
+    return [at for (at,) in db.execute(statement, (expression, before, limit))]
+
+
+def matching(rows: list[Row], expression: str) -> list[int]:
+    """Return the ids of the folded rows that match an FTS5 expression, newest first."""
+    if not rows:
+        return []
+    # FTS5 flushes whenever an id is lower than the previous one.
+    with closing(_in_memory(sorted(rows))) as memory:
+        return look_up(memory, "tail", expression, MAX_INTEGER, len(rows))
+
+
+def _in_memory(rows: Iterable[Row]) -> sqlite3.Connection:
+    """Return a temporary database with the index `tail` of folded rows."""
+    memory = sqlite3.connect(":memory:")
+    memory.execute(f"CREATE VIRTUAL TABLE tail USING fts5 (part, text, content = '', {FOLDED_TOKENS})")
+    memory.executemany("INSERT INTO tail (rowid, part, text) VALUES (?, ?, ?)", rows)
+    return memory
 
 
 def _occurrences(db: sqlite3.Connection, index: str) -> list[Any]:

@@ -25,6 +25,7 @@ from raftos.state.command import Command, Query
 from raftos.state.db_files import Place
 from raftos.state.domain import Ask, ContentOf, Domain
 from raftos.state.events import EventBatch
+from raftos.state.search_index import Searcher, SearchIndex
 from raftos.state.tally import enabled_level
 
 Seen = TypeVar("Seen")
@@ -33,15 +34,23 @@ STEPS_PER_TICK = 10_000
 """The SQLite steps between two calls of the progress handler. Many, because each call runs Python."""
 MAX_TICKS = 1_000
 """The work limit of one query, in calls of the progress handler: ten million steps, or about a second."""
+SCAN_S = 0.5
+"""How long a search may scan messages that are not indexed. Other queries wait for the reader meanwhile."""
+LOOP_SCAN_S = 0.03
+"""The same on the event loop, where searches run only while saves fail."""
 
 
 class Reader:
     """Answers queries from one member's state. Made by `Machine.reader`."""
 
-    def __init__(self, place: Place, domains: Sequence[Domain]) -> None:
+    _scan_s = SCAN_S
+
+    def __init__(self, place: Place, domains: Sequence[Domain], search_index: SearchIndex) -> None:
+        searcher = Searcher(search_index, self._scan_s, self._tick, self._reset_ticks)
         self._query_functions: dict[type, Ask] = {}
         for domain in domains:
-            self._query_functions.update(domain.queries)
+            for query, ask in domain.queries.items():
+                self._query_functions[query] = partial(ask, searcher=searcher) if query.searching else ask
         self._domains = domains
         self._contents: dict[str, ContentOf] = {}
         for domain in domains:
@@ -63,10 +72,11 @@ class Reader:
         try:
             query.validate()
             self._reopen_if_replaced()
-            if guard is None:
-                return self._query_functions[kind](self._db, query)
+            ask = self._query_functions[kind]
+            if guard is None and not query.searching:
+                return ask(self._db, query)
             with nullcontext() if self._db.in_transaction else self.together():
-                return guard(self._db, self._query_functions[kind])
+                return guard(self._db, ask) if guard else ask(self._db, query)
         except sqlite3.Error as error:
             raise self._query_error(query, error) from error
         except OverflowError as error:
@@ -201,6 +211,9 @@ class Reader:
         self._ticks += 1
         return self._ticks > MAX_TICKS
 
+    def _reset_ticks(self) -> None:
+        self._ticks = 0
+
     def close(self) -> None:
         self._db.close()
 
@@ -208,11 +221,17 @@ class Reader:
 class LocalReader(Reader):
     """Reads on the writer's connection, between apply batches. Lookups by key have no work limit."""
 
+    _scan_s = LOOP_SCAN_S
+
     def __init__(
-        self, place: Place, domains: Sequence[Domain], connection: Callable[[], sqlite3.Connection]
+        self,
+        place: Place,
+        domains: Sequence[Domain],
+        search_index: SearchIndex,
+        connection: Callable[[], sqlite3.Connection],
     ) -> None:
         self._connection = connection
-        super().__init__(place, domains)
+        super().__init__(place, domains, search_index)
 
     def query(self, query: Query, guard: Callable[[sqlite3.Connection, Ask], Any] | None = None) -> Any:
         """Run a query on the writer's connection, with a work limit unless it reads one row by key."""

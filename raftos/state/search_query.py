@@ -14,7 +14,6 @@ MAX_TERMS = 16
 MAX_PREFIXES = 2
 MIN_PREFIX = 2
 
-_PLAIN = re.compile("[a-z0-9]+")
 _TERM = re.compile(r'(-?)(?:"([^"]*)"|([^\s"]+))')
 
 
@@ -24,16 +23,11 @@ class SearchQuery(NamedTuple):
     expression: str
     """The FTS5 match expression, with every word quoted."""
     words: list[str]
-    """The lower-case alphanumeric words that an ASCII text must contain to match."""
-    has_prefix: bool
-    is_folded: bool = False
-    """Whether the query is for texts that went through `index_text`; `words` then apply to all of them."""
+    """The terms that a folded text must contain to match."""
 
     def may_match(self, text: str) -> bool:
-        """Whether `text` could match: a cheap filter that spares FTS5 most texts."""
-        if not text.isascii():
-            return not self.is_folded or all(word in text for word in self.words)
-        lower = text.lower()
+        """Whether a folded text could match: a cheap filter that spares FTS5 most texts."""
+        lower = text.lower() if text.isascii() else text
         return all(word in lower for word in self.words)
 
 
@@ -46,14 +40,14 @@ class _Term(NamedTuple):
     other: _Term | None = None
     """Another spelling that matches too."""
 
-    def folded(self, *, spellings: bool) -> _Term:
-        """Return this term as an index of folded texts stores it; with `spellings`, in every spelling."""
+    def folded(self) -> _Term:
+        """Return this term as the index stores it, in every spelling."""
         from raftos.state import search_terms  # Clients only validate, and need no tables.
 
         result = None
-        for words in search_terms.spellings(self.words) if spellings else [self.words]:
+        for words in search_terms.spellings(self.words):
             terms, is_prefix = search_terms.query_terms(words)
-            phrase = " ".join(map(search_terms.fold_variants, terms) if spellings else terms)
+            phrase = " ".join(map(search_terms.fold_variants, terms))
             result = _Term(phrase, is_prefix or self.is_prefix, self.leave_out, result)
         assert result is not None
         return result
@@ -64,19 +58,13 @@ class _Term(NamedTuple):
         return f"({phrase} OR {self.other.quoted()})" if self.other else phrase
 
 
-def parse_search(
-    text: str,
-    part: int | list[int] | None = None,
-    *,
-    folded: bool = False,
-    spellings: bool = False,
-    skipped: Sequence[int] = (),
-) -> SearchQuery:
-    """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge.
+def check_search(text: str) -> None:
+    """Raise InvalidInput or TooLarge unless the text is a valid search."""
+    _terms(text)
 
-    `folded` makes it a query for an index of `index_text`, or with `spellings` of `index_spellings`.
-    The parts `skipped` never match.
-    """
+
+def _terms(text: str) -> list[_Term]:
+    """Split a search into its words and phrases. Raises InvalidInput, TooLarge."""
     check_text("search", text, MAX_SEARCH_BYTES)
     if text.count('"') % 2:
         raise InvalidInput('a quotation mark is not closed; write "a phrase" with both, or leave it out')
@@ -88,7 +76,15 @@ def parse_search(
             f"a search has at most {MAX_TERMS} words and phrases, and {MAX_PREFIXES} that end in *; "
             "leave some out"
         )
-    terms = [term.folded(spellings=spellings) for term in terms] if folded else terms
+    return terms
+
+
+def parse_search(text: str, part: int | list[int] | None, *, skipped: Sequence[int] = ()) -> SearchQuery:
+    """Parse a search, restricted to `part` (chat room numbers) if given. Raises InvalidInput, TooLarge.
+
+    It is for texts that went through `index_spellings`. The parts `skipped` never match.
+    """
+    terms = [term.folded() for term in _terms(text)]
     included = [term for term in terms if not term.leave_out]
     excluded = [term.quoted() for term in terms if term.leave_out]
     without = f" NOT ({' OR '.join(excluded)})" if excluded else ""
@@ -97,13 +93,8 @@ def parse_search(
     expression = f"{within}{{text}}: (({' AND '.join(term.quoted() for term in included)}){without})"
     if skipped:
         expression = f"({expression}) NOT {{part}}: ({' OR '.join(map(str, skipped))})"
-    if folded:
-        words = [word for term in included if not term.other for word in term.words.split()]
-    else:
-        words = [
-            word for term in included if term.words.isascii() for word in _PLAIN.findall(term.words.lower())
-        ]
-    return SearchQuery(expression, words, any(term.is_prefix for term in terms), folded)
+    words = [word for term in included if not term.other for word in term.words.split()]
+    return SearchQuery(expression, words)
 
 
 def _term(minus: str, phrase: str | None, word: str | None) -> _Term:

@@ -56,7 +56,8 @@ DOMAIN_FILES = (
     "replication", "runs", "outputs", "apply", "attributes", "steps", "contracts",
     "drop", "apply_multipart", "apply_restores", "retry", "preemption", "eviction", "expiry",
     "batch_writer", "apply_bundles", "apply_copies", "apply_placement", "current",
-    "queries", "unread", "lost", "assign_new", "walk", "tree_copy", "summaries", "buckets",
+    "texts", "matching", "indexing", "queries", "unread",
+    "lost", "assign_new", "walk", "tree_copy", "summaries", "buckets",
     "domain",
 )  # fmt: skip
 
@@ -89,6 +90,7 @@ NOT_DETERMINISTIC_CALLS = {
 }  # fmt: skip
 STATE_EXCEPTIONS = {
     ("command.py", "os.urandom"): "a client or an edge mints a request id before the command enters the log",
+    ("matching.py", "time"): "the clock decides whether a search waits for the index, and never a result",
     ("short_reader.py", "time"): "the clock decides which thread answers a query, and never a result",
 }
 

@@ -22,6 +22,7 @@ cluster time. So a flight reads cluster time first, unless the client has done s
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import time
 from collections import deque
@@ -34,7 +35,9 @@ from raftos.client.http.connection import Answer, Broken, Connection, Silent
 from raftos.client.http.endpoints import Endpoint
 from raftos.client.http.pool import MSGPACK, Attempts, Pool, Request, error_from
 from raftos.common.pipeline import MAX_DEPTH, PipelineDepth
+from raftos.common.textinput import WARNINGS
 from raftos.errors import (
+    BuildingIndex,
     Denied,
     ErrorBody,
     Expired,
@@ -119,6 +122,8 @@ class BatchedCall(Attempts, eq=False, kw_only=True):
     """Whether its request id may be far from cluster time. Never set once it may have been applied."""
     has_expired: bool = False
     was_deferred: bool = False
+    index_progress: int | None = None
+    """The highest `BuildingIndex.progress` that a member has reported for this search."""
 
     @property
     def is_held_up(self) -> bool:
@@ -489,12 +494,24 @@ class Batcher:
             self._pool.clock.valid_until_s = 0.0
         elif error.retryable:
             call.record_failure(error)
+            if isinstance(error, BuildingIndex):
+                self._wait_for_index(call, error.progress)
             if call.maybe_applied:
                 call.needs_id = False
             if call.is_denied(self._pool):
                 call.fail(self._timeout_error(call))
         else:
             call.fail(error)
+
+    def _wait_for_index(self, call: BatchedCall, progress: int) -> None:
+        """Report that a search waits for an index, and move its deadline while the index grows."""
+        if call.index_progress is None:
+            logging.getLogger(WARNINGS).warning("the member is building its search index; waiting for it")
+        elif progress <= call.index_progress:
+            return
+        call.index_progress = progress
+        if not self._is_deadline:
+            call.deadline = time.monotonic() + self._timeout_s
 
     def _extended_deadline(self, call: BatchedCall) -> float:
         """Return a call's deadline, moved for the progress of other calls if only load holds this one up."""

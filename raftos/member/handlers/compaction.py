@@ -108,6 +108,7 @@ class CompactionService:
         try:
             await self._replace_state()
             await member.read_at_once(lambda _: None)  # The reader holds the old file open until it is used.
+            await member.search_indexer.erase()
             after = machine.measure_space()
             await self._catch_up()
             async with held_snapshot(member):

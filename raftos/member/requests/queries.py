@@ -42,6 +42,8 @@ class Guarded(NamedTuple):
             self.rule.lookup(db, self.who, self.query)
         if self.rule.answer:
             return self.rule.answer(db, self.who, self.query)
+        if self.rule.visible:
+            return ask(db, self.query, self.rule.visible(self.who))
         if self.replacement:
             return self.replacement(db, self.who, self.query)
         return ask(db, self.query)

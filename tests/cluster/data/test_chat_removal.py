@@ -4,7 +4,6 @@ import io
 import re
 import secrets
 import sqlite3
-import time
 from contextlib import closing
 
 import pytest
@@ -89,7 +88,6 @@ def test_later_snapshots_and_backups_lack_removed_data(node, tmp_path):
         client.files.put("/private", content)
         client.secrets.set("database", b"password")
         sealed = stored_secret(node)
-        time.sleep(1)  # The leader indexes the message.
         before = copies("before")
         assert [each in before for each in (word[8:24].encode(), content, sealed)] == [True] * 3
         assert client.batch([Needed(name_of(content))])[0].items

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any
+from unittest.mock import patch
 
+from raftos.levels import LOCAL_INDEX_SINCE
 from raftos.state.command import Failed, Rejected
-from raftos.state.domains.chat import History, Post, Search
+from raftos.state.domains.chat import History, Post, Search, indexing
 from tests.unit.state.feeder import Feeder
 
 LARGEST_TEXT = "x" * 64 * 1024
@@ -25,9 +28,17 @@ def sequences(feeder: Feeder, **conditions: Any) -> list[int]:
 
 
 def settle(feeder: Feeder) -> None:
-    """Apply due commands until none remain, as the leader does."""
+    """Apply due commands until none remain, as the leader does, and index every message."""
     while commands := feeder.due():
         assert not [result for result in feeder.do(*commands) if isinstance(result, Failed)]
+    if feeder.machine.level >= LOCAL_INDEX_SINCE:
+        with patch.object(indexing, "TAIL_BYTES", 1):
+            update_index(feeder)
+
+
+def update_index(feeder: Feeder, **options: Any) -> None:
+    with closing(feeder.machine.reader()) as reader:
+        indexing.Indexer(feeder.machine.search_index, reader, **options).update()
 
 
 def found(feeder: Feeder, text: str, room: str | None = None) -> list[tuple[str, int]]:

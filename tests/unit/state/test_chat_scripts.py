@@ -7,6 +7,7 @@ import unicodedata
 
 import pytest
 
+from raftos.levels import MIN_LEVEL
 from raftos.state import fulltext, unicode14
 from raftos.state.domains.chat import Create, Edit, Redact, Search
 from raftos.state.search_terms import index_text
@@ -24,12 +25,11 @@ def latest(feeder):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("text", "hits", "misses"), CASES)
-def test_word_is_found_before_and_after_indexing(latest, monkeypatch, text, hits, misses):
+def test_word_is_found_before_and_after_indexing(latest, text, hits, misses):
     latest.ok(post(text))
     for _ in ("unindexed", "indexed"):
         assert [query for query in (*hits, *misses) if found(latest, query)] == hits
         settle(latest)
-        monkeypatch.setattr(fulltext, "NEWEST_TEXTS", 0)
 
 
 def test_characters_newer_than_the_table_are_searchable():
@@ -44,8 +44,7 @@ def test_old_messages_stay_searchable_while_they_are_indexed_again(feeder, monke
     monkeypatch.setattr(fulltext.FoldedText, "_step_texts", 2)
     feeder.do(Create("r"), *(post(f"common 车站开会 word{number}") for number in range(1, 8)))
     settle(feeder)
-    assert found(feeder, "开会") == []
-    enabled(feeder.machine)
+    enabled(feeder.machine, MIN_LEVEL)
     feeder.do(post("common new"), Redact("r", 6, "ann"), Edit("r", 7, "common 开会 edited", "ann"))
     while steps := feeder.due():
         assert [at for _, at in found(feeder, "common")] == [8, 7, 5, 4, 3, 2, 1]
@@ -56,14 +55,13 @@ def test_old_messages_stay_searchable_while_they_are_indexed_again(feeder, monke
     assert feeder.machine.tallies["chat.indexed"] == 0
 
 
-def test_both_older_indexes_serve_until_the_newest_has_caught_up(feeder, monkeypatch):
+def test_both_older_indexes_are_emptied_once_the_newest_has_caught_up(feeder, monkeypatch):
     monkeypatch.setattr(fulltext.FoldedText, "_step_texts", 2)
     feeder.do(Create("r"), *[post("common کلید 开会吧")] * 7)
     settle(feeder)
     enabled(feeder.machine, 5)
     feeder.do(*feeder.due()[:2])
-    assert found(feeder, "كليد") == []
-    enabled(feeder.machine)
+    enabled(feeder.machine, MIN_LEVEL)
     feeder.ok(Redact("r", 3, "ann"))
     while steps := feeder.due():
         assert [at for _, at in found(feeder, "کلید")] == [7, 6, 5, 4, 2, 1]

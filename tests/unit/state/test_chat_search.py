@@ -4,27 +4,30 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 
 import pytest
 
 from raftos.errors import InvalidInput
+from raftos.levels import LEVEL, MIN_LEVEL
 from raftos.state import fulltext, storage
 from raftos.state.command import Command, Ok
 from raftos.state.domains import chat
-from raftos.state.domains.chat import Create, Edit, Redact, Search
-from raftos.state.domains.chat.apply import FULL_TEXT
+from raftos.state.domains.chat import Create, Edit, Redact, Search, texts
+from raftos.state.tally import ROW_BYTES
+from tests.unit.enabling import enabled
 from tests.unit.state.chat_messages import LARGEST_TEXT, code_of, found, post, settle
 from tests.unit.state.feeder import Feeder
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("newest", [0, 1, 3, 2_000])
+@pytest.mark.parametrize("level", [MIN_LEVEL, LEVEL])
 def test_search_finds_words_phrases_and_prefixes_newest_first(
-    feeder: Feeder, monkeypatch: pytest.MonkeyPatch, newest: int
+    feeder: Feeder, monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
-    """The results depend neither on how much is indexed nor on how many texts are scanned."""
-    monkeypatch.setattr(fulltext, "NEWEST_TEXTS", newest)
-    monkeypatch.setattr(fulltext, "BATCH_TEXTS", 2)
+    """The results depend neither on how much is indexed nor on which index that is."""
+    monkeypatch.setattr(texts, "FIRST_BATCH_ROWS", 1)
+    enabled(feeder.machine, level)
     feeder.do(Create("r"), Create("s"))
     posts = [
         ("r", "The quick brown fox"),
@@ -68,7 +71,9 @@ def test_search_finds_words_phrases_and_prefixes_newest_first(
         settle(feeder)
 
 
-def test_search_reflects_edits_redactions_and_trims(feeder: Feeder) -> None:
+@pytest.mark.parametrize("level", [MIN_LEVEL, LEVEL])
+def test_search_reflects_edits_redactions_and_trims(feeder: Feeder, level: int) -> None:
+    enabled(feeder.machine, level)
     feeder.do(Create("r", keep_messages=3), *(post(f"word{number} same") for number in range(1, 5)))
     for indexed in (False, True):
         feeder.do(Edit("r", 4, f"edited{indexed} same", "ann"))
@@ -159,16 +164,11 @@ def test_search_returns_newest_matches_of_a_long_tail(room: Feeder) -> None:
     assert len(found(room, "hell*", room="r")) == 100
 
 
-def test_scan_of_newest_messages_uses_an_index(room: Feeder) -> None:
-    """The scan must neither sort nor read the messages of other rooms."""
-    db = storage.connect_reader(room.folder / storage.FILE_NAME)
-    for statement, index in (
-        (FULL_TEXT._newest_of_part, "INDEX"),
-        (FULL_TEXT._newest, "chat_messages"),
-    ):
-        [step] = db.execute(f"EXPLAIN QUERY PLAN {statement}", [1] * statement.count("?")).fetchall()
-        assert index in step[3]
-    db.close()
+def test_scan_of_a_room_reads_no_other_room(room: Feeder) -> None:
+    room.do(Create("s"), post(), *[post(room="s")] * 100, post())
+    with closing(room.machine.reader()) as reader:
+        _, batches = reader.at_once(lambda db: list(texts.read_texts(db, 0, 1_000, room=1)))
+    assert [batch.size_bytes for batch in batches] == [2 * (ROW_BYTES + len("hello"))]
 
 
 def test_messages_are_indexed_in_bounded_steps(room: Feeder) -> None:

@@ -149,6 +149,7 @@ class Search(Dialog[Found | None]):
     async def search(self, submitted: Input.Submitted) -> None:
         remark = self.query_one("#remark", Static)
         results = self.query_one(OptionList)
+        remark.update(Text("searching; the first search of a large chat builds its index", looks.DIM))
         try:
             page = await self._client.chat.search(submitted.value)
         except RaftosError as error:

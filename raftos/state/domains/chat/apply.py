@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from raftos.levels import (
+    LOCAL_INDEX_SINCE,
     POLICIES_SINCE,
     ROOM_CHANGES_SINCE,
     ROOM_REVISIONS_SINCE,
@@ -99,6 +100,7 @@ _MESSAGE = """
     WHERE chat_rooms.room = ?
 """
 _CHANGE = "UPDATE chat_messages SET text = ?, edited_ms = ifnull(?, edited_ms) WHERE revision = ?"
+_SET_CHANGED = "UPDATE chat_messages SET changed = ? WHERE revision = ?"
 _READ = "SELECT sequence FROM chat_markers WHERE room = ? AND reader = ?"
 _READERS = "SELECT count(*) FROM chat_markers WHERE room = ?"
 _MARK = "INSERT OR REPLACE INTO chat_markers (room, reader, sequence) VALUES (?, ?, ?)"
@@ -121,7 +123,9 @@ def missing(room: str) -> Rejected:
 
 
 def indexes(level: int) -> tuple[FullText, ...]:
-    """Return the search indexes that exist at a feature level, the current one first."""
+    """Return the search indexes that the state holds at a feature level, the current one first."""
+    if level >= LOCAL_INDEX_SINCE:
+        return ()
     if level >= SPELLINGS_SINCE:
         return SPELLINGS, TERMS, FULL_TEXT
     return (TERMS, FULL_TEXT) if level >= SEARCH_TERMS_SINCE else (FULL_TEXT,)
@@ -339,6 +343,8 @@ def _replace_text(
     for index in indexes(context.level):
         index.remove(db, context, [revision])
     context.run(_CHANGE, (text, edited_ms, revision))
+    if context.level >= LOCAL_INDEX_SINCE:
+        context.run(_SET_CHANGED, (context.revision, revision))
     for index in indexes(context.level):
         index.restore(context, revision)
     context.counts[STATE_BYTES] += len(text.encode()) - len(old.encode())
@@ -458,6 +464,8 @@ def _delete_oldest(db: sqlite3.Connection, context: Context, number: int, rows: 
 
 def apply_index(db: sqlite3.Connection, command: Index, context: Context) -> Result:
     """Index the next batch of messages, and empty the older search indexes that are no longer needed."""
+    if context.level >= LOCAL_INDEX_SINCE:
+        return Rejected("conflict", "each member builds its own search index")
     index, *replaced = indexes(context.level)
     reached = context.counts[index.tally]
     if command.after != reached:

@@ -15,6 +15,7 @@ from raftos.levels import POLICIES_SINCE, ROOM_CHANGES_SINCE, ROOM_REVISIONS_SIN
 from raftos.state.clock import cluster_time_of, wall_of
 from raftos.state.command import MAX_ROWS, Command
 from raftos.state.domains.chat.apply import ROOM_BY_NAME, indexes, missing
+from raftos.state.domains.chat.matching import Matcher
 from raftos.state.domains.chat.types import (
     MAX_PAGE_BYTES,
     MAX_TRIM,
@@ -37,6 +38,8 @@ from raftos.state.domains.chat.types import (
 )
 from raftos.state.fulltext import MAX_STEPS, until
 from raftos.state.limits import MAX_INTEGER
+from raftos.state.search_index import Searcher
+from raftos.state.search_query import parse_search
 from raftos.state.tally import enabled_level
 
 Visible = Callable[[str], bool]
@@ -167,7 +170,9 @@ def markers(db: sqlite3.Connection, query: Markers) -> Readers:
     return Readers(query.room, items, last)
 
 
-def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None) -> FoundPage:
+def search(
+    db: sqlite3.Connection, query: Search, visible: Visible | None = None, *, searcher: Searcher
+) -> FoundPage:
     """Return a page of the messages that match a search, newest first, from the rooms that are `visible`."""
     number: int | list[int] | None = None
     if query.room is not None:
@@ -179,12 +184,9 @@ def search(db: sqlite3.Connection, query: Search, visible: Visible | None = None
         number = [each for each, name in db.execute("SELECT number, room FROM chat_rooms") if visible(name)]
         if not number:
             return FoundPage([], more=False)
-    index, *replaced = indexes(enabled_level(db))
     skipped = _deleted_rooms(db) if number is None else ()
-
-    def find(limit: int, before: int) -> list[int]:
-        return index.find(db, query.text, number, limit, before=before, skipped=skipped, previous=replaced)
-
+    parsed = parse_search(query.text, number, skipped=skipped)
+    find = Matcher(db, searcher, parsed, number if isinstance(number, int) else None).find
     before = query.cursor or MAX_INTEGER
     if query.sender or query.since_ms or query.until_ms is not msgspec.UNSET:
         found = list(islice(_filtered(db, query, find, before), query.limit + 1))
@@ -235,8 +237,8 @@ def _deleted_rooms(db: sqlite3.Connection) -> list[int]:
 
 def due(db: sqlite3.Connection, now_ms: int) -> list[Command]:
     """Return the commands that enforce retention, remove deleted rooms' messages and index new ones."""
-    index, *_ = indexes(enabled_level(db))
-    steps = [Index(after, through) for after, through in index.steps(db)]
+    current = indexes(enabled_level(db))[:1]
+    steps = [Index(after, through) for index in current for after, through in index.steps(db)]
     return [*islice(_trims(db, now_ms), MAX_TRIMS), *islice(_sweeps(db), MAX_STEPS), *steps]
 
 

@@ -25,8 +25,8 @@ Deleting a room frees its name immediately. Its messages are then invisible, and
 removes them in batches.
 
 Messages are keyed by the revision of their post, which orders them across rooms; an index finds them by room
-and sequence. A post does not update the full-text index. The leader's `chat.index` adds new messages later,
-and a search also scans the unindexed ones (`state/fulltext.py`, docs/decisions/state.md).
+and sequence. A post does not update the search index, which each member builds for itself
+(`indexing.py`, docs/decisions/state.md).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from raftos.state import features
 from raftos.state.command import MAX_ROWS, Answers, Command, Event, Query, described
 from raftos.state.compat.messages import reworded
 from raftos.state.limits import MAX_INTEGER, check_count, check_name, check_number, check_text
-from raftos.state.search_query import MAX_SEARCH_BYTES, parse_search
+from raftos.state.search_query import MAX_SEARCH_BYTES, check_search
 
 MAX_NAME_BYTES = 128
 MAX_TEXT_BYTES = 64 * 1024
@@ -305,7 +305,7 @@ class Sweep(Command, frozen=True, tag="chat.sweep"):
 
 
 class Index(Command, frozen=True, tag="chat.index"):
-    """Add up to 500 messages to the full-text index.
+    """Add up to 500 messages to the search index that the state holds below feature level 13.
 
     The leader proposes it. Rejected with `conflict` if the index is not at `after`, or there is nothing to
     add.
@@ -362,8 +362,11 @@ class Markers(Query, frozen=True, tag="chat.markers"):
 class Search(Query, frozen=True, tag="chat.search"):
     """Search messages, newest first.
 
-    `invalid` when the text cannot be parsed, `not_found` when there is no such room.
+    `invalid` when the text cannot be parsed, `not_found` when there is no such room. `not_ready` while the
+    member builds its search index, if the chat is too large to search without it.
     """
+
+    searching: ClassVar[bool] = True
 
     text: Annotated[
         str,
@@ -389,7 +392,7 @@ class Search(Query, frozen=True, tag="chat.search"):
         check_number("until_ms", self.until_ms or 0, 0)
         if self.cursor is not msgspec.UNSET:
             check_number("cursor", self.cursor, 1)
-        parse_search(self.text)
+        check_search(self.text)
         check_number("limit", self.limit, 1, MAX_FOUND)
         if self.room is not None:
             check_name("room", self.room, MAX_NAME_BYTES)
