@@ -63,6 +63,7 @@ WORK = {
     "rotation marker": "node.retirement:sync_folder",
     "scheduler": "scheduler.loop:SchedulerTerm._submit",
     "scrub": "files.store:Store.scrub",
+    "search index": "member.search_indexer:SearchIndexer._run_step",
     "secret rotation": "member.writes:WritePath.submit",
     "services": "member.writes:WritePath.submit",
     "session checks": "agent.session.runtime:SessionRuntime.check",

@@ -48,6 +48,9 @@ def store_data(site, admin):
         post(site, f"https://{MEMBERS['db1']}:2379/v3/kv/put", '{"key": "YQ==", "value": "YQ=="}')
     admin.secrets.set("password", b"secret")
     admin.beacons.announce("chat/room", "ann")
+    admin.chat.create("long")
+    admin.chat.send_many("long", ["many words " * 5_000] * 12, sender="ann")
+    admin.chat.search("absent")
     with site.client(site.token[:-8] + "0" * 8) as stranger, suppress(Unauthorized):
         stranger.kv.list()
     with closing(admin.kv.watch("absent")) as changes:

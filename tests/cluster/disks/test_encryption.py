@@ -112,6 +112,16 @@ def store_markers():
         cli("run", job.name)
 
 
+def index_marker(home):
+    """Make the member build its search index, and return a word that only the index has in lower case."""
+    marker = "qindexed5f1c9e"
+    for _ in range(10):
+        cli("chat", "send", "room", f"{marker.upper()} " * 4_000)
+    cli("chat", "search", "absent")
+    wait_until("the index is built", lambda: list(home.data.glob("state/search/*.index")))
+    return marker
+
+
 def test_conversion_leaves_no_directory_of_an_interrupted_job(node, tmp_path):
     work = task_directories(apply_overrides(node.config())).work
     directories = JobDirectories(RootSettings(work.parent), work, lambda _run: True)
@@ -133,6 +143,7 @@ def test_raw_image_has_markers_only_without_encryption(image, tmp_path, monkeypa
         wait_ready()
         store_markers()
         markers = MARKERS | {"secret": home.secret_file.read_text().strip(), "token": cli("token", "show")}
+        markers["search index"] = index_marker(home)
     assert image.find(markers) == (set() if encrypted else set(markers))
     assert cli("encryption", "status", "--local") == ("locked" if encrypted else "unencrypted")
     if encrypted:
