@@ -50,8 +50,9 @@ def import_source(tmp_path, monkeypatch):
     sys.modules.pop("written_by_a_test", None)
 
 
-def test_probe_waits_for_the_end_of_an_import(raftos, dead_context, import_source):
+def test_probe_waits_for_the_end_of_an_import(raftos, dead_context, import_source, monkeypatch):
     """The probe imports modules too, which crashes Python 3.11 in the middle of another import."""
+    monkeypatch.setattr(wait_notice, "PROBE_AFTER_S", 9.0)  # On a busy host, it would fire before the import.
 
     def command():
         with Invocation(None).client() as client:
