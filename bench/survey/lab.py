@@ -8,6 +8,7 @@ import os
 import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
@@ -23,6 +24,8 @@ from raftos.client import AsyncClient, Client, TxnPut
 QUICK_DIVISOR = 50
 IN_FLIGHT = 64
 TIMEOUT_S = 60
+SETTLE_S = 1.0
+"""New members are still starting their agents after the first write, which would slow the first row."""
 VALUE = b"v" * 256
 TXN_KEYS = 100
 """As in `peers/etcd_load.go`."""
@@ -171,4 +174,5 @@ def open_lab(folder: Path, *, is_quick: bool) -> Iterator[Lab]:
         cluster.start("--etcd")
         with Client(timeout_s=TIMEOUT_S) as client:
             client.kv.put("warm", "")
+            time.sleep(SETTLE_S)
             yield Lab(folder, cluster, client, is_quick=is_quick)
